@@ -25,6 +25,7 @@ use crate::consensus::{Committed, Refusal};
 use crate::scheduler::{self, ConnectionId, Now, Scheduler};
 use crate::state::{AccessCommand, Applied, Command, Effect, State, Submission, UNKNOWN_TOKEN};
 use evoring_jobs::driver::Driver as _;
+use evoring_protocol::client::OWNER_LABEL;
 use evoring_protocol::event::EventKind;
 #[cfg(evoring_injected_bugs)]
 use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
@@ -512,15 +513,17 @@ impl CoordinatorCore {
         now: Now,
     ) {
         let is_known = self.state.submission(&submission.key).is_some();
-        if let Some(scheduler) = self
-            .scheduler
-            .as_ref()
-            .filter(|_| refuse_unless_fits && !is_known)
-            && let Err(shortage) = scheduler.fits(submission.min_ranks, submission.driver.gpu())
-        {
-            let message = format!("job {:?} {shortage}", submission.name);
-            self.reply_error(ticket, ErrorCode::Invalid, message);
-            return;
+        if let Some(scheduler) = self.scheduler.as_ref().filter(|_| !is_known) {
+            if refuse_unless_fits
+                && let Err(shortage) = scheduler.fits(submission.min_ranks, submission.driver.gpu())
+            {
+                let message = format!("job {:?} {shortage}", submission.name);
+                return self.reply_error(ticket, ErrorCode::Invalid, message);
+            }
+            let owner = labels.get(OWNER_LABEL);
+            if let Err(message) = scheduler.check_room(owner, &submission.driver) {
+                return self.reply_error(ticket, ErrorCode::Busy, message);
+            }
         }
         let command = match labels.is_empty() {
             true => Command::Submit(submission),

@@ -3,6 +3,7 @@
 use super::gangs::{GangStatus, GangWork};
 use super::{Now, Reason, Scheduler, SlotState};
 use crate::state::{Job, Phase, State};
+use evoring_jobs::kind::JobDriver;
 use evoring_protocol::client::{JobStatus, JobView, OwnerView, WorkerView};
 use evoring_protocol::limits;
 use evoring_protocol::work::Progress;
@@ -116,6 +117,14 @@ impl Scheduler {
             .range((id, DemandId(0))..=(id, DemandId(u32::MAX)));
         let promised: u32 = gangs.map(|(_, gang)| promised(gang)).sum();
         self.workers.shares.slots_of(id).saturating_sub(promised)
+    }
+
+    /// Whether an owner may submit this job, too; what it is told if not.
+    ///
+    /// # Errors
+    /// If its active jobs would take more of the coordinators' memory than they leave to others.
+    pub fn check_room(&self, owner: Option<&String>, driver: &JobDriver) -> Result<(), String> {
+        self.workers.shares.check_room(owner, driver)
     }
 
     /// Who uses how many slots.

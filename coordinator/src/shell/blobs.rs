@@ -161,6 +161,14 @@ impl Blobs {
         self.folder.as_deref()
     }
 
+    /// What is free on the disk of that folder.
+    pub(super) fn free_bytes(&self) -> Option<u64> {
+        // It is made with the first blob.
+        let mut folders = self.folder.iter().flat_map(|folder| folder.ancestors());
+        let disk = folders.find_map(|folder| rustix::fs::statvfs(folder).ok())?;
+        Some(disk.f_bavail.saturating_mul(disk.f_frsize))
+    }
+
     /// The file of a blob, where the store is a folder.
     fn path(&self, digest: Digest) -> Option<PathBuf> {
         let folder = self.folder.as_ref();

@@ -11,6 +11,7 @@ use super::leader_thread::{Inbox, Message, NodeStatus};
 use super::pages;
 use super::permissions::{Kind, Reach, check_role, is_leaving};
 use super::request_limits::RequestLimits;
+use super::upload_limits::{UploadLimits, Uploaded};
 use super::workers::is_kind;
 use crate::leader::{Answer, Denial, Question};
 use crate::state::{AccessCommand, Command, Outcome, OwnerCommand, Submission};
@@ -25,7 +26,7 @@ use evoring_protocol::{Digest, ErrorCode, JobId, RemoteError, SubmissionKey, Wor
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 /// A request must come within this time after its stream.
@@ -55,6 +56,7 @@ pub(super) struct Clients {
     /// This coordinator's name.
     pub(super) name: String,
     pub(super) request_limits: RequestLimits,
+    pub(super) upload_limits: UploadLimits,
     pub(super) status: watch::Receiver<Arc<NodeStatus>>,
     pub(super) issuer: Issuer,
 }
@@ -540,9 +542,28 @@ impl Request {
                 .await;
             return Ok(ClientReply::Done);
         }
+        self.count_upload(Uploaded {
+            here: 0,
+            coming: bytes,
+        })?;
         let upload = self.clients.blobs.upload(digest, bytes).await;
         self.upload = Some(upload.map_err(internal)?);
         Ok(ClientReply::Wanted)
+    }
+
+    /// Counts what a submitter brings: workers store what all jobs leave, and operators may do everything.
+    fn count_upload(&self, upload: Uploaded) -> Result<(), RemoteError> {
+        let Clients {
+            blobs,
+            upload_limits,
+            ..
+        } = &*self.clients;
+        match (self.role(), self.reach(), blobs.free_bytes()) {
+            (Role::Submitter, Reach::Of(owner), Some(free)) => {
+                upload_limits.add(&owner, upload, free, Instant::now())
+            }
+            _ => Ok(()),
+        }
     }
 
     /// The blob is in the store of this coordinator; it must be safe before anybody counts on it.
@@ -564,6 +585,10 @@ impl Request {
             return Err(refused("a piece of no blob".to_owned()).into());
         };
         let digest = upload.digest();
+        self.count_upload(Uploaded {
+            here: piece.len() as u64,
+            coming: 0,
+        })?;
         let rest = upload.add(piece).await;
         self.upload = rest.map_err(|error| refused(format!("{error:#}")))?;
         match self.upload {

@@ -36,6 +36,7 @@ mod settings;
 mod targets;
 mod timed_disk;
 mod unused_blobs;
+mod upload_limits;
 mod workers;
 
 pub use settings::Settings;

@@ -9,6 +9,7 @@ use super::peers::{self, PeerServer};
 use super::process_resources::ProcessResources;
 use super::request_limits::RequestLimits;
 use super::settings::Settings;
+use super::upload_limits::UploadLimits;
 use super::workers;
 use crate::leader::{Denial, Question};
 use evoring_protocol::codec::FrameKind;
@@ -68,6 +69,7 @@ impl Server {
             http: resources.http.address(),
             name: resources.identity.peer().name.clone(),
             request_limits: RequestLimits::default(),
+            upload_limits: UploadLimits::default(),
             status: peer_server.status.clone(),
             issuer: resources.issuer.clone(),
         };
