@@ -93,6 +93,14 @@ injected_bugs! {
     ReadsUnasked,
     /// A gang that gets another roster begins anew, although it has a checkpoint.
     CheckpointForgotten,
+    /// A worker that answers as another one does is distrusted.
+    RightWorkerBlamed,
+    /// A worker that answered wrongly gets more work.
+    LiarGetsWork,
+    /// A gang that gave its slots back is forgotten.
+    PreemptedForgotten,
+    /// A snapshot lacks the owners' quotas.
+    SnapshotForgetsOwners,
 }
 
 impl InjectedBug {

@@ -7,6 +7,8 @@ use super::shares::Waiting;
 use super::{Context, Scheduler};
 use crate::state::Command;
 use evoring_jobs::random::{Purpose, Stream};
+#[cfg(evoring_injected_bugs)]
+use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
 use evoring_protocol::work::Lease;
 use evoring_protocol::{DemandId, ItemIndex, JobId, WorkerId};
 use std::collections::BTreeMap;
@@ -90,6 +92,13 @@ impl Scheduler {
         if opinions.iter().any(agrees) {
             let opinions = checks.opinions.remove(&index).unwrap_or_default();
             let wrong = opinions.into_iter().filter(|(_, other)| *other != result);
+            #[cfg(evoring_injected_bugs)]
+            let blamed = match is_injected(InjectedBug::RightWorkerBlamed) {
+                true => vec![(worker.clone(), Vec::new())],
+                false => Vec::new(),
+            };
+            #[cfg(evoring_injected_bugs)]
+            let wrong = wrong.chain(blamed);
             let is_program = map.is_program;
             for (worker, _) in wrong {
                 // A program may look where it runs, and somebody else's jobs must not suffer from that.

@@ -5,6 +5,8 @@ use super::shares::Waiting;
 use super::{Context, Scheduler, gpu_need};
 use crate::state::{GangState, OWNERS_SINCE};
 use evoring_protocol::event::RosterEnd;
+#[cfg(evoring_injected_bugs)]
+use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
 use evoring_protocol::numerics::NumericsClass;
 use evoring_protocol::work::FailureCause;
 use evoring_protocol::worker::WorkerCommand;
@@ -212,6 +214,10 @@ impl Scheduler {
         if let Some(Notice { by, .. }) = notice {
             let step = saved.0;
             self.void(job, demand, number, RosterEnd::Preempted { by, step });
+            #[cfg(evoring_injected_bugs)]
+            if is_injected(InjectedBug::PreemptedForgotten) {
+                self.gangs.remove(&(job, demand));
+            }
         }
     }
 }

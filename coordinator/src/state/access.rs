@@ -5,6 +5,8 @@
 //!   certificate of it can be valid.
 
 use super::{OWNERS_SINCE, Outcome, State};
+#[cfg(evoring_injected_bugs)]
+use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
 use evoring_protocol::join::{LIFETIME, TokenView};
 use evoring_protocol::limits::TOKENS;
 use evoring_protocol::{Digest, ErrorCode, Role, WorkerId};
@@ -259,6 +261,10 @@ impl Access {
 impl State {
     /// Whether a worker gets nothing new.
     pub fn is_drained(&self, worker: &WorkerId) -> bool {
+        #[cfg(evoring_injected_bugs)]
+        if is_injected(InjectedBug::LiarGetsWork) {
+            return self.access.is_drained(worker);
+        }
         self.access.is_drained(worker) || self.distrusted.contains(worker)
     }
 

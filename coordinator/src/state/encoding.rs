@@ -36,6 +36,12 @@ impl State {
             copy.submissions.clear();
             return copy.encode();
         }
+        #[cfg(evoring_injected_bugs)]
+        if is_injected(InjectedBug::SnapshotForgetsOwners) && !self.owners.is_empty() {
+            let mut copy = self.clone();
+            copy.owners = super::Owners::default();
+            return copy.encode();
+        }
         let mut header = MAGIC.to_vec();
         let version = self.encoding();
         debug_assert!(version >= WITH_LABEL_REQUESTS || self.label_requests.is_empty());

@@ -8,8 +8,8 @@ use super::network::Place;
 use super::process::Input;
 use super::world::{MS, SECOND, SimEvent, World};
 use evoring_coordinator::leader::{self, Answer, Denial, Question, Ticket};
-use evoring_coordinator::state::{Command, Outcome};
-use evoring_protocol::client::{JobView, OWNER_LABEL};
+use evoring_coordinator::state::{Command, Outcome, OwnerCommand};
+use evoring_protocol::client::{JobView, OWNER_LABEL, VERIFY_LABEL};
 use evoring_protocol::{ErrorCode, JobId, RemoteError};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -29,12 +29,32 @@ const LABEL: &str = "note";
 /// What a client wants.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Request {
-    Submit { key: u64 },
-    Cancel { job: JobId, key: u64 },
-    Label { job: JobId, value: u64 },
-    Show { job: JobId, key: u64 },
-    AddMember { host: usize },
-    RemoveMember { id: u64 },
+    Submit {
+        key: u64,
+    },
+    Cancel {
+        job: JobId,
+        key: u64,
+    },
+    Label {
+        job: JobId,
+        value: u64,
+    },
+    Show {
+        job: JobId,
+        key: u64,
+    },
+    AddMember {
+        host: usize,
+    },
+    RemoveMember {
+        id: u64,
+    },
+    /// So many slots for what this client submits.
+    Quota {
+        client: u64,
+        slots: u32,
+    },
 }
 
 /// What a client is told.
@@ -68,6 +88,11 @@ pub(super) struct Client {
 pub(super) struct KnownJob {
     pub key: u64,
     pub job: JobId,
+}
+
+/// For whom a client submits.
+fn owner(client: u64) -> String {
+    format!("client-{client}")
 }
 
 impl World {
@@ -149,6 +174,10 @@ impl World {
                     value: self.labels,
                 }
             }
+            ..=330 => Request::Quota {
+                client: self.dice.below(self.plan.clients),
+                slots: self.dice.below(4) as u32,
+            },
             _ => Request::Show { job, key },
         })
     }
@@ -262,10 +291,14 @@ impl World {
                 let Some(submission) = made_up::submission(key, self.plan.load.is_heavy) else {
                     return Ok(());
                 };
+                let mut labels = BTreeMap::from([(OWNER_LABEL.to_owned(), owner(client as u64))]);
+                if self.plan.liar {
+                    labels.insert(VERIFY_LABEL.to_owned(), "1".to_owned());
+                }
                 let event = leader::Event::Submit {
                     ticket,
                     submission: Box::new(submission),
-                    labels: BTreeMap::from([(OWNER_LABEL.to_owned(), format!("client-{client}"))]),
+                    labels,
                     refuse_unless_fits: false,
                 };
                 return self.feed(host, Input::Lead(event));
@@ -283,6 +316,10 @@ impl World {
                 request: made_up::request_key(value),
             },
             Request::RemoveMember { id } => Command::RemoveMember { id },
+            Request::Quota { client, slots } => Command::Owners(OwnerCommand::SetQuota {
+                owner: owner(client),
+                slots: Some(slots),
+            }),
             Request::AddMember { .. } => {
                 let Some((name, address)) = members.into_iter().next() else {
                     return Ok(());
@@ -394,6 +431,9 @@ impl World {
                 return Err(Violation::new("jobs", what));
             }
             (Request::AddMember { .. }, Outcome::MemberAdded { .. }) => {}
+            (Request::Quota { .. }, Outcome::Done) => {
+                self.watch.counters.hit(Sometimes::QuotaSet);
+            }
             (Request::RemoveMember { .. }, Outcome::Done) => {
                 self.watch.counters.hit(Sometimes::MemberRemoved);
             }

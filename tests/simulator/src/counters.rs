@@ -144,6 +144,14 @@ sometimes! {
     CopyGranted,
     /// A gang's roster ended so that it could get more ranks.
     GangGrown,
+    /// A gang gave slots back to an owner who waited.
+    GangPreempted,
+    /// A worker was found to answer wrongly.
+    LiarFound,
+    /// … and what it had answered was computed again.
+    ItemsReopened,
+    /// An owner got a quota.
+    QuotaSet,
     /// A gang got another roster.
     RosterReplaced,
     /// A rank of an old roster took a step after one of a newer one had.

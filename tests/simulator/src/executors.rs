@@ -201,6 +201,7 @@ impl World {
         process: u32,
         task: u64,
     ) -> Checked {
+        let lies = self.watch.trust.liar.as_ref() == Some(&self.agents[index].name);
         let Some(executor) = self.executor(index, slot, process) else {
             return Ok(());
         };
@@ -214,7 +215,12 @@ impl World {
                     return Ok(());
                 };
                 let next = left.front().map(|(_, bytes)| of_bytes(bytes));
-                let result = compute(&assignment.kernel, &assignment.payload, &bytes);
+                let mut result = compute(&assignment.kernel, &assignment.payload, &bytes);
+                if let Ok(result) = &mut result
+                    && let Some(last) = result.last_mut().filter(|_| lies)
+                {
+                    *last ^= 1;
+                }
                 let outcomes = vec![ItemOutcome {
                     index: item,
                     result,

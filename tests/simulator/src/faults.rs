@@ -115,6 +115,8 @@ impl World {
         let mut planned: Vec<(u64, Fault)> = Vec::new();
         if self.plan.uses_redb {
             planned.extend(CUTS_AT.map(|percent| (share(percent), Fault::CutAll)));
+        }
+        if self.plan.damages {
             planned.extend(DAMAGES_AT.map(|percent| (share(percent), Fault::Damage)));
         }
         if self.plan.upgrade {

@@ -16,6 +16,13 @@ const REDB_EVERY: u64 = 10;
 /// In one seed of so many, somebody broke into a worker.
 const ROGUE_EVERY: u64 = 4;
 
+/// In one seed of so many, a worker answers wrongly, and all answers are compared.
+const LIAR_EVERY: u64 = 4;
+
+/// One in so many of the seeds with losses of power has all at once: members that come and go, builds that are replaced by
+/// newer ones, and clocks that jump and drift. Nothing rots there, since that could end in the loss of a majority.
+const TOGETHER_EVERY: u64 = 3;
+
 /// In one seed of so many, the threads of coordinators take their time.
 const SLOW_EVERY: u64 = 3;
 
@@ -99,9 +106,13 @@ pub(super) struct Plan {
     pub disk_faults: bool,
     /// Whether clocks jump and drift.
     pub clock_faults: bool,
+    /// Whether bits flip and writes go astray.
+    pub damages: bool,
     pub disks_lie: bool,
     /// Whether somebody broke into a worker.
     pub rogue: bool,
+    /// Whether the last worker answers wrongly.
+    pub liar: bool,
     /// Whether the threads of coordinators take their time.
     pub slow_threads: bool,
     /// Whether stores expect plenty of space, rightly or not.
@@ -114,8 +125,10 @@ impl Plan {
     pub(super) fn draw(seed: u64, setup: Setup, dice: &mut Dice) -> Self {
         let uses_redb = seed.is_multiple_of(REDB_EVERY);
         let end_us = setup.minutes * 60 * SECOND;
+        let together = uses_redb && share_of(seed, 8).is_multiple_of(TOGETHER_EVERY);
         // What is damaged is replaced: more coming and going could end in the loss of a majority.
-        let membership = dice.chance(300_000) && !uses_redb;
+        let membership = dice.chance(300_000) && !uses_redb || together;
+        let liar = share_of(seed, 9).is_multiple_of(LIAR_EVERY);
         let starts_alone = membership && dice.chance(300_000);
         let members = match dice.below(10) {
             _ if starts_alone => 1,
@@ -141,7 +154,8 @@ impl Plan {
                 (false, true) => 4,
                 (false, false) => 0,
             },
-            agents: dice.between(2, 3),
+            // Of two nobody can tell who is wrong.
+            agents: dice.between(2, 3).max(if liar { 3 } else { 0 }),
             slots: dice.between(1, 2) as u32,
             clients: dice.between(2, 3) + if hurry { HURRIED_CLIENTS } else { 0 },
             timeout_us: TIMEOUT_US[(share_of(seed, 6) % TIMEOUT_US.len() as u64) as usize],
@@ -151,11 +165,13 @@ impl Plan {
             uses_redb,
             fault_every_us,
             membership,
-            upgrade: dice.chance(200_000),
+            upgrade: dice.chance(200_000) || together,
             // The real store meets all of it, then a loss of power.
             disk_faults: dice.chance(400_000) || uses_redb,
-            clock_faults: dice.chance(300_000),
+            clock_faults: dice.chance(300_000) || together,
+            damages: uses_redb && !together,
             disks_lie: setup.disks_lie,
+            liar,
             rogue: share_of(seed, 1).is_multiple_of(ROGUE_EVERY),
             expects_space: share_of(seed, 3).is_multiple_of(2),
             slow_threads: share_of(seed, 2).is_multiple_of(SLOW_EVERY),

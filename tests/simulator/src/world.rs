@@ -136,6 +136,8 @@ impl World {
         };
         world.make_hosts(&first)?;
         world.make_agents();
+        let liar = world.agents.last().filter(|_| world.plan.liar);
+        world.watch.trust.liar = liar.map(|agent| agent.name.clone());
         world.make_clients();
         world.make_faults();
         Ok(world)

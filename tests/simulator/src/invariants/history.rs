@@ -51,7 +51,7 @@ impl History {
                 open.job = Some(self.jobs.invoke(client, *key, JobInput::Show, now));
                 open.label = Some(self.labels.invoke(client, *job, LabelInput::Read, now));
             }
-            Request::AddMember { .. } | Request::RemoveMember { .. } => {}
+            Request::AddMember { .. } | Request::RemoveMember { .. } | Request::Quota { .. } => {}
         }
         self.open.insert(self.asked, open);
         self.asked

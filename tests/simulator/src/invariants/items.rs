@@ -5,6 +5,7 @@ use super::super::counters::{Counters, Sometimes};
 use super::super::trace::of_bytes;
 use super::{Checked, Violation};
 use evoring_coordinator::state::{Applied, Command, Effect, ItemState, State};
+use evoring_protocol::event::EventKind;
 use evoring_protocol::worker::WorkerCommand;
 use evoring_protocol::{DemandId, ItemIndex, JobId};
 use std::collections::BTreeMap;
@@ -63,7 +64,23 @@ impl Items {
                 }
             }
         }
+        let is_distrust = |command: &Command| matches!(command, Command::Distrust { .. });
+        let reopens = commands.iter().any(is_distrust);
+        if reopens {
+            counters.hit(Sometimes::LiarFound);
+        }
         for effect in &applied.effects {
+            // What a worker answered that was found to be wrong is computed again.
+            if let Effect::Event(EventKind::ItemsRetried {
+                job, demand, items, ..
+            }) = effect
+                && reopens
+            {
+                counters.hit(Sometimes::ItemsReopened);
+                for (index, _) in items {
+                    self.recorded.remove(&(*job, *demand, *index));
+                }
+            }
             if matches!(effect, Effect::ItemsWait { .. }) {
                 counters.hit(Sometimes::ItemRetried);
             }

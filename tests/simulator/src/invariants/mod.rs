@@ -17,6 +17,7 @@ pub(super) mod slots;
 mod stores;
 mod terms;
 mod time;
+mod trust;
 
 pub(super) use log::FIRST_INDEX;
 
@@ -63,6 +64,7 @@ pub(super) struct Watch {
     pub membership: membership::Membership,
     pub stores: stores::Stores,
     pub history: history::History,
+    pub trust: trust::Trust,
     /// Whether a worker makes things up.
     has_rogue: bool,
     version: u16,
@@ -82,6 +84,7 @@ impl Watch {
             membership: membership::Membership::default(),
             stores: stores::Stores::default(),
             history: history::History::default(),
+            trust: trust::Trust::default(),
             has_rogue,
             version: first.version(),
             time: time::Time::since(&first),
@@ -201,6 +204,7 @@ impl Watch {
         command: &WorkerCommand,
         state: &State,
     ) -> Checked {
+        self.trust.commands(command, state)?;
         self.items.commands(command, state)
     }
 
@@ -231,6 +235,7 @@ impl Watch {
         self.time.passed(state)?;
         self.rosters.results(state)?;
         self.jobs.changed(state, counters)?;
+        self.trust.changed(state)?;
         if state.version() != self.version {
             self.version = state.version();
             self.counters.hit(Sometimes::VersionRaised);

@@ -123,6 +123,9 @@ impl Rosters {
                 if matches!(cause, RosterEnd::Grows { .. }) {
                     counters.hit(Sometimes::GangGrown);
                 }
+                if matches!(cause, RosterEnd::Preempted { .. }) {
+                    counters.hit(Sometimes::GangPreempted);
+                }
                 if self.newest.get(&gang) != Some(roster) {
                     let what = format!("roster {roster} of gang {gang:?} broke, not the newest");
                     return Err(Violation::new(NAME, what));
