@@ -10,7 +10,7 @@
 use evoring_protocol::event::{Event, EventKind};
 use evoring_simulator::linearizability::{JobModel, LabelModel, check};
 use evoring_tests::client::Clients;
-use evoring_tests::cluster::{Cluster, alone};
+use evoring_tests::cluster::{Cluster, alone, kill};
 use evoring_tests::evidence::{Item, assert_nothing_recorded_is_repeated, is_end};
 use evoring_tests::group::{Away, Strike, awaited};
 use evoring_tests::job::PruneJob;
@@ -96,6 +96,33 @@ strike_tests! {
     a_killed_leader_first of 3: Kill in "train", Stop in "search", KillAll in "finetune";
     a_stopped_leader_first of 3: Stop in "train", KillAll in "search", Kill in "finetune";
     two_of_five_killed_at_once of 5: KillMinority in "train", KillMinority in "search";
+}
+
+/// Claim: of an asynchronous search no evaluation is lost and none counts twice, though a third of the workers and the
+/// leader are killed at once; what it decided can be computed again from what it heard.
+/// Method: twice, in a search of 2,000 evaluations; then `replay --verify`.
+#[test]
+fn a_struck_search_counts_each_evaluation_once() {
+    const EVALUATIONS: u64 = 2_000;
+    let _alone = alone();
+    let cluster = Cluster::start_group(3, 3);
+    let job = cluster.submit(
+        "name = \"struck\"\nkind = \"evolve.function\"\n[function]\nname = \"rastrigin\"\nmilliseconds = 20\n\
+         [search]\npopulation = 40\ngenerations = 49\nasynchronous = true\n",
+    );
+    for worker in 0..2 {
+        let workers = cluster.wait_for("the workers", || cluster.workers());
+        let process = workers[worker]["process"].as_i64().expect("a process");
+        kill(process);
+        cluster.strike_in("search", Strike::Kill);
+    }
+    finish(&cluster, job);
+    assert_nothing_recorded_is_repeated(&cluster.merged_events());
+    let replay = cluster.run(&["replay", &job.to_string(), "--verify", "--json"]);
+    let said = String::from_utf8_lossy(&replay.stderr);
+    assert!(replay.status.success(), "{said}");
+    let replay: Value = serde_json::from_slice(&replay.stdout).expect("JSON");
+    assert_eq!(replay["results"], EVALUATIONS, "{replay}");
 }
 
 /// Claim: a leader that the others cannot hear, that cannot hear them, or both, is replaced, as

@@ -6,6 +6,8 @@ mod support;
 
 use crate::cluster::percentile;
 use evoring_protocol::client::{ClientReply, ClientRequest, ClusterView, MemberRole};
+use evoring_protocol::transport::{Connector, Identity, Role};
+use evoring_protocol::worker::{CONNECT_MS, RECONNECT_MS};
 use evoring_protocol::{ClusterId, JobId};
 use rustix::thread::{CpuSet, sched_setaffinity};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -27,6 +29,8 @@ const CALM: Duration = Duration::from_secs(20);
 const FLOOD: Duration = Duration::from_secs(60);
 /// Handshakes that the strangers wait for at once; further ones are left out, and missing in the result.
 const OPEN: usize = 1_000;
+/// Workers that connect at once from one address, as behind a router, or after a change of leader.
+const WORKERS: usize = 1_000;
 /// The cluster's name, which strangers know.
 const CLUSTER: ClusterId = ClusterId(*b"made-up!");
 
@@ -162,6 +166,27 @@ async fn flood(address: SocketAddr, is_over: &AtomicBool) -> (u64, u64) {
     (begun, connected.load(Ordering::Relaxed))
 }
 
+/// Seconds until all of these are connected who begin at the same moment, and each tries again as a worker does.
+async fn connect_all(address: SocketAddr, identities: Vec<Identity>) -> f64 {
+    let connectors = identities.iter().map(Connector::new);
+    let connectors: Vec<Connector> = connectors.map(Result::unwrap).collect();
+    let began = Instant::now();
+    let connect = async |connector: Connector| {
+        let within = Duration::from_millis(CONNECT_MS);
+        loop {
+            let connecting = connector.connect_within(within, address, Role::Coordinator);
+            match connecting.await {
+                Ok(connection) => return connection,
+                Err(_) => sleep(Duration::from_millis(RECONNECT_MS)).await,
+            }
+        }
+    };
+    let connections = futures::future::join_all(connectors.into_iter().map(connect)).await;
+    let took = began.elapsed().as_secs_f64();
+    drop(connections);
+    took
+}
+
 /// Keeps this thread, and what it starts, on one core.
 fn stay_on(core: usize) {
     let mut cores = CpuSet::new();
@@ -203,9 +228,17 @@ async fn measure_all() -> Value {
     is_over.store(true, Ordering::Relaxed);
     let (begun, connected) = strangers.join().unwrap();
     let (_, most) = memory(all[0].process());
+    let names = (0..WORKERS).map(|number| format!("w{number}"));
+    let identities = names.map(|name| all[0].identity(Role::Worker, &name));
+    let identities = identities.collect();
+    let workers = std::thread::spawn(move || {
+        stay_on(1);
+        runtime().block_on(connect_all(address, identities))
+    });
     json!({
         "handshakes/s": begun / FLOOD.as_secs(), "let in": connected / FLOOD.as_secs(),
         "MB more": most - before,
+        "s, 1,000 workers of one address connect": workers.join().unwrap(),
         "changes of leader": view(&client).await.term - term,
         "ms, p99 of questions, calm": calm.0, "flooded": flooded.0,
         "ms, p99 of changes, calm": calm.1, "changes, flooded": flooded.1,
