@@ -37,6 +37,29 @@ fn results(folder: &Path) -> Vec<Value> {
     lines.collect()
 }
 
+/// What a script answers for one item on a cluster of its own, which must have a sandbox; nothing, where there is none.
+fn contained(test: &str, scratch: &Path, options: &[&str], script: &str) -> Option<Value> {
+    let version = Command::new("bwrap").arg("--version").output();
+    if !version.is_ok_and(|it| it.status.success()) {
+        evoring_tests::namespace::not_run(test, &"bubblewrap is not installed");
+        return None;
+    }
+    let (out, empty) = (scratch.join("out"), scratch.join("empty"));
+    std::fs::create_dir_all(&empty).expect("a folder");
+    let mut evoring = binaries::evoring(scratch);
+    let places = ["--workdir", text(&empty), "--out", text(&out)];
+    evoring
+        .args(["map", "--array", "1-1", "--workers", "1"])
+        .args(places)
+        .args(options)
+        .args(["--", "sh", "-c", script])
+        .env("XDG_STATE_HOME", scratch.join("state"))
+        .env("EVORING_SANDBOX", "required")
+        .env("EVORING_PROCESSES", "40");
+    told(&evoring.output().expect("evoring starts"));
+    Some(results(&out)[0].clone())
+}
+
 /// Claim: in the worker's sandbox a program can neither read the worker's folders and keys nor change the machine, sees no
 /// process but its own, and has no network if the job says so; what it writes into its own folders counts. Where the worker
 /// is root it is nobody.
@@ -44,19 +67,7 @@ fn results(folder: &Path) -> Vec<Value> {
 #[test]
 fn programs_are_contained() {
     let _alone = alone();
-    if !Command::new("bwrap")
-        .arg("--version")
-        .output()
-        .is_ok_and(|it| it.status.success())
-    {
-        let reason = "bubblewrap is not installed";
-        return evoring_tests::namespace::not_run("programs_are_contained", &reason);
-    }
     let scratch = tempfile::TempDir::new().expect("a temporary folder");
-    let state = scratch.path().join("state");
-    let out = scratch.path().join("out");
-    let empty = scratch.path().join("empty");
-    std::fs::create_dir(&empty).expect("a folder");
     let secret = scratch.path().join("state/evoring");
     let script = format!(
         "echo kept > $EVORING_OUTPUT/it; echo x > $TMPDIR/x; \
@@ -67,37 +78,16 @@ fn programs_are_contained() {
         secret.display()
     );
     let run = |network: &str| {
-        let mut evoring = binaries::evoring(scratch.path());
-        evoring
-            .args([
-                "map",
-                "--array",
-                "1-1",
-                "--workers",
-                "1",
-                "--workdir",
-                text(&empty),
-            ])
-            .args([
-                "--env",
-                network,
-                "--out",
-                text(&out),
-                "--",
-                "sh",
-                "-c",
-                &script,
-            ])
-            .env("XDG_STATE_HOME", &state)
-            .env("EVORING_SANDBOX", "required");
-        told(&evoring.output().expect("evoring starts"));
-        let value = results(&out)[0]["value"].clone();
-        let numbers: Vec<u64> = serde_json::from_value(value).expect("four numbers");
-        numbers
+        let options = ["--env", network];
+        let answer = contained("programs_are_contained", scratch.path(), &options, &script)?;
+        let numbers = serde_json::from_value::<Vec<u64>>(answer["value"].clone());
+        Some(numbers.expect("four numbers"))
     };
     let user = rustix::process::getuid().as_raw();
     let user = u64::from(if user == 0 { 65_534 } else { user });
-    let with_network = run("NOTHING=1");
+    let Some(with_network) = run("NOTHING=1") else {
+        return;
+    };
     assert_eq!(
         with_network[..2],
         [0, user],
@@ -115,16 +105,63 @@ fn programs_are_contained() {
     }
     run(&format!("PATH={}:/usr/bin:/bin", tools.display()));
     assert!(!escaped.exists(), "a job's own bwrap was started");
-    let without = run("EVORING_NETWORK=none");
+    let without = run("EVORING_NETWORK=none").expect("a sandbox");
     assert_eq!(without[3], 0, "interfaces: {without:?}, {with_network:?}");
     let kept = std::process::Command::new("find")
-        .arg(&out)
+        .arg(scratch.path().join("out"))
         .args(["-name", "it"])
         .output();
     assert!(
         !kept.expect("find").stdout.is_empty(),
         "files of the program"
     );
+}
+
+/// Claim: a program that starts others without end stops itself alone; files that it keeps in memory count as memory.
+/// Method: a hundred processes where 40 are allowed; 200 MB in `/dev/shm` where a program may have 100.
+#[test]
+fn programs_are_bounded() {
+    let _alone = alone();
+    let scratch = tempfile::TempDir::new().expect("a temporary folder");
+    // Nothing can be started any more, so the shell itself has to count.
+    let forks =
+        "(for i in $(seq 100); do sleep 5 & done) 2>/dev/null; set -- /proc/[0-9]*; echo $#";
+    let run = |options: &[&str], script| {
+        contained("programs_are_bounded", scratch.path(), options, script)
+    };
+    let Some(answer) = run(&[], forks) else {
+        return;
+    };
+    let processes = answer["value"].as_u64().expect("a number");
+    assert!((30..=42).contains(&processes), "{processes} processes");
+    let files = "head -c 200000000 /dev/zero > /dev/shm/it; sleep 60";
+    let answer = run(&["--memory", "100 MB"], files).expect("a sandbox");
+    let error = answer["error"].as_str().unwrap_or_default();
+    assert!(error.contains("MB of memory, at most 100"), "{answer}");
+}
+
+/// Claim: a program that fills the worker's disk is ended before others have no space left.
+/// Method: a worker on a small file system; a program that leaves a twentieth of it.
+#[test]
+fn a_disk_is_not_one_programs() {
+    let _alone = alone();
+    let cluster = match Cluster::start_on_small_disk("w1", 1, 1, 64 << 20) {
+        Ok(cluster) => cluster,
+        Err(reason) => {
+            return evoring_tests::namespace::not_run("a_disk_is_not_one_programs", &reason);
+        }
+    };
+    let (out, empty) = (
+        cluster.scratch().join("out"),
+        cluster.scratch().join("empty"),
+    );
+    std::fs::create_dir(&empty).expect("a folder");
+    let places = ["--workdir", text(&empty), "--out", text(&out)];
+    let script = "head -c 63000000 /dev/zero > it; sleep 60";
+    let program = ["--", "sh", "-c", script];
+    told(&cluster.run(&[&["map", "--array", "1-1"], &places[..], &program].concat()));
+    let error = results(&out)[0]["error"].to_string();
+    assert!(error.contains("MB left"), "{error}");
 }
 
 /// Claim: where no sandbox can be had, programs are refused if the operator says so, and told of it otherwise.

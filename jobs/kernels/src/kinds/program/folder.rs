@@ -70,6 +70,24 @@ impl Folder {
         Ok(())
     }
 
+    /// What is to be said of a program that has written more than it leaves to all others, on a disk that is nearly full.
+    pub(super) fn excess(&self) -> Option<String> {
+        let disk = rustix::fs::statvfs(&self.root).ok()?;
+        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+        if free >= disk.f_blocks.saturating_mul(disk.f_frsize) / 10 {
+            return None;
+        }
+        let own = bytes_in(&self.root);
+        let mb = |bytes: u64| bytes / 1_000_000;
+        (own > free).then(|| {
+            format!(
+                "the program wrote {} MB into its folder, and the worker's disk has {} MB left",
+                mb(own),
+                mb(free)
+            )
+        })
+    }
+
     /// Packs the files that belong to the answer, if there are any.
     pub(super) fn pack(&self, to: &Path) -> Result<Option<(PathBuf, Digest)>, KernelError> {
         let output = self.output();
@@ -101,6 +119,18 @@ impl Drop for Folder {
         // What cannot be removed is emptied at the executor's next start.
         let _ = remove(&self.root);
     }
+}
+
+/// Bytes on the disk of all that is in a folder.
+fn bytes_in(folder: &Path) -> u64 {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let bytes = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(facts) if facts.is_dir() => bytes_in(&entry.path()),
+        Ok(facts) => facts.blocks() * 512,
+        // It was removed meanwhile.
+        Err(_) => 0,
+    };
+    entries.map(bytes).sum()
 }
 
 /// Gives a folder and all in it to a user; what is that one's already is not looked into again.

@@ -14,7 +14,9 @@ use rustix::process::{
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
 use std::sync::Once;
 use std::time::{Duration, Instant};
@@ -409,20 +411,39 @@ fn end_orphans() {
     }
 }
 
-/// Resident bytes of all processes of a group.
+/// Bytes of memory that all processes of a group take, with the files that a sandbox keeps there.
 pub(super) fn memory_of(group: Pid) -> u64 {
-    let page = rustix::param::page_size() as u64;
     let group = group.as_raw_nonzero().to_string();
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    let resident = |process: std::fs::DirEntry| {
-        let text = std::fs::read_to_string(process.path().join("stat")).ok()?;
-        // Behind the name in parentheses: state, parent, group, …; 19 further on are the pages.
-        let fields: Vec<&str> = text.rsplit_once(')')?.1.split_whitespace().collect();
-        let is_own = *fields.get(2)? == group;
-        is_own
-            .then(|| fields.get(21)?.parse::<u64>().ok())
-            .flatten()
+    let paths = processes.map(|process| process.path());
+    let is_of_group = |process: &PathBuf| {
+        let text = std::fs::read_to_string(process.join("stat")).unwrap_or_default();
+        // Behind the name in parentheses: state, parent, group.
+        let fields = text.rsplit_once(')').map(|(_, fields)| fields);
+        fields.and_then(|fields| fields.split_whitespace().nth(2)) == Some(&group)
     };
-    let pages: u64 = processes.filter_map(resident).sum();
-    pages * page
+    let (mut resident, mut unshared, mut files) = (0, 0, 0);
+    for process in paths.filter(is_of_group) {
+        let text = std::fs::read_to_string(process.join("statm")).unwrap_or_default();
+        let mut pages = text.split_whitespace().flat_map(str::parse::<u64>);
+        let (all, shared) = (pages.nth(1).unwrap_or(0), pages.next().unwrap_or(0));
+        resident += all;
+        unshared += all.saturating_sub(shared);
+        files = files.max(files_in_memory(&process));
+    }
+    let page = rustix::param::page_size() as u64;
+    // Shared pages may be of these files.
+    (resident * page).max(unshared * page + files)
+}
+
+/// Bytes of files in a process's own file systems in memory, if it has any: those of a sandbox.
+fn files_in_memory(process: &Path) -> u64 {
+    let bytes = |place: &str| {
+        let own = process.join("root").join(place);
+        let device = |path: &Path| std::fs::metadata(path).map(|facts| facts.dev());
+        let is_own = device(&own).ok()? != device(&Path::new("/").join(place)).ok()?;
+        let used = rustix::fs::statvfs(&own).ok().filter(|_| is_own)?;
+        Some(used.f_blocks.saturating_sub(used.f_bfree) * used.f_frsize)
+    };
+    ["tmp", "dev/shm"].into_iter().filter_map(bytes).sum()
 }

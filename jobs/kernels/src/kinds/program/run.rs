@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 /// The time, the memory and whether to stop are looked at this often.
 const LOOK: Duration = Duration::from_millis(50);
-/// Looks at the memory of all processes, which takes longer.
+/// Looks at the memory of all processes and at the disk, which takes longer.
 const LOOKS: u32 = 10;
 /// Lines ahead of the answers of [`Start::Ahead`], and their bytes.
 const AHEAD: usize = 1_024;
@@ -320,19 +320,25 @@ impl<'a, 'w> BatchRun<'a, 'w> {
             return Some(Halt::Timeout);
         }
         self.looks = self.looks.wrapping_add(1);
-        let most = self.program.memory_bytes?;
         if !self.looks.is_multiple_of(LOOKS) {
             return None;
         }
+        let problem = self
+            .excess_memory(group)
+            .or_else(|| self.site.folder.excess());
+        problem.map(Halt::Failed)
+    }
+
+    fn excess_memory(&self, group: Pid) -> Option<String> {
+        let most = self.program.memory_bytes?;
         let bytes = memory_of(group);
+        let mb = |bytes: u64| bytes / 1_000_000;
         (bytes > most).then(|| {
-            let mb = |bytes: u64| bytes / 1_000_000;
-            let message = format!(
+            format!(
                 "the program took {} MB of memory, at most {} are allowed",
                 mb(bytes),
                 mb(most)
-            );
-            Halt::Failed(message)
+            )
         })
     }
 

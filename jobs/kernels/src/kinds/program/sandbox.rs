@@ -17,6 +17,10 @@ const RULE: &str = "EVORING_SANDBOX";
 const PRIVATE: &str = "EVORING_PRIVATE";
 /// Folders that they may write to, beside their own.
 const WRITABLE: &str = "EVORING_WRITABLE";
+/// How many processes and threads one program may have.
+const PROCESSES: &str = "EVORING_PROCESSES";
+/// So many unless that says otherwise.
+const MOST_PROCESSES: &str = "4096";
 /// Where a program finds its folder.
 const INSIDE: &str = "/tmp/evoring";
 /// User and group of programs where the worker is root.
@@ -39,8 +43,9 @@ const LOADED: [&str; 6] = ["LD_", "GLIBC_", "GCONV_", "LOCPATH", "NLSPATH", "MAL
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Tools {
     bwrap: PathBuf,
-    setpriv: PathBuf,
     env: PathBuf,
+    /// What starts a program inside, without the worker's rights and with a bound on its processes.
+    starter: Vec<OsString>,
 }
 
 /// What can be done here.
@@ -74,11 +79,15 @@ fn try_out() -> Result<Tools, String> {
     };
     let tools = Tools {
         bwrap: find("bwrap")?,
-        setpriv: find("setpriv")?,
         env: find("env")?,
+        starter: starter(find)?,
     };
     let mut command = Command::new(&tools.bwrap);
-    command.args(walls()).args(["--", "true"]);
+    command
+        .args(walls())
+        .arg("--")
+        .args(&tools.starter)
+        .arg("true");
     match command.stdin(Stdio::null()).output() {
         Ok(output) if output.status.success() => Ok(tools),
         Ok(output) => {
@@ -87,6 +96,31 @@ fn try_out() -> Result<Tools, String> {
         }
         Err(error) => Err(format!("bubblewrap cannot be started: {error}")),
     }
+}
+
+/// What starts a program inside. The kernel counts the processes of a user in each namespace of users by itself: bubblewrap
+/// makes one for each program, unless it runs as root.
+fn starter(find: impl Fn(&str) -> Result<PathBuf, String>) -> Result<Vec<OsString>, String> {
+    let mut words = Vec::new();
+    let mut add = |name: &str, arguments: &[&str]| {
+        words.push(find(name)?.into_os_string());
+        words.extend(arguments.iter().map(OsString::from));
+        Ok::<(), String>(())
+    };
+    if rustix::process::getuid().is_root() {
+        if has_nobody() {
+            let nobody = NOBODY.to_string();
+            let (user, group) = (format!("--reuid={nobody}"), format!("--regid={nobody}"));
+            let rights = ["--clear-groups", "--no-new-privs"];
+            add("setpriv", &[&user, &group, rights[0], rights[1]])?;
+            add("unshare", &["--user"])?;
+        } else {
+            add("unshare", &["--user", "--map-root-user"])?;
+        }
+    }
+    let most = std::env::var(PROCESSES).unwrap_or_else(|_| MOST_PROCESSES.to_owned());
+    add("prlimit", &[&format!("--nproc={most}")])?;
+    Ok(words)
 }
 
 /// What is the same for all programs. Below `/run` are the sockets of services that would start something outside.
@@ -194,11 +228,8 @@ pub(super) fn contain(command: Command, folder: &Folder) -> Result<Command, Kern
     contained.arg("--");
     if is_root && has_nobody() {
         folder.give_to(NOBODY)?;
-        let nobody = NOBODY.to_string();
-        let (user, group) = (format!("--reuid={nobody}"), format!("--regid={nobody}"));
-        contained.arg(&tools.setpriv);
-        contained.args([&user, &group, "--clear-groups", "--no-new-privs"]);
     }
+    contained.args(&tools.starter);
     let is_loaded = |(name, _): &(OsString, OsString)| {
         let name = name.to_string_lossy();
         LOADED.iter().any(|prefix| name.starts_with(prefix))

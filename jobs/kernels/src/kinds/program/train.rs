@@ -168,6 +168,9 @@ impl ProgramTask {
 
     /// Attends to the program for a round.
     fn attend(&mut self, rank: u32) -> Result<(), KernelError> {
+        if let Some(problem) = self.folder.excess() {
+            return Err(KernelError::Program(format!("rank {rank}: {problem}")));
+        }
         let began = Instant::now();
         while let Some(process) = &mut self.process
             && began.elapsed() < ROUND
