@@ -1,5 +1,8 @@
 //! `file:` URLs of blob stores: a local cluster writes them, coordinator and agents read them.
 
+/// The longest path that Linux takes.
+const PATH_BYTES: usize = 4_096;
+
 /// The URL of a folder, given by its absolute path.
 pub fn from_path(path: &str) -> String {
     let mut url = String::from("file://");
@@ -14,7 +17,7 @@ pub fn from_path(path: &str) -> String {
     url
 }
 
-/// The absolute path behind a URL; `None` if it has another scheme, names a host, or is not
+/// The absolute path behind a URL; `None` if it has another scheme, names a host, is too long, or is not
 /// percent-encoded UTF-8.
 pub fn to_path(url: &str) -> Option<String> {
     let text = url.strip_prefix("file://")?;
@@ -30,7 +33,7 @@ pub fn to_path(url: &str) -> Option<String> {
         });
     }
     let path = String::from_utf8(path).ok()?;
-    (path.starts_with('/') && !path.contains('\0')).then_some(path)
+    (path.len() <= PATH_BYTES && path.starts_with('/') && !path.contains('\0')).then_some(path)
 }
 
 #[cfg(test)]

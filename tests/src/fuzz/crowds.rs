@@ -16,6 +16,8 @@ pub fn all() -> Vec<Crowd> {
     let mut crowds = messages();
     crowds.extend(job_files());
     crowds.extend(files());
+    let url = [&b"file:///"[..], &[0xff; 1 << 16]].concat();
+    crowds.push(("text", "bytes that a URL must encode", url));
     crowds
 }
 
