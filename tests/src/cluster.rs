@@ -446,7 +446,8 @@ pub fn run_at(file: &Path, arguments: &[&str]) -> Output {
 }
 
 fn output_of(mut command: Command, file: &Path, arguments: &[&str]) -> Output {
-    command.args(arguments).arg("--cluster").arg(file);
+    // First, since what follows `--` is a program's.
+    command.arg("--cluster").arg(file).args(arguments);
     command.stdin(Stdio::null());
     command.output().expect("evoring starts")
 }

@@ -111,8 +111,10 @@ fn a_struck_search_counts_each_evaluation_once() {
          [search]\npopulation = 40\ngenerations = 49\nasynchronous = true\n",
     );
     for worker in 0..2 {
-        let workers = cluster.wait_for("the workers", || cluster.workers());
-        let process = workers[worker]["process"].as_i64().expect("a process");
+        let process = cluster.wait_for("all workers", || {
+            let workers = cluster.workers().filter(|workers| workers.len() == 3)?;
+            workers[worker]["process"].as_i64()
+        });
         kill(process);
         cluster.strike_in("search", Strike::Kill);
     }
