@@ -314,6 +314,15 @@ pub struct MapArgs {
     /// Further attempts if the program fails
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub retries: u32,
+    /// Run slow items a second time where slots are idle; the first answer counts
+    #[arg(long)]
+    pub speculate: bool,
+    /// Part of the items that run again on another worker and are compared, as 0.01
+    #[arg(long, value_name = "PART")]
+    pub verify: Option<f64>,
+    /// Run it without a network; needs workers with a sandbox
+    #[arg(long)]
+    pub no_network: bool,
     /// Most memory, as "2 GB"
     #[arg(long, value_name = "SIZE")]
     pub memory: Option<String>,

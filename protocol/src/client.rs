@@ -22,6 +22,8 @@ pub const OWNER_LABEL: &str = "owner";
 pub const PRIORITY_LABEL: &str = "priority";
 /// Label of a job with the part of its evaluations that run twice and are compared, 0 to 1.
 pub const VERIFY_LABEL: &str = "verify";
+/// Label of a job whose programs may run twice for one item at once, if it is `true`.
+pub const SPECULATE_LABEL: &str = "speculate";
 /// Priorities; 0 is the usual one.
 pub const PRIORITIES: RangeInclusive<i32> = -100..=100;
 

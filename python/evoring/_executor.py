@@ -152,6 +152,7 @@ class Executor(concurrent.futures.Executor):
     memory    Most memory of a call, as "2 GB".
     timeout   Most seconds of a call, which is killed then; its result is a TimeoutError.
     retries   Further attempts if the process of a call dies.
+    speculate Run slow calls a second time where slots are idle; the first result counts.
     env       Variables of the calls' environment.
     on_error  What a failed call has as its result, instead of raising.
     pickle    Send functions as cloudpickle does: also those of notebooks, and lambdas.
@@ -170,6 +171,7 @@ class Executor(concurrent.futures.Executor):
         memory: Optional[str] = None,
         timeout: Optional[float] = None,
         retries: int = 1,
+        speculate: bool = False,
         env: Optional[Mapping[str, str]] = None,
         on_error: Any = _RAISE,
         pickle: bool = False,
@@ -189,6 +191,7 @@ class Executor(concurrent.futures.Executor):
             "files": [[_SERVER, pathlib.Path(_serve.__file__).read_text()]],
             "program": {key: value for key, value in program.items() if value is not None},
             "gpus": gpus,
+            "speculate": bool(speculate),
             "workers": workers or len(os.sched_getaffinity(0)),
         }
         command = [_program(), "pipe"] + (["--cluster", cluster] if cluster else [])

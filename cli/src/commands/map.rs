@@ -67,7 +67,7 @@ fn job_file(arguments: &MapArgs) -> String {
     let mut text = format!(
         "name = {}\nkind = \"map.command\"\n{}[program]\ncommand = [{}]\nstart = \"{}\"\nretries = {}\ncpus = {}\nworkdir = {}\n",
         quoted(name),
-        gpus(arguments.gpus),
+        top_fields(arguments.gpus, arguments.speculate, arguments.verify),
         command.join(", "),
         if arguments.once { "once" } else { "each" },
         arguments.retries,
@@ -76,6 +76,9 @@ fn job_file(arguments: &MapArgs) -> String {
     );
     if let Some(seconds) = arguments.timeout {
         text += &format!("timeout = {seconds:?}\n");
+    }
+    if arguments.no_network {
+        text += "network = false\n";
     }
     if let Some(memory) = &arguments.memory {
         text += &format!("memory = {}\n", quoted(memory));
@@ -94,12 +97,14 @@ fn job_file(arguments: &MapArgs) -> String {
     text
 }
 
-/// The line of a job file that asks for GPUs; coordinators of earlier builds do not know it.
-pub(super) fn gpus(count: u32) -> String {
-    match count {
-        0 => String::new(),
-        count => format!("gpus = {count}\n"),
-    }
+/// Lines at the top of a job file, without those that have their default: coordinators of earlier builds do not know them.
+pub(super) fn top_fields(gpus: u32, speculates: bool, verify: Option<f64>) -> String {
+    let lines = [
+        (gpus > 0).then(|| format!("gpus = {gpus}\n")),
+        speculates.then(|| "speculate = true\n".to_owned()),
+        verify.map(|part| format!("verify = {part:?}\n")),
+    ];
+    lines.into_iter().flatten().collect()
 }
 
 /// As a TOML string, which has the escapes of JSON.

@@ -8,7 +8,7 @@
 //! over its time, `?` no answer) and JSON; `!{…}` with `message` if nothing more will come.
 
 use super::Context;
-use super::map::gpus;
+use super::map::top_fields;
 use super::signals::Signals;
 use super::start::{StartTimeouts, form_group, wait_for_workers};
 use super::submit::send;
@@ -68,6 +68,9 @@ struct Settings {
     /// GPUs for each call.
     #[serde(default)]
     gpus: u32,
+    /// Whether slow calls run a second time.
+    #[serde(default)]
+    speculate: bool,
     /// Workers to start where no cluster runs.
     workers: u32,
 }
@@ -165,7 +168,7 @@ fn job_file(settings: &Settings) -> Result<JobFile, Failure> {
     let mut text = format!(
         "name = {}\nkind = \"map.calls\"\n{}[program]\ncommand = {}\n",
         json!(settings.name),
-        gpus(settings.gpus),
+        top_fields(settings.gpus, settings.speculate, None),
         json!(settings.command)
     );
     for (name, value) in &settings.program {

@@ -520,8 +520,8 @@ impl CoordinatorCore {
                 let message = format!("job {:?} {shortage}", submission.name);
                 return self.reply_error(ticket, ErrorCode::Invalid, message);
             }
-            let owner = labels.get(OWNER_LABEL);
-            if let Err(message) = scheduler.check_room(owner, &submission.driver) {
+            let owner = labels.get(OWNER_LABEL).map(String::as_str);
+            if let Err(message) = scheduler.check_memory(owner) {
                 return self.reply_error(ticket, ErrorCode::Busy, message);
             }
         }
@@ -571,6 +571,11 @@ impl CoordinatorCore {
         {
             // Anybody may ask: that must not fill the log.
             self.reply_error(ticket, ErrorCode::Forbidden, UNKNOWN_TOKEN.to_owned());
+        } else if let Command::Tell { job, .. } = &command
+            && let Some((scheduler, job)) = self.scheduler.as_ref().zip(self.state.jobs().get(job))
+            && let Err(message) = scheduler.check_memory(job.owner())
+        {
+            self.reply_error(ticket, ErrorCode::Busy, message);
         } else if let Some(reason) = refuses {
             let message = format!("the coordinator only reads: {reason}");
             self.reply_error(ticket, ErrorCode::ReadOnly, message);

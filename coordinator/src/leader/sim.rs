@@ -10,7 +10,7 @@ use crate::consensus::Committed;
 use crate::leader::Answer;
 use crate::scheduler::{ConnectionId, Now, Reason};
 use crate::state::{Command, Outcome, State, Submission};
-use evoring_protocol::client::{JobView, OWNER_LABEL, PRIORITY_LABEL, VERIFY_LABEL};
+use evoring_protocol::client::{JobView, OWNER_LABEL};
 use evoring_protocol::event::EventKind;
 use evoring_protocol::work::{Checkpoint, FailureCause, ItemOutcome, Progress, WorkError};
 use evoring_protocol::worker::{Ran, RankEvent, WorkerCommand, WorkerReport};
@@ -538,7 +538,7 @@ impl Sim {
         self.try_submit_for(None, text, refuse_unless_fits)
     }
 
-    fn try_submit_for(
+    pub fn try_submit_for(
         &mut self,
         owner: Option<&str>,
         text: &str,
@@ -555,11 +555,7 @@ impl Sim {
             driver: spec.driver,
         });
         let owner = owner.map(|owner| (OWNER_LABEL.to_owned(), owner.to_owned()));
-        let priority = spec.priority.to_string();
-        let priority = (spec.priority != 0).then(|| (PRIORITY_LABEL.to_owned(), priority));
-        let verify =
-            (spec.verify > 0.0).then(|| (VERIFY_LABEL.to_owned(), spec.verify.to_string()));
-        let labels = owner.into_iter().chain(priority).chain(verify).collect();
+        let labels = owner.into_iter().chain(spec.labels).collect();
         self.feed(Event::Submit {
             ticket,
             submission,

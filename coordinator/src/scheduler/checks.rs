@@ -4,8 +4,9 @@
 
 use super::maps::MapWork;
 use super::shares::Waiting;
-use super::{Context, Scheduler};
+use super::{Action, Context, Exclusion, Scheduler};
 use crate::state::Command;
+use evoring_jobs::kinds::program::Answer;
 use evoring_jobs::random::{Purpose, Stream};
 #[cfg(evoring_injected_bugs)]
 use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
@@ -23,7 +24,7 @@ pub(super) struct Checks {
     share: f64,
     /// Results of items that wait for another one, and whose they are.
     opinions: BTreeMap<ItemIndex, Vec<(WorkerId, Vec<u8>)>>,
-    /// Who answered which items.
+    /// Whose results of which items counted without a comparison.
     answered: BTreeMap<WorkerId, Vec<ItemIndex>>,
 }
 
@@ -37,6 +38,14 @@ impl Checks {
         }
     }
 
+    /// Drops the votes of a worker that is wrong; gives the items for which its result has counted.
+    fn forget(&mut self, worker: &WorkerId) -> Option<Vec<ItemIndex>> {
+        for opinions in self.opinions.values_mut() {
+            opinions.retain(|(other, _)| other != worker);
+        }
+        self.answered.remove(worker)
+    }
+
     /// Whether some items wait for another worker.
     pub(super) fn is_waiting(&self) -> bool {
         !self.opinions.is_empty()
@@ -47,6 +56,19 @@ impl Checks {
         let opinions = self.opinions.get(&item).into_iter().flatten();
         opinions.map(|(worker, _)| worker)
     }
+}
+
+/// A number from 0 to 1 that decides whether an item is compared.
+fn draw(context: Context<'_>, lease: &Lease, index: ItemIndex) -> f64 {
+    // A worker that could foresee it would answer these alone rightly.
+    let secret = context
+        .state
+        .lease_key()
+        .map_or([0; 8], |key| std::array::from_fn(|byte| key[byte]));
+    let seed = u64::from_le_bytes(secret) ^ lease.job.0;
+    let demand = u64::from(lease.demand.0);
+    let mut chance = Stream::new(seed, Purpose::Verification, demand, index.0.into());
+    chance.uniform()
 }
 
 impl Scheduler {
@@ -64,24 +86,22 @@ impl Scheduler {
             return Some(result);
         }
         let can_compare = self.has_another(context, key, std::slice::from_ref(&lease.worker));
+        if self.exclusion(lease.job, &lease.worker) == Some(Exclusion::Wrong) {
+            // It was computing this when it was found out.
+            self.run_again(key, index);
+            return None;
+        }
         let map = self.maps.get_mut(&key)?;
         let checks = map.checks.as_mut()?;
+        if map.is_program && Answer::is_timeout(&result) {
+            // That says nothing about the value.
+            let mut earlier = checks.opinions.remove(&index).into_iter().flatten();
+            return Some(earlier.next().map_or(result, |(_, first)| first));
+        }
         let worker = lease.worker.clone();
-        checks
-            .answered
-            .entry(worker.clone())
-            .or_default()
-            .push(index);
         let Some(opinions) = checks.opinions.get_mut(&index) else {
-            // A worker that could foresee it would answer these alone rightly.
-            let secret = context
-                .state
-                .lease_key()
-                .map_or([0; 8], |key| std::array::from_fn(|byte| key[byte]));
-            let seed = u64::from_le_bytes(secret) ^ lease.job.0;
-            let demand = u64::from(lease.demand.0);
-            let mut chance = Stream::new(seed, Purpose::Verification, demand, index.0.into());
-            if !can_compare || chance.uniform() >= checks.share {
+            if !can_compare || draw(context, lease, index) >= checks.share {
+                checks.answered.entry(worker).or_default().push(index);
                 return Some(result);
             }
             checks.opinions.insert(index, vec![(worker, result)]);
@@ -99,16 +119,7 @@ impl Scheduler {
             };
             #[cfg(evoring_injected_bugs)]
             let wrong = wrong.chain(blamed);
-            let is_program = map.is_program;
-            for (worker, _) in wrong {
-                // A program may look where it runs, and somebody else's jobs must not suffer from that.
-                match is_program {
-                    true => {
-                        tracing::warn!(job = %key.0, item = %index, %worker, "a program answers otherwise here than on two other workers: theirs counts")
-                    }
-                    false => self.distrust(worker),
-                }
-            }
+            wrong.for_each(|(worker, _)| self.outvoted(key, worker));
             return Some(result);
         }
         // Saying the same again makes nobody right.
@@ -120,13 +131,32 @@ impl Scheduler {
             self.run_again(key, index);
             return None;
         }
-        tracing::warn!(job = %key.0, item = %index, ?heard, "results differ, and who is wrong cannot be told: the first one counts, and no more of this map are compared");
-        let checks = self.maps.get_mut(&key)?.checks.take()?;
-        let waiting = checks.opinions.into_iter();
-        // Those of other items are computed once more, where nobody does that already.
-        let first = waiting
-            .filter_map(|(item, opinions)| (item == index).then(|| opinions.into_iter().next()));
-        first.flatten().next().map(|(_, result)| result)
+        self.undecided(lease, index)
+    }
+
+    /// No two workers agree on an item, and no other one will be asked: gives the first result.
+    fn undecided(&mut self, lease: &Lease, index: ItemIndex) -> Option<Vec<u8>> {
+        let map = self.maps.get_mut(&(lease.job, lease.demand))?;
+        let opinions = map.checks.as_mut()?.opinions.remove(&index)?;
+        let workers: Vec<String> = opinions.iter().map(|(name, _)| name.to_string()).collect();
+        let advice = match workers.len() {
+            // The worker that was to compare it has left.
+            ..=1 => None,
+            2..OPINIONS => Some("a third worker could tell which is right"),
+            OPINIONS.. => {
+                map.checks = None;
+                Some("no more of this map are compared, as `verify` needs evaluations that repeat")
+            }
+        };
+        self.out.extend(advice.map(|advice| Action::Log {
+            job: lease.job,
+            worker: lease.worker.clone(),
+            lines: vec![format!(
+                "results of item {index} (counted from 0) differ on {}, and the first one counts; {advice}",
+                workers.join(", ")
+            )],
+        }));
+        opinions.into_iter().next().map(|(_, result)| result)
     }
 
     fn run_again(&mut self, key: (JobId, DemandId), index: ItemIndex) {
@@ -153,14 +183,23 @@ impl Scheduler {
         let map = self.maps.get(&key);
         class
             .zip(map)
-            .is_some_and(|(class, map)| self.another_could(class, &map.kernel, workers))
+            .is_some_and(|(class, map)| self.another_could(key.0, class, &map.kernel, workers))
+    }
+
+    /// Two workers agree on another result of a map's item than this one's.
+    fn outvoted(&mut self, key: (JobId, DemandId), worker: WorkerId) {
+        let Some(map) = self.maps.get_mut(&key).filter(|map| map.is_program) else {
+            return self.distrust(worker);
+        };
+        let unchecked = map.checks.as_mut().and_then(|it| it.forget(&worker));
+        self.program_was_wrong(key.0, worker, &unchecked.unwrap_or_default());
     }
 
     /// A worker gave a wrong result: it gets nothing more, and what it answered is computed again.
     fn distrust(&mut self, worker: WorkerId) {
         tracing::warn!(%worker, "a worker gave a wrong result, as two others say: it gets nothing more");
         let answers = self.maps.iter_mut().filter_map(|(key, map)| {
-            let items = map.checks.as_mut()?.answered.remove(&worker)?;
+            let items = map.checks.as_mut()?.forget(&worker)?;
             Some((key.0, key.1, items))
         });
         let answers = answers.collect();

@@ -3,6 +3,7 @@
 
 use super::maps::Running;
 use super::{Context, Scheduler};
+use crate::state::Job;
 use evoring_protocol::{ItemIndex, Term};
 
 /// A lease is run again once it takes this many times as long as expected: few evaluations of one kind differ by more …
@@ -19,10 +20,9 @@ impl Scheduler {
         if self.workers.idle_count() == 0 {
             return;
         }
-        let now_ms = context.now.mono_ms;
         let leases = self.leases.iter();
         let slow =
-            leases.filter(|(_, lease)| lease.copied_as.is_none() && self.is_slow(lease, now_ms));
+            leases.filter(|(_, lease)| lease.copied_as.is_none() && self.is_slow(context, lease));
         let mut slow: Vec<(u64, (Term, u64))> =
             slow.map(|(&key, lease)| (lease.granted_ms, key)).collect();
         slow.sort_unstable();
@@ -35,7 +35,8 @@ impl Scheduler {
                 continue;
             };
             let runs = |item: &ItemIndex| map.holders.get(item).map_or(0, Vec::len);
-            let open = running.open.iter().copied();
+            // The result of an earlier copy may be on its way into the log.
+            let open = running.open.difference(&map.reported).copied();
             let items: Vec<ItemIndex> = open.filter(|item| runs(item) < RUNS).collect();
             let kernel = map.kernel.clone();
             let Some(class) = self
@@ -47,29 +48,41 @@ impl Scheduler {
             let Some(map) = self.maps.get(&map_key) else {
                 continue;
             };
+            let slots = || self.usable_slots(map_key, &class, &kernel);
             // Another worker if there is one: what slows this one down would slow the copy too.
-            let place = self
-                .unreserved_slots(map_key.0, &class, &kernel)
+            let place = slots()
                 .find(|(worker, _)| {
-                    let answered = |item: &ItemIndex| self.keeps_away(map, *item, worker, &class);
+                    let answered =
+                        |item: &ItemIndex| self.keeps_away(map_key.0, map, *item, worker, &class);
                     *worker != own && !items.iter().any(answered)
                 })
-                .or_else(|| self.unreserved_slots(map_key.0, &class, &kernel).next());
+                .or_else(|| slots().next());
             if let Some(place) = place.cloned() {
                 self.grant(context, map_key, items, place, Some(key));
             }
         }
     }
 
-    fn is_slow(&self, lease: &Running, now_ms: u64) -> bool {
-        let elapsed_ms = now_ms.saturating_sub(lease.granted_ms) as f64;
-        let map = self.maps.get(&(lease.job, lease.demand));
-        if map.is_some_and(|map| map.is_program) {
+    fn is_slow(&self, context: Context<'_>, lease: &Running) -> bool {
+        let elapsed_ms = context.now.mono_ms.saturating_sub(lease.granted_ms) as f64;
+        if elapsed_ms <= SLOW_MS {
             return false;
         }
+        let map = self.maps.get(&(lease.job, lease.demand));
         let item_ms = map.and_then(|map| map.item_ms);
+        // A program may write to something that two runs of it would spoil, and may well take hours.
+        let speculates = || {
+            context
+                .state
+                .jobs()
+                .get(&lease.job)
+                .is_some_and(Job::speculates)
+        };
+        if map.is_some_and(|map| map.is_program) && !(item_ms.is_some() && speculates()) {
+            return false;
+        }
         let limit_ms = item_ms.map_or(SLOW_UNKNOWN_MS, |item_ms| {
-            (SLOW * item_ms * lease.items as f64).max(SLOW_MS)
+            SLOW * item_ms * lease.items as f64
         });
         elapsed_ms > limit_ms
     }

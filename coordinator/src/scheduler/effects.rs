@@ -24,17 +24,23 @@ impl Scheduler {
             Effect::DemandStarted { job, demand } => self.demand_started(context, *job, *demand),
             Effect::DemandEnded { job, demand } => self.demand_ended(*job, *demand),
             Effect::ItemsRecorded { job, demand, items } => {
+                self.count_items(context, (*job, *demand), items);
                 self.items_recorded(*job, *demand, items)
             }
             Effect::ItemsGivenUp { job, demand, items } => {
+                self.count_items(context, (*job, *demand), items);
                 self.give_up_items(context, *job, *demand, items);
             }
             Effect::ItemsWait { job, demand, items } => {
+                self.count_items(context, (*job, *demand), &[]);
                 if let Some(map) = self.maps.get_mut(&(*job, *demand)) {
                     for &item in items {
                         if !map.holders.contains_key(&item) {
                             map.put_back(item, context.now.mono_ms);
                         }
+                    }
+                    if !map.delayed.is_empty() {
+                        self.delaying.insert((*job, *demand));
                     }
                     let shares = &mut self.workers.shares;
                     shares.waits(Waiting::Maps, *job, *demand, 1);
@@ -62,6 +68,7 @@ impl Scheduler {
                 self.workers.shares.job_ended(*job);
                 self.classes_proposed.remove(job);
                 self.item_times.remove(job);
+                self.exclusions.remove(job);
             }
             Effect::PriorityChanged { job } => {
                 if let Some(known) = context
@@ -128,6 +135,7 @@ impl Scheduler {
                     ..work
                 };
                 self.maps.insert((job, demand), work);
+                self.count_items(context, (job, demand), &[]);
                 let shares = &mut self.workers.shares;
                 shares.waits(Waiting::Maps, job, demand, 1);
             }
@@ -144,6 +152,9 @@ impl Scheduler {
     }
 
     fn demand_ended(&mut self, job: JobId, demand: DemandId) {
+        if let Some(map) = self.maps.get(&(job, demand)) {
+            self.workers.shares.resize(job, map.size.bytes, 0);
+        }
         let map = self.maps.get(&(job, demand));
         let holders = map
             .into_iter()

@@ -52,6 +52,11 @@ impl Scheduler {
         }
         reasons.extend(self.quarantined(now));
         reasons.extend(self.set_aside(now));
+        let excluded = self.exclusions_of(id);
+        let excluded: Vec<_> = excluded
+            .map(|(name, cause)| (name.clone(), cause))
+            .collect();
+        reasons.extend((!excluded.is_empty()).then_some(Reason::Excluded(excluded)));
         let distrusted = context.state.distrusted();
         if !distrusted.is_empty() {
             reasons.push(Reason::Distrusted(distrusted.iter().cloned().collect()));
@@ -96,6 +101,9 @@ impl Scheduler {
                 let host = hosts.entry((&worker.host, &worker.numerics));
                 let (slots, is_linked) = host.or_insert((0, true));
                 *slots += worker.slots.len() as u32;
+                if *slots >= needed {
+                    return None;
+                }
                 *is_linked &= worker.listens.is_some();
             }
         }

@@ -483,11 +483,10 @@ impl Scheduler {
                 }
             }
         }
-        let hosts = by_host.into_iter().flatten();
-        let mut hosts: Hosts<'a> = hosts.map(|host| (host.name, host)).collect();
-        for (host, gangs) in &self.reserved {
-            let reserved: u32 = gangs.iter().map(|reserved| reserved.slots).sum();
-            if let Some(slots) = hosts.get_mut(host.as_str()) {
+        let mut hosts: Hosts<'a> = by_host.into_iter().flatten().collect();
+        for slots in &mut hosts {
+            if let Some(gangs) = self.reserved.get(slots.name) {
+                let reserved: u32 = gangs.iter().map(|reserved| reserved.slots).sum();
                 slots.usable = slots.usable.saturating_sub(reserved);
                 let left = slots.idle.len().saturating_sub(reserved as usize);
                 slots.idle.truncate(left);
@@ -744,7 +743,8 @@ impl Scheduler {
         for member in gang.roster.iter().flat_map(|roster| &roster.members) {
             let worker = self.workers.by_name(&member.worker);
             let worker = worker.filter(|worker| worker.is_open());
-            let host = worker.and_then(|worker| hosts.get_mut(worker.host.as_str()));
+            let host =
+                worker.and_then(|worker| hosts.iter_mut().find(|host| host.name == worker.host));
             if let Some(host) = host.filter(|_| !work.failed_on.contains(&member.worker)) {
                 host.usable += 1;
                 host.idle.push((&member.worker, member.slot));

@@ -1,6 +1,7 @@
 //! Items go to slots in batches, and what is lost comes back.
 
 use super::checks::Checks;
+use super::memory::MapSize;
 use super::shares::{Passed, Waiting};
 use super::{Context, Now, Scheduler, SlotState, gpu_need, mac};
 use crate::state::{Command, ItemReport};
@@ -74,8 +75,10 @@ pub(super) struct MapWork {
     pub largest_ms: f64,
     /// Results that are compared, if the job wants that.
     pub checks: Option<Checks>,
-    /// Its items are programs of users: they take as long as they take, and never run twice at once.
+    /// Its items are programs of users: they take as long as they take, and run twice at once only if the job says so.
     pub is_program: bool,
+    /// What it takes of the coordinators' memory.
+    pub size: MapSize,
 }
 
 /// A lease that some slot runs.
@@ -121,6 +124,7 @@ impl MapWork {
             largest_ms: 0.0,
             checks: None,
             is_program: false,
+            size: MapSize::default(),
         }
     }
 }
@@ -337,7 +341,7 @@ impl Scheduler {
         }
         // Slots of workers on which all that is pending has failed are passed over.
         let mut passed = 0;
-        while let Some(place) = self.unreserved_slot(key.0, &class, &kernel, passed) {
+        while let Some(place) = self.usable_slot(key, &class, &kernel, passed) {
             if self.grant_pending(context, key, &class, place) {
                 return true;
             }
@@ -384,7 +388,10 @@ impl Scheduler {
             };
             let class = class.or_else(next)?.clone();
             let is_waiting = !map.pending.is_empty() && map.failed.is_empty();
-            let has_slot = || self.unreserved_slot(job, &class, &map.kernel, 0).is_some();
+            let has_slot = || {
+                self.usable_slot((job, demand), &class, &map.kernel, 0)
+                    .is_some()
+            };
             (is_waiting && has_slot()).then_some((job, class))
         };
         let (shares, mut passed) = (&self.workers.shares, Passed::default());
@@ -407,10 +414,11 @@ impl Scheduler {
         kept.map(|gang| gang.slots as usize).sum()
     }
 
-    /// Idle slots of the class that can run the kernel and that no waiting gang needs first.
-    pub(super) fn unreserved_slots(
+    /// Idle slots of the class that can run the kernel and that no waiting gang needs first, but for those of workers
+    /// that the map avoids.
+    pub(super) fn usable_slots(
         &self,
-        job: JobId,
+        (job, demand): (JobId, DemandId),
         class: &NumericsClass,
         kernel: &KernelName,
     ) -> impl Iterator<Item = &Place> {
@@ -422,19 +430,20 @@ impl Scheduler {
                 .rev()
                 .take(slots.len().saturating_sub(reserved))
         });
-        slots.filter(|(worker, _)| self.workers.runs(worker, kernel))
+        let avoided = self.avoided_now((job, demand), class);
+        slots.filter(move |(worker, _)| {
+            !avoided.contains(worker) && self.workers.runs(worker, kernel)
+        })
     }
 
-    fn unreserved_slot(
+    fn usable_slot(
         &self,
-        job: JobId,
+        key: (JobId, DemandId),
         class: &NumericsClass,
         kernel: &KernelName,
         passed: usize,
     ) -> Option<Place> {
-        self.unreserved_slots(job, class, kernel)
-            .nth(passed)
-            .cloned()
+        self.usable_slots(key, class, kernel).nth(passed).cloned()
     }
 
     fn unreserved_count(&self, job: JobId, class: &NumericsClass) -> usize {
@@ -480,7 +489,7 @@ impl Scheduler {
             }
             if map.attempt(item).is_none() {
                 done.push(item);
-            } else if !self.keeps_away(work, item, &place.0, class) {
+            } else if !self.keeps_away(key.0, work, item, &place.0, class) {
                 bytes += size;
                 items.push(item);
             }
@@ -618,16 +627,21 @@ impl Scheduler {
         if results > 0 && failed == 0 {
             let item_ms = (elapsed_ms / results as f64).max(0.001);
             map.largest_ms = map.largest_ms.max(item_ms);
-            if let Some(usual_ms) = map.item_ms.filter(|_| !map.is_program) {
-                let (worker, times) = (&running.worker, item_ms / usual_ms);
-                self.workers.took(worker, times, now_ms);
-            }
+            let pace = map.item_ms.map(|usual_ms| item_ms / usual_ms);
             let learnt = map.item_ms.map_or(item_ms, |old| {
                 old + NEWEST * (item_ms.min(OUTLIER * old) - old)
             });
             map.item_ms = Some(learnt);
             let times = self.item_times.entry(running.job).or_default();
             times.insert(map.kernel.clone(), learnt);
+            match pace {
+                Some(times) if map.is_program => {
+                    let (job, worker) = (running.job, running.worker.clone());
+                    self.program_took(job, &worker, times, now_ms);
+                }
+                Some(times) => self.workers.took(&running.worker, times, now_ms),
+                None => {}
+            }
         }
     }
 }

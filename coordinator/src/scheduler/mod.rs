@@ -19,15 +19,18 @@
 //! - `SCHED-9`: an owner that waits with less than its share gets back what others use beyond theirs; a gang has time
 //!   to save its state before.
 //! - `SCHED-10`: of jobs that want it a share of the results is compared with another worker's before it counts.
+//! - `SCHED-11`: what a user's program does sets a worker aside for that job, never for others.
 
 mod checks;
 mod copies;
 mod effects;
 mod estimate;
+mod exclusions;
 mod explain;
 mod gangs;
 mod mac;
 mod maps;
+mod memory;
 mod placement;
 mod preemption;
 mod reasons;
@@ -38,6 +41,7 @@ mod table;
 mod view;
 mod workers;
 
+pub use exclusions::Exclusion;
 pub use reasons::{DemandName, Reason, Shortage, WAITS_FOR};
 pub use table::{Failures, SlotState, Worker};
 
@@ -48,6 +52,7 @@ use evoring_protocol::numerics::GpuNeed;
 use evoring_protocol::work::{KernelName, Member};
 use evoring_protocol::worker::{Hello, RECONNECT_MS, ROUND_MS, WorkerCommand, WorkerReport};
 use evoring_protocol::{DemandId, JobId, RosterNumber, Term, WorkerId};
+use exclusions::Exclusions;
 use gangs::{GangWork, Reserved};
 use maps::{MapWork, Running};
 use shares::{Passed, Waiting};
@@ -68,7 +73,7 @@ pub const TICK_MS: u64 = 50;
 const LATE_TICK_MS: u64 = HEARTBEAT_MS;
 
 /// Names one connection of one worker; never used again.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionId(pub u64);
 
 /// The time of an event.
@@ -176,10 +181,14 @@ pub struct Scheduler {
     next_lease: u64,
     workers: Workers,
     maps: BTreeMap<(JobId, DemandId), MapWork>,
+    /// Maps with items that wait for the end of a delay.
+    delaying: BTreeSet<(JobId, DemandId)>,
     gangs: BTreeMap<(JobId, DemandId), GangWork>,
     leases: BTreeMap<(Term, u64), Running>,
     /// Measured time of one item, by job and kernel.
     item_times: BTreeMap<JobId, BTreeMap<KernelName, f64>>,
+    /// What the programs of jobs have shown of workers.
+    exclusions: BTreeMap<JobId, Exclusions>,
     /// Jobs whose class is proposed.
     classes_proposed: BTreeSet<JobId>,
     /// Slots of a host that wait for gangs: maps whose turn is later keep away from as many idle ones.
@@ -212,9 +221,11 @@ impl Scheduler {
             next_lease: 1,
             workers: Workers::default(),
             maps: BTreeMap::new(),
+            delaying: BTreeSet::new(),
             gangs: BTreeMap::new(),
             leases: BTreeMap::new(),
             item_times: BTreeMap::new(),
+            exclusions: BTreeMap::new(),
             classes_proposed: BTreeSet::new(),
             reserved: BTreeMap::new(),
             reclaimed_ms: 0,
@@ -279,12 +290,16 @@ impl Scheduler {
             self.disconnected(context, connection, &reason);
         }
         self.workers.end_waits(now_ms);
-        for (&(job, demand), map) in &mut self.maps {
+        self.delaying.retain(|&(job, demand)| {
+            let Some(map) = self.maps.get_mut(&(job, demand)) else {
+                return false;
+            };
             if map.end_delays(now_ms) {
                 let shares = &mut self.workers.shares;
                 shares.waits(Waiting::Maps, job, demand, 1);
             }
-        }
+            !map.delayed.is_empty()
+        });
         let slots = self.workers.slot_count();
         let quotas = context.state.owners().quotas();
         self.workers.shares.settle(slots, quotas);

@@ -4,7 +4,6 @@ use crate::state::GangState;
 use evoring_protocol::work::Member;
 use evoring_protocol::{SlotIndex, WorkerId};
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
 /// A gang that could have more slots soon (they run short leases) waits this long for them, unless it was
 /// interrupted.
@@ -13,8 +12,8 @@ pub(super) const SETTLE_MS: u64 = 1_000;
 /// stand idle until there are enough.
 pub(super) const STARVED_MS: u64 = 60_000;
 
-/// Slots of a class, by the names of hosts.
-pub(super) type Hosts<'a> = BTreeMap<&'a str, HostSlots<'a>>;
+/// Slots of a class, host by host.
+pub(super) type Hosts<'a> = Vec<HostSlots<'a>>;
 
 /// Slots of one host and class.
 #[derive(Debug, Default)]
@@ -46,7 +45,7 @@ struct Place<'a>(&'a [Host<'a>]);
 
 impl<'a> Places<'a> {
     fn new(hosts: &'a Hosts<'a>) -> Self {
-        let hosts: Vec<Host<'a>> = hosts.iter().map(|(name, slots)| (*name, slots)).collect();
+        let hosts: Vec<Host<'a>> = hosts.iter().map(|slots| (slots.name, slots)).collect();
         let linked = hosts.iter().filter(|(_, slots)| slots.is_linked);
         let mut linked: Vec<Host<'a>> = linked.copied().collect();
         linked.sort_by_key(|(name, slots)| (Reverse((slots.idle.len(), slots.usable)), *name));
@@ -115,7 +114,7 @@ pub(super) fn placement(
     let places = Places::new(hosts);
     let best = places.all().max_by_key(|place| {
         let usable = place.usable().min(most);
-        (usable, Reverse(place.0.len()), place.idle())
+        (usable, Reverse(place.0.len()), place.idle(), place.0[0].0)
     });
     let Some(place) = best.filter(|place| place.usable() >= gang.min) else {
         // Gangs that need fewer slots would take each one that becomes free, for ever.

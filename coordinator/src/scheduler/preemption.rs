@@ -8,7 +8,7 @@ use evoring_protocol::event::RosterEnd;
 #[cfg(evoring_injected_bugs)]
 use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
 use evoring_protocol::numerics::NumericsClass;
-use evoring_protocol::work::FailureCause;
+use evoring_protocol::work::{FailureCause, Member};
 use evoring_protocol::worker::WorkerCommand;
 use evoring_protocol::{DemandId, JobId, Step, Term};
 use std::cmp::Reverse;
@@ -149,7 +149,9 @@ impl Scheduler {
             let excess = shares.excess_of(job);
             let roster = context.state.demand(job, demand)?.gang()?.roster.as_ref()?;
             let worker = self.workers.by_name(&roster.members.first()?.worker)?;
-            let is_of_use = is_of_use(context, for_job, &worker.numerics);
+            let is_wanted = |member: &Member| self.exclusion(for_job, &member.worker).is_none();
+            let is_of_use = is_of_use(context, for_job, &worker.numerics)
+                && roster.members.iter().any(is_wanted);
             let is_spare = roster.members.len() as u32 <= excess;
             let may_leave = is_spare || has_little || self.can_go_on_smaller(context, job, demand);
             let leaves = excess > 0 && is_of_use && may_leave;
@@ -176,6 +178,7 @@ impl Scheduler {
             .filter(|(_, lease)| {
                 let worker = self.workers.by_name(&lease.worker);
                 worker.is_some_and(|worker| is_of_use(context, for_job, &worker.numerics))
+                    && self.exclusion(for_job, &lease.worker).is_none()
             })
             .map(|(key, lease)| (Reverse(lease.granted_ms), *key, lease.job))
             .collect();

@@ -1,5 +1,6 @@
 //! Why a job waits: values to compare, and sentences for people.
 
+use super::Exclusion;
 use super::GRACE_MS;
 use super::table::FAILURES_IN_ROW;
 use crate::state::DemandState;
@@ -41,6 +42,8 @@ pub enum Reason {
     Slow(Vec<(WorkerId, f64, u64)>),
     /// These workers gave wrong results.
     Distrusted(Vec<WorkerId>),
+    /// These workers are set aside for this job alone.
+    Excluded(Vec<(WorkerId, Exclusion)>),
     /// Other workers did not reach these, where they listen: no gang spans them for so many more milliseconds.
     Unreached(Vec<(WorkerId, SocketAddr, u64)>),
     /// Workers whose results would differ from those that the job has.
@@ -243,6 +246,11 @@ impl Display for Reason {
                 f,
                 "not used any more, because results from there were wrong, as two other workers said: {}; check their memory, then `evoring drain WORKER --undo`",
                 list(workers, ToString::to_string)
+            ),
+            Self::Excluded(workers) => write!(
+                f,
+                "set aside for this job: {}",
+                list(workers, |(name, cause)| format!("{name} ({cause})"))
             ),
             Self::Unreached(workers) => write!(
                 f,

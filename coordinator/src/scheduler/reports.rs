@@ -4,6 +4,7 @@ use super::retries::delay_ms;
 use super::workers::is_current;
 use super::{Action, ConnectionId, Context, Scheduler, SlotState, mac};
 use crate::state::{Command, ItemReport};
+use evoring_jobs::kinds::program;
 use evoring_protocol::event::EventKind;
 #[cfg(evoring_injected_bugs)]
 use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
@@ -305,6 +306,11 @@ impl Scheduler {
                 let result = self.checked(context, lease, index, result)?;
                 let work = self.maps.get_mut(&(lease.job, lease.demand))?;
                 work.reported.insert(index);
+                if work.is_program {
+                    let failed_on = work.failed.get(&index).map(|item| item.workers.clone());
+                    let (failed_on, now_ms) = (failed_on.unwrap_or_default(), context.now.mono_ms);
+                    self.program_succeeded(lease.job, &lease.worker, failed_on, now_ms);
+                }
                 return Some(ItemReport {
                     index,
                     attempt,
@@ -483,7 +489,10 @@ impl Scheduler {
         };
         gang.blamed = held.roster;
         gang.delay(context.now.mono_ms + delay_ms(failures + 1));
-        self.workers.failed(name, context.now.mono_ms);
+        // SCHED-11
+        if state.is_none_or(|state| state.call().kernel != program::TRAIN) {
+            self.workers.failed(name, context.now.mono_ms);
+        }
         true
     }
 

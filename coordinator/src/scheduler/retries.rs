@@ -1,10 +1,10 @@
 //! What failed is not tried again at once, nor where it failed (`SCHED-7`).
 
 use super::maps::MapWork;
-use super::{Scheduler, SlotState};
+use super::{Exclusion, Scheduler, SlotState};
 use evoring_protocol::numerics::NumericsClass;
 use evoring_protocol::work::KernelName;
-use evoring_protocol::{ItemIndex, WorkerId};
+use evoring_protocol::{ItemIndex, JobId, WorkerId};
 
 /// What failed once waits this long; twice as long after each further failure.
 const DELAY_MS: u64 = 100;
@@ -76,6 +76,7 @@ impl Scheduler {
     /// Whether an item that failed on this worker waits for another one.
     pub(super) fn keeps_away(
         &self,
+        job: JobId,
         map: &MapWork,
         item: ItemIndex,
         worker: &WorkerId,
@@ -85,13 +86,14 @@ impl Scheduler {
         let failed = failed.flat_map(|failed| &failed.workers);
         let heard = map.checks.iter().flat_map(|checks| checks.heard(item));
         let avoided: Vec<WorkerId> = failed.chain(heard).cloned().collect();
-        avoided.contains(worker) && self.another_could(class, &map.kernel, &avoided)
+        avoided.contains(worker) && self.another_could(job, class, &map.kernel, &avoided)
     }
 
     /// Whether a worker that is none of these runs such items now or soon: not one that gangs hold,
-    /// they may run for hours.
+    /// they may run for hours, nor one on which the job's program fails or is wrong.
     pub(super) fn another_could(
         &self,
+        job: JobId,
         class: &NumericsClass,
         kernel: &KernelName,
         workers: &[WorkerId],
@@ -104,6 +106,7 @@ impl Scheduler {
                 && worker.kernels.contains(kernel)
                 && worker.is_open()
                 && !workers.contains(name)
+                && matches!(self.exclusion(job, name), None | Some(Exclusion::Slow(_)))
                 && worker.slots.iter().any(|slot| !is_held(&slot.state))
         })
     }

@@ -4,20 +4,16 @@
 //! An owner is entitled to its quota. Owners without one share equally what the quotas of the others leave, as far as
 //! these have active jobs. What an owner does not use the others borrow.
 
+use super::memory::driver_bytes;
 use crate::state::Job;
 use evoring_protocol::client::OwnerView;
 use evoring_protocol::{DemandId, JobId};
-use postcard::ser_flavors::Size;
-use serde::Serialize;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
 /// So many gangs of one owner are looked at that can have no slots, in one look at all.
 const IN_VAIN: usize = 24;
-
-/// Bytes that active jobs may have when they begin: a job file of a megabyte is little, thousands are not.
-const ACTIVE_BYTES: u64 = 1 << 30;
 
 /// Owners, their jobs, and the slots of both.
 #[derive(Debug, Default)]
@@ -54,15 +50,9 @@ struct JobShare {
     account: usize,
     priority: i32,
     slots: u32,
-    /// Encoded, when this leader met it.
+    /// Of the coordinators' memory.
     bytes: u64,
     is_active: bool,
-}
-
-/// Bytes that something takes in the replicated state, nearly.
-fn encoded_bytes(what: &impl Serialize) -> u64 {
-    let bytes = postcard::serialize_with_flavor(what, Size::default());
-    bytes.map_or(0, |bytes| bytes as u64)
 }
 
 /// When a job's turn is.
@@ -189,7 +179,7 @@ impl Shares {
                 ..Account::default()
             });
         }
-        let bytes = encoded_bytes(&job.phase);
+        let bytes = driver_bytes(job);
         self.accounts[account].active_jobs += 1;
         self.accounts[account].bytes += bytes;
         let share = JobShare {
@@ -222,29 +212,20 @@ impl Shares {
         }
     }
 
-    /// Whether an owner may have one more job: it leaves as much room to all others as its jobs take.
-    ///
-    /// # Errors
-    /// What the owner is told if not.
-    pub(super) fn check_room(
-        &self,
-        owner: Option<&String>,
-        job: &impl Serialize,
-    ) -> Result<(), String> {
-        let bytes = encoded_bytes(job);
-        let all: u64 = self.accounts.iter().map(|account| account.bytes).sum();
-        let account = self.by_owner.get(&owner.cloned());
-        let own = account.map_or(0, |account| self.accounts[*account].bytes);
-        let left = ACTIVE_BYTES.saturating_sub(all + bytes);
-        if own + bytes <= left {
-            return Ok(());
+    /// A part of an active job that took `before` bytes takes `after` now.
+    pub(super) fn resize(&mut self, id: JobId, before: u64, after: u64) {
+        if let Some(job) = self.jobs.get_mut(&id).filter(|job| job.is_active) {
+            for bytes in [&mut job.bytes, &mut self.accounts[job.account].bytes] {
+                *bytes = (*bytes + after).saturating_sub(before);
+            }
         }
-        let owner = owner.map_or("the operators", String::as_str);
-        Err(format!(
-            "{owner}: with this job the active ones would take {} MB of the coordinators' memory and leave {} MB to others; wait for one or cancel one, or put what is large into a file that the job names",
-            (own + bytes) >> 20,
-            left >> 20
-        ))
+    }
+
+    /// Bytes of an owner's active jobs, and of everybody's.
+    pub(super) fn bytes(&self, owner: Option<&str>) -> (u64, u64) {
+        let account = self.by_owner.get(&owner.map(str::to_owned));
+        let own = account.map_or(0, |account| self.accounts[*account].bytes);
+        (own, self.accounts.iter().map(|account| account.bytes).sum())
     }
 
     /// A slot begins to compute for a job.
@@ -469,38 +450,5 @@ impl Shares {
     pub(super) fn excess_of(&self, id: JobId) -> u32 {
         let share = self.share_of(id);
         share.map_or(0, |(_, slots, entitled)| slots.saturating_sub(entitled))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::leader::sim::Sim;
-    use crate::state::State;
-
-    /// Claim: nobody's job files take more than half of the room, and there is still some for others; what ended takes
-    /// none. Method: one large job, noted again and again for alice.
-    #[test]
-    fn large_jobs_leave_room() {
-        let mut sim = Sim::new();
-        let large = "x".repeat(900_000);
-        let text = format!(
-            "name = \"x\"\nkind = \"map.command\"\n[program]\ncommand = [\"{large}\"]\n[items]\narray = \"1-2\"\n"
-        );
-        let alice = "alice".to_owned();
-        let id = sim.submit_for(Some(&alice), &text);
-        let state: &State = sim.leader.state();
-        let job = &state.jobs()[&id];
-        let mut shares = Shares::default();
-        let mut count = 0;
-        while shares.check_room(Some(&alice), &job.phase).is_ok() {
-            count += 1;
-            shares.note_job(JobId(count), job);
-        }
-        assert!((200..700).contains(&count), "{count}");
-        let bob = "bob".to_owned();
-        assert_eq!(shares.check_room(Some(&bob), &job.phase), Ok(()));
-        (1..=count).for_each(|number| shares.job_ended(JobId(number)));
-        assert_eq!(shares.accounts[0].bytes, 0);
     }
 }

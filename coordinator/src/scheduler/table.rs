@@ -4,12 +4,15 @@ mod health;
 
 use super::ConnectionId;
 use super::shares::Shares;
+#[cfg(evoring_injected_bugs)]
+use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
 use evoring_protocol::numerics::{GpuNeed, NumericsClass};
 use evoring_protocol::work::{HeldRank, KernelName};
 use evoring_protocol::worker::Hello;
 use evoring_protocol::{DemandId, JobId, SlotIndex, Term, WorkerId};
 pub(super) use health::FAILURES_IN_ROW;
 pub use health::{Failures, Pace, Unreached};
+use indexmap::IndexMap;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 
@@ -148,8 +151,9 @@ struct Ability {
 /// All workers that this leader has seen.
 #[derive(Debug, Default)]
 pub(super) struct Workers {
-    workers: BTreeMap<WorkerId, Worker>,
-    connections: BTreeMap<ConnectionId, WorkerId>,
+    /// Sorted by name.
+    workers: IndexMap<WorkerId, Worker>,
+    connections: IndexMap<ConnectionId, WorkerId>,
     /// What workers can do; they name it by its position, as they do with hosts and classes.
     abilities: Vec<Ability>,
     classes: Vec<NumericsClass>,
@@ -234,8 +238,8 @@ impl Workers {
     pub(super) fn connect(&mut self, connection: ConnectionId, hello: &Hello, now_ms: u64) {
         self.disconnect(&hello.worker);
         let mut replaced = VecDeque::new();
-        if let Some(old) = self.workers.remove(&hello.worker) {
-            replaced = old.replaced;
+        if let Some(old) = self.workers.get_mut(&hello.worker) {
+            replaced = std::mem::take(&mut old.replaced);
             if old.incarnation != hello.incarnation {
                 replaced.truncate(REPLACED - 1);
                 replaced.push_front(old.incarnation);
@@ -266,8 +270,12 @@ impl Workers {
             unreached: Unreached::default(),
             replaced,
         };
-        self.workers.insert(hello.worker.clone(), worker);
+        self.workers.insert_sorted(hello.worker.clone(), worker);
         self.connections.insert(connection, hello.worker.clone());
+        #[cfg(evoring_injected_bugs)]
+        if is_injected(InjectedBug::OldWorkerLinked) {
+            self.listens(&hello.worker, ([10, 0, 0, 1], 7_402).into());
+        }
         for slot in 0..hello.slots {
             self.set(&hello.worker, SlotIndex(slot), SlotState::Idle);
         }
@@ -279,7 +287,7 @@ impl Workers {
             return;
         };
         if let Some(connection) = worker.connection.take() {
-            self.connections.remove(&connection);
+            self.connections.swap_remove(&connection);
             self.abilities[worker.ability].workers -= 1;
             self.hosts[worker.host_number].1 -= 1;
             self.slots -= worker.slots.len() as u32;

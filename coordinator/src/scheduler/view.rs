@@ -3,7 +3,6 @@
 use super::gangs::{GangStatus, GangWork};
 use super::{Now, Reason, Scheduler, SlotState};
 use crate::state::{Job, Phase, State};
-use evoring_jobs::kind::JobDriver;
 use evoring_protocol::client::{JobStatus, JobView, OwnerView, WorkerView};
 use evoring_protocol::limits;
 use evoring_protocol::work::Progress;
@@ -119,12 +118,9 @@ impl Scheduler {
         self.workers.shares.slots_of(id).saturating_sub(promised)
     }
 
-    /// Whether an owner may submit this job, too; what it is told if not.
-    ///
-    /// # Errors
-    /// If its active jobs would take more of the coordinators' memory than they leave to others.
-    pub fn check_room(&self, owner: Option<&String>, driver: &JobDriver) -> Result<(), String> {
-        self.workers.shares.check_room(owner, driver)
+    /// Whether this map or gang is scheduled: true of all that the state has.
+    pub fn knows(&self, job: JobId, demand: DemandId) -> bool {
+        self.maps.contains_key(&(job, demand)) || self.gangs.contains_key(&(job, demand))
     }
 
     /// Who uses how many slots.

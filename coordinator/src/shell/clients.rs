@@ -8,22 +8,20 @@ use super::event_file::EventFile;
 use super::issuer::Issuer;
 use super::job_logs::JobLogs;
 use super::leader_thread::{Inbox, Message, NodeStatus};
+use super::owner_limits::{OwnerLimits, Uploaded};
 use super::pages;
 use super::permissions::{Kind, Reach, check_role, is_leaving};
 use super::request_limits::RequestLimits;
-use super::upload_limits::{UploadLimits, Uploaded};
 use super::workers::is_kind;
 use crate::leader::{Answer, Denial, Question};
 use crate::state::{AccessCommand, Command, Outcome, OwnerCommand, Submission};
 use evoring_protocol::client::{
-    ClientReply, ClientRequest, LeaderHint, OWNER_LABEL, PRIORITY_LABEL, VERIFY_LABEL, WorkerView,
-    is_address,
+    ClientReply, ClientRequest, LeaderHint, OWNER_LABEL, WorkerView, is_address,
 };
 use evoring_protocol::codec::{CodecError, FrameKind};
 use evoring_protocol::transport::{Connection, Receiver, Role, Sender, TransportError};
 use evoring_protocol::worker::WorkerCommand;
 use evoring_protocol::{Digest, ErrorCode, JobId, RemoteError, SubmissionKey, WorkerId, limits};
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -56,7 +54,7 @@ pub(super) struct Clients {
     /// This coordinator's name.
     pub(super) name: String,
     pub(super) request_limits: RequestLimits,
-    pub(super) upload_limits: UploadLimits,
+    pub(super) owner_limits: OwnerLimits,
     pub(super) status: watch::Receiver<Arc<NodeStatus>>,
     pub(super) issuer: Issuer,
 }
@@ -310,7 +308,8 @@ impl Request {
             ClientRequest::Follow { job } => return self.follow(job).await,
             ClientRequest::Blob { digest } => return self.blob(digest).await,
             ClientRequest::Tell { job, message } => {
-                self.write(Command::Tell { job, message }).await?
+                let command = Command::Tell { job, message };
+                self.added(self.clients.inbox.write(command)).await?
             }
             ClientRequest::Listen { job, after } => return self.listen(job, after).await,
             ClientRequest::Store { digest, bytes } => self.store(digest, bytes).await?,
@@ -467,18 +466,12 @@ impl Request {
             min_ranks: spec.min_ranks,
             driver: spec.driver,
         });
-        let mut labels = BTreeMap::new();
+        let mut labels = spec.labels;
         if let Reach::Of(owner) = self.reach() {
             labels.insert(OWNER_LABEL.to_owned(), owner);
         }
-        if spec.priority != 0 {
-            labels.insert(PRIORITY_LABEL.to_owned(), spec.priority.to_string());
-        }
-        if spec.verify > 0.0 {
-            labels.insert(VERIFY_LABEL.to_owned(), spec.verify.to_string());
-        }
         let inbox = &self.clients.inbox;
-        self.written(inbox.submit(submission, labels, refuse_unless_fits))
+        self.added(inbox.submit(submission, labels, refuse_unless_fits))
             .await
     }
 
@@ -488,6 +481,18 @@ impl Request {
 
     async fn write(&self, command: Command) -> Result<ClientReply, Stop> {
         self.written(self.clients.inbox.write(command)).await
+    }
+
+    /// Waits for a write that adds work, behind others of the same owner.
+    async fn added(
+        &self,
+        outcome: impl Future<Output = Result<Outcome, Denial>>,
+    ) -> Result<ClientReply, Stop> {
+        let _permit = match self.reach() {
+            Reach::Of(owner) => self.clients.owner_limits.addition(owner).await,
+            _ => None,
+        };
+        self.written(outcome).await
     }
 
     /// Waits for a write to be durable.
@@ -543,8 +548,8 @@ impl Request {
             return Ok(ClientReply::Done);
         }
         self.count_upload(Uploaded {
-            here: 0,
-            coming: bytes,
+            received_bytes: 0,
+            announced_bytes: bytes,
         })?;
         let upload = self.clients.blobs.upload(digest, bytes).await;
         self.upload = Some(upload.map_err(internal)?);
@@ -555,12 +560,12 @@ impl Request {
     fn count_upload(&self, upload: Uploaded) -> Result<(), RemoteError> {
         let Clients {
             blobs,
-            upload_limits,
+            owner_limits,
             ..
         } = &*self.clients;
         match (self.role(), self.reach(), blobs.free_bytes()) {
             (Role::Submitter, Reach::Of(owner), Some(free)) => {
-                upload_limits.add(&owner, upload, free, Instant::now())
+                owner_limits.add(&owner, upload, free, Instant::now())
             }
             _ => Ok(()),
         }
@@ -586,8 +591,8 @@ impl Request {
         };
         let digest = upload.digest();
         self.count_upload(Uploaded {
-            here: piece.len() as u64,
-            coming: 0,
+            received_bytes: piece.len() as u64,
+            announced_bytes: 0,
         })?;
         let rest = upload.add(piece).await;
         self.upload = rest.map_err(|error| refused(format!("{error:#}")))?;

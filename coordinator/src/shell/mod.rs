@@ -24,6 +24,7 @@ mod log_limit;
 mod log_writer;
 mod member_file;
 mod metrics;
+mod owner_limits;
 mod pages;
 mod peers;
 mod permissions;
@@ -36,7 +37,6 @@ mod settings;
 mod targets;
 mod timed_disk;
 mod unused_blobs;
-mod upload_limits;
 mod workers;
 
 pub use settings::Settings;

@@ -5,11 +5,11 @@ use super::event_file::EventFile;
 use super::folder::Folder;
 use super::leader_thread::{Inbox, Message};
 use super::log_limit::LogLimit;
+use super::owner_limits::OwnerLimits;
 use super::peers::{self, PeerServer};
 use super::process_resources::ProcessResources;
 use super::request_limits::RequestLimits;
 use super::settings::Settings;
-use super::upload_limits::UploadLimits;
 use super::workers;
 use crate::leader::{Denial, Question};
 use evoring_protocol::codec::FrameKind;
@@ -69,7 +69,7 @@ impl Server {
             http: resources.http.address(),
             name: resources.identity.peer().name.clone(),
             request_limits: RequestLimits::default(),
-            upload_limits: UploadLimits::default(),
+            owner_limits: OwnerLimits::default(),
             status: peer_server.status.clone(),
             issuer: resources.issuer.clone(),
         };

@@ -5,7 +5,9 @@
 //! cluster sets, and so is its priority, which whoever may change the job changes.
 
 use super::{Effect, Job, Outcome, State};
-use evoring_protocol::client::{OWNER_LABEL, PRIORITIES, PRIORITY_LABEL, VERIFY_LABEL};
+use evoring_protocol::client::{
+    OWNER_LABEL, PRIORITIES, PRIORITY_LABEL, SPECULATE_LABEL, VERIFY_LABEL,
+};
 use evoring_protocol::limits::{QUOTAS, TOKENS};
 use evoring_protocol::{Digest, ErrorCode, JobId, Role};
 use serde::{Deserialize, Serialize};
@@ -168,6 +170,13 @@ impl Job {
         let label = self.labels.get(VERIFY_LABEL);
         let part = label.and_then(|value| verified(value));
         part.unwrap_or(0.0)
+    }
+
+    /// Whether a slow item of its program may run a second time meanwhile.
+    pub fn speculates(&self) -> bool {
+        self.labels
+            .get(SPECULATE_LABEL)
+            .is_some_and(|value| value == "true")
     }
 
     /// Of the jobs of one owner, those with a higher one come first.

@@ -21,10 +21,11 @@ pub use paths::{
 use crate::gpus::OnGpus;
 use crate::kind::{JobDriver, KindEntry};
 use crate::kinds::newest;
-use evoring_protocol::client::PRIORITIES;
+use evoring_protocol::client::{PRIORITIES, PRIORITY_LABEL, SPECULATE_LABEL, VERIFY_LABEL};
 use evoring_protocol::limits::JOB_FILE_BYTES;
 use evoring_protocol::numerics::GpuNeed;
 use reader::{Lines, Reader};
+use std::collections::BTreeMap;
 use toml_parser::lexer::{Token, TokenKind};
 
 pub use reader::Section;
@@ -57,10 +58,8 @@ pub struct JobSpec {
     pub kind: String,
     /// Fewest slots that its gangs need at once.
     pub min_ranks: u32,
-    /// Of the jobs of one owner, those with a higher one come first.
-    pub priority: i32,
-    /// Part of its evaluations that run twice, on different workers, and are compared.
-    pub verify: f64,
+    /// What it asks of the scheduler: `priority`, `verify` and `speculate`, unless they have their defaults.
+    pub labels: BTreeMap<String, String>,
     /// Its driver, before the first event.
     pub driver: JobDriver,
 }
@@ -134,8 +133,7 @@ fn job(reader: &Reader<'_>, table: &toml_edit::Table) -> Option<JobSpec> {
     let kind = top.choice_without_default("kind", &kinds)?;
     let job = (kind.read)(&mut top, name.as_deref().unwrap_or_default());
     let need = gpu_need(&mut top, kind);
-    let priority = priority(&mut top);
-    let verify = top.number("verify", 0.0, 0.0..=1.0);
+    let labels = labels(&mut top);
     top.finish();
     let (driver, min_ranks) = job?;
     let driver = match need {
@@ -146,13 +144,25 @@ fn job(reader: &Reader<'_>, table: &toml_edit::Table) -> Option<JobSpec> {
         name: name?,
         kind: kind.name.to_owned(),
         min_ranks,
-        priority,
-        verify,
+        labels,
         driver,
     })
 }
 
-/// `priority`, which jobs of all kinds have.
+/// Fields that jobs of all kinds have, and that become their labels.
+fn labels(top: &mut Section<'_>) -> BTreeMap<String, String> {
+    let priority = priority(top);
+    let verify = top.number(VERIFY_LABEL, 0.0, 0.0..=1.0);
+    let speculates = top.boolean(SPECULATE_LABEL, false);
+    let labels = [
+        (priority != 0).then(|| (PRIORITY_LABEL, priority.to_string())),
+        (verify > 0.0).then(|| (VERIFY_LABEL, verify.to_string())),
+        speculates.then(|| (SPECULATE_LABEL, speculates.to_string())),
+    ];
+    let labels = labels.into_iter().flatten();
+    labels.map(|(key, value)| (key.to_owned(), value)).collect()
+}
+
 fn priority(top: &mut Section<'_>) -> i32 {
     let Some(field) = top.field("priority") else {
         return 0;
@@ -189,18 +199,23 @@ fn gpu_need(top: &mut Section<'_>, kind: &KindEntry) -> Option<GpuNeed> {
     })
 }
 
-/// An amount of memory, as "2 GB" or "500MB".
+/// What [`parse_bytes`] expects, for messages.
+pub const EXPECTED_BYTES: &str = "text as \"500 MB\" or \"2 GB\", at least 1 MB";
+
+/// An amount of memory, as "2 GB" or "500MB", in bytes.
+pub fn parse_bytes(text: &str) -> Option<u64> {
+    let (unit, factor) = UNITS.iter().find(|(unit, _)| text.ends_with(unit))?;
+    let number: f64 = text.strip_suffix(unit)?.trim().parse().ok()?;
+    let bytes = number * factor;
+    (1e6..=1e15).contains(&bytes).then_some(bytes as u64)
+}
+
+/// A field with an amount of memory.
 pub(crate) fn bytes(section: &mut Section<'_>, name: &'static str) -> Option<u64> {
     let field = section.field(name)?;
-    let bytes = field.value.as_str().and_then(|text| {
-        let (unit, factor) = UNITS.iter().find(|(unit, _)| text.ends_with(unit))?;
-        let number: f64 = text.strip_suffix(unit)?.trim().parse().ok()?;
-        let bytes = number * factor;
-        (1e6..=1e15).contains(&bytes).then_some(bytes as u64)
-    });
+    let bytes = field.value.as_str().and_then(parse_bytes);
     if bytes.is_none() {
-        let expected = "text as \"500 MB\" or \"2 GB\", at least 1 MB";
-        section.wrong(name, field, expected);
+        section.wrong(name, field, EXPECTED_BYTES);
     }
     bytes
 }

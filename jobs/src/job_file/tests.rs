@@ -560,12 +560,13 @@ fn every_field_is_documented() {
 }
 
 /// Fields that jobs of all kinds have.
-const OF_ALL: [&str; 7] = [
+const OF_ALL: [&str; 8] = [
     "name",
     "kind",
     "seed",
     "priority",
     "verify",
+    "speculate",
     "gpus",
     "gpu_memory",
 ];

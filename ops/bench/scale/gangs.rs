@@ -19,6 +19,8 @@ const LONG_MS: u64 = 2_000;
 const RANKS: [u32; 8] = [1, 2, 4, 8, 1, 2, 16, 32];
 const LARGEST: u32 = 1_024;
 const OWNERS: u64 = 4;
+/// The rate is the median over so many rounds.
+const ROUNDS: usize = 3;
 
 struct Run {
     /// Admitted trainings, and in how many seconds.
@@ -115,11 +117,12 @@ fn largest() -> (f64, f64) {
 
 pub fn measure() -> Value {
     let (largest_s, last_s) = largest();
-    let short = run(SHORT_MS, QUEUED * 8 / 10);
+    let short = [(); ROUNDS].map(|()| run(SHORT_MS, QUEUED * 8 / 10));
+    let mut rates = short.map(|run| (run.admitted as f64 / run.seconds).round());
     let mut long = run(LONG_MS, QUEUED * 8 / 10);
     json!({
         "workers": WORKERS, "slots": WORKERS * u64::from(SLOTS), "queued": QUEUED,
-        "admitted per second": (short.admitted as f64 / short.seconds).round(),
+        "admitted per second": percentile(&mut rates, 50), "by round": rates,
         "ms from idle slots to ranks, median": percentile(&mut long.waits, 50),
         "p99": percentile(&mut long.waits, 99),
         "per second then": (long.admitted as f64 / long.seconds).round(),

@@ -19,6 +19,10 @@ mod strangers;
 
 use serde_json::{Value, json};
 
+/// As in `evoring-coordinator`.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// The most memory that this process has had, in GB.
 fn memory() -> f64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();

@@ -11,9 +11,11 @@ const PLACED: u64 = 200_000;
 const JOB: &str = "name = \"many\"\nkind = \"evolve.function\"\n[function]\nname = \"sphere\"\ndimensions = 2\n[search]\npopulation = 50\ngenerations = 0\n";
 const JOB_ITEMS: u64 = 50;
 const OWNERS: u64 = 20;
+/// Figures are medians over so many rounds, in which both queues take turns.
+const ROUNDS: usize = 5;
 
 /// Placements a second, and the median and the 99th percentile of the microseconds of one.
-fn with_queue(queued: u64) -> (f64, f64, f64) {
+fn with_queue(queued: u64) -> [f64; 3] {
     let spec = evoring_jobs::job_file::parse("job.toml", JOB).unwrap();
     let mut cluster = Cluster::new((WORKERS, 1), None, |_| Some(ITEM_MS));
     let until = |cluster: &mut Cluster, placed: u64| {
@@ -32,13 +34,18 @@ fn with_queue(queued: u64) -> (f64, f64, f64) {
     until(&mut cluster, from + PLACED);
     let placed = (cluster.placed - from) as f64;
     let [median, p99] = [50, 99].map(|part| percentile(&mut cluster.decisions, part));
-    (placed / cluster.busy, median, p99)
+    [placed / cluster.busy, median, p99]
 }
 
 pub fn measure() -> Value {
-    let (few, few_median, few_p99) = with_queue(1_000);
-    let (many, many_median, many_p99) = with_queue(1_000_000);
+    let rounds = [(); ROUNDS].map(|()| [1_000, 1_000_000].map(with_queue));
+    let medians = |queue: usize| {
+        [0, 1, 2].map(|figure| percentile(&mut rounds.map(|round| round[queue][figure]), 50))
+    };
+    let [few, few_median, few_p99] = medians(0);
+    let [many, many_median, many_p99] = medians(1);
     json!({
+        "per second, 1,000,000 queued, by round": rounds.map(|round| round[1][0].round()),
         "workers": WORKERS, "owners": OWNERS, "per second, 1,000 queued": few.round(),
         "per second, 1,000,000 queued": many.round(), "us, p99, 1,000 queued": few_p99,
         "us, p99, 1,000,000 queued": many_p99, "times": many_p99 / few_p99,

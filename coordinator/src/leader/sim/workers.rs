@@ -178,6 +178,7 @@ impl SimWorker {
             numerics: NumericsClass(self.spec.class.to_owned()),
             kernels: KERNELS
                 .into_iter()
+                .chain([evoring_jobs::kinds::program::TRAIN])
                 .filter(|kernel| kernel.to_string() != self.spec.lacks)
                 .collect(),
             metrics: None,

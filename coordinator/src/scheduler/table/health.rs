@@ -40,7 +40,7 @@ pub struct Pace {
 
 impl Pace {
     /// Notes a report; gives for how long the worker is set aside now, if it is.
-    fn took(&mut self, times: f64) -> Option<u64> {
+    pub(in crate::scheduler) fn took(&mut self, times: f64) -> Option<u64> {
         self.seen = (self.seen + 1).min(PACE_REPORTS);
         // One item that is long by itself says little.
         let times = times.min(2.0 * SLOW_WORKER);

@@ -3,15 +3,17 @@
 use super::{JOB, Sim, Spec, finish, rosters, with_ranks};
 use crate::scheduler::Reason;
 use crate::state::{Command, OwnerCommand};
-use evoring_protocol::JobId;
+use evoring_jobs::calls::encode;
+use evoring_jobs::kinds::program::{Calls, Telling};
 use evoring_protocol::client::{JobStatus, PRIORITY_LABEL};
 use evoring_protocol::event::{EventKind, RosterEnd};
+use evoring_protocol::{Digest, JobId};
 
 const ALICE: Option<&str> = Some("alice");
 const BOB: Option<&str> = Some("bob");
 
 /// A program for many items.
-fn many(items: u32) -> String {
+pub(super) fn many(items: u32) -> String {
     format!(
         "name = \"x\"\nkind = \"map.command\"\n[program]\ncommand = [\"x\"]\n[items]\narray = \"1-{items}\"\n"
     )
@@ -40,7 +42,7 @@ fn with_long_trainings() -> Sim {
     sim
 }
 
-fn quota(sim: &mut Sim, owner: &str, slots: u32) {
+pub(super) fn quota(sim: &mut Sim, owner: &str, slots: u32) {
     let (owner, slots) = (owner.to_owned(), Some(slots));
     let command = Command::Owners(OwnerCommand::SetQuota { owner, slots });
     sim.write(command).unwrap();
@@ -295,4 +297,76 @@ fn the_start_is_foreseen() {
     assert!(said.contains("in about 5 min if nothing changes"), "{said}");
     sim.write(Command::Cancel { job: first }).unwrap();
     sim.until("its turn", 2_000, |sim| sim.is_in(second, "train"));
+}
+
+// Claim (SCHED-8): an owner who comes second with a million items has half the slots within seconds; without a quota it
+// has what the other's quota leaves, and with nothing left it is told so.
+// Method: two maps of a million items on ten slots; then alice gets a quota of all slots.
+#[test]
+fn two_owners_with_a_million_items_each() {
+    let mut sim = cluster(10, 100);
+    let jobs = [ALICE, BOB].map(|owner| {
+        let job = sim.submit_for(owner, &many(1_000_000));
+        sim.advance(2_000);
+        job
+    });
+    assert_eq!(slots(&sim, jobs), [5, 5]);
+    quota(&mut sim, "alice", 10);
+    sim.advance(2_000);
+    assert_eq!(slots(&sim, jobs), [10, 0]);
+    let said = sim.explain(jobs[1])[0].to_string();
+    assert!(
+        said.contains("bob") && said.contains("evoring quota"),
+        "{said}"
+    );
+}
+
+// Claim (SCHED-9): a wall clock that jumps neither shortens a gang's notice nor lets another owner wait for longer.
+// Method: the time until bob has slots of a gang that saves nothing, with jumps of a day forth and back each second.
+#[test]
+fn a_clock_that_jumps_changes_no_notice() {
+    const DAY_MS: i64 = 86_400_000;
+    let waited = [0, DAY_MS, -DAY_MS].map(|jump_ms| {
+        let mut sim = with_long_trainings();
+        sim.now.wall_ms += 1_000 * DAY_MS as u64;
+        let text = with_ranks("8..8").replace("shards = 4", "shards = 8");
+        let training = sim.submit_for(ALICE, &text);
+        sim.until("train", 5_000, |sim| sim.view(training).slots == 8);
+        quota(&mut sim, "bob", 4);
+        let items = sim.submit_for(BOB, &many(1_000));
+        (0..100).find(|_| {
+            sim.now.wall_ms = sim.now.wall_ms.saturating_add_signed(jump_ms);
+            sim.advance(1_000);
+            sim.view(items).slots > 0
+        })
+    });
+    assert!(waited[0].is_some_and(|seconds| seconds >= 60), "{waited:?}");
+    assert_eq!(waited, [waited[0]; 3]);
+}
+
+// Claim: an owner whose work takes half of the coordinators' memory adds neither calls nor jobs, another one does; what
+// has ended takes none.
+// Method: files of calls to a command of 900 kB that no worker takes, until they are refused; then the job is cancelled.
+#[test]
+fn calls_without_end_stop_their_owner_alone() {
+    let mut sim = Sim::new();
+    let command = vec!["x".repeat(30_000); 30];
+    let text = format!("name = 'x'\nkind = 'map.calls'\n[program]\ncommand = {command:?}\n");
+    let job = sim.submit_for(ALICE, &text);
+    let refused = (1..600).find_map(|number| {
+        let message = encode(&Telling {
+            number,
+            read: 0,
+            calls: Calls::Lines(Digest::of(b"calls"), 100),
+            cancelled: Vec::new(),
+            is_last: false,
+        });
+        sim.write(Command::Tell { job, message }).err()
+    });
+    let message = refused.unwrap().message;
+    assert!(message.contains("alice take 500 MB"), "{message}");
+    assert!(sim.try_submit_for(ALICE, &many(1), false).is_err());
+    sim.submit_for(BOB, &many(1));
+    sim.write(Command::Cancel { job }).unwrap();
+    sim.submit_for(ALICE, &many(1));
 }

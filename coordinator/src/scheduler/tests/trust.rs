@@ -1,9 +1,11 @@
 //! Workers that are slow, and workers that are wrong.
 
+use super::owners::{many, quota};
 use super::{JOB, Sim, Spec, finish, name};
-use crate::scheduler::Reason;
+use crate::scheduler::{Exclusion, Reason};
 use crate::state::{AccessCommand, Command};
 use evoring_protocol::event::EventKind;
+use evoring_protocol::work::{FailureCause, WorkError};
 
 fn function(generations: u32) -> String {
     format!(
@@ -121,4 +123,133 @@ fn a_slow_worker_is_set_aside() {
         assert_eq!(is_aside(&sim), is_found);
         finish(&mut sim, job);
     }
+}
+
+/// Three workers whose items take 100 ms, and `odd`.
+fn with_odd_worker(change: impl Fn(&mut Spec)) -> Sim {
+    let mut sim = Sim::new();
+    let mut spec = Spec {
+        item_ms: 100,
+        ..Spec::default()
+    };
+    for worker in ["w0", "w1", "w2"] {
+        sim.worker(worker, spec.clone());
+    }
+    change(&mut spec);
+    sim.worker("odd", spec);
+    sim
+}
+
+// Claim (SCHED-11): a worker on which alone a program fails, answers wrongly or is slow is named and gets none of the
+// job's last items; the next job uses it.
+// Method: one such worker among four, for each cause.
+#[test]
+fn programs_set_workers_aside_for_their_job() {
+    for cause in [Exclusion::Fails, Exclusion::Wrong, Exclusion::Slow(0.0)] {
+        let mut sim = with_odd_worker(|spec| match cause {
+            Exclusion::Fails => {
+                let (message, cause) = ("no numpy".to_owned(), FailureCause::Failed);
+                spec.item_error = Some(WorkError { message, cause });
+            }
+            Exclusion::Wrong => spec.lies = true,
+            Exclusion::Slow(_) => spec.item_ms = 450,
+        });
+        let share = u8::from(cause == Exclusion::Wrong);
+        let job = sim.submit(&format!("verify = {share}\n{}", many(500)));
+        let is_it = |reason: &Reason| match reason {
+            Reason::Excluded(all) => matches!(&all[..], [(worker, found)]
+                if *worker == name("odd") && std::mem::discriminant(found) == std::mem::discriminant(&cause)),
+            _ => false,
+        };
+        sim.until("it is named", 14_000, |sim| {
+            sim.explain(job).iter().any(is_it)
+        });
+        let leases = |sim: &Sim| {
+            sim.count(|kind| matches!(kind, EventKind::LeaseGranted { worker, .. } if *worker == name("odd")))
+        };
+        sim.until("the last items", 60_000, |sim| {
+            sim.view(job).evaluated >= 487
+        });
+        let before = leases(&sim);
+        finish(&mut sim, job);
+        assert_eq!(leases(&sim), before, "{cause:?}");
+        sim.submit(&many(100));
+        sim.until("the next job uses it", 1_000, |sim| leases(sim) > before);
+    }
+}
+
+// Claim: a slow item of a program runs a second time if its job says `speculate`, and never otherwise.
+// Method: twelve items, one of them on a worker that takes an hour.
+#[test]
+fn programs_run_twice_on_request() {
+    for speculates in [false, true] {
+        let mut sim = with_odd_worker(|spec| spec.item_ms = 3_600_000);
+        let job = sim.submit(&format!("speculate = {speculates}\n{}", many(12)));
+        sim.advance(3_000);
+        let copies =
+            sim.count(|kind| matches!(kind, EventKind::LeaseGranted { is_copy: true, .. }));
+        assert_eq!(
+            (sim.ended(job), copies),
+            (speculates, usize::from(speculates))
+        );
+    }
+}
+
+// Claim: results that differ while only two workers are there do not end the comparisons.
+// Method: a worker that lies beside an honest one; a third one comes later.
+#[test]
+fn a_late_third_worker_decides() {
+    let mut sim = Sim::new();
+    sim.worker("w0", Spec::default());
+    sim.worker(
+        "odd",
+        Spec {
+            lies: true,
+            ..Spec::default()
+        },
+    );
+    let job = sim.submit(&format!(
+        "verify = 1\n{}asynchronous = true\n",
+        function(100)
+    ));
+    sim.until("some results", 10_000, |sim| sim.view(job).evaluated > 10);
+    sim.worker("w1", Spec::default());
+    sim.until("it is found", 10_000, |sim| {
+        sim.leader.state().distrusted().contains(&name("odd"))
+    });
+}
+
+// Claim (SCHED-11): nobody's work is stopped for a job on a worker that this job would not use.
+// Method: bob, who is entitled to all slots, has found a wrong worker; alice runs an item of an hour there.
+#[test]
+fn nobody_leaves_an_excluded_worker() {
+    let mut sim = with_odd_worker(|spec| spec.lies = true);
+    quota(&mut sim, "bob", 4);
+    sim.submit_for(Some("bob"), &format!("verify = 1\n{}", many(5_000)));
+    sim.advance(3_000);
+    sim.kill("odd", true);
+    sim.worker(
+        "odd",
+        Spec {
+            item_ms: 3_600_000,
+            ..Spec::default()
+        },
+    );
+    let job = sim.submit_for(Some("alice"), &many(1));
+    sim.advance(30_000);
+    assert_eq!((sim.view(job).slots, sim.view(job).retries), (1, 0));
+}
+
+// Claim (SCHED-11): a training's program that fails counts against no worker. Method: its rank fails once.
+#[test]
+fn failing_trainings_harm_no_worker() {
+    let mut sim = Sim::new();
+    sim.worker("w0", Spec::default());
+    sim.submit("name = \"x\"\nkind = \"train.command\"\n[program]\ncommand = [\"false\"]\n");
+    sim.until("its rank", 5_000, |sim| sim.running("w0", 0).is_some());
+    let (message, cause) = ("exit status 1".to_owned(), FailureCause::Failed);
+    sim.rank_fails("w0", WorkError { message, cause });
+    sim.advance(50);
+    let (_, worker) = sim.leader.scheduler().unwrap().workers().next().unwrap();
+    assert_eq!(worker.failures.in_row, 0);
 }

@@ -21,6 +21,11 @@ pub(super) struct Pieces {
 }
 
 impl Answer {
+    /// Whether a worker's result is an answer that says no more than that the time was over.
+    pub fn is_timeout(bytes: &[u8]) -> bool {
+        result::<Self>("answer", bytes).is_ok_and(|answer| answer.kind == AnswerKind::Timeout)
+    }
+
     /// Reads the result of an item.
     pub(super) fn read(bytes: &[u8]) -> Result<Self, DriverError> {
         match result("outcome", bytes)? {
