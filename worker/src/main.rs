@@ -2,6 +2,7 @@
 
 use anyhow::Context as _;
 use clap::{ArgGroup, Parser};
+use evoring_jobs::job_file::{EXPECTED_BYTES, parse_bytes};
 use evoring_protocol::client::is_address;
 use evoring_protocol::limits::WORKER_SLOTS;
 use evoring_protocol::{EXIT_CONFIG, WorkerId};
@@ -52,9 +53,19 @@ struct Arguments {
     /// Whether programs of jobs run in a sandbox (docs/security.md): always, where bubblewrap is installed, or never
     #[arg(long, value_name = "RULE", env = "EVORING_SANDBOX", value_parser = ["required", "auto", "off"], default_value = "auto")]
     sandbox: String,
+    /// Most memory of each program, as "8 GB", whatever its job says
+    #[arg(long, value_name = "SIZE", env = "EVORING_MEMORY", value_parser = memory)]
+    program_memory: Option<u64>,
+    /// Most processes and threads of each program in a sandbox
+    #[arg(long, value_name = "N", env = "EVORING_PROCESSES", value_parser = clap::value_parser!(u32).range(1..), default_value_t = 4_096)]
+    program_processes: u32,
     /// Inherited pipe at whose end of file the worker stops
     #[arg(long, value_name = "N")]
     lifeline_fd: Option<u32>,
+}
+
+fn memory(text: &str) -> Result<u64, String> {
+    parse_bytes(text).ok_or_else(|| format!("expected {EXPECTED_BYTES} (EVORING_MEMORY)"))
 }
 
 fn host_and_port(text: &str) -> Result<String, String> {
@@ -118,6 +129,8 @@ fn start(arguments: Arguments) -> anyhow::Result<()> {
         listen: arguments.listen,
         near_blobs: arguments.near_blobs,
         sandbox: arguments.sandbox,
+        program_bytes: arguments.program_memory,
+        program_processes: arguments.program_processes,
     };
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)

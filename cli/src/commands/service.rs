@@ -65,7 +65,8 @@ pub(super) fn remove(folder: &Path) -> Result<(), Failure> {
 fn unit(program: &Path, command: &str, folder: &Path, target: &str) -> String {
     format!(
         "[Unit]\nDescription=Evoring: this machine's part of a cluster\nAfter=network-online.target\nWants=network-online.target\n\n\
-         [Service]\nExecStart={} {command} --dir {}\nRestart=always\nRestartSec=2\nKillSignal=SIGTERM\nSuccessExitStatus=143\n\n\
+         [Service]\nExecStart={} {command} --dir {}\nRestart=always\nRestartSec=2\nKillSignal=SIGTERM\nSuccessExitStatus=143\n\
+         Delegate=memory\nEnvironment=EVORING_CGROUP=delegated\n\n\
          [Install]\nWantedBy={target}\n",
         quoted(program),
         quoted(folder),

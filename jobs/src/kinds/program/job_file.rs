@@ -29,7 +29,7 @@ pub(super) struct ProgramSection {
 
 impl ProgramSection {
     /// Reads it; `None` where a defect was reported.
-    /// Without `starts` the program is a rank of a gang, and has no items to limit.
+    /// Without `starts` the program is a rank of a gang, and has no items.
     pub(super) fn read(file: &mut Section<'_>, starts: &[(&str, Start)]) -> Option<Self> {
         let mut section = file.section("program");
         let command = command(&mut section);
@@ -43,11 +43,11 @@ impl ProgramSection {
         let threads = section.count("cpus", 1, 1..=1_024);
         // For all kinds it stands at the top.
         section.count("gpus", 0, 0..=0);
-        let (mut timeout_ms, mut memory_bytes, mut retries) = (None, None, 0);
+        let seconds = section.number("timeout", 0.0, 0.0..=1e8);
+        let timeout_ms = (seconds > 0.0).then_some((seconds * 1e3).ceil() as u64);
+        let memory_bytes = bytes(&mut section, "memory");
+        let mut retries = 0;
         if has_items {
-            let seconds = section.number("timeout", 0.0, 0.0..=1e8);
-            timeout_ms = (seconds > 0.0).then_some((seconds * 1e3).ceil() as u64);
-            memory_bytes = bytes(&mut section, "memory");
             retries = section.count("retries", 1, 0..=1_000);
             // Ranks of a gang meet over it.
             if !section.boolean("network", true)

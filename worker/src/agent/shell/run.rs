@@ -61,27 +61,39 @@ pub struct Settings {
     pub near_blobs: Option<String>,
     /// Whether users' programs run in a sandbox: `auto`, `required` or `off`.
     pub sandbox: String,
+    /// Most memory of each of them.
+    pub program_bytes: Option<u64>,
+    /// Most processes and threads of each of them in a sandbox.
+    pub program_processes: u32,
 }
 
 impl Settings {
-    /// What executors are told: the rule, and folders that programs do not see, with keys and other jobs.
+    /// What executors are told: the rule, the limits, and folders that programs do not see, with keys and other jobs.
     fn sandbox(&self) -> Vec<(&'static str, OsString)> {
         let identities = self.identity.canonicalize().ok();
         let identities = identities.as_deref().and_then(Path::parent);
+        // Executors have another working directory.
+        let folder = self
+            .folder
+            .canonicalize()
+            .unwrap_or_else(|_| self.folder.clone());
         let machine = identities.filter(|folder| folder.ends_with("identity"));
         let machine = machine.and_then(Path::parent);
         // On a machine that `evoring` made all of it is in one folder, that of its coordinator, too.
-        let private = match machine.filter(|machine| self.folder.starts_with(machine)) {
+        let private = match machine.filter(|machine| folder.starts_with(machine)) {
             Some(machine) => vec![machine],
-            None => identities
-                .into_iter()
-                .chain([self.folder.as_path()])
-                .collect(),
+            None => identities.into_iter().chain([folder.as_path()]).collect(),
         };
         let private = std::env::join_paths(private).unwrap_or_default();
+        let bytes = self.program_bytes.map(|bytes| bytes.to_string());
         vec![
             ("EVORING_SANDBOX", self.sandbox.clone().into()),
             ("EVORING_PRIVATE", private),
+            ("EVORING_PROGRAM_BYTES", bytes.unwrap_or_default().into()),
+            (
+                "EVORING_PROCESSES",
+                self.program_processes.to_string().into(),
+            ),
         ]
     }
 }

@@ -1,6 +1,7 @@
 //! How a program is started: its arguments, its folder, and an environment without the worker's secrets.
 
 use super::folder::Folder;
+use super::memory::MemoryLimit;
 use super::process::Process;
 use super::sandbox::contain;
 use crate::KernelError;
@@ -8,6 +9,7 @@ use evoring_jobs::kinds::program::Program;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::Arc;
 
 /// Variables that a program gets from the worker's environment; `LC_*` too.
 const KEPT_VARIABLES: [&str; 16] = [
@@ -100,6 +102,7 @@ fn place_of(program: &Program, name: String) -> PathBuf {
 pub(super) fn launch(
     program: &Program,
     folder: &Folder,
+    memory: Option<&Arc<MemoryLimit>>,
     mut command: Command,
     is_brief: bool,
 ) -> Result<Process, KernelError> {
@@ -107,7 +110,7 @@ pub(super) fn launch(
     command.envs(variables.map(|(name, value)| (name, value)));
     let command = contain(command, folder)?;
     let name = command.get_program().to_owned();
-    Process::start(command, is_brief).map_err(|error| {
+    Process::start(command, memory, is_brief).map_err(|error| {
         let reason = match error.kind() {
             std::io::ErrorKind::NotFound => {
                 "was not found on this worker: give its whole path, or `workdir` if it is yours"

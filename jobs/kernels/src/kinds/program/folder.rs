@@ -7,6 +7,9 @@ use std::io::{BufReader, ErrorKind};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown};
 use std::path::{Path, PathBuf};
 
+/// A program with less in its folder is not what has filled a disk.
+const HARMLESS_BYTES: u64 = 16 << 20;
+
 /// A folder of one program, which is emptied before the next one comes.
 pub(super) struct Folder {
     root: PathBuf,
@@ -73,19 +76,30 @@ impl Folder {
     /// What is to be said of a program that has written more than it leaves to all others, on a disk that is nearly full.
     pub(super) fn excess(&self) -> Option<String> {
         let disk = rustix::fs::statvfs(&self.root).ok()?;
+        (disk.f_bavail < disk.f_blocks / 10).then(|| Self::excess_of(&self.root))?
+    }
+
+    /// The same for a part of its folder, however full the disk is.
+    fn excess_of(folder: &Path) -> Option<String> {
+        let disk = rustix::fs::statvfs(folder).ok()?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-        if free >= disk.f_blocks.saturating_mul(disk.f_frsize) / 10 {
-            return None;
-        }
-        let own = bytes_in(&self.root);
+        let own = bytes_in(folder);
         let mb = |bytes: u64| bytes / 1_000_000;
-        (own > free).then(|| {
+        (own > free.max(HARMLESS_BYTES)).then(|| {
             format!(
                 "the program wrote {} MB into its folder, and the worker's disk has {} MB left",
                 mb(own),
                 mb(free)
             )
         })
+    }
+
+    /// A plain file of at most so many bytes that a program has left in [`Self::root`], after its end. A link would
+    /// have the worker read what the program may not, a pipe have it wait for ever.
+    pub(super) fn read(&self, name: &str, most_bytes: u64) -> Option<Vec<u8>> {
+        let path = self.root.join(name);
+        let facts = fs::symlink_metadata(&path).ok()?;
+        (facts.is_file() && facts.len() <= most_bytes).then(|| fs::read(path).ok())?
     }
 
     /// Packs the files that belong to the answer, if there are any.
@@ -99,6 +113,9 @@ impl Folder {
         let mut entries = fs::read_dir(&output).map_err(KernelError::io(&output))?;
         if entries.next().is_none() {
             return Ok(None);
+        }
+        if let Some(problem) = Self::excess_of(&output) {
+            return Err(KernelError::Program(problem));
         }
         let file = File::create(to).map_err(KernelError::io(to))?;
         let mut archive = tar::Builder::new(file);
@@ -121,16 +138,16 @@ impl Drop for Folder {
     }
 }
 
-/// Bytes on the disk of all that is in a folder.
+/// Bytes that a copy of a folder could take: holes in files count, and each link to a file.
 fn bytes_in(folder: &Path) -> u64 {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let bytes = |entry: fs::DirEntry| match entry.metadata() {
         Ok(facts) if facts.is_dir() => bytes_in(&entry.path()),
-        Ok(facts) => facts.blocks() * 512,
+        Ok(facts) => facts.len().max(facts.blocks() * 512),
         // It was removed meanwhile.
         Err(_) => 0,
     };
-    entries.map(bytes).sum()
+    entries.map(bytes).fold(0, u64::saturating_add)
 }
 
 /// Gives a folder and all in it to a user; what is that one's already is not looked into again.

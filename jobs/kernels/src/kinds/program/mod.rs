@@ -1,14 +1,17 @@
 //! Runs users' programs: started for each item, or kept running and fed one line for each.
 //!
 //! `process` talks to one process and ends it with all that it started, `folder` is where it runs,
+//! `sandbox` contains it, `memory` and `cgroup` bound it,
 //! `run` takes a batch of items through it, `intermediate` ends bad ones early, `answers` bundles what it says. A
 //! program that is kept has one line to answer at a time, so that a stray line is noticed; the Python package's
 //! own server marks its lines and is given several.
 
 mod answers;
+mod cgroup;
 mod command;
 mod folder;
 mod intermediate;
+mod memory;
 mod process;
 mod run;
 mod sandbox;
@@ -25,11 +28,13 @@ use evoring_jobs::calls::{decode, encode};
 use evoring_jobs::kinds::program::{self, Item, RunCall, Start};
 use evoring_protocol::{Digest, ItemIndex};
 use folder::Folder;
+use memory::MemoryLimit;
 use process::Process;
 use run::{BatchRun, Given};
 use std::ops::Range;
 use std::path::Path;
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 /// A program's answers to lines of text.
 pub const RUN: Kernel = Kernel {
@@ -37,6 +42,12 @@ pub const RUN: Kernel = Kernel {
     run: Run::Batch(|| Box::new(Programs::new())),
     gpu: GpuUse::ByProgram,
 };
+
+/// What a job's log says about protections that this worker lacks.
+fn notices(memory: Option<&MemoryLimit>) -> impl Iterator<Item = String> {
+    let of_memory = memory.and_then(MemoryLimit::notice);
+    sandbox::notice().into_iter().chain(of_memory)
+}
 
 /// What is kept from one batch to the next.
 struct Programs {
@@ -47,7 +58,10 @@ struct Programs {
 /// A program's folder, its process if it is kept, and the file of its items.
 struct Site {
     folder: Folder,
+    memory: Option<Arc<MemoryLimit>>,
     process: Option<Process>,
+    /// When its memory and its folder were measured last.
+    measured: Instant,
     /// Items that took next to no time, while none has taken longer.
     brief: Option<u32>,
     lines: Option<(Digest, Lines)>,
@@ -101,10 +115,9 @@ impl BatchKernel for Programs {
         if self.site.as_ref().is_none_or(|(known, _)| *known != key) {
             // The other program ends before its folder is emptied.
             self.site = None;
-            self.site = Some((key, Site::new(work, &call)?));
-            if let Some(notice) = sandbox::notice() {
-                batch.log(notice);
-            }
+            let site = Site::new(work, &call)?;
+            notices(site.memory.as_deref()).for_each(|notice| batch.log(notice));
+            self.site = Some((key, site));
         }
         let Some((_, site)) = &mut self.site else {
             return Ok(());
@@ -148,7 +161,9 @@ impl Site {
         Ok(Self {
             // Beside the folders of pieces of work, which are emptied after each.
             folder: Folder::new(&work.scratch.with_file_name("program"), folder)?,
+            memory: MemoryLimit::of(&call.program, 1),
             process: None,
+            measured: Instant::now(),
             brief: Some(0),
             lines: None,
         })

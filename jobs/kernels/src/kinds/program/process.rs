@@ -5,20 +5,19 @@
     reason = "what a child does between fork and exec can only be said with `pre_exec`"
 )]
 
+use super::memory::{MemoryLimit, memory_of};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use rustix::process::{
     Pid, PidfdFlags, Signal, WaitOptions, getpid, kill_process, kill_process_group, pidfd_open,
     set_child_subreaper, set_parent_process_death_signal, waitpid,
 };
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
-use std::sync::Once;
+use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
 /// Longest output of a program that is not read: a line, or all of a program that runs once.
@@ -60,6 +59,8 @@ pub(super) struct Process {
     unsaid: u64,
     /// Whether it was waited for: its number may be another one's then.
     is_over: bool,
+    /// Its limit, and [`MemoryLimit::kills`] before it began.
+    memory: Option<(Arc<MemoryLimit>, u64)>,
 }
 
 /// What came of waiting.
@@ -76,7 +77,11 @@ pub(super) enum Waited {
 impl Process {
     /// Starts a program in a process group of its own. Unless it is brief it dies with this thread: that takes
     /// a copy of this process's page tables, several times as long as a short program.
-    pub(super) fn start(mut command: Command, is_brief: bool) -> io::Result<Self> {
+    pub(super) fn start(
+        mut command: Command,
+        memory: Option<&Arc<MemoryLimit>>,
+        is_brief: bool,
+    ) -> io::Result<Self> {
         static REAPER: Once = Once::new();
         // Without it, what a program leaves behind stays; that is no reason not to run it.
         REAPER.call_once(|| {
@@ -96,6 +101,14 @@ impl Process {
                 });
             }
         }
+        if let Some(Ok(cgroup)) = memory.map(|limit| &limit.cgroup) {
+            let mut members = cgroup.members()?;
+            // SAFETY: one system call on a file that is open, which is safe between fork and exec.
+            unsafe {
+                command.pre_exec(move || members.write_all(b"0"));
+            }
+        }
+        let memory = memory.map(|limit| (Arc::clone(limit), limit.kills()));
         let mut child = command.spawn()?;
         let exit = pidfd_open(pid(&child), PidfdFlags::empty())?;
         let (input, output, errors) =
@@ -123,12 +136,23 @@ impl Process {
             said: Vec::new(),
             unsaid: 0,
             is_over: false,
+            memory,
         })
     }
 
     /// Its process group.
-    pub(super) fn group(&self) -> Pid {
+    fn group(&self) -> Pid {
         pid(&self.child)
+    }
+
+    /// The error of a program that has wanted more memory than it may have.
+    pub(super) fn excess_memory(&self) -> Option<String> {
+        let (limit, kills) = self.memory.as_ref()?;
+        let is_exceeded = match limit.cgroup {
+            Ok(_) => limit.kills() > *kills,
+            Err(_) => !self.is_over && memory_of(&descendants(self.group())) > limit.bytes,
+        };
+        is_exceeded.then(|| limit.message())
     }
 
     /// Gives it a line, once [`Process::write`] is called.
@@ -298,8 +322,14 @@ impl Process {
     }
 
     /// Asks it to end, and kills it with everything that it started if it does not within a second.
-    pub(super) fn stop(mut self) {
-        let _ = kill_process_group(self.group(), Signal::TERM);
+    pub(super) fn stop(mut self, is_contained: bool) {
+        let processes = descendants(self.group())
+            .into_iter()
+            .filter_map(Pid::from_raw);
+        // The first process is bubblewrap then, whose end would kill the others at once.
+        for process in processes.filter(|process| !is_contained || *process != self.group()) {
+            let _ = kill_process(process, Signal::TERM);
+        }
         let began = Instant::now();
         while began.elapsed() < GRACE {
             match self.wait(GRACE.saturating_sub(began.elapsed())) {
@@ -315,6 +345,7 @@ impl Process {
         let status = self.kill();
         Ended {
             status,
+            excess_memory: self.excess_memory(),
             last_lines: Vec::from(std::mem::take(&mut self.lines)).join("\n"),
         }
     }
@@ -345,16 +376,21 @@ impl Drop for Process {
 pub(super) struct Ended {
     pub status: io::Result<ExitStatus>,
     pub last_lines: String,
+    /// If the kernel killed one of its processes at its limit.
+    excess_memory: Option<String>,
 }
 
 impl Ended {
     /// Whether it says that all is well.
     pub(super) fn is_success(&self) -> bool {
-        self.status.as_ref().is_ok_and(ExitStatus::success)
+        self.excess_memory.is_none() && self.status.as_ref().is_ok_and(ExitStatus::success)
     }
 
     /// How it ended, for people: the last lines say more than the number.
     pub(super) fn describe(&self) -> String {
+        if let Some(message) = &self.excess_memory {
+            return message.clone();
+        }
         let status = match &self.status {
             Ok(status) => status.to_string(),
             Err(error) => error.to_string(),
@@ -411,39 +447,31 @@ fn end_orphans() {
     }
 }
 
-/// Bytes of memory that all processes of a group take, with the files that a sandbox keeps there.
-pub(super) fn memory_of(group: Pid) -> u64 {
-    let group = group.as_raw_nonzero().to_string();
-    let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    let paths = processes.map(|process| process.path());
-    let is_of_group = |process: &PathBuf| {
-        let text = std::fs::read_to_string(process.join("stat")).unwrap_or_default();
+/// The processes of a group and all that they started, also in groups of their own.
+fn descendants(group: Pid) -> BTreeSet<i32> {
+    let mut children: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
+    let mut next = Vec::new();
+    let facts = |entry: std::fs::DirEntry| {
+        let process: i32 = entry.file_name().to_str()?.parse().ok()?;
+        // A process chooses its name, which need not be UTF-8.
+        let bytes = std::fs::read(entry.path().join("stat")).ok()?;
+        let text = String::from_utf8_lossy(&bytes);
         // Behind the name in parentheses: state, parent, group.
-        let fields = text.rsplit_once(')').map(|(_, fields)| fields);
-        fields.and_then(|fields| fields.split_whitespace().nth(2)) == Some(&group)
+        let fields = text.rsplit_once(')')?.1.split_whitespace().skip(1);
+        let mut numbers = fields.flat_map(str::parse::<i32>);
+        Some((process, numbers.next()?, numbers.next()?))
     };
-    let (mut resident, mut unshared, mut files) = (0, 0, 0);
-    for process in paths.filter(is_of_group) {
-        let text = std::fs::read_to_string(process.join("statm")).unwrap_or_default();
-        let mut pages = text.split_whitespace().flat_map(str::parse::<u64>);
-        let (all, shared) = (pages.nth(1).unwrap_or(0), pages.next().unwrap_or(0));
-        resident += all;
-        unshared += all.saturating_sub(shared);
-        files = files.max(files_in_memory(&process));
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    for (process, parent, its_group) in entries.filter_map(facts) {
+        children.entry(parent).or_default().push(process);
+        if its_group == group.as_raw_nonzero().get() {
+            next.push(process);
+        }
     }
-    let page = rustix::param::page_size() as u64;
-    // Shared pages may be of these files.
-    (resident * page).max(unshared * page + files)
-}
-
-/// Bytes of files in a process's own file systems in memory, if it has any: those of a sandbox.
-fn files_in_memory(process: &Path) -> u64 {
-    let bytes = |place: &str| {
-        let own = process.join("root").join(place);
-        let device = |path: &Path| std::fs::metadata(path).map(|facts| facts.dev());
-        let is_own = device(&own).ok()? != device(&Path::new("/").join(place)).ok()?;
-        let used = rustix::fs::statvfs(&own).ok().filter(|_| is_own)?;
-        Some(used.f_blocks.saturating_sub(used.f_bfree) * used.f_frsize)
-    };
-    ["tmp", "dev/shm"].into_iter().filter_map(bytes).sum()
+    let mut all = BTreeSet::new();
+    while let Some(process) = next.pop() {
+        all.insert(process);
+        next.extend(children.remove(&process).unwrap_or_default());
+    }
+    all
 }

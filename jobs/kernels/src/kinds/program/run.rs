@@ -4,20 +4,19 @@ use super::Site;
 use super::answers::Answers;
 use super::command::{command, launch};
 use super::intermediate::{Intermediate, intermediate_value};
-use super::process::{OUTPUT_BYTES, Process, Waited, memory_of};
+use super::process::{OUTPUT_BYTES, Process, Waited};
 use crate::KernelError;
 use crate::kernel::{Batch, Work};
 use evoring_jobs::kinds::program::{AnswerKind, CALL_MARKS, Program, Start, Watch};
 use evoring_protocol::{Digest, ItemIndex};
-use rustix::process::Pid;
 use serde_json::Value;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// The time, the memory and whether to stop are looked at this often.
+/// The time and whether to stop are looked at this often.
 const LOOK: Duration = Duration::from_millis(50);
-/// Looks at the memory of all processes and at the disk, which takes longer.
-const LOOKS: u32 = 10;
+/// The memory of all processes and the disk, which takes longer.
+const MEASURE: Duration = Duration::from_millis(500);
 /// Lines ahead of the answers of [`Start::Ahead`], and their bytes.
 const AHEAD: usize = 1_024;
 const AHEAD_BYTES: usize = 64 << 10;
@@ -62,7 +61,6 @@ pub(super) struct BatchRun<'a, 'w> {
     answers: Answers,
     /// What the item that runs has said.
     said: Intermediate,
-    looks: u32,
 }
 
 impl<'a, 'w> BatchRun<'a, 'w> {
@@ -79,7 +77,6 @@ impl<'a, 'w> BatchRun<'a, 'w> {
             batch,
             answers: Answers::default(),
             said: Intermediate::default(),
-            looks: 0,
         }
     }
 
@@ -92,11 +89,7 @@ impl<'a, 'w> BatchRun<'a, 'w> {
                 continue;
             }
             let began = Instant::now();
-            let command = command(self.program, &self.site.folder, Some(text));
-            let is_brief = self.site.is_brief();
-            let launched = command
-                .and_then(|command| launch(self.program, &self.site.folder, command, is_brief));
-            let mut process = match launched {
+            let mut process = match self.start(Some(text)) {
                 Ok(process) => process,
                 Err(error) => {
                     self.batch.fail(*index, error);
@@ -157,7 +150,7 @@ impl<'a, 'w> BatchRun<'a, 'w> {
                 Waited::Goes if output.len() > OUTPUT_BYTES => return Ok(Some(too_much())),
                 Waited::Goes => {}
             }
-            if let Some(halt) = self.halt(process.group(), since) {
+            if let Some(halt) = self.halt(process, since) {
                 return Ok(Some(halt));
             }
         }
@@ -176,7 +169,7 @@ impl<'a, 'w> BatchRun<'a, 'w> {
             let Given { index, watch, .. } = &items[answered];
             let mut process = match self.site.process.take() {
                 Some(process) => process,
-                None => match self.start() {
+                None => match self.start(None) {
                     Ok(process) => {
                         written = answered;
                         is_new = true;
@@ -235,7 +228,7 @@ impl<'a, 'w> BatchRun<'a, 'w> {
                     match self.wait(&mut process, since)? {
                         Waited::Ended if !process.has_line() => Some(Halt::Failed(String::new())),
                         Waited::TooMuch => Some(too_much()),
-                        Waited::Ended | Waited::Goes => self.halt(process.group(), since),
+                        Waited::Ended | Waited::Goes => self.halt(&process, since),
                     }
                 }
             };
@@ -255,9 +248,12 @@ impl<'a, 'w> BatchRun<'a, 'w> {
         self.tell()
     }
 
-    fn start(&self) -> Result<Process, KernelError> {
-        let command = command(self.program, &self.site.folder, None)?;
-        launch(self.program, &self.site.folder, command, false)
+    /// Starts the program, for one item or to keep running.
+    fn start(&self, item: Option<&[u8]>) -> Result<Process, KernelError> {
+        let Site { folder, memory, .. } = &*self.site;
+        let command = command(self.program, folder, item)?;
+        let is_brief = item.is_some() && self.site.is_brief();
+        launch(self.program, folder, memory.as_ref(), command, is_brief)
     }
 
     /// What a line of a program that keeps running means.
@@ -312,34 +308,21 @@ impl<'a, 'w> BatchRun<'a, 'w> {
     }
 
     /// Whether the program has to end now.
-    fn halt(&mut self, group: Pid, since: Option<Instant>) -> Option<Halt> {
+    fn halt(&mut self, process: &Process, since: Option<Instant>) -> Option<Halt> {
         if self.batch.should_stop() {
             return Some(Halt::Stopped);
         }
         if self.left(since).is_some_and(|left| left.is_zero()) {
             return Some(Halt::Timeout);
         }
-        self.looks = self.looks.wrapping_add(1);
-        if !self.looks.is_multiple_of(LOOKS) {
+        if self.site.measured.elapsed() < MEASURE {
             return None;
         }
-        let problem = self
-            .excess_memory(group)
+        self.site.measured = Instant::now();
+        let problem = process
+            .excess_memory()
             .or_else(|| self.site.folder.excess());
         problem.map(Halt::Failed)
-    }
-
-    fn excess_memory(&self, group: Pid) -> Option<String> {
-        let most = self.program.memory_bytes?;
-        let bytes = memory_of(group);
-        let mb = |bytes: u64| bytes / 1_000_000;
-        (bytes > most).then(|| {
-            format!(
-                "the program took {} MB of memory, at most {} are allowed",
-                mb(bytes),
-                mb(most)
-            )
-        })
     }
 
     /// Enters an answer with what its program said before.

@@ -6,6 +6,8 @@
 use super::folder::Folder;
 use crate::KernelError;
 use evoring_jobs::kinds::program::NO_NETWORK;
+use rustix::process::{Resource, getrlimit};
+use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -19,8 +21,6 @@ const PRIVATE: &str = "EVORING_PRIVATE";
 const WRITABLE: &str = "EVORING_WRITABLE";
 /// How many processes and threads one program may have.
 const PROCESSES: &str = "EVORING_PROCESSES";
-/// So many unless that says otherwise.
-const MOST_PROCESSES: &str = "4096";
 /// Where a program finds its folder.
 const INSIDE: &str = "/tmp/evoring";
 /// User and group of programs where the worker is root.
@@ -36,6 +36,8 @@ const KEYS: [&str; 7] = [
     ".config/gcloud",
     ".local/state/evoring",
 ];
+/// How the names of GPUs and fast networks begin in `/dev`; other devices, such as terminals, are not seen.
+const DEVICES: [&str; 6] = ["nvidia", "gdrdrv", "dri", "kfd", "dxg", "infiniband"];
 /// Variables by which a program loads code before it begins: those of a job do not reach what builds its sandbox.
 const LOADED: [&str; 6] = ["LD_", "GLIBC_", "GCONV_", "LOCPATH", "NLSPATH", "MALLOC_"];
 
@@ -44,6 +46,8 @@ const LOADED: [&str; 6] = ["LD_", "GLIBC_", "GCONV_", "LOCPATH", "NLSPATH", "MAL
 struct Tools {
     bwrap: PathBuf,
     env: PathBuf,
+    /// Whether programs become another user.
+    is_nobody: bool,
     /// What starts a program inside, without the worker's rights and with a bound on its processes.
     starter: Vec<OsString>,
 }
@@ -75,59 +79,130 @@ fn try_out() -> Result<Tools, String> {
     let find = |name: &str| {
         let mut places = std::env::split_paths(&path).map(|folder| folder.join(name));
         let place = places.find(|place| place.is_file());
-        place.ok_or_else(|| format!("{name} was not found: install bubblewrap"))
+        place.ok_or_else(|| format!("{name} was not found: install bubblewrap and util-linux"))
     };
-    let tools = Tools {
-        bwrap: find("bwrap")?,
-        env: find("env")?,
-        starter: starter(find)?,
-    };
-    let mut command = Command::new(&tools.bwrap);
-    command
-        .args(walls())
-        .arg("--")
-        .args(&tools.starter)
-        .arg("true");
-    match command.stdin(Stdio::null()).output() {
-        Ok(output) if output.status.success() => Ok(tools),
-        Ok(output) => {
-            let said = String::from_utf8_lossy(&output.stderr);
-            Err(format!("bubblewrap cannot run here: {}", said.trim()))
+    let is_root = rustix::process::getuid().is_root();
+    let is_nobody = is_root && has_nobody();
+    let attempt = |unshares: bool| {
+        let tools = Tools {
+            bwrap: find("bwrap")?,
+            env: find("env")?,
+            is_nobody,
+            starter: starter(find, is_nobody, unshares)?,
+        };
+        let mut command = tools.command();
+        command.arg("--").args(&tools.starter).arg("true");
+        match command.stdin(Stdio::null()).output() {
+            Ok(output) if output.status.success() => Ok(tools),
+            Ok(output) => {
+                let said = String::from_utf8_lossy(&output.stderr);
+                Err(format!("bubblewrap cannot run here: {}", said.trim()))
+            }
+            Err(error) => Err(format!("bubblewrap cannot be started: {error}")),
         }
-        Err(error) => Err(format!("bubblewrap cannot be started: {error}")),
+    };
+    // The kernel counts processes in each user namespace by itself. Bubblewrap makes one unless it runs as root; where
+    // the system allows none, root's programs share their number.
+    match is_root {
+        true => attempt(true).or_else(|_| attempt(false)),
+        false => attempt(false),
     }
 }
 
-/// What starts a program inside. The kernel counts the processes of a user in each namespace of users by itself: bubblewrap
-/// makes one for each program, unless it runs as root.
-fn starter(find: impl Fn(&str) -> Result<PathBuf, String>) -> Result<Vec<OsString>, String> {
+/// What starts a program inside: as nobody or not, in a new user namespace or not.
+fn starter(
+    find: impl Fn(&str) -> Result<PathBuf, String>,
+    is_nobody: bool,
+    unshares: bool,
+) -> Result<Vec<OsString>, String> {
     let mut words = Vec::new();
-    let mut add = |name: &str, arguments: &[&str]| {
+    let mut add = |name: &str, arguments: &str| {
         words.push(find(name)?.into_os_string());
-        words.extend(arguments.iter().map(OsString::from));
+        words.extend(arguments.split(' ').map(OsString::from));
         Ok::<(), String>(())
     };
-    if rustix::process::getuid().is_root() {
-        if has_nobody() {
-            let nobody = NOBODY.to_string();
-            let (user, group) = (format!("--reuid={nobody}"), format!("--regid={nobody}"));
-            let rights = ["--clear-groups", "--no-new-privs"];
-            add("setpriv", &[&user, &group, rights[0], rights[1]])?;
-            add("unshare", &["--user"])?;
-        } else {
-            add("unshare", &["--user", "--map-root-user"])?;
-        }
+    if is_nobody {
+        add(
+            "setpriv",
+            &format!("--reuid={NOBODY} --regid={NOBODY} --clear-groups --no-new-privs"),
+        )?;
     }
-    let most = std::env::var(PROCESSES).unwrap_or_else(|_| MOST_PROCESSES.to_owned());
-    add("prlimit", &[&format!("--nproc={most}")])?;
+    if unshares {
+        add("unshare", "--user")?;
+    }
+    if let Some(most) = std::env::var(PROCESSES)
+        .ok()
+        .and_then(|it| it.parse::<u64>().ok())
+    {
+        // Nobody can raise it beyond the worker's own.
+        let most = most.min(getrlimit(Resource::Nproc).maximum.unwrap_or(most));
+        add("prlimit", &format!("--nproc={most} --"))?;
+    }
     Ok(words)
 }
 
-/// What is the same for all programs. Below `/run` are the sockets of services that would start something outside.
-fn walls() -> impl Iterator<Item = &'static str> {
-    let words = "--die-with-parent --unshare-pid --unshare-ipc --unshare-uts --ro-bind / / --dev-bind /dev /dev --proc /proc --tmpfs /tmp --tmpfs /dev/shm --tmpfs /run \
-        --ro-bind-try /run/systemd/resolve /run/systemd/resolve --ro-bind-try /run/current-system /run/current-system";
-    words.split_whitespace()
+impl Tools {
+    /// Bubblewrap with what is the same for all programs. In a new session they cannot type into the worker's terminal;
+    /// below `/run` are the sockets of services that would start something outside.
+    fn command(&self) -> Command {
+        let words = "--die-with-parent --new-session --unshare-pid --unshare-ipc --unshare-uts --ro-bind / / --dev /dev --proc /proc --tmpfs /run \
+            --ro-bind-try /run/systemd/resolve /run/systemd/resolve --ro-bind-try /run/current-system /run/current-system";
+        let mut command = Command::new(&self.bwrap);
+        command.args(words.split_whitespace());
+        for device in std::fs::read_dir("/dev").into_iter().flatten().flatten() {
+            let name = device.file_name();
+            if DEVICES
+                .iter()
+                .any(|it| name.to_string_lossy().starts_with(it))
+            {
+                command
+                    .arg("--dev-bind-try")
+                    .args([device.path(), device.path()]);
+            }
+        }
+        for folder in ["/tmp", "/dev/shm"] {
+            if self.is_nobody {
+                command.args(["--perms", "1777"]);
+            }
+            command.args(["--tmpfs", folder]);
+        }
+        if rustix::process::getuid().is_root() && !self.is_nobody {
+            // Root of a namespace of its own is an ordinary user outside.
+            command.args(["--cap-drop", "ALL"]);
+        }
+        command
+    }
+}
+
+/// Opens the folders that programs may write to, then hides the private ones, which may lie in these.
+fn mount_folders(bwrap: &mut Command) {
+    let folders = |name: &str| {
+        let all = std::env::var_os(name).unwrap_or_default();
+        let all = std::env::split_paths(&all).filter(|path| path.is_dir());
+        all.collect::<Vec<PathBuf>>()
+    };
+    for writable in folders(WRITABLE) {
+        bwrap.arg("--bind").arg(&writable).arg(&writable);
+    }
+    let home = std::env::var_os("HOME").map(PathBuf::from);
+    let keys = home
+        .iter()
+        .flat_map(|home| KEYS.map(|name| home.join(name)));
+    let private = folders(PRIVATE).into_iter().chain(keys);
+    let private = private.flat_map(|path| path.canonicalize());
+    let private: BTreeSet<PathBuf> = private
+        .filter(|path| path.is_dir() && path != "/tmp")
+        .collect();
+    // Inner ones first; read-only, since files there would be memory that nobody counts.
+    for path in private.iter().rev() {
+        bwrap.arg("--tmpfs").arg(path).arg("--remount-ro").arg(path);
+    }
+    bwrap.args(["--remount-ro", "/run", "--remount-ro", "/dev"]);
+}
+
+/// Whether programs run in a sandbox.
+pub(super) fn is_active() -> bool {
+    matches!(sandbox(), Sandbox::Works(_))
 }
 
 /// What is to be said to whoever reads a job's log, where its programs are not contained although the worker wants that.
@@ -185,24 +260,8 @@ pub(super) fn contain(command: Command, folder: &Folder) -> Result<Command, Kern
         return Err(KernelError::Program(message));
     }
     let root = folder.root();
-    let mut contained = Command::new(&tools.bwrap);
-    contained.args(walls());
-    let folders = |name: &str| {
-        let all = std::env::var_os(name).unwrap_or_default();
-        let all = std::env::split_paths(&all).filter(|path| path.is_dir());
-        all.collect::<Vec<PathBuf>>()
-    };
-    let home = std::env::var_os("HOME").map(PathBuf::from);
-    let keys = home
-        .iter()
-        .flat_map(|home| KEYS.map(|name| home.join(name)));
-    let keys = keys.filter(|path| path.is_dir());
-    for private in folders(PRIVATE).into_iter().chain(keys) {
-        contained.arg("--tmpfs").arg(private);
-    }
-    for writable in folders(WRITABLE) {
-        contained.arg("--bind").arg(&writable).arg(&writable);
-    }
+    let mut contained = tools.command();
+    mount_folders(&mut contained);
     contained.arg("--bind").arg(root).arg(INSIDE);
     if is_offline {
         contained.arg("--unshare-net");
@@ -220,13 +279,8 @@ pub(super) fn contain(command: Command, folder: &Folder) -> Result<Command, Kern
             .into_iter()
             .flatten(),
     );
-    let is_root = rustix::process::getuid().is_root();
-    if is_root && !has_nobody() {
-        // Root of a namespace of its own is an ordinary user outside.
-        contained.args(["--cap-drop", "ALL"]);
-    }
     contained.arg("--");
-    if is_root && has_nobody() {
+    if tools.is_nobody {
         folder.give_to(NOBODY)?;
     }
     contained.args(&tools.starter);
@@ -248,7 +302,7 @@ pub(super) fn contain(command: Command, folder: &Folder) -> Result<Command, Kern
         .args(command.get_args());
     contained.env_clear();
     contained.envs(variables.iter().map(|(name, value)| (name, inside(value))));
-    if is_root {
+    if rustix::process::getuid().is_root() {
         contained.env("HOME", INSIDE);
     }
     Ok(contained)

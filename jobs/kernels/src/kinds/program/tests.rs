@@ -248,7 +248,7 @@ fn limits_and_names() {
     };
     let heard = run(greedy, &["1"]);
     assert!(
-        heard.failures[0].1.contains("at most 100 are allowed"),
+        heard.failures[0].1.contains("more than 100 MB of memory"),
         "{:?}",
         heard.failures
     );
@@ -319,4 +319,77 @@ fn ends_early() {
         &mut heard,
     );
     assert_eq!(heard.answers[0].2, "0.12345678901234567");
+}
+
+/// Claim: without a cgroup the memory of a program is measured, also of what left its process group.
+/// Method: an interpreter in a session of its own that takes 200 MB and says so, under two limits.
+#[test]
+fn memory_is_measured_without_a_cgroup() {
+    for (bytes, is_exceeded) in [(100_000_000, true), (400_000_000, false)] {
+        let limit = Arc::new(MemoryLimit {
+            bytes,
+            source: "the test",
+            cgroup: Err("none is wanted".to_owned()),
+        });
+        let greedy = "x = b'1' * 200_000_000; print(flush=True); input()";
+        let mut command = std::process::Command::new("setsid");
+        command.args(["--fork", "--wait", "python3", "-c", greedy]);
+        let mut process = Process::start(command, Some(&limit), false).unwrap();
+        while !process.has_line() {
+            assert_eq!(
+                process.wait(Duration::from_secs(1)).unwrap(),
+                process::Waited::Goes
+            );
+        }
+        assert_eq!(process.excess_memory().is_some(), is_exceeded);
+    }
+}
+
+/// Claim: of what a program leaves only plain, small files are read. Method: a file, and a link to it.
+#[test]
+fn links_are_not_read() {
+    let scratch = tempfile::tempdir().unwrap();
+    let folder = Folder::new(&scratch.path().join("program"), None).unwrap();
+    std::fs::write(folder.root().join("file"), "abc").unwrap();
+    std::os::unix::fs::symlink("file", folder.root().join("link")).unwrap();
+    assert_eq!(folder.read("file", 3).unwrap(), b"abc");
+    assert_eq!(folder.read("file", 2), None);
+    assert_eq!(folder.read("link", 100), None);
+}
+
+/// Claim: where a cgroup can be made, a program is stopped that is over its limit only for a moment; elsewhere the job's
+/// log says that it is not. Method: a buffer of 80 MB that is filled once, under a limit of 20.
+#[test]
+fn a_cgroup_holds_at_once() {
+    let program = Program {
+        memory_bytes: Some(20_000_000),
+        ..shell(
+            Start::Each,
+            "dd if=/dev/zero of=/dev/null bs=$EVORING_ITEM count=1; echo 1",
+        )
+    };
+    let heard = run(program, &["80000000", "1"]);
+    let may_write =
+        rustix::fs::access("/sys/fs/cgroup/memory", rustix::fs::Access::WRITE_OK).is_ok();
+    if may_write
+        || !heard
+            .lines
+            .iter()
+            .any(|line| line.contains("twice a second"))
+    {
+        assert!(heard.failures[0].1.contains("more than 20 MB"));
+        assert_eq!(heard.answers.len(), 1, "the next item is not blamed");
+    }
+}
+
+/// Claim: files that would fill the worker's disk are not packed. Method: files of 160 TB that are all holes.
+#[test]
+fn huge_outputs_are_refused() {
+    let script = "cd $EVORING_OUTPUT; truncate -s 1T $(seq 160)";
+    let heard = run(shell(Start::Each, script), &["1"]);
+    assert!(
+        heard.failures[0].1.contains("MB left"),
+        "{:?}",
+        heard.failures
+    );
 }

@@ -2,8 +2,9 @@
 
 use super::command::{command, launch};
 use super::folder::Folder;
+use super::memory::MemoryLimit;
 use super::process::{Process, Waited};
-use super::sandbox;
+use super::{notices, sandbox};
 use crate::KernelError;
 use crate::device::{GpuUse, slot_gpu};
 use crate::gang::Gang;
@@ -15,6 +16,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// A training by a program of the user's.
@@ -28,6 +30,10 @@ pub const TRAIN: Kernel = Kernel {
 const ROUND: Duration = Duration::from_millis(500);
 /// Names the GPUs that a process sees.
 const GPUS: &str = "CUDA_VISIBLE_DEVICES";
+/// In the program's folder: where PyTorch writes a rank's traceback …
+const ERROR_FILE: &str = "error.json";
+/// … and how much of it is read.
+const ERROR_BYTES: u64 = 1 << 20;
 /// Values of a digest in an exchange.
 const WORDS: usize = 8;
 
@@ -37,7 +43,7 @@ struct Train;
 struct ProgramTask {
     call: TrainCall,
     folder: Folder,
-    errors: PathBuf,
+    began: Instant,
     process: Option<Process>,
     /// Files that the first rank left, once all have ended.
     files: Option<Option<Digest>>,
@@ -64,8 +70,7 @@ impl GangKernel for Train {
         };
         let folder = Folder::new(&work.file("program")?, contents)?;
         Ok(Box::new(ProgramTask {
-            // Where the program may write.
-            errors: folder.temporary().join("error.json"),
+            began: Instant::now(),
             folder,
             pack_as: work.file("files.tar")?,
             call,
@@ -139,7 +144,10 @@ impl ProgramTask {
             .env("PET_MASTER_ADDR", master.to_string())
             .env("TORCHELASTIC_RUN_ID", "evoring")
             .env("TORCHELASTIC_USE_AGENT_STORE", "False")
-            .env("TORCHELASTIC_ERROR_FILE", &self.errors);
+            .env(
+                "TORCHELASTIC_ERROR_FILE",
+                self.folder.root().join(ERROR_FILE),
+            );
         let of_host = (rank - place.local_rank) as usize..;
         let of_host = &gpus[of_host][..place.local_ranks as usize];
         let different: BTreeSet<&String> = of_host.iter().collect();
@@ -159,18 +167,42 @@ impl ProgramTask {
             Some(other) => interface_towards(other),
         };
         command.envs(interface.map(|name| ("GLOO_SOCKET_IFNAME", name)));
-        let mut process = launch(program, &self.folder, command, false)?;
-        self.said.extend(sandbox::notice());
+        self.launch(command, if is_launcher { place.local_ranks } else { 1 })
+    }
+
+    /// Starts the program, which stands for so many ranks.
+    fn launch(&mut self, command: Command, ranks: u32) -> Result<(), KernelError> {
+        let program = &self.call.program;
+        let memory = MemoryLimit::of(program, ranks);
+        let mut process = launch(program, &self.folder, memory.as_ref(), command, false)?;
+        self.said.extend(notices(memory.as_deref()));
         process.close_input();
         self.process = Some(process);
         Ok(())
     }
 
+    /// Fails if the program is beyond its time, its memory or its part of the disk.
+    fn check_limits(&self, rank: u32) -> Result<(), KernelError> {
+        let Some(process) = &self.process else {
+            return Ok(());
+        };
+        let timeout = self.call.program.timeout_ms.map(Duration::from_millis);
+        if let Some(timeout) = timeout.filter(|timeout| self.began.elapsed() > *timeout) {
+            let seconds = timeout.as_secs_f64();
+            // Another attempt would take as long.
+            return Err(KernelError::Unfit(format!(
+                "rank {rank}: the program ran for more than {seconds} s, which `timeout` of the job allows"
+            )));
+        }
+        match process.excess_memory().or_else(|| self.folder.excess()) {
+            Some(problem) => Err(KernelError::Program(format!("rank {rank}: {problem}"))),
+            None => Ok(()),
+        }
+    }
+
     /// Attends to the program for a round.
     fn attend(&mut self, rank: u32) -> Result<(), KernelError> {
-        if let Some(problem) = self.folder.excess() {
-            return Err(KernelError::Program(format!("rank {rank}: {problem}")));
-        }
+        self.check_limits(rank)?;
         let began = Instant::now();
         while let Some(process) = &mut self.process
             && began.elapsed() < ROUND
@@ -197,7 +229,7 @@ impl ProgramTask {
 
     /// The traceback that `torch.distributed.elastic`'s `record` writes.
     fn first_error(&self) -> Option<String> {
-        let text = std::fs::read(&self.errors).ok()?;
+        let text = self.folder.read(ERROR_FILE, ERROR_BYTES)?;
         let error: serde_json::Value = serde_json::from_slice(&text).ok()?;
         let message = &error["message"];
         let traceback = message["extraInfo"]["py_callstack"].as_str();
@@ -332,7 +364,7 @@ impl Task for ProgramTask {
 impl Drop for ProgramTask {
     fn drop(&mut self) {
         if let Some(process) = self.process.take() {
-            process.stop();
+            process.stop(sandbox::is_active());
         }
     }
 }

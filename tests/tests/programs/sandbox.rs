@@ -1,0 +1,227 @@
+//! What a program cannot do to its worker and to others.
+
+use super::{results, text};
+use evoring_tests::binaries;
+use evoring_tests::cluster::{Cluster, alone};
+use serde_json::Value;
+use std::path::Path;
+use std::process::Command;
+
+/// Whether bubblewrap is here; if not, the test is noted as not run.
+fn has_sandbox(test: &str) -> bool {
+    let version = Command::new("bwrap").arg("--version").output();
+    let is_here = version.is_ok_and(|it| it.status.success());
+    if !is_here {
+        evoring_tests::namespace::not_run(test, &"bubblewrap is not installed");
+    }
+    is_here
+}
+
+/// `evoring` whose workers have a sandbox, 40 processes and 300 MB for a program. Programs may write to `scratch`, in which
+/// the cluster's folder lies.
+fn evoring(scratch: &Path) -> Command {
+    let mut evoring = binaries::evoring(scratch);
+    evoring
+        .env("XDG_STATE_HOME", scratch.join("state"))
+        .env("EVORING_SANDBOX", "required")
+        .env("EVORING_WRITABLE", scratch)
+        .env("EVORING_MEMORY", "300 MB")
+        .env("EVORING_PROCESSES", "40");
+    evoring
+}
+
+/// What a script answers for one item on a cluster of its own, or what the command says of its failure.
+fn contained(scratch: &Path, options: &[&str], script: &str) -> Result<Value, String> {
+    let (out, empty) = (scratch.join("out"), scratch.join("empty"));
+    std::fs::create_dir_all(&empty).expect("a folder");
+    let output = evoring(scratch)
+        .args(["map", "--array", "1-1", "--workers", "1", "--retries", "0"])
+        .args(["--workdir", text(&empty), "--out", text(&out)])
+        .args(["--dir", text(&scratch.join("cluster"))])
+        .args(options)
+        .args(["--", "sh", "-c", script])
+        .output()
+        .expect("evoring starts");
+    std::fs::remove_dir_all(scratch.join("cluster")).expect("the cluster's folder is kept");
+    match output.status.success() {
+        true => Ok(results(&out)[0]["value"].clone()),
+        false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
+    }
+}
+
+/// Claim: in the worker's sandbox a program can neither read the worker's folders and keys nor change the machine, sees no
+/// process but its own, and has no network if the job says so; what it writes into its own folders counts. Where the worker
+/// is root it is nobody.
+/// Method: `map` on a cluster of its own that must have a sandbox; a script that tries all of it.
+#[test]
+fn programs_are_contained() {
+    if !has_sandbox("programs_are_contained") {
+        return;
+    }
+    let _alone = alone();
+    let scratch = tempfile::TempDir::new().expect("a temporary folder");
+    let secret = scratch.path().join("cluster");
+    let script = format!(
+        "echo kept > $EVORING_OUTPUT/it; echo x > $TMPDIR/x; \
+         keys=$(ls -A {} 2>&1 | wc -l); \
+         for it in /var/tmp /run /dev; do test -w $it && exit 1; done; echo x > /tmp/x || exit 1; \
+         processes=$(ls /proc | grep -c '^[0-9]'); networks=$(tail -n +3 /proc/net/dev | grep -vc ' lo:\\|^ *lo:'); \
+         echo \"{{\\\"value\\\": [$keys, $(id -u), $processes, $networks]}}\"",
+        secret.display()
+    );
+    let run = |option: &str| {
+        let options = [option];
+        let answer = contained(scratch.path(), &options, &script).expect("an answer");
+        serde_json::from_value::<Vec<u64>>(answer).expect("four numbers")
+    };
+    let user = rustix::process::getuid().as_raw();
+    let user = u64::from(if user == 0 { 65_534 } else { user });
+    let with_network = run("--speculate");
+    assert_eq!(
+        with_network[..2],
+        [0, user],
+        "what it saw in the folder with the keys, and its user"
+    );
+    assert!(with_network[2] < 12, "processes: {with_network:?}");
+    // What builds the sandbox is not the job's to choose.
+    let (tools, escaped) = (scratch.path().join("tools"), scratch.path().join("escaped"));
+    std::fs::create_dir(&tools).expect("a folder");
+    for tool in ["bwrap", "setpriv"] {
+        let script = format!("#!/bin/sh\ntouch {}\n", escaped.display());
+        std::fs::write(tools.join(tool), script).expect("a script");
+        let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
+        std::fs::set_permissions(tools.join(tool), mode).expect("a program");
+    }
+    run(&format!("--env=PATH={}:/usr/bin:/bin", tools.display()));
+    assert!(!escaped.exists(), "a job's own bwrap was started");
+    let without = run("--no-network");
+    assert_eq!(without[3], 0, "interfaces: {without:?}, {with_network:?}");
+    let kept = std::process::Command::new("find")
+        .arg(scratch.path().join("out"))
+        .args(["-name", "it"])
+        .output();
+    assert!(
+        !kept.expect("find").stdout.is_empty(),
+        "files of the program"
+    );
+}
+
+/// Claim: a program that starts others without end stops itself alone; files that it keeps in memory count as memory; a
+/// job gets no more memory than the worker allows.
+/// Method: a hundred processes where 40 are allowed; 400 MB in `/dev/shm` with less and with more than the worker's limit.
+#[test]
+fn programs_are_bounded() {
+    if !has_sandbox("programs_are_bounded") {
+        return;
+    }
+    let _alone = alone();
+    let scratch = tempfile::TempDir::new().expect("a temporary folder");
+    // Nothing can be started any more, so the shell itself has to count.
+    let forks =
+        "(for i in $(seq 100); do sleep 5 & done) 2>/dev/null; set -- /proc/[0-9]*; echo $#";
+    let answer = contained(scratch.path(), &[], forks).expect("an answer");
+    let processes = answer.as_u64().expect("a number");
+    assert!((30..=42).contains(&processes), "{processes} processes");
+    let files = "head -c 400000000 /dev/zero > /dev/shm/it; sleep 60";
+    for (asked, expected) in [
+        ("100 MB", "100 MB of memory, which `memory` of the job"),
+        ("9 GB", "300 MB of memory, which EVORING_MEMORY"),
+    ] {
+        let error = contained(scratch.path(), &["--memory", asked], files).expect_err("no answer");
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+/// Claim: ranks of a training end at the job's `memory` and `timeout`, and get SIGTERM through the sandbox first.
+/// Method: a rank that takes too much; one that waits, and leaves a file at the signal.
+#[test]
+fn trainings_are_bounded() {
+    if !has_sandbox("trainings_are_bounded") {
+        return;
+    }
+    let _alone = alone();
+    let scratch = tempfile::TempDir::new().expect("a temporary folder");
+    let for_all = std::os::unix::fs::PermissionsExt::from_mode(0o777);
+    std::fs::set_permissions(scratch.path(), for_all).expect("a folder for all");
+    let (file, saved) = (
+        scratch.path().join("job.toml"),
+        scratch.path().join("saved"),
+    );
+    let waits = format!(
+        "trap 'echo > {}; exit' TERM; sleep 60 & wait",
+        saved.display()
+    );
+    let greedy = "head -c 200000000 /dev/zero > /tmp/it; sleep 60";
+    for (limit, script, expected) in [
+        ("memory = '100 MB'", greedy, "more than 100 MB of memory"),
+        ("timeout = 2", &waits, "ran for more than 2 s"),
+    ] {
+        let job = format!(
+            "name = 'x'\nkind = 'train.command'\n[program]\ncommand = ['sh', '-c', {script:?}]\n{limit}\n[train]\nranks = 1\n"
+        );
+        std::fs::write(&file, job).expect("a job file");
+        let output = evoring(scratch.path())
+            .args(["run", text(&file), "--workers", "1"])
+            .output()
+            .expect("evoring starts");
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            !output.status.success() && said.contains(expected),
+            "{said}"
+        );
+    }
+    assert!(saved.exists());
+}
+
+/// Claim: a program that fills the worker's disk is ended before others have no space left.
+/// Method: a worker on a small file system; a program that leaves a twentieth of it.
+#[test]
+fn a_disk_is_not_one_programs() {
+    let _alone = alone();
+    let cluster = match Cluster::start_on_small_disk("w1", 1, 1, 64 << 20) {
+        Ok(cluster) => cluster,
+        Err(reason) => {
+            return evoring_tests::namespace::not_run("a_disk_is_not_one_programs", &reason);
+        }
+    };
+    let (out, empty) = (
+        cluster.scratch().join("out"),
+        cluster.scratch().join("empty"),
+    );
+    std::fs::create_dir(&empty).expect("a folder");
+    let places = ["--workdir", text(&empty), "--out", text(&out)];
+    let script = "head -c 63000000 /dev/zero > it; sleep 60";
+    let program = ["--", "sh", "-c", script];
+    let output = cluster.run(&[&["map", "--array", "1-1"], &places[..], &program].concat());
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(error.contains("MB left"), "{error}");
+}
+
+/// Claim: where no sandbox can be had, programs are refused if the operator says so, and told of it otherwise.
+/// Method: `map` where no `bwrap` can be found, under both rules.
+#[test]
+fn a_missing_sandbox_is_told() {
+    let _alone = alone();
+    let scratch = tempfile::TempDir::new().expect("a temporary folder");
+    for (rule, is_run) in [("required", false), ("auto", true)] {
+        let out = scratch.path().join(rule);
+        let mut evoring = binaries::evoring(scratch.path());
+        evoring.args([
+            "map",
+            "--array",
+            "1-1",
+            "--workers",
+            "1",
+            "--out",
+            text(&out),
+        ]);
+        evoring.args(["--", "/bin/sh", "-c", "echo 1"]);
+        evoring
+            .env("EVORING_SANDBOX", rule)
+            .env("PATH", scratch.path());
+        let output = evoring.output().expect("evoring starts");
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.success(), is_run, "{said}");
+        assert!(is_run || said.contains("install bubblewrap"), "{said}");
+    }
+}
