@@ -13,7 +13,7 @@ TIDY := python3 ops/tidy
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help setup weights demo test test-compose images wheel verify simulate injected-bugs simulator soak fuzz audit completions
+.PHONY: help setup weights demo test test-compose images wheel verify simulate simulate-combined fuzz-seeded injected-bugs simulator soak fuzz audit completions
 .PHONY: bench-prune bench-reid bench-tasks bench-machines bench-scale bench-raft bench-failover bench-restart bench-raft-programs
 
 # Simulations: how many seeds, from which on, and how long each lasts.
@@ -35,9 +35,11 @@ help:
 	@echo 'make setup        only fetch what building needs (into $(CACHE))'
 	@echo 'make weights      also fetch weights trained on ImageNet (MobileNetV2, 14 MB)'
 	@echo 'make simulate     simulated groups under faults: SEEDS=10000 START=1 MINUTES=10'
+	@echo 'make simulate-combined  the same, with membership, power cuts, two protocols and drifting clocks in every seed'
 	@echo 'make injected-bugs  whether the simulator finds injected bugs'
 	@echo 'make soak         100,000 seeds, longer ones, and the whole example; for a night'
 	@echo 'make fuzz         one fuzz target: TARGET_NAME=worker_report FUZZ_SECONDS=120 (needs nightly and cargo-fuzz)'
+	@echo 'make fuzz-seeded  all fuzz targets, for about two hours: START=1 ROUNDS=150'
 	@echo 'make bench-prune  how much faster an evaluation is than the full masked net'
 	@echo 'make bench-reid   clusters and rankings of re-identification, beside the usual code'
 	@echo 'make bench-tasks  small pieces of work, beside Ray and Dask'
@@ -89,15 +91,24 @@ simulator: setup
 simulate: simulator
 	@$(SIMULATE) --seeds $(SEEDS) --start $(START) --minutes $(MINUTES)
 
+simulate-combined: simulator
+	@$(SIMULATE) --combined --seeds $(SEEDS) --start $(START) --minutes $(MINUTES)
+
 injected-bugs: simulator
 	@$(SIMULATE) --injected-bugs
 
 soak: setup
 	@$(MAKE) --no-print-directory simulate SEEDS=100000 START=1000000
 	@$(MAKE) --no-print-directory simulate SEEDS=200 START=5000000 MINUTES=600
+	@$(MAKE) --no-print-directory simulate-combined MINUTES=3
+	@$(MAKE) --no-print-directory fuzz-seeded
 	@EVORING_WHOLE_EXAMPLE=1 ops/test.py -p evoring-tests --test example
 	@ops/setup/setup.sh --deploy
 	@$(GATE) "ten minutes without an alert" ops/deploy/test_compose.py $(PROMETHEUS)/prometheus 600
+
+ROUNDS ?= 150
+fuzz-seeded: setup
+	@EVORING_FUZZ_SEED=$(START) EVORING_FUZZ_ROUNDS=$(ROUNDS) ops/test.py --test fuzz
 
 TARGET_NAME ?= worker_report
 FUZZ_SECONDS ?= 120

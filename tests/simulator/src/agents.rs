@@ -2,16 +2,17 @@
 
 use super::counters::Sometimes;
 use super::executors::{Executor, Meeting, Order};
-use super::invariants::Checked;
 use super::invariants::rosters::Gang;
+use super::invariants::{Checked, Violation};
 use super::network::Place;
 use super::world::{MS, SECOND, SimEvent, World};
 use evoring_coordinator::scheduler::ConnectionId;
 use evoring_jobs::made_up::KERNELS;
 use evoring_protocol::executor::ExecutorCommand;
 use evoring_protocol::numerics::NumericsClass;
+use evoring_protocol::version::PROTOCOL_VERSION;
 use evoring_protocol::work::{FailureCause, WorkError};
-use evoring_protocol::worker::{CONNECT_MS, RECONNECT_MS, WorkerCommand};
+use evoring_protocol::worker::{CONNECT_MS, RECONNECT_MS, WorkerCommand, WorkerReport};
 use evoring_protocol::{Digest, RosterNumber, SlotIndex, WorkerId};
 use evoring_worker::agent::core::Core;
 use evoring_worker::agent::work::{Action, Event, Profile, Purpose, Work};
@@ -22,6 +23,9 @@ use std::time::Duration;
 const TICK_US: u64 = 100 * MS;
 /// Pause before the second attempt to connect.
 const FIRST_WAIT_US: u64 = 50 * MS;
+
+/// The last protocol that changed what workers say and hear: since then gangs span hosts.
+const LINKS_SINCE: u16 = 8;
 
 /// From a coordinator, over a connection.
 #[derive(Debug)]
@@ -54,12 +58,16 @@ pub(super) enum AgentEvent {
 pub(super) struct Agent {
     pub name: WorkerId,
     pub core: Option<Core>,
+    /// Protocol of its build.
+    protocol: u16,
     pub incarnation: u64,
     pub executors: Vec<Executor>,
     pub connection: Option<ConnectionId>,
     /// The newest roster of each gang that its process was told of, and when.
     pub rosters: BTreeMap<Gang, (RosterNumber, u64)>,
     started_us: u64,
+    /// Speed of its clock.
+    clock_percent: u64,
     session: u64,
     /// Since when its machine stands still, and what happened to it meanwhile.
     backlog: Option<(u64, Vec<AgentEvent>)>,
@@ -71,7 +79,7 @@ pub(super) struct Agent {
 
 impl Agent {
     fn clock(&self, now: u64) -> Duration {
-        Duration::from_micros(now.saturating_sub(self.started_us))
+        Duration::from_micros(now.saturating_sub(self.started_us) * self.clock_percent / 100)
     }
 }
 
@@ -85,11 +93,19 @@ impl World {
             self.agents.push(Agent {
                 name,
                 core: None,
+                protocol: match self.plan.upgrade {
+                    true => LINKS_SINCE - 1,
+                    false => PROTOCOL_VERSION,
+                },
                 incarnation: 0,
                 executors: Vec::new(),
                 connection: None,
                 rosters: BTreeMap::new(),
                 started_us: 0,
+                clock_percent: match self.plan.clock_faults {
+                    true => self.dice.between(90, 110),
+                    false => 100,
+                },
                 session: 0,
                 backlog: None,
                 target: index,
@@ -117,18 +133,27 @@ impl World {
         agent.is_dialing = false;
         agent.executors = (0..slots).map(|_| Executor::default()).collect();
         let incarnation = agent.incarnation;
+        // Where builds differ each worker has a host of its own, so that the difference matters.
+        let host = if self.plan.upgrade { index } else { 0 };
+        let is_linked = self.plan.upgrade && agent.protocol >= LINKS_SINCE;
         agent.core = Some(Core::new(Profile {
             worker: agent.name.clone(),
             incarnation: incarnation * 1_000 + index as u64,
             process: incarnation as u32,
-            host: "host".to_owned(),
+            host: format!("host{host}"),
             slots,
             metrics: None,
-            listens: None,
+            listens: is_linked.then(|| ([10, 0, 0, host as u8], 7_402).into()),
         }));
         self.after(0, SimEvent::Agent(index, incarnation, AgentEvent::Tick));
         self.after(0, SimEvent::Agent(index, incarnation, AgentEvent::Dial));
         Ok(())
+    }
+
+    /// An agent is replaced by one of the newest build.
+    pub(super) fn upgrade_agent(&mut self, index: usize) {
+        self.agents[index].protocol = PROTOCOL_VERSION;
+        self.kill_agent(index);
     }
 
     /// An agent's process dies, and its executors with it.
@@ -265,16 +290,18 @@ impl World {
         Ok(())
     }
 
-    fn agent_acts(
-        &mut self,
-        index: usize,
-        action: Action,
-    ) -> Result<Option<Event>, super::invariants::Violation> {
+    fn agent_acts(&mut self, index: usize, action: Action) -> Result<Option<Event>, Violation> {
         let agent = &self.agents[index];
         let incarnation = agent.incarnation;
         let happens = |event| SimEvent::Agent(index, incarnation, event);
         match action {
-            Action::Send { session, report } => {
+            Action::Send {
+                session,
+                mut report,
+            } => {
+                if let WorkerReport::Hello(hello) = &mut report {
+                    hello.build = format!("0.1.0+protocol.{}", agent.protocol);
+                }
                 let connection = agent.connection.filter(|_| agent.session == session);
                 if let Some(connection) = connection {
                     self.report(index, connection, report);
@@ -394,7 +421,19 @@ impl World {
     }
 
     fn agent_commanded(&mut self, index: usize, command: WorkerCommand) -> Checked {
-        if let WorkerCommand::StartRank { held, roster, .. } = &command {
+        if matches!(command, WorkerCommand::StartRankAcrossHosts { .. }) {
+            self.watch.counters.hit(Sometimes::GangSpansHosts);
+            let Agent { name, protocol, .. } = &self.agents[index];
+            if *protocol < LINKS_SINCE {
+                let what = format!(
+                    "{name} speaks protocol {protocol}, and gets a command of {LINKS_SINCE}"
+                );
+                return Err(Violation::new("protocol", what));
+            }
+        }
+        if let WorkerCommand::StartRank { held, roster, .. }
+        | WorkerCommand::StartRankAcrossHosts { held, roster, .. } = &command
+        {
             let (gang, now) = ((held.job, held.demand), self.now);
             self.watch.checkpoints.resumes(gang, roster)?;
             self.meetings.entry(roster.secret).or_default().roster = Some((gang, roster.number));

@@ -149,7 +149,11 @@ impl World {
     fn wish(&mut self) -> Option<Request> {
         let jobs = self.submitted;
         let may_submit = self.now < self.plan.end_us / 100 * SUBMITTING_PERCENT;
-        if may_submit && jobs < self.plan.jobs && self.dice.chance(250_000) {
+        // Where builds are replaced, some jobs come before that, some meanwhile and some after.
+        let is_due = !self.plan.upgrade
+            || self.now * 100
+                >= self.plan.end_us * (SUBMITTING_PERCENT - 5) * jobs / (self.plan.jobs - 1);
+        if may_submit && is_due && jobs < self.plan.jobs && self.dice.chance(250_000) {
             self.submitted += 1;
             return Some(Request::Submit { key: jobs });
         }
@@ -174,7 +178,7 @@ impl World {
                     value: self.labels,
                 }
             }
-            ..=330 => Request::Quota {
+            311..=330 => Request::Quota {
                 client: self.dice.below(self.plan.clients),
                 slots: self.dice.below(4) as u32,
             },
@@ -293,7 +297,11 @@ impl World {
                 };
                 let mut labels = BTreeMap::from([(OWNER_LABEL.to_owned(), owner(client as u64))]);
                 if self.plan.liar {
-                    labels.insert(VERIFY_LABEL.to_owned(), "1".to_owned());
+                    // With a part alone, wrong results count before it is found out.
+                    labels.insert(
+                        VERIFY_LABEL.to_owned(),
+                        ["1", "0.4"][(self.plan.seed % 2) as usize].to_owned(),
+                    );
                 }
                 let event = leader::Event::Submit {
                     ticket,

@@ -144,6 +144,8 @@ sometimes! {
     CopyGranted,
     /// A gang's roster ended so that it could get more ranks.
     GangGrown,
+    /// A gang got ranks on several hosts.
+    GangSpansHosts,
     /// A gang gave slots back to an owner who waited.
     GangPreempted,
     /// A worker was found to answer wrongly.

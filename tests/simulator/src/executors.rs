@@ -10,7 +10,7 @@ use crate::random::mix;
 use evoring_jobs::made_up::{compute, trained};
 use evoring_protocol::executor::{ExecutorCommand, ExecutorReport};
 use evoring_protocol::work::{Assignment, FailureCause, ItemOutcome, Progress, WorkError};
-use evoring_protocol::{ItemIndex, Rank, RosterNumber, SlotIndex, Step};
+use evoring_protocol::{DemandId, ItemIndex, JobId, Rank, RosterNumber, SlotIndex, Step};
 use evoring_worker::agent::work::Event;
 use std::collections::{BTreeSet, VecDeque};
 use std::path::PathBuf;
@@ -276,7 +276,13 @@ impl World {
         let result = trained(&assignment.payload);
         let roster = meeting.roster;
         self.rank_stepped(index, roster)?;
-        let steps = self.plan.load.steps;
+        let load = &self.plan.load;
+        let is_first = roster.is_some_and(|(gang, _)| gang == (JobId(1), DemandId(1)));
+        let steps = if is_first {
+            load.first_steps
+        } else {
+            load.steps
+        };
         if step >= steps {
             if let Some(executor) = self.executor(index, slot, process) {
                 executor.order = None;

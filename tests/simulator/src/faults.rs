@@ -24,6 +24,8 @@ const CUTS_IN_WRITES: u64 = 750_000;
 const ENDS_IN_WRITES: u64 = 500_000;
 /// … and at which processes are replaced by those of a newer build.
 const UPGRADE_FROM: u64 = 15;
+/// When the first two workers are replaced by newer builds, in percent of the run.
+const AGENT_UPGRADES_AT: [u64; 2] = [30, 36];
 
 /// A pause that a coordinator notices, as in its shell.
 const NOTICED_PAUSE_US: u64 = (LOST_MS - 2 * HEARTBEAT_MS) * MS;
@@ -46,6 +48,7 @@ pub(super) enum Fault {
     Ends(usize, bool),
     Damage,
     Upgrade(usize),
+    UpgradeAgent(usize),
     /// Members come and go.
     Churn,
     /// A member loses its disk.
@@ -125,6 +128,9 @@ impl World {
                 let percent = UPGRADE_FROM + 6 * host as u64;
                 (share(percent), Fault::Upgrade(host))
             }));
+            // Workers follow; a third one keeps its old build.
+            let agents = AGENT_UPGRADES_AT.into_iter().enumerate();
+            planned.extend(agents.map(|(agent, at)| (share(at), Fault::UpgradeAgent(agent))));
         }
         if self.plan.membership {
             let times = [5, 15, 25, 35, 45, 55];
@@ -199,6 +205,10 @@ impl World {
             Fault::CutAll | Fault::CutAllNow | Fault::Ends(..) => Ok(()),
             Fault::Damage | Fault::Wipe => Ok(()),
             Fault::Upgrade(host) => self.upgrade(host),
+            Fault::UpgradeAgent(index) => {
+                self.upgrade_agent(index);
+                Ok(())
+            }
             Fault::Churn => {
                 self.churn();
                 Ok(())
@@ -209,6 +219,7 @@ impl World {
             }
             Fault::Look => {
                 self.after(SECOND, SimEvent::Fault(Fault::Look));
+                super::invariants::liveness::now(self)?;
                 super::invariants::bounds::now(self)
             }
         }

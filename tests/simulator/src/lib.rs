@@ -80,6 +80,8 @@ pub struct Setup {
     /// All disks say that they have written what they have not: no group survives that, so that the
     /// simulator must find it out.
     pub disks_lie: bool,
+    /// Every seed has changes of membership, power cuts, two protocol versions and drifting clocks.
+    pub combined: bool,
     /// Number of the injected bug of this process, for the command that runs a seed again.
     pub bug: Option<u64>,
 }
@@ -90,6 +92,7 @@ impl Default for Setup {
             minutes: 10,
             traces: false,
             disks_lie: false,
+            combined: false,
             bug: None,
         }
     }
@@ -137,16 +140,15 @@ pub fn runs_twice(seed: u64) -> bool {
 /// What is wrong with a seed, and the one command that runs it again.
 pub fn complaint(seed: u64, what: &str, setup: Setup) -> String {
     let minutes = setup.minutes;
-    let option = match (setup.bug, setup.disks_lie) {
-        (None, false) => None,
-        (None, true) => Some("--lying-disks".to_owned()),
-        (Some(bug), _) => Some(format!("--bug {bug}")),
-    };
-    let again = match option {
-        None => format!("make simulate SEEDS=1 START={seed} MINUTES={minutes}"),
-        Some(option) => {
-            format!("{PROGRAM} {option} --seeds 1 --start {seed} --minutes {minutes}")
-        }
+    let options = [
+        setup.bug.map(|bug| format!("--bug {bug}")),
+        setup.disks_lie.then(|| "--lying-disks".to_owned()),
+        setup.combined.then(|| "--combined".to_owned()),
+    ];
+    let options: Vec<String> = options.into_iter().flatten().collect();
+    let again = match options.join(" ").as_str() {
+        "" => format!("make simulate SEEDS=1 START={seed} MINUTES={minutes}"),
+        options => format!("{PROGRAM} {options} --seeds 1 --start {seed} --minutes {minutes}"),
     };
     format!("seed {seed}: {what}\n  again: {again}")
 }

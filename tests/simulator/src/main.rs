@@ -16,6 +16,7 @@ usage: evoring-simulate [options]
   --threads N       seeds at a time (as many as there are cores)
   --quiet           no progress
   --trace           prints everything that happens
+  --combined        membership, power cuts, two protocols and drifting clocks in every seed
   --lying-disks     disks confirm what they have not written: that must be found
   --bug N           with this injected bug
   --injected-bugs   looks for all injected bugs, or for the one of --bug
@@ -57,6 +58,10 @@ fn settings() -> Result<Option<Settings>, String> {
         }
         if argument == "--lying-disks" {
             settings.setup.disks_lie = true;
+            continue;
+        }
+        if argument == "--combined" {
+            settings.setup.combined = true;
             continue;
         }
         if argument == "--quiet" {
@@ -332,7 +337,8 @@ fn main() -> ExitCode {
         .map(|it| format!("{it:?}"))
         .collect();
     let is_enough = total.simulated_ms >= ENOUGH_HOURS * 3_600_000;
-    let is_thin = is_enough && !missing.is_empty();
+    // Combined seeds damage no disks.
+    let is_thin = is_enough && !settings.setup.combined && !missing.is_empty();
     let count = |what| total.counters.count(what);
     if is_thin {
         println!("never happened: {}", missing.join(", "));

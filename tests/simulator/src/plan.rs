@@ -16,12 +16,12 @@ const REDB_EVERY: u64 = 10;
 /// In one seed of so many, somebody broke into a worker.
 const ROGUE_EVERY: u64 = 4;
 
-/// In one seed of so many, a worker answers wrongly, and all answers are compared.
+/// In one seed of so many, a worker answers wrongly, and answers are compared.
 const LIAR_EVERY: u64 = 4;
 
 /// One in so many of the seeds with losses of power has all at once: members that come and go, builds that are replaced by
 /// newer ones, and clocks that jump and drift. Nothing rots there, since that could end in the loss of a majority.
-const TOGETHER_EVERY: u64 = 3;
+const COMBINED_EVERY: u64 = 3;
 
 /// In one seed of so many, the threads of coordinators take their time.
 const SLOW_EVERY: u64 = 3;
@@ -54,6 +54,8 @@ pub(super) struct Load {
     pub steps_us: (u64, u64),
     /// Steps of a training.
     pub steps: u64,
+    /// Of the very first one: under a heavy load other owners wait long enough to get its slots.
+    pub first_steps: u64,
     /// Of what clients do, so many in a thousand is that they cancel a job.
     pub cancels: u64,
 }
@@ -63,6 +65,7 @@ const LIGHT: Load = Load {
     item_us: (20 * MS, 150 * MS),
     steps_us: (220 * MS, 350 * MS),
     steps: 40,
+    first_steps: 40,
     cancels: 20,
 };
 
@@ -71,6 +74,7 @@ const HEAVY: Load = Load {
     item_us: (100 * MS, 1_200 * MS),
     steps_us: (400 * MS, 1_000 * MS),
     steps: 80,
+    first_steps: 640,
     cancels: 2,
 };
 
@@ -123,11 +127,12 @@ pub(super) struct Plan {
 
 impl Plan {
     pub(super) fn draw(seed: u64, setup: Setup, dice: &mut Dice) -> Self {
-        let uses_redb = seed.is_multiple_of(REDB_EVERY);
+        let uses_redb = setup.combined || seed.is_multiple_of(REDB_EVERY);
         let end_us = setup.minutes * 60 * SECOND;
-        let together = uses_redb && share_of(seed, 8).is_multiple_of(TOGETHER_EVERY);
+        let combined =
+            setup.combined || uses_redb && share_of(seed, 8).is_multiple_of(COMBINED_EVERY);
         // What is damaged is replaced: more coming and going could end in the loss of a majority.
-        let membership = dice.chance(300_000) && !uses_redb || together;
+        let membership = dice.chance(300_000) && !uses_redb || combined;
         let liar = share_of(seed, 9).is_multiple_of(LIAR_EVERY);
         let starts_alone = membership && dice.chance(300_000);
         let members = match dice.below(10) {
@@ -165,11 +170,11 @@ impl Plan {
             uses_redb,
             fault_every_us,
             membership,
-            upgrade: dice.chance(200_000) || together,
+            upgrade: dice.chance(200_000) || combined,
             // The real store meets all of it, then a loss of power.
             disk_faults: dice.chance(400_000) || uses_redb,
-            clock_faults: dice.chance(300_000) || together,
-            damages: uses_redb && !together,
+            clock_faults: dice.chance(300_000) || combined,
+            damages: uses_redb && !combined,
             disks_lie: setup.disks_lie,
             liar,
             rogue: share_of(seed, 1).is_multiple_of(ROGUE_EVERY),

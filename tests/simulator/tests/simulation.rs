@@ -7,6 +7,7 @@ const SETUP: Setup = Setup {
     minutes: 3,
     traces: false,
     disks_lie: false,
+    combined: false,
     bug: None,
 };
 

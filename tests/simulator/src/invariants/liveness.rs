@@ -35,6 +35,22 @@ fn standing(world: &World) -> String {
     processes.map(line).collect()
 }
 
+/// A leader has forgotten no work. At the end that would seldom show: the next leader looks at everything anew.
+pub(in super::super) fn now(world: &World) -> Checked {
+    let processes = world.hosts.iter().filter_map(|host| host.process.as_ref());
+    let leaders = processes.filter_map(|it| Some((it.leader.scheduler()?, it.leader.state())));
+    for (scheduler, state) in leaders {
+        for (job, _, work) in state.active_jobs() {
+            if let Some(demand) = work.demands.keys().find(|it| !scheduler.knows(job, **it)) {
+                return fails(format!(
+                    "the leader has forgotten demand {demand} of job {job}"
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
 /// At the end of a run whose last part was calm.
 pub(super) fn at_end(world: &World) -> Checked {
     let state = world.watch.log.reference();

@@ -194,7 +194,11 @@ impl AppliedLog {
 
     /// At the end: a state that is as far as the reference equals it.
     pub(in super::super) fn equals(&self, host: usize, state: &State) -> Checked {
-        if state.applied() != self.last() || state.encode() == self.reference.encode() {
+        // What an encoding lacks, it lacks on both sides.
+        let is_equal = state.encode() == self.reference.encode()
+            && state.owners() == self.reference.owners()
+            && state.distrusted() == self.reference.distrusted();
+        if state.applied() != self.last() || is_equal {
             return Ok(());
         }
         let what = format!("host {host} ended with another state at {}", self.last());

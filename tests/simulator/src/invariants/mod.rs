@@ -9,7 +9,7 @@ mod history;
 mod identity;
 mod items;
 mod jobs;
-mod liveness;
+pub(super) mod liveness;
 mod log;
 mod membership;
 pub(super) mod rosters;
