@@ -240,6 +240,7 @@ impl Process {
                 let actions = self.leader.handle_all(events, now);
                 let actions =
                     actions.map_err(|error| Violation::new("apply", error.to_string()))?;
+                super::invariants::trust::acts(&actions, self.leader.state())?;
                 if applies {
                     watch.after_apply(&self.birth, self.leader.state())?;
                 }

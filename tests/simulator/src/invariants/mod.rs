@@ -17,7 +17,7 @@ pub(super) mod slots;
 mod stores;
 mod terms;
 mod time;
-mod trust;
+pub(super) mod trust;
 
 pub(super) use log::FIRST_INDEX;
 
@@ -204,7 +204,6 @@ impl Watch {
         command: &WorkerCommand,
         state: &State,
     ) -> Checked {
-        self.trust.commands(command, state)?;
         self.items.commands(command, state)
     }
 
