@@ -461,6 +461,7 @@ impl Pages for Metrics {
 struct EventCounters {
     leases_granted: IntCounter,
     items_granted: IntCounter,
+    items_copied: IntCounter,
     items_retried: IntCounter,
     rosters_committed: IntCounter,
     rosters_broken: IntCounter,
@@ -485,6 +486,10 @@ impl EventCounters {
             jobs_ended,
             leases_granted: made.counter("leases_granted_total", "Leases granted")?,
             items_granted: made.counter("items_granted_total", "Items in granted leases")?,
+            items_copied: made.counter(
+                "items_copied_total",
+                "Items granted again because they were slow",
+            )?,
             items_retried: made.counter(
                 "items_retried_total",
                 "Attempts of items that failed or were lost",
@@ -502,9 +507,12 @@ impl EventCounters {
 
     fn count(&self, event: &EventKind) {
         match event {
-            EventKind::LeaseGranted { items, .. } => {
+            EventKind::LeaseGranted { items, is_copy, .. } => {
                 self.leases_granted.inc();
                 self.items_granted.inc_by(items.len() as u64);
+                if *is_copy {
+                    self.items_copied.inc_by(items.len() as u64);
+                }
             }
             EventKind::ItemsRetried { items, .. } => self.items_retried.inc_by(items.len() as u64),
             EventKind::RosterCommitted { .. } => self.rosters_committed.inc(),
