@@ -23,6 +23,9 @@ use std::collections::BTreeMap;
 /// A millisecond and a second.
 pub(super) const MS: u64 = 1_000;
 pub(super) const SECOND: u64 = 1_000 * MS;
+/// The calm part of a run of ten minutes. A shorter run gets as much if requests are left at its end: a client that tries
+/// all spare machines in turn needs most of a minute to find the group.
+const CALM_US: u64 = 150 * SECOND;
 
 /// What will happen.
 #[derive(Debug)]
@@ -157,6 +160,9 @@ impl World {
     /// Lets everything happen until the end, then looks at what must have happened by then.
     pub(super) fn run(&mut self) -> Checked {
         while let Some(((at, _), what)) = self.due.pop_first() {
+            if at > self.plan.end_us && self.clients.iter().any(|it| !it.tasks.is_empty()) {
+                self.plan.end_us = self.plan.end_us.max(self.plan.calm_us + CALM_US);
+            }
             if at > self.plan.end_us {
                 break;
             }
