@@ -309,8 +309,9 @@ fn metrics_are_those_documented() {
     cluster.submit(LONG_JOB);
     let of_coordinator = cluster.wait_for("the progress of a running job", || {
         let page = http_body(&field(&announced["http"]), "/metrics");
-        page.contains("evoring_coordinator_job_progress{")
-            .then_some(page)
+        // Each is brought up to date at its own time.
+        let has = |name| page.contains(&format!("evoring_coordinator_{name}{{"));
+        (has("job_progress") && has("owner_slots")).then_some(page)
     });
     let mut pages = vec![of_coordinator];
     pages.extend(pages_of);
