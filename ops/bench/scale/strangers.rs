@@ -228,6 +228,8 @@ async fn measure_all() -> Value {
     is_over.store(true, Ordering::Relaxed);
     let (begun, connected) = strangers.join().unwrap();
     let (_, most) = memory(all[0].process());
+    // Now, since this connection times out while the thread waits for the workers.
+    let changes = view(&client).await.term - term;
     let names = (0..WORKERS).map(|number| format!("w{number}"));
     let identities = names.map(|name| all[0].identity(Role::Worker, &name));
     let identities = identities.collect();
@@ -239,7 +241,7 @@ async fn measure_all() -> Value {
         "handshakes/s": begun / FLOOD.as_secs(), "let in": connected / FLOOD.as_secs(),
         "MB more": most - before,
         "s, 1,000 workers of one address connect": workers.join().unwrap(),
-        "changes of leader": view(&client).await.term - term,
+        "changes of leader": changes,
         "ms, p99 of questions, calm": calm.0, "flooded": flooded.0,
         "ms, p99 of changes, calm": calm.1, "changes, flooded": flooded.1,
     })
