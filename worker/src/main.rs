@@ -1,6 +1,7 @@
 //! `evoring-worker`: the agent of a host.
 
 use anyhow::Context as _;
+use clap::error::ErrorKind;
 use clap::{ArgGroup, Parser};
 use evoring_jobs::job_file::{EXPECTED_BYTES, parse_bytes};
 use evoring_protocol::client::is_address;
@@ -96,7 +97,21 @@ fn main() -> ExitCode {
             tracing_subscriber::EnvFilter::try_from_default_env().unwrap_or_else(|_| "info".into()),
         )
         .init();
-    match start(Arguments::parse()) {
+    let arguments = match Arguments::try_parse() {
+        Ok(arguments) => arguments,
+        // A restart does not help against a wrong value, such as that of EVORING_MEMORY.
+        Err(error)
+            if matches!(
+                error.kind(),
+                ErrorKind::ValueValidation | ErrorKind::InvalidValue
+            ) =>
+        {
+            eprint!("{error}");
+            return ExitCode::from(EXIT_CONFIG);
+        }
+        Err(error) => error.exit(),
+    };
+    match start(arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("evoring-worker: {error:#}");

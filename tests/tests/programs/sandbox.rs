@@ -106,6 +106,21 @@ fn programs_are_contained() {
     );
 }
 
+/// Claim: what the worker's shell has open does not reach programs. Method: the root folder as a descriptor from 50 on.
+#[test]
+fn programs_inherit_no_descriptors() {
+    if !has_sandbox("programs_inherit_no_descriptors") {
+        return;
+    }
+    let _alone = alone();
+    let scratch = tempfile::TempDir::new().expect("a temporary folder");
+    let root = std::fs::File::open("/").expect("the root folder");
+    let open = rustix::io::fcntl_dupfd_cloexec(root, 50).expect("a descriptor");
+    rustix::io::fcntl_setfd(&open, rustix::io::FdFlags::empty()).expect("its flags");
+    let script = "ls /proc/self/fd | grep .. | wc -l";
+    assert_eq!(contained(scratch.path(), &[], script), Ok(0.into()));
+}
+
 /// Claim: a program that starts others without end stops itself alone; files that it keeps in memory count as memory; a
 /// job gets no more memory than the worker allows.
 /// Method: a hundred processes where 40 are allowed; 400 MB in `/dev/shm` with less and with more than the worker's limit.
@@ -197,6 +212,21 @@ fn a_disk_is_not_one_programs() {
     assert!(error.contains("MB left"), "{error}");
 }
 
+/// Claim: a wrong limit ends a worker with the code after which nobody restarts it. Method: `EVORING_MEMORY=much`.
+#[test]
+fn a_wrong_limit_ends_the_worker() {
+    let mut worker = Command::new(binaries::binary("evoring-worker"));
+    let output = worker
+        .env("EVORING_MEMORY", "much")
+        .output()
+        .expect("it starts");
+    assert_eq!(
+        output.status.code(),
+        Some(evoring_protocol::EXIT_CONFIG.into())
+    );
+    assert!(String::from_utf8_lossy(&output.stderr).contains("much"));
+}
+
 /// Claim: where no sandbox can be had, programs are refused if the operator says so, and told of it otherwise.
 /// Method: `map` where no `bwrap` can be found, under both rules.
 #[test]
@@ -215,7 +245,8 @@ fn a_missing_sandbox_is_told() {
             "--out",
             text(&out),
         ]);
-        evoring.args(["--", "/bin/sh", "-c", "echo 1"]);
+        let cluster = out.with_extension("cluster");
+        evoring.args(["--dir", text(&cluster), "--", "/bin/sh", "-c", "echo 1"]);
         evoring
             .env("EVORING_SANDBOX", rule)
             .env("PATH", scratch.path());
@@ -223,5 +254,9 @@ fn a_missing_sandbox_is_told() {
         let said = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.success(), is_run, "{said}");
         assert!(is_run || said.contains("install bubblewrap"), "{said}");
+        let logs = Command::new("grep")
+            .args(["-rq", "runs programs without a sandbox", text(&cluster)])
+            .status();
+        assert_eq!(logs.expect("grep").success(), is_run, "the job's log");
     }
 }

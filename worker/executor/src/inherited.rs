@@ -1,4 +1,4 @@
-//! The two file descriptors that the agent passes on.
+//! The two file descriptors that the agent passes on, and those that came from whoever started the worker.
 #![expect(
     unsafe_code,
     reason = "only the kernel knows which descriptors a process has inherited"
@@ -6,7 +6,7 @@
 
 use anyhow::Context as _;
 use rustix::fs::{FileType, fstat};
-use rustix::io::{FdFlags, fcntl_getfd, fcntl_setfd};
+use rustix::io::{FdFlags, fcntl_setfd};
 use std::os::fd::{BorrowedFd, FromRawFd as _, OwnedFd, RawFd};
 
 /// Connected to the agent: frames.
@@ -17,7 +17,21 @@ const LIFELINE: RawFd = 4;
 /// Takes both over; to be called once, first of all.
 pub fn take() -> anyhow::Result<(OwnedFd, OwnedFd)> {
     let socket = take_one(SOCKET, FileType::Socket, "the socket to the agent")?;
-    Ok((socket, take_one(LIFELINE, FileType::Fifo, "the lifeline")?))
+    let lifeline = take_one(LIFELINE, FileType::Fifo, "the lifeline")?;
+    close_on_exec().context("cannot keep the worker's open files from programs (/proc/self/fd)")?;
+    Ok((socket, lifeline))
+}
+
+/// Users' programs inherit no descriptor: an open file or folder would lead out of their sandbox.
+fn close_on_exec() -> anyhow::Result<()> {
+    for entry in std::fs::read_dir("/proc/self/fd")? {
+        let number: RawFd = entry?.file_name().to_string_lossy().parse()?;
+        if number >= SOCKET {
+            // SAFETY: borrowed for a call that fails if the descriptor is not open.
+            fcntl_setfd(unsafe { BorrowedFd::borrow_raw(number) }, FdFlags::CLOEXEC)?;
+        }
+    }
+    Ok(())
 }
 
 fn take_one(number: RawFd, kind: FileType, what: &str) -> anyhow::Result<OwnedFd> {
@@ -33,9 +47,6 @@ fn take_one(number: RawFd, kind: FileType, what: &str) -> anyhow::Result<OwnedFd
         "{}: expected {kind:?}, found {found:?}",
         hint()
     );
-    fcntl_getfd(file)
-        .and_then(|flags| fcntl_setfd(file, flags | FdFlags::CLOEXEC))
-        .with_context(hint)?;
     // SAFETY: open, as just checked, and nobody else in this process owns it: `take` is called once,
     // before any other file is opened.
     Ok(unsafe { OwnedFd::from_raw_fd(number) })
