@@ -318,7 +318,7 @@ pub struct MapArgs {
     #[arg(long)]
     pub speculate: bool,
     /// Part of the items that run again on another worker and are compared, as 0.01
-    #[arg(long, value_name = "PART")]
+    #[arg(long, value_name = "PART", value_parser = part)]
     pub verify: Option<f64>,
     /// Run it without a network; needs workers with a sandbox
     #[arg(long)]
@@ -627,6 +627,12 @@ fn cluster() -> impl TypedValueParser<Value = PathBuf> {
 /// Paths that something is written to or looked up in.
 fn path() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(|path| refuse_tilde(&path).map(|()| path))
+}
+
+/// A part of a whole.
+fn part(text: &str) -> Result<f64, String> {
+    let number = text.parse().ok().filter(|it| (0.0..=1.0).contains(it));
+    number.ok_or_else(|| "expected a number from 0 to 1, as 0.01".to_owned())
 }
 
 #[cfg(test)]
