@@ -37,6 +37,13 @@ def forever(path):
     time.sleep(600)
 
 
+def hangs_once(path):
+    """The first call with a path does not end."""
+    if path is not None and not os.path.exists(path):
+        forever(path)
+    return path
+
+
 def prints(number):
     print("not an answer")
     return number

@@ -133,6 +133,11 @@ class Options(unittest.TestCase):
         with self.assertRaisesRegex(RuntimeError, "after shutdown"):
             pool.submit(functions.same, 1)
 
+    def test_a_slow_call_runs_twice_on_request(self):
+        with tempfile.TemporaryDirectory() as folder, evoring.Executor(FOLDER, workers=2, speculate=True) as pool:
+            paths = [os.path.join(folder, "mark")] + [None] * 20
+            self.assertEqual(list(pool.map(functions.hangs_once, paths, timeout=60)), paths)
+
     def test_results_outlive_the_pool(self):
         with evoring.Executor(FOLDER, workers=2) as pool:
             results = pool.map(functions.same, range(30_000))
