@@ -16,8 +16,11 @@ if [ "$1" = release ]; then
     export CXXFLAGS="-ffile-prefix-map=$here=/evoring -ffile-prefix-map=$crates=/cargo -ffile-prefix-map=$libtorch=/libtorch"
     export CFLAGS="$CXXFLAGS"
     export CARGO_TARGET_DIR=target/programs
+    cargo build --locked -p evoring -p evoring-coordinator -p evoring-worker -p evoring-executor --bins --release
+else
+    # As the tests do: fewer packages have fewer features, and would be built anew.
+    cargo build --locked --workspace --bins
 fi
-cargo build --locked -p evoring -p evoring-coordinator -p evoring-worker -p evoring-executor --bins --profile "$1"
 case $1 in dev) built=${CARGO_TARGET_DIR:-target}/debug ;; *) built=$CARGO_TARGET_DIR/release ;; esac
 rm -rf target/image
 # put IMAGE PROGRAM…
