@@ -70,6 +70,20 @@ impl Cluster {
         Self::start_by(command, temporary_folder(), size, None)
     }
 
+    /// Starts a coordinator and one worker with these environment variables.
+    ///
+    /// # Panics
+    /// If they do not come up.
+    pub fn start_with(variables: &[(&str, &str)]) -> Self {
+        let mut command = Command::new(binaries::binary("evoring"));
+        command.envs(variables.iter().copied());
+        let size = Size {
+            coordinators: 1,
+            workers: 1,
+        };
+        Self::start_by(command, temporary_folder(), size, None)
+    }
+
     /// [`Cluster::start_group`] with each coordinator in a network namespace of its own, named as the
     /// coordinator is, and everything else, commands included, in one called [`EVERYBODY_ELSE`].
     ///

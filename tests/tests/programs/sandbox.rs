@@ -1,6 +1,6 @@
 //! What a program cannot do to its worker and to others.
 
-use super::{results, text};
+use super::{results, text, told};
 use evoring_tests::binaries;
 use evoring_tests::cluster::{Cluster, alone};
 use serde_json::Value;
@@ -232,31 +232,38 @@ fn a_wrong_limit_ends_the_worker() {
 #[test]
 fn a_missing_sandbox_is_told() {
     let _alone = alone();
-    let scratch = tempfile::TempDir::new().expect("a temporary folder");
-    for (rule, is_run) in [("required", false), ("auto", true)] {
-        let out = scratch.path().join(rule);
-        let mut evoring = binaries::evoring(scratch.path());
-        evoring.args([
-            "map",
-            "--array",
-            "1-1",
-            "--workers",
-            "1",
-            "--out",
-            text(&out),
-        ]);
-        let cluster = out.with_extension("cluster");
-        evoring.args(["--dir", text(&cluster), "--", "/bin/sh", "-c", "echo 1"]);
-        evoring
-            .env("EVORING_SANDBOX", rule)
-            .env("PATH", scratch.path());
-        let output = evoring.output().expect("evoring starts");
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.success(), is_run, "{said}");
-        assert!(is_run || said.contains("install bubblewrap"), "{said}");
-        let logs = Command::new("grep")
-            .args(["-rq", "runs programs without a sandbox", text(&cluster)])
-            .status();
-        assert_eq!(logs.expect("grep").success(), is_run, "the job's log");
+    for (rule, status, expected) in [
+        ("required", "failed", "in a sandbox only"),
+        ("auto", "finished", "without a sandbox"),
+    ] {
+        let cluster = Cluster::start_with(&[("EVORING_SANDBOX", rule), ("PATH", "/nowhere")]);
+        let (ended, log) = run_one_item(&cluster, "echo 1");
+        assert_eq!(ended["status"], status, "{log}");
+        assert!(
+            log.contains(expected) && log.contains("install bubblewrap"),
+            "{log}"
+        );
+    }
+}
+
+/// The job and its log, of a script for one item.
+fn run_one_item(cluster: &Cluster, script: &str) -> (Value, String) {
+    let job = cluster.submit(&format!(
+        "name = 'x'\nkind = 'map.command'\n[program]\ncommand = ['/bin/sh', '-c', {script:?}]\nretries = 0\n[items]\narray = '1-1'\n"
+    ));
+    let has_ended = |view: &Value| view["status"] == "finished" || view["status"] == "failed";
+    let ended = cluster.wait_for("its end", || cluster.job(job).filter(has_ended));
+    (ended, told(&cluster.run(&["logs", "latest"])))
+}
+
+/// Claim: a job finds nothing of the one before it, although both have the same program: its owner may be another one.
+/// Method: twice, on one slot, a script that leaves a file and fails if that is there.
+#[test]
+fn jobs_share_no_folder() {
+    let _alone = alone();
+    let cluster = Cluster::start(1);
+    for _ in 0..2 {
+        let (ended, log) = run_one_item(&cluster, "test ! -e left && touch left && echo 1");
+        assert_eq!(ended["status"], "finished", "{log}");
     }
 }

@@ -115,6 +115,7 @@ fn run(arguments: Arguments, kernels: Tables) -> anyhow::Result<End> {
         maps: MapKernels::new(kernels),
         outbox,
         kept: None,
+        last_job: None,
     };
     let end = loop {
         match tasks.recv_timeout(REST_AFTER) {
@@ -162,6 +163,8 @@ struct Executor {
     outbox: Outbox,
     /// Where the last rank that was interrupted stood, whose it was, and since when it waits.
     kept: Option<(JobId, DemandId, Kept, Instant)>,
+    /// Whose items ran last.
+    last_job: Option<JobId>,
 }
 
 impl Executor {
@@ -196,6 +199,10 @@ impl Executor {
                     items,
                 };
                 *kept = None;
+                // A program's process and folder are one job's: the next one may have another owner.
+                if self.last_job.replace(assignment.job) != Some(assignment.job) {
+                    maps.rest(None);
+                }
                 items::run(piece, maps, scratch, outbox, &task.stop)
             }
             ExecutorCommand::RunRank {
