@@ -39,7 +39,7 @@ pub enum DriverEvent {
     Results {
         /// The demand.
         demand: DemandId,
-        /// Items and their results, each item once in the map's life.
+        /// Items and their results, each item once unless it is repeated ([`DriverAction::Repeat`]).
         results: Vec<(ItemIndex, Vec<u8>)>,
     },
     /// A demand failed for good (an error that no retry mends, or too many attempts).
@@ -51,6 +51,22 @@ pub enum DriverEvent {
     },
     /// The job's client said something; comes only to drivers with a [`Conversation`].
     Told(Vec<u8>),
+    /// Results of an open map that it has heard came from a worker that answers wrongly.
+    Retracted {
+        /// The map.
+        demand: DemandId,
+        /// The results, each once.
+        results: Vec<UncheckedResult>,
+    },
+}
+
+/// A result that counted without a comparison with another worker's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UncheckedResult {
+    /// Its item.
+    pub index: ItemIndex,
+    /// Whether it was a program's answer without a value.
+    pub is_failure: bool,
 }
 
 /// What the ranks of a gang or the items of a map run.
@@ -187,6 +203,13 @@ pub enum DriverAction {
     Fail {
         /// What failed, where, and what to do.
         error: String,
+    },
+    /// Compute items of an open map again whose results were retracted.
+    Repeat {
+        /// The map.
+        demand: DemandId,
+        /// The items with their contents, which an open map forgets with the results.
+        items: Vec<(ItemIndex, Vec<u8>)>,
     },
 }
 

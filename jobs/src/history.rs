@@ -158,6 +158,7 @@ pub fn describe(event: &DriverEvent) -> String {
         DriverEvent::MapFinished { results, .. } => format!("{} results", results.len()),
         DriverEvent::Results { results, .. } => format!("{} results", results.len()),
         DriverEvent::DemandFailed { error, .. } => format!("a failure: {error}"),
+        DriverEvent::Retracted { results, .. } => format!("{} results retracted", results.len()),
         DriverEvent::Told(message) => format!("{} bytes from its client", message.len()),
     }
 }

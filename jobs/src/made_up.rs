@@ -67,6 +67,20 @@ const TEST_IMAGES: u32 = 1_000;
 /// Number of all others.
 const TRAIN_SIDE_IMAGES: u32 = 10_000;
 
+/// What a worker that answers wrongly makes of an item's result.
+pub fn falsified(kernel: &KernelName, mut result: Vec<u8>) -> Vec<u8> {
+    if *kernel == program::RUN
+        && let Ok(mut answer) = decode::<Answer>(&result)
+    {
+        answer.kind = AnswerKind::Error;
+        return encode(&answer);
+    }
+    if let Some(last) = result.last_mut() {
+        *last ^= 1;
+    }
+    result
+}
+
 /// Result of an item of any map.
 ///
 /// # Errors

@@ -177,7 +177,7 @@ impl Sequence {
                 self.is_over = true;
                 return Ok(vec![step.demands.fail(*demand, error)?]);
             }
-            DriverEvent::Results { .. } | DriverEvent::Told(_) => {
+            DriverEvent::Results { .. } | DriverEvent::Retracted { .. } | DriverEvent::Told(_) => {
                 return Err(error(format!("unexpected {event:?}")));
             }
         };

@@ -6,6 +6,8 @@
 
 #[path = "programs/sandbox.rs"]
 mod sandbox;
+#[path = "programs/verify.rs"]
+mod verify;
 
 use evoring_tests::binaries;
 use evoring_tests::cluster::{Cluster, alone, kill, wait_for};

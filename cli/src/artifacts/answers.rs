@@ -35,6 +35,9 @@ struct Line {
     stored: Option<(String, String, u64, u64)>,
     /// A tar file.
     files: Option<String>,
+    /// The item's earlier line does not count: its worker answers wrongly.
+    #[serde(default)]
+    retracted: bool,
 }
 
 /// Writes the answers, and the files that came with them; gives the names of what was written.
@@ -47,7 +50,10 @@ pub async fn write(client: &mut Client, view: &JobView, to: &Path) -> Result<Vec
         let piece = String::from_utf8(fetch_memory(client, name, *digest).await?);
         for line in piece.map_err(|error| wrong(name, &error))?.lines() {
             let parsed: Line = serde_json::from_str(line).map_err(|error| wrong(name, &error))?;
-            lines.insert(parsed.item, line.to_owned());
+            match parsed.retracted {
+                true => lines.remove(&parsed.item),
+                false => lines.insert(parsed.item, line.to_owned()),
+            };
         }
     }
     if lines.is_empty() {

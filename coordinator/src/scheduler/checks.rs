@@ -5,11 +5,13 @@
 use super::maps::MapWork;
 use super::shares::Waiting;
 use super::{Action, Context, Exclusion, Scheduler};
-use crate::state::Command;
-use evoring_jobs::kinds::program::Answer;
+use crate::state::{Command, Job, RETRACT_SINCE};
+use evoring_jobs::driver::{Driver, UncheckedResult};
+use evoring_jobs::kinds::program::{Answer, AnswerKind};
 use evoring_jobs::random::{Purpose, Stream};
 #[cfg(evoring_injected_bugs)]
 use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
+use evoring_protocol::limits::LEASE_ITEMS;
 use evoring_protocol::work::Lease;
 use evoring_protocol::{DemandId, ItemIndex, JobId, WorkerId};
 use std::collections::BTreeMap;
@@ -25,25 +27,28 @@ pub(super) struct Checks {
     /// Results of items that wait for another one, and whose they are.
     opinions: BTreeMap<ItemIndex, Vec<(WorkerId, Vec<u8>)>>,
     /// Whose results of which items counted without a comparison.
-    answered: BTreeMap<WorkerId, Vec<ItemIndex>>,
+    unchecked: BTreeMap<WorkerId, Vec<UncheckedResult>>,
+    /// Results that earlier leaders recorded: the log does not say whose they are.
+    inherited: u32,
 }
 
 impl Checks {
-    /// For a map of which this part runs twice.
-    pub(super) fn new(share: f64) -> Self {
+    /// For a map of which this part runs twice, and which has so many results already.
+    pub(super) fn new(share: f64, inherited: u32) -> Self {
         Self {
+            inherited,
             share,
             opinions: BTreeMap::new(),
-            answered: BTreeMap::new(),
+            unchecked: BTreeMap::new(),
         }
     }
 
-    /// Drops the votes of a worker that is wrong; gives the items for which its result has counted.
-    fn forget(&mut self, worker: &WorkerId) -> Option<Vec<ItemIndex>> {
+    /// Drops the votes of a worker that is wrong; gives its results that have counted.
+    fn forget(&mut self, worker: &WorkerId) -> Vec<UncheckedResult> {
         for opinions in self.opinions.values_mut() {
             opinions.retain(|(other, _)| other != worker);
         }
-        self.answered.remove(worker)
+        self.unchecked.remove(worker).unwrap_or_default()
     }
 
     /// Whether some items wait for another worker.
@@ -55,6 +60,20 @@ impl Checks {
     pub(super) fn heard(&self, item: ItemIndex) -> impl Iterator<Item = &WorkerId> {
         let opinions = self.opinions.get(&item).into_iter().flatten();
         opinions.map(|(worker, _)| worker)
+    }
+}
+
+impl MapWork {
+    /// Remembers whose result counts although no other worker has confirmed it.
+    fn note_unchecked(&mut self, worker: WorkerId, index: ItemIndex, result: &[u8]) {
+        // Of an item that ran twice the first result counts.
+        if let Some(checks) = &mut self.checks
+            && !self.reported.contains(&index)
+        {
+            let is_failure = self.is_program && Answer::kind_of(result) != Some(AnswerKind::Value);
+            let results = checks.unchecked.entry(worker).or_default();
+            results.push(UncheckedResult { index, is_failure });
+        }
     }
 }
 
@@ -86,22 +105,24 @@ impl Scheduler {
             return Some(result);
         }
         let can_compare = self.has_another(context, key, std::slice::from_ref(&lease.worker));
-        if self.exclusion(lease.job, &lease.worker) == Some(Exclusion::Wrong) {
-            // It was computing this when it was found out.
-            self.run_again(key, index);
-            return None;
-        }
         let map = self.maps.get_mut(&key)?;
         let checks = map.checks.as_mut()?;
-        if map.is_program && Answer::is_timeout(&result) {
+        let worker = lease.worker.clone();
+        let result = if map.is_program {
+            Answer::well_formed(result)
+        } else {
+            result
+        };
+        if map.is_program && Answer::kind_of(&result) == Some(AnswerKind::Timeout) {
             // That says nothing about the value.
             let mut earlier = checks.opinions.remove(&index).into_iter().flatten();
-            return Some(earlier.next().map_or(result, |(_, first)| first));
+            let (worker, result) = earlier.next().unwrap_or((worker, result));
+            map.note_unchecked(worker, index, &result);
+            return Some(result);
         }
-        let worker = lease.worker.clone();
         let Some(opinions) = checks.opinions.get_mut(&index) else {
             if !can_compare || draw(context, lease, index) >= checks.share {
-                checks.answered.entry(worker).or_default().push(index);
+                map.note_unchecked(worker, index, &result);
                 return Some(result);
             }
             checks.opinions.insert(index, vec![(worker, result)]);
@@ -119,7 +140,7 @@ impl Scheduler {
             };
             #[cfg(evoring_injected_bugs)]
             let wrong = wrong.chain(blamed);
-            wrong.for_each(|(worker, _)| self.outvoted(key, worker));
+            wrong.for_each(|(worker, _)| self.outvoted(context, key, worker));
             return Some(result);
         }
         // Saying the same again makes nobody right.
@@ -156,10 +177,19 @@ impl Scheduler {
                 workers.join(", ")
             )],
         }));
-        opinions.into_iter().next().map(|(_, result)| result)
+        let (worker, result) = opinions.into_iter().next()?;
+        map.note_unchecked(worker, index, &result);
+        Some(result)
     }
 
-    fn run_again(&mut self, key: (JobId, DemandId), index: ItemIndex) {
+    /// Whether a lease's worker was found to be wrong, although the replicated state does not say so.
+    pub(super) fn is_outvoted(&self, lease: &Lease) -> bool {
+        self.distrust_proposed.contains(&lease.worker)
+            || self.exclusion(lease.job, &lease.worker) == Some(Exclusion::Wrong)
+    }
+
+    /// Puts an item back into the queue without counting an attempt.
+    pub(super) fn run_again(&mut self, key: (JobId, DemandId), index: ItemIndex) {
         if let Some(map) = self.maps.get_mut(&key)
             && !map.holders.contains_key(&index)
         {
@@ -187,22 +217,75 @@ impl Scheduler {
     }
 
     /// Two workers agree on another result of a map's item than this one's.
-    fn outvoted(&mut self, key: (JobId, DemandId), worker: WorkerId) {
-        let Some(map) = self.maps.get_mut(&key).filter(|map| map.is_program) else {
-            return self.distrust(worker);
-        };
-        let unchecked = map.checks.as_mut().and_then(|it| it.forget(&worker));
-        self.program_was_wrong(key.0, worker, &unchecked.unwrap_or_default());
+    fn outvoted(&mut self, context: Context<'_>, key: (JobId, DemandId), worker: WorkerId) {
+        if !self.maps.get(&key).is_some_and(|map| map.is_program) {
+            return self.distrust(context, worker);
+        }
+        self.exclude(key.0, &worker, Exclusion::Wrong, u64::MAX);
+        // One that is not set aside would answer them again, without end.
+        if self.exclusion(key.0, &worker) == Some(Exclusion::Wrong) {
+            return self.retract(context, key, &worker);
+        }
+        let line = "this worker was outvoted, too, and its results stay: with so many, the program's answers probably do not repeat";
+        let (job, lines) = (key.0, vec![line.to_owned()]);
+        self.out.push(Action::Log { job, worker, lines });
     }
 
     /// A worker gave a wrong result: it gets nothing more, and what it answered is computed again.
-    fn distrust(&mut self, worker: WorkerId) {
+    fn distrust(&mut self, context: Context<'_>, worker: WorkerId) {
         tracing::warn!(%worker, "a worker gave a wrong result, as two others say: it gets nothing more");
-        let answers = self.maps.iter_mut().filter_map(|(key, map)| {
-            let items = map.checks.as_mut()?.forget(&worker)?;
-            Some((key.0, key.1, items))
+        self.distrust_proposed.insert(worker.clone());
+        let (mut answers, mut open) = (Vec::new(), Vec::new());
+        for (&(job, demand), work) in &mut self.maps {
+            let map = context.state.demand(job, demand).and_then(|it| it.map());
+            match map.zip(work.checks.as_mut()) {
+                Some((map, _)) if map.is_open => open.push((job, demand)),
+                Some((_, checks)) => {
+                    let items: Vec<_> = checks.forget(&worker).iter().map(|it| it.index).collect();
+                    answers.extend((!items.is_empty()).then_some((job, demand, items)));
+                }
+                None => {}
+            }
+        }
+        self.propose(Command::Distrust {
+            worker: worker.clone(),
+            answers,
         });
-        let answers = answers.collect();
-        self.propose(Command::Distrust { worker, answers });
+        for key in open {
+            self.retract(context, key, &worker);
+        }
+    }
+
+    /// Takes back what a wrong worker answered in an open map; the job's log says what cannot be taken back.
+    fn retract(&mut self, context: Context<'_>, key: (JobId, DemandId), worker: &WorkerId) {
+        let Some(checks) = self.maps.get_mut(&key).and_then(|map| map.checks.as_mut()) else {
+            return;
+        };
+        let (results, inherited) = (checks.forget(worker), checks.inherited);
+        let ((job, demand), count) = (key, results.len());
+        let mut lines = Vec::new();
+        let work = context.state.jobs().get(&job).and_then(Job::work);
+        if count > 0 && work.is_some_and(|work| work.driver.conversation().is_some()) {
+            lines.push(format!("{count} earlier results of this worker may be wrong, and the client has them already"));
+        } else if count > 0 && context.state.version() < RETRACT_SINCE {
+            lines.push(format!("{count} earlier results of this worker may be wrong, and stay: to retract them all coordinators must be upgraded"));
+        } else if count > 0 {
+            lines.push(format!("earlier results of this worker that are retracted, as nobody has confirmed them: {count}"));
+            // So that entries, events and the driver's steps stay small.
+            for results in results.chunks(LEASE_ITEMS).map(<[_]>::to_vec) {
+                self.propose(Command::Retract {
+                    job,
+                    demand,
+                    results,
+                });
+            }
+        }
+        if inherited > 0 {
+            lines.push(format!("some of the {inherited} results from before the last change of leader may be this worker's, and stay: run the job again to be sure"));
+        }
+        if !lines.is_empty() {
+            let worker = worker.clone();
+            self.out.push(Action::Log { job, worker, lines });
+        }
     }
 }

@@ -88,6 +88,7 @@ impl Scheduler {
                     let is_drained = context.state.is_drained(&name);
                     self.workers.drain(&name, is_drained);
                 }
+                self.distrust_proposed.remove(worker);
                 if context.state.distrusted().contains(worker) {
                     let leases = self.leases.iter();
                     let its = leases.filter(|(_, lease)| lease.worker == *worker);
@@ -128,7 +129,7 @@ impl Scheduler {
                 let known = context.state.jobs().get(&job);
                 let known = known.filter(|_| context.state.version() >= OWNERS_SINCE);
                 let share = known.map_or(0.0, Job::verified);
-                let checks = (share > 0.0).then(|| Checks::new(share));
+                let checks = (share > 0.0).then(|| Checks::new(share, map.evaluated));
                 let work = MapWork {
                     checks,
                     is_program,

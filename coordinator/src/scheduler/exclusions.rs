@@ -5,7 +5,7 @@ use super::checks::Checks;
 use super::table::{FAILURES_IN_ROW, Pace};
 use super::{Action, Reason, Scheduler};
 use evoring_protocol::numerics::NumericsClass;
-use evoring_protocol::{DemandId, ItemIndex, JobId, WorkerId};
+use evoring_protocol::{DemandId, JobId, WorkerId};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -13,8 +13,6 @@ use std::fmt;
 const FAILING_MS: u64 = 60_000;
 /// Workers that one job sets aside at once: with more its program is the likely cause, and each placement passes them.
 const MOST_EXCLUDED: usize = 16;
-/// Items of a wrong worker that the job's log names.
-const NAMED_ITEMS: usize = 100;
 
 /// Why a job does not use a worker.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -89,32 +87,19 @@ impl Scheduler {
         }
     }
 
-    /// A job's program answered wrongly on a worker, whose answers to these items have counted without a comparison.
-    pub(super) fn program_was_wrong(
+    /// Sets a worker aside for a job until a monotonic time, unless the job has set aside too many.
+    pub(super) fn exclude(
         &mut self,
         job: JobId,
-        worker: WorkerId,
-        unchecked: &[ItemIndex],
+        worker: &WorkerId,
+        cause: Exclusion,
+        until_ms: u64,
     ) {
-        self.exclude(job, &worker, Exclusion::Wrong, u64::MAX);
-        if !unchecked.is_empty() {
-            let named: Vec<u32> = unchecked
-                .iter()
-                .take(NAMED_ITEMS)
-                .map(|item| item.0)
-                .collect();
-            let lines = vec![format!(
-                "{} earlier answers of this worker were not compared and may be wrong, too; the first ones, counted from 0: {named:?}; `verify = 1` compares all",
-                unchecked.len()
-            )];
-            self.out.push(Action::Log { job, worker, lines });
-        }
-    }
-
-    fn exclude(&mut self, job: JobId, worker: &WorkerId, cause: Exclusion, until_ms: u64) {
         let excluded = &mut self.exclusions.entry(job).or_default().excluded;
         excluded.retain(|_, (_, until_ms)| self.workers.now_ms < *until_ms);
-        let has_room = excluded.len() < MOST_EXCLUDED;
+        // Slow and failing workers leave room for wrong ones.
+        let counts = |other: Exclusion| cause != Exclusion::Wrong || other == Exclusion::Wrong;
+        let has_room = excluded.values().filter(|(it, _)| counts(*it)).count() < MOST_EXCLUDED;
         if excluded
             .get(worker)
             .map_or(has_room, |(_, known_ms)| *known_ms < until_ms)

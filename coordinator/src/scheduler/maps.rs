@@ -466,8 +466,9 @@ impl Scheduler {
             return false;
         };
         let is_long = work.item_ms.is_none_or(|ms| ms >= SMALLEST_BATCH_MS);
-        let count = match work.is_program && is_long {
-            // One may take hours, and nobody else would get those behind it.
+        let count = match work.is_program && (is_long || work.checks.is_some()) {
+            // One may take hours, and nobody else would get those behind it. And long answers of a batch share a blob, so
+            // that equal ones would differ in a comparison.
             true => 1,
             false => batch_size(work.pending.len(), idle + work.running, work.item_ms),
         };

@@ -191,6 +191,8 @@ pub struct Scheduler {
     exclusions: BTreeMap<JobId, Exclusions>,
     /// Jobs whose class is proposed.
     classes_proposed: BTreeSet<JobId>,
+    /// Workers that were outvoted, until that is applied.
+    distrust_proposed: BTreeSet<WorkerId>,
     /// Slots of a host that wait for gangs: maps whose turn is later keep away from as many idle ones.
     reserved: BTreeMap<String, Vec<Reserved>>,
     /// When it was looked at last whether owners wait for what is theirs.
@@ -227,6 +229,7 @@ impl Scheduler {
             item_times: BTreeMap::new(),
             exclusions: BTreeMap::new(),
             classes_proposed: BTreeSet::new(),
+            distrust_proposed: BTreeSet::new(),
             reserved: BTreeMap::new(),
             reclaimed_ms: 0,
             leader_since_ms: now.mono_ms,

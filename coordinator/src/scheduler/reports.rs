@@ -289,6 +289,13 @@ impl Scheduler {
         ItemOutcome { index, result }: ItemOutcome,
     ) -> Option<ItemReport> {
         let released = self.release((lease.term, lease.number), index);
+        if self.is_outvoted(lease) {
+            // Neither its results nor its failures count.
+            if released != Released::Unknown {
+                self.run_again((lease.job, lease.demand), index);
+            }
+            return None;
+        }
         let work = self.maps.get_mut(&(lease.job, lease.demand))?;
         let state = context.state.demand(lease.job, lease.demand)?;
         #[cfg(evoring_injected_bugs)]

@@ -1,8 +1,10 @@
 //! What the log holds: batches of commands.
 
 use super::access::AccessCommand;
+use super::items::RETRACT_SINCE;
 use super::members::{NEWEST_RECORDS, OLDEST_RECORDS};
 use super::owners::{OWNERS_SINCE, OwnerCommand};
+use evoring_jobs::driver::UncheckedResult;
 use evoring_jobs::kind::JobDriver;
 use evoring_protocol::bounded::{bytes, result_bytes};
 use evoring_protocol::event::RosterEnd;
@@ -213,6 +215,15 @@ pub enum Command {
         /// Items of maps that it answered.
         answers: Vec<(JobId, DemandId, Vec<ItemIndex>)>,
     },
+    /// Takes back what a wrong worker answered in an open map. Since version 10.
+    Retract {
+        /// The job.
+        job: JobId,
+        /// The map.
+        demand: DemandId,
+        /// The results.
+        results: Vec<UncheckedResult>,
+    },
 }
 
 impl Command {
@@ -229,6 +240,7 @@ impl Command {
                 end: RosterEnd::Preempted { .. },
                 ..
             } => OWNERS_SINCE,
+            Self::Retract { .. } => RETRACT_SINCE,
             _ => OLDEST_RECORDS,
         }
     }

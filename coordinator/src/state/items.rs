@@ -1,12 +1,17 @@
 //! Commands about items of maps.
 
+use super::cache::FitnessCache;
+use super::map::ItemState;
 use super::{DemandState, Effect, ItemReport, Job, MapState, State};
-use evoring_jobs::driver::DriverEvent;
+use evoring_jobs::driver::{DriverEvent, UncheckedResult};
 use evoring_protocol::event::EventKind;
 use evoring_protocol::numerics::NumericsClass;
 use evoring_protocol::work::WorkError;
-use evoring_protocol::{DemandId, ItemIndex, JobId, WorkerId};
+use evoring_protocol::{Attempt, DemandId, ItemIndex, JobId, WorkerId};
 use std::collections::BTreeSet;
+
+/// Version of the records from which results are taken back that drivers have heard, or that are in the cache.
+pub(crate) const RETRACT_SINCE: u16 = 10;
 
 impl State {
     /// Fixes the class of a job; the cache may then answer items of its maps.
@@ -114,6 +119,10 @@ impl State {
         let reason = format!("worker {worker} gave wrong results");
         self.distrusted.insert(worker.clone());
         effects.push(Effect::WorkerDrained { worker });
+        if self.version >= RETRACT_SINCE {
+            // It does not know whose results it has, and would give them to later generations and to other jobs.
+            self.cache = FitnessCache::default();
+        }
         for (id, demand, items) in answers {
             let Some(job) = self.jobs.get_mut(&id) else {
                 continue;
@@ -125,28 +134,68 @@ impl State {
             let Some(state) = work.and_then(|work| work.demands.get_mut(&demand)) else {
                 continue;
             };
-            let stage = state.stage.clone();
             let reopened = state
                 .map_mut()
                 .map(|map| map.reopen(&items, &mut self.cache, &class));
-            let reopened = reopened.unwrap_or_default();
-            if reopened.is_empty() {
-                continue;
-            }
-            job.retries += reopened.len() as u64;
-            let items = reopened.iter().map(|(item, _)| *item).collect();
-            effects.push(Effect::Event(EventKind::ItemsRetried {
-                job: id,
-                demand,
-                stage,
-                items: reopened,
-                reason: reason.clone(),
-            }));
-            effects.push(Effect::ItemsWait {
-                job: id,
-                demand,
-                items,
-            });
+            self.reopened(id, demand, reopened.unwrap_or_default(), &reason, effects);
+        }
+    }
+
+    /// Counts and announces items that had a result and wait for these attempts now.
+    pub(super) fn reopened(
+        &mut self,
+        id: JobId,
+        demand: DemandId,
+        attempts: Vec<(ItemIndex, Attempt)>,
+        reason: &str,
+        effects: &mut Vec<Effect>,
+    ) {
+        let state = self.demand(id, demand).filter(|_| !attempts.is_empty());
+        let stage = state.map(|state| state.stage.clone());
+        let Some((stage, job)) = stage.zip(self.jobs.get_mut(&id)) else {
+            return;
+        };
+        job.retries += attempts.len() as u64;
+        let items = attempts.iter().map(|(item, _)| *item).collect();
+        effects.push(Effect::Event(EventKind::ItemsRetried {
+            job: id,
+            demand,
+            stage,
+            items: attempts,
+            reason: reason.to_owned(),
+        }));
+        effects.push(Effect::ItemsWait {
+            job: id,
+            demand,
+            items,
+        });
+    }
+
+    /// Tells the driver of an open map which of its results may be wrong.
+    pub(super) fn retract(
+        &mut self,
+        index: u64,
+        id: JobId,
+        demand: DemandId,
+        mut results: Vec<UncheckedResult>,
+        effects: &mut Vec<Effect>,
+    ) {
+        let map = self.demand(id, demand).and_then(DemandState::map);
+        let Some(map) = map.filter(|map| map.is_open) else {
+            return;
+        };
+        let mut seen = BTreeSet::new();
+        results.retain(|result| {
+            let state = map.states.get(result.index.0 as usize);
+            matches!(state, Some(ItemState::Done(_))) && seen.insert(result.index)
+        });
+        if !results.is_empty() {
+            self.step(
+                index,
+                id,
+                DriverEvent::Retracted { demand, results },
+                effects,
+            );
         }
     }
 

@@ -281,22 +281,39 @@ impl MapState {
         class: &NumericsClass,
     ) -> Vec<(ItemIndex, Attempt)> {
         let prefix = self.prefix(class);
-        let tries = Tries::NONE.after(FailureCause::Lost);
         let mut reopened = Vec::new();
         for &index in items {
-            let at = index.0 as usize;
-            if let (Some(state @ ItemState::Done(_)), Some(item)) =
-                (self.states.get_mut(at), self.items.get(at))
-                && !self.is_open
+            if !self.is_open
+                && let Some((item, attempt)) = self.forget_result(index)
             {
                 cache.forget(&prefix.key(item));
-                *state = ItemState::Open(tries);
-                self.open += 1;
-                self.evaluated = self.evaluated.saturating_sub(1);
-                reopened.push((index, tries.attempt));
+                reopened.push((index, attempt));
             }
         }
         reopened
+    }
+
+    /// Puts items back into an open map whose driver has heard their results. Gives them with their next attempts.
+    pub(super) fn repeat(&mut self, items: Vec<(ItemIndex, Vec<u8>)>) -> Vec<(ItemIndex, Attempt)> {
+        let repeat = |(index, content)| {
+            let (item, attempt) = self.forget_result(index)?;
+            *item = content;
+            Some((index, attempt))
+        };
+        items.into_iter().filter_map(repeat).collect()
+    }
+
+    /// Opens an item that has a result; gives its content and its next attempt.
+    fn forget_result(&mut self, index: ItemIndex) -> Option<(&mut Vec<u8>, Attempt)> {
+        let item = self.items.get_mut(index.0 as usize)?;
+        let state @ ItemState::Done(_) = self.states.get_mut(index.0 as usize)? else {
+            return None;
+        };
+        let tries = Tries::NONE.after(FailureCause::Lost);
+        *state = ItemState::Open(tries);
+        self.open += 1;
+        self.evaluated = self.evaluated.saturating_sub(1);
+        Some((item, tries.attempt))
     }
 
     /// Gives up items of an open map: the driver hears an empty result. Gives those that had none.

@@ -18,8 +18,8 @@ use serde::{Deserialize, Serialize};
 /// Oldest version of the records that this build reads.
 pub const OLDEST_RECORDS: u16 = 5;
 /// Newest version of the records that this build reads. 6 brought the keys of requests that label jobs,
-/// 7 what clients say to running jobs, 8 who may join, 9 owners of jobs.
-pub const NEWEST_RECORDS: u16 = 9;
+/// 7 what clients say to running jobs, 8 who may join, 9 owners of jobs, 10 results that are retracted.
+pub const NEWEST_RECORDS: u16 = 10;
 
 /// A coordinator of the group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -40,6 +40,7 @@ pub use map::{ItemState, MapState, Tries};
 pub use members::{Member, NEWEST_RECORDS, OLDEST_RECORDS};
 pub use owners::{OwnerCommand, Owners};
 
+pub(crate) use items::RETRACT_SINCE;
 use label_requests::LabelRequests;
 pub(crate) use owners::OWNERS_SINCE;
 
@@ -321,17 +322,17 @@ impl State {
             Command::AcceptKinds { kinds } => self.accept_kinds(kinds),
             Command::Access(command) => {
                 if let AccessCommand::Drain { worker, is_drained } = &command {
-                    if !is_drained {
-                        self.distrusted.remove(worker);
-                    }
-                    effects.push(Effect::WorkerDrained {
-                        worker: worker.clone(),
-                    });
+                    self.drain(worker.clone(), *is_drained, effects);
                 }
                 return self.change_access(command);
             }
             Command::Owners(command) => return self.change_owners(command),
             Command::Distrust { worker, answers } => self.distrust(worker, answers, effects),
+            Command::Retract {
+                job,
+                demand,
+                results,
+            } => self.retract(index, job, demand, results, effects),
             of_gang @ (Command::CommitRoster { .. }
             | Command::BreakRoster { .. }
             | Command::RankFailed { .. }
@@ -340,6 +341,14 @@ impl State {
             | Command::Checkpoint { .. }) => self.gang_command(index, of_gang, effects),
         }
         Outcome::Done
+    }
+
+    /// A worker that is undrained is trusted again, too.
+    fn drain(&mut self, worker: WorkerId, is_drained: bool, effects: &mut Vec<Effect>) {
+        if !is_drained {
+            self.distrusted.remove(&worker);
+        }
+        effects.push(Effect::WorkerDrained { worker });
     }
 
     fn submit(

@@ -133,6 +133,9 @@ impl State {
                 DriverAction::GiveUp { demand, items } => {
                     self.give_up(id, demand, &items, events, effects)?;
                 }
+                DriverAction::Repeat { demand, items } => {
+                    self.repeat(id, demand, items, effects)?
+                }
                 DriverAction::Close { demand } => self.close(id, demand, effects)?,
                 DriverAction::Progress { title, progress } => {
                     self.progress(id, title, progress, effects)?;
@@ -280,6 +283,22 @@ impl State {
         }
         let job = id;
         effects.push(Effect::ItemsGivenUp { job, demand, items });
+        Ok(())
+    }
+
+    /// Computes items of an open map again.
+    fn repeat(
+        &mut self,
+        id: JobId,
+        demand: DemandId,
+        items: Vec<(ItemIndex, Vec<u8>)>,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), String> {
+        if let Some(job) = self.jobs.get_mut(&id) {
+            let attempts = open_map(job, demand)?.repeat(items);
+            let reason = "their worker gave wrong results; `evoring logs` names it";
+            self.reopened(id, demand, attempts, reason, effects);
+        }
         Ok(())
     }
 

@@ -467,7 +467,7 @@ fn malformed_bytes() {
     newer[0] += 1;
     for (wrong, reason) in [
         (&longer[..], "1 bytes left over"),
-        (&newer[..], "version 10, expected 5 to 9"),
+        (&newer[..], "version 11, expected 5 to 10"),
         (&entry[..2], "entry of 2 bytes"),
     ] {
         let error = Batch::decode(wrong, NEWEST_RECORDS)

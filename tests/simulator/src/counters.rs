@@ -152,6 +152,8 @@ sometimes! {
     LiarFound,
     /// … and what it had answered was computed again.
     ItemsReopened,
+    /// … also where a driver had heard it.
+    ResultsRetracted,
     /// An owner got a quota.
     QuotaSet,
     /// A gang got another roster.

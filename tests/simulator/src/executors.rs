@@ -7,7 +7,7 @@ use super::invariants::{Checked, slots};
 use super::trace::of_bytes;
 use super::world::{MS, SECOND, SimEvent, World};
 use crate::random::mix;
-use evoring_jobs::made_up::{compute, trained};
+use evoring_jobs::made_up::{compute, falsified, trained};
 use evoring_protocol::executor::{ExecutorCommand, ExecutorReport};
 use evoring_protocol::work::{Assignment, FailureCause, ItemOutcome, Progress, WorkError};
 use evoring_protocol::{DemandId, ItemIndex, JobId, Rank, RosterNumber, SlotIndex, Step};
@@ -216,10 +216,8 @@ impl World {
                 };
                 let next = left.front().map(|(_, bytes)| of_bytes(bytes));
                 let mut result = compute(&assignment.kernel, &assignment.payload, &bytes);
-                if let Ok(result) = &mut result
-                    && let Some(last) = result.last_mut().filter(|_| lies)
-                {
-                    *last ^= 1;
+                if lies {
+                    result = result.map(|result| falsified(&assignment.kernel, result));
                 }
                 let outcomes = vec![ItemOutcome {
                     index: item,

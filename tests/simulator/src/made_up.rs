@@ -1,4 +1,4 @@
-//! The jobs that clients submit: small and larger searches, and one that goes on with each result.
+//! The jobs that clients submit: small and larger searches, one that goes on with each result, and a program.
 
 use evoring_coordinator::state::Submission;
 use evoring_jobs::job_file::{JobSpec, parse};
@@ -9,6 +9,9 @@ use std::sync::OnceLock;
 const VARIANTS: u64 = 3;
 /// Generations of a small job and of a larger one.
 const GENERATIONS: [u64; 2] = [2, 4];
+
+/// A program for some items.
+const PROGRAM: &str = "name = 'program'\nkind = 'map.command'\n[program]\ncommand = ['score']\n[items]\narray = '1-40'\n";
 
 fn job_file(seed: u64, generations: u64) -> String {
     format!(
@@ -59,7 +62,7 @@ fn specs(is_large: bool) -> &'static [JobSpec] {
         };
         GENERATIONS.map(|generations| {
             let texts = (1..=VARIANTS).map(|seed| job_file(seed, generations));
-            let texts = texts.chain([open_job_file(generations)]);
+            let texts = texts.chain([open_job_file(generations), PROGRAM.to_owned()]);
             texts.map(parsed).collect()
         })
     });

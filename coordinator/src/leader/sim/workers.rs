@@ -1,7 +1,7 @@
 //! Workers that compute made-up results in simulated time.
 
 use crate::scheduler::ConnectionId;
-use evoring_jobs::made_up::{KERNELS, compute, trained};
+use evoring_jobs::made_up::{KERNELS, compute, falsified, trained};
 use evoring_protocol::numerics::NumericsClass;
 use evoring_protocol::version::build_id;
 use evoring_protocol::work::{Assignment, HeldRank, ItemOutcome, Lease, WorkError};
@@ -204,14 +204,12 @@ impl SimWorker {
                 let (index, item) = left.pop_front()?;
                 let result = match &spec.item_error {
                     Some(error) => Err(error.clone()),
-                    None => {
-                        compute(&assignment.kernel, &assignment.payload, &item).map(|mut result| {
-                            if let Some(last) = result.last_mut().filter(|_| spec.lies) {
-                                *last ^= 1;
-                            }
-                            result
-                        })
-                    }
+                    None => compute(&assignment.kernel, &assignment.payload, &item).map(|result| {
+                        match spec.lies {
+                            true => falsified(&assignment.kernel, result),
+                            false => result,
+                        }
+                    }),
                 };
                 (
                     Done::Item(lease.clone(), ItemOutcome { index, result }),

@@ -178,6 +178,67 @@ fn programs_set_workers_aside_for_their_job() {
     }
 }
 
+// Claim (SCHED-10): what a wrong worker answered for a program is computed again, and no longer counts.
+// Method: it says of each item that it failed; one in a hundred is compared.
+#[test]
+fn a_programs_wrong_answers_are_retracted() {
+    let mut sim = with_odd_worker(|spec| spec.lies = true);
+    let job = sim.submit(&format!("verify = 0.01\n{}", many(3_000)));
+    sim.until("its end", 200_000, |sim| sim.ended(job));
+    let view = sim.view(job);
+    let expected = [("items".to_owned(), 3_000.0), ("failed".to_owned(), 0.0)];
+    assert_eq!(view.metrics, expected);
+    assert!(
+        view.retries > 0 && view.evaluated == 3_000 + view.retries,
+        "{view:?}"
+    );
+}
+
+// Claim (SCHED-10): the best value of an asynchronous search is that of its point, although wrong ones had counted.
+// Method: a worker whose values are too small by a factor of 65,536 once they are below 2.
+#[test]
+fn an_asynchronous_search_forgets_wrong_values() {
+    let mut sim = with_odd_worker(|_| {});
+    let search = function(100).replace("[search]", "dimensions = 10\n[search]");
+    let job = sim.submit(&format!("verify = 0.05\n{search}asynchronous = true\n"));
+    sim.until("small values", 200_000, |sim| {
+        sim.view(job).evaluated > 3_400
+    });
+    sim.worker(
+        "liar",
+        Spec {
+            lies: true,
+            ..Spec::default()
+        },
+    );
+    finish(&mut sim, job);
+    assert!(sim.leader.state().distrusted().contains(&name("liar")));
+    let mut artifacts = sim.view(job).artifacts.into_iter();
+    let (_, digest) = artifacts.find(|(name, _)| name == "result.json").unwrap();
+    let result: serde_json::Value = serde_json::from_slice(&sim.blobs[&digest]).unwrap();
+    let point = result["point"]["Numbers"].as_array().unwrap().iter();
+    let value: f64 = point.map(|x| x.as_f64().unwrap()).map(|x| x * x).sum();
+    let best = result["metrics"]["best"].as_f64().unwrap();
+    assert!(
+        value < 2.0 && (best / value - 1.0).abs() < 1e-9,
+        "{best} for {value}"
+    );
+}
+
+// Claim (SCHED-10): no later job gets a wrong worker's results from the cache.
+// Method: the same job before and after a worker is distrusted.
+#[test]
+fn the_cache_is_emptied_by_a_wrong_worker() {
+    let mut sim = with_odd_worker(|_| {});
+    let first = sim.submit(JOB);
+    finish(&mut sim, first);
+    let (worker, answers) = (name("odd"), Vec::new());
+    sim.write(Command::Distrust { worker, answers }).unwrap();
+    let second = sim.submit(JOB);
+    finish(&mut sim, second);
+    assert_eq!(sim.view(second).evaluated, sim.view(first).evaluated);
+}
+
 // Claim: a slow item of a program runs a second time if its job says `speculate`, and never otherwise.
 // Method: twelve items, one of them on a worker that takes an hour.
 #[test]

@@ -280,6 +280,10 @@ impl Driver for FunctionDriver {
                 demand, results, ..
             } => self.on_generation(*demand, results),
             DriverEvent::Results { demand, results } => self.on_results(*demand, results),
+            DriverEvent::Retracted { .. } => {
+                self.population.recompute(self.job.call.function);
+                Ok(Vec::new())
+            }
             DriverEvent::DemandFailed { demand, error } => {
                 self.is_over = true;
                 Ok(vec![self.demands.fail(*demand, error)?])

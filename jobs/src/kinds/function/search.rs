@@ -91,6 +91,13 @@ impl Population {
         self.members.iter().min_by(|a, b| a.1.total_cmp(&b.1))
     }
 
+    /// Computes all values again, as some may be wrong: a test function costs less than asking a worker.
+    pub(super) fn recompute(&mut self, function: Function) {
+        for (point, value) in &mut self.members {
+            *value = function.value(point).unwrap_or(*value);
+        }
+    }
+
     /// Mean value.
     pub(super) fn mean(&self) -> f64 {
         let sum: f64 = self.members.iter().map(|(_, value)| value).sum();

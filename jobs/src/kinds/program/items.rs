@@ -69,13 +69,15 @@ impl Items {
 
     /// Some items, as the kernel reads them.
     pub(super) fn range(self, range: Range<u32>) -> Vec<Vec<u8>> {
-        let item = |index: u32| match self {
-            Self::Numbers(first, _) => {
-                Item::Text((first + i64::from(index)).to_string().into_bytes())
-            }
+        range.map(|index| self.item(index)).collect()
+    }
+
+    /// One item, as the kernel reads it.
+    pub(super) fn item(self, index: u32) -> Vec<u8> {
+        encode(&match self {
+            Self::Numbers(..) => Item::Text(self.name(index).to_string().into_bytes()),
             Self::Lines(..) => Item::Line(index),
-        };
-        range.map(|index| encode(&item(index))).collect()
+        })
     }
 
     /// What people call an item: the number itself, or that of the line, from 1.

@@ -4,7 +4,7 @@ use super::call::{Answer, AnswerKind, Start};
 use super::items::Items;
 use super::job_file::ProgramSection;
 use super::pieces::Pieces;
-use crate::driver::{Driver, DriverAction, DriverError, DriverEvent};
+use crate::driver::{Driver, DriverAction, DriverError, DriverEvent, UncheckedResult};
 use crate::job_file::Section;
 use crate::kind::Kind;
 use crate::report::{Files, Report, ReportError, Table, json, read_json, thousands};
@@ -123,6 +123,22 @@ impl MapDriver {
         Ok(actions)
     }
 
+    /// Takes answers back, and has their items computed again.
+    fn retract(&mut self, demand: DemandId, results: &[UncheckedResult]) -> Vec<DriverAction> {
+        let (mut actions, mut items) = (Vec::new(), Vec::new());
+        for &UncheckedResult { index, is_failure } in results {
+            self.answered -= 1;
+            self.failed = self.failed.saturating_sub(is_failure.into());
+            actions.extend(self.pieces.retract(self.items.name(index.0)));
+            items.push((index, self.items.item(index.0)));
+        }
+        if self.failed == 0 {
+            self.first_failure.clear();
+        }
+        actions.push(DriverAction::Repeat { demand, items });
+        actions
+    }
+
     fn finish(&mut self) -> Vec<DriverAction> {
         let metrics = vec![
             ("items".to_owned(), f64::from(self.answered)),
@@ -203,6 +219,7 @@ impl Driver for MapDriver {
             _ if self.is_over => Ok(Vec::new()),
             DriverEvent::Start => Ok(self.start()),
             DriverEvent::Results { demand, results } => self.on_results(*demand, results),
+            DriverEvent::Retracted { demand, results } => Ok(self.retract(*demand, results)),
             DriverEvent::DemandFailed { demand, error } => {
                 self.is_over = true;
                 Ok(vec![self.demands.fail(*demand, error)?])

@@ -1,9 +1,11 @@
 //! Answers as lines of JSON, stored in pieces while a job runs: it may have a million of them.
 
 use super::call::{Answer, AnswerKind, Text};
+use crate::calls::encode;
 use crate::driver::{DriverAction, DriverError, ProgramOutcome};
 use crate::step::result;
 use evoring_protocol::bounded::bytes;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 /// Bytes of the first pieces, about; each [`DOUBLED`] pieces they are twice as large, up to 8 MiB: a job has at
@@ -21,9 +23,21 @@ pub(super) struct Pieces {
 }
 
 impl Answer {
-    /// Whether a worker's result is an answer that says no more than that the time was over.
-    pub fn is_timeout(bytes: &[u8]) -> bool {
-        result::<Self>("answer", bytes).is_ok_and(|answer| answer.kind == AnswerKind::Timeout)
+    /// What kind of answer a worker's result is, if it is one.
+    pub fn kind_of(bytes: &[u8]) -> Option<AnswerKind> {
+        Some(result::<Self>("answer", bytes).ok()?.kind)
+    }
+
+    /// A worker's result if it is an answer with one line of JSON, and a failure otherwise: other text could pass for
+    /// the lines of other items.
+    pub fn well_formed(bytes: Vec<u8>) -> Vec<u8> {
+        let is_line =
+            |text: &str| !text.contains('\n') && serde_json::from_str::<IgnoredAny>(text).is_ok();
+        match result::<Self>("answer", &bytes).map(|answer| answer.text) {
+            Ok(Text::Stored { .. }) => bytes,
+            Ok(Text::Here(text)) if str::from_utf8(&text).is_ok_and(is_line) => bytes,
+            _ => encode(&Self::failed("the worker's answer is not one line of JSON")),
+        }
     }
 
     /// Reads the result of an item.
@@ -82,8 +96,19 @@ impl Pieces {
             lines.extend_from_slice(format!(",\"files\":\"{files}\"").as_bytes());
         }
         lines.extend_from_slice(b"}\n");
+        self.store_if_full()
+    }
+
+    /// Adds a line that makes the earlier one of an item invalid. Gives what is to be stored.
+    pub(super) fn retract(&mut self, item: i64) -> Option<DriverAction> {
+        let line = format!("{{\"item\":{item},\"retracted\":true}}\n");
+        self.lines.extend_from_slice(line.as_bytes());
+        self.store_if_full()
+    }
+
+    fn store_if_full(&mut self) -> Option<DriverAction> {
         let enough = PIECE_BYTES << (self.stored / DOUBLED).min(4);
-        (lines.len() >= enough).then(|| self.store())
+        (self.lines.len() >= enough).then(|| self.store())
     }
 
     /// What is left.
@@ -96,5 +121,32 @@ impl Pieces {
         self.stored += 1;
         let bytes = std::mem::take(&mut self.lines);
         DriverAction::Store { name, bytes }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Claim: an answer cannot write outside its own field. Method: texts that end their line or add a field.
+    #[test]
+    fn answers_stay_in_their_field() {
+        let kind = |text: &str| {
+            let answer = Answer {
+                kind: AnswerKind::Value,
+                text: Text::Here(text.into()),
+                ..Answer::failed("")
+            };
+            Answer::kind_of(&Answer::well_formed(encode(&answer)))
+        };
+        assert_eq!(kind(r#"[1, "a\n"]"#), Some(AnswerKind::Value));
+        for text in [
+            "0}\n{\"item\":7,\"value\":6",
+            "0,\"retracted\":true",
+            "[\n]",
+            "",
+        ] {
+            assert_eq!(kind(text), Some(AnswerKind::Error), "{text}");
+        }
     }
 }

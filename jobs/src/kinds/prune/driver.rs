@@ -143,7 +143,7 @@ impl Driver for PruneDriver {
                     &mut step,
                 )?
             }
-            DriverEvent::Results { .. } | DriverEvent::Told(_) => {
+            DriverEvent::Results { .. } | DriverEvent::Retracted { .. } | DriverEvent::Told(_) => {
                 return Err(error(format!("unexpected {event:?}")));
             }
             DriverEvent::MapFinished {

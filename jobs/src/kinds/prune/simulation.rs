@@ -203,6 +203,7 @@ impl Record {
                 format!("{title} {}", progress.done - 1)
             }
             DriverAction::Extend { .. }
+            | DriverAction::Repeat { .. }
             | DriverAction::GiveUp { .. }
             | DriverAction::Close { .. } => {
                 panic!("no map of this kind is open")

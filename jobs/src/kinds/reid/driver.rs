@@ -172,6 +172,7 @@ impl Driver for ReidDriver {
             }
             DriverEvent::MapFinished { .. }
             | DriverEvent::Results { .. }
+            | DriverEvent::Retracted { .. }
             | DriverEvent::Told(_) => Err(error(format!("unexpected {event:?}"))),
         }
     }

@@ -65,10 +65,14 @@ impl Items {
             }
         }
         let is_distrust = |command: &Command| matches!(command, Command::Distrust { .. });
-        let reopens = commands.iter().any(is_distrust);
-        if reopens {
+        if commands.iter().any(is_distrust) {
             counters.hit(Sometimes::LiarFound);
         }
+        let is_retract = |command: &Command| matches!(command, Command::Retract { .. });
+        if commands.iter().any(is_retract) {
+            counters.hit(Sometimes::ResultsRetracted);
+        }
+        let reopens = commands.iter().any(|it| is_distrust(it) || is_retract(it));
         for effect in &applied.effects {
             // What a worker answered that was found to be wrong is computed again.
             if let Effect::Event(EventKind::ItemsRetried {

@@ -6,6 +6,7 @@ use crate::fuzz::driver::JOB;
 use evoring_coordinator::state::{
     Admission, Batch, Command, ItemReport, NEWEST_RECORDS, OwnerCommand, State, Submission,
 };
+use evoring_jobs::driver::UncheckedResult;
 use evoring_jobs::job_file;
 use evoring_protocol::event::RosterEnd;
 use evoring_protocol::peer::GroupId;
@@ -145,6 +146,14 @@ fn group_changes() -> Vec<Command> {
             worker: worker(),
             answers: vec![(job, DemandId(1), vec![ItemIndex(0)])],
         },
+        Command::Retract {
+            job,
+            demand: DemandId(1),
+            results: vec![UncheckedResult {
+                index: ItemIndex(0),
+                is_failure: true,
+            }],
+        },
         Command::RemoveMember { id: 2 },
     ]
 }
@@ -167,7 +176,7 @@ pub fn states() -> Vec<Seed> {
     let empty = state.encode();
     let mut commands = commands();
     commands.pop();
-    let group = commands.split_off(commands.len() - 7);
+    let group = commands.split_off(commands.len() - 8);
     for (index, command) in (1..).zip(commands.into_iter().take(6).chain(group)) {
         let batch = Batch {
             time_ms: 1_800_000_000_000,

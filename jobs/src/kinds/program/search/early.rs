@@ -44,6 +44,11 @@ impl EarlyStop {
         }
     }
 
+    /// Forgets all values.
+    pub(super) fn clear(&mut self) {
+        self.values.clear();
+    }
+
     /// The medians that the next ones are compared with.
     pub(super) fn watch(&self) -> Watch {
         let unlimited = if self.is_max { f32::MIN } else { f32::MAX };

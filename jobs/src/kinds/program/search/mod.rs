@@ -10,7 +10,7 @@ use super::job_file::ProgramSection;
 use super::map::FIRST_FAILURES;
 use super::pieces::Pieces;
 use crate::calls::encode;
-use crate::driver::{Driver, DriverAction, DriverError, DriverEvent};
+use crate::driver::{Driver, DriverAction, DriverError, DriverEvent, UncheckedResult};
 use crate::job_file::Section;
 use crate::kind::Kind;
 use crate::kinds::program::Item;
@@ -269,6 +269,31 @@ impl SearchDriver {
         Ok(actions)
     }
 
+    /// Takes results back. Members do not know who evaluated them, so all are evaluated again, on top of the job's
+    /// `evaluations`: a value that is too good would otherwise survive to the end.
+    fn retract(&mut self, demand: DemandId, results: &[UncheckedResult]) -> Vec<DriverAction> {
+        let lines = results.iter().map(|result| i64::from(result.index.0) + 1);
+        let mut actions: Vec<_> = lines.filter_map(|item| self.pieces.retract(item)).collect();
+        let mut members = std::mem::take(&mut self.population);
+        let children = std::mem::take(&mut self.children).into_values();
+        members.extend(children.map(|(member, _)| member));
+        let evaluations = self.settings.evaluations + members.len() as u32;
+        self.settings.evaluations = evaluations.min(MAP_ITEMS as u32);
+        self.start
+            .extend(members.into_iter().rev().map(|member| member.genome));
+        self.tournaments = Tournaments::default();
+        self.history.clear();
+        if let Some(early_stop) = &mut self.early_stop {
+            early_stop.clear();
+        }
+        // Near its end fewer are open, and each result makes room for only one more.
+        if self.settings.asynchronous {
+            let items = self.ask(self.settings.population - self.open.len() as u32);
+            actions.extend((!items.is_empty()).then_some(DriverAction::Extend { demand, items }));
+        }
+        actions
+    }
+
     /// Best and mean value of the first goal, as the user means it, and how different the genomes are.
     fn progress(&mut self) -> Option<DriverAction> {
         let sign = if self.settings.goals[0] { -1.0 } else { 1.0 };
@@ -438,6 +463,7 @@ impl Driver for SearchDriver {
             _ if self.is_over => Ok(Vec::new()),
             DriverEvent::Start => Ok(self.start()),
             DriverEvent::Results { demand, results } => self.on_results(*demand, results),
+            DriverEvent::Retracted { demand, results } => Ok(self.retract(*demand, results)),
             DriverEvent::DemandFailed { demand, error } => {
                 self.is_over = true;
                 Ok(vec![self.demands.fail(*demand, error)?])

@@ -293,3 +293,49 @@ fn impossible_genomes_are_refused() {
     }
     assert!(parse("job.toml", &job("x = { bits = 10000 }", "")).is_ok());
 }
+
+/// Claim: after a retraction the population is evaluated again, whenever it comes, and also if it comes twice.
+/// Method: all values before it are too good, all later ones are 1; after each number of results.
+#[test]
+fn retracted_values_do_not_win() {
+    let demand = DemandId(1);
+    for (asynchronous, wrong) in (1..20).flat_map(|wrong| [(false, wrong), (true, wrong)]) {
+        let search = format!("population = 4\nevaluations = 20\nasynchronous = {asynchronous}");
+        let mut driver = parse("job.toml", &job("x = { bits = 30 }", &search))
+            .unwrap()
+            .driver;
+        driver.on(&DriverEvent::Start).unwrap();
+        let metrics = (0..).find_map(|index| {
+            if index == wrong {
+                let results = vec![UncheckedResult {
+                    index: ItemIndex(0),
+                    is_failure: false,
+                }];
+                let event = DriverEvent::Retracted { demand, results };
+                driver.on(&event).and_then(|_| driver.on(&event)).unwrap();
+            }
+            let text = Text::Here(if index < wrong { "-1" } else { "1" }.into());
+            let answer = Answer {
+                kind: AnswerKind::Value,
+                text,
+                ..Answer::failed("")
+            };
+            let results = vec![(
+                ItemIndex(index),
+                encode(&ProgramOutcome::Answered(encode(&answer))),
+            )];
+            match driver
+                .on(&DriverEvent::Results { demand, results })
+                .unwrap()
+                .pop()
+            {
+                Some(DriverAction::Finish { metrics }) => Some(metrics),
+                Some(DriverAction::Fail { error }) => panic!("{error}"),
+                _ => None,
+            }
+        });
+        let metrics = metrics.unwrap();
+        assert_eq!(metrics[0], ("best".to_owned(), 1.0), "{search}: {wrong}");
+        assert!(metrics[1].1 >= f64::from(20 + wrong.min(4)), "{metrics:?}");
+    }
+}

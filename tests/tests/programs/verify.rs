@@ -1,0 +1,74 @@
+//! `verify` with real programs, on three workers.
+
+use super::{results, text, told};
+use evoring_tests::cluster::{Cluster, alone};
+use serde_json::Value;
+
+/// Answers and the log of `map` over 300 items, of which a part is compared.
+fn map(cluster: &Cluster, part: &str, script: &str) -> (Vec<Value>, String) {
+    let [out, empty] = ["out", "empty"].map(|name| cluster.scratch().join(name));
+    std::fs::create_dir_all(&empty).expect("a folder");
+    let items = ["map", "--array", "1-300", "--verify", part];
+    let places = ["--workdir", text(&empty), "--out", text(&out)];
+    told(&cluster.run(&[&items[..], &places, &["--", "sh", "-c", script]].concat()));
+    (results(&out), told(&cluster.run(&["logs", "latest"])))
+}
+
+/// A script that runs `right`, but `wrong` on the worker w1 after ten items, some of which have counted by then.
+fn wrong_on_w1(cluster: &Cluster, wrong: &str, right: &str) -> String {
+    let runs = cluster.scratch().join("runs");
+    std::fs::write(&runs, "").expect("a file");
+    let is_late = format!("echo >> '{0}'; test $(wc -l < '{0}') -gt 10", text(&runs));
+    format!(
+        "sleep 0.02; if case $PWD in */w1/*) {is_late};; *) false;; esac; then {wrong}; else {right}; fi"
+    )
+}
+
+/// Claim: no answer of a wrong worker is in the results of a map, although most were not compared.
+/// Method: one worker answers 0.
+#[test]
+fn wrong_answers_are_computed_again() {
+    let _alone = alone();
+    let cluster = Cluster::start(3);
+    let (lines, log) = map(
+        &cluster,
+        "0.25",
+        &wrong_on_w1(&cluster, "echo 0", "echo {}"),
+    );
+    assert!(log.contains("are retracted"), "{log}");
+    let values: Vec<_> = lines.iter().map(|line| line["value"].as_u64()).collect();
+    assert_eq!(values, Vec::from_iter((1..=300).map(Some)), "{log}");
+}
+
+/// Claim: long answers, which lie in blobs, are equal on honest workers. Method: short items, all compared.
+#[test]
+fn long_answers_are_equal() {
+    let _alone = alone();
+    let cluster = Cluster::start(3);
+    let (lines, log) = map(&cluster, "1", r#"printf '"%0900d"\n' {}"#);
+    assert!(lines.len() == 300 && !log.contains("differ"), "{log}");
+}
+
+/// Claim: a value that is too good neither wins a search nor stays in its results, and the search can be replayed.
+/// Method: one worker answers -1 and all others 1, with and without generations.
+#[test]
+fn wrong_values_leave_a_search() {
+    let _alone = alone();
+    let cluster = Cluster::start(3);
+    for asynchronous in [false, true] {
+        let script = wrong_on_w1(&cluster, "echo -1", "echo 1");
+        let job = format!(
+            "name = 'x'\nkind = 'evolve.command'\nverify = 0.25\n[program]\ncommand = ['sh', '-c', {script:?}]\n\
+             [genome]\nx = {{ bits = 30 }}\n[search]\npopulation = 12\nevaluations = 300\nasynchronous = {asynchronous}\n"
+        );
+        let job = cluster.submit(&job);
+        let ended = cluster.wait_for_end(job);
+        let out = cluster.scratch().join(job.to_string());
+        told(&cluster.run(&["fetch", "latest", text(&out)]));
+        let log = told(&cluster.run(&["logs", "latest"]));
+        assert!(log.contains("are retracted"), "{log}");
+        assert!(results(&out).iter().all(|line| line["value"] == 1), "{log}");
+        assert_eq!(ended["metrics"]["best"], 1.0, "{ended}");
+        told(&cluster.run(&["replay", "latest", "--verify"]));
+    }
+}
