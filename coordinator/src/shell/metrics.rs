@@ -52,8 +52,8 @@ pub(super) struct Metrics {
     observed_ms: AtomicU64,
     /// Where these metrics are served.
     http: OnceLock<SocketAddr>,
-    /// The list of scrape targets, and until when it is current.
-    targets: Mutex<(u64, String)>,
+    /// Until when the list of scrape targets is current, the list, and whether it was made as the leader.
+    targets: Mutex<(u64, String, bool)>,
     /// What values of jobs were.
     pub(super) curves: Curves,
     not_ready: Mutex<Option<String>>,
@@ -107,7 +107,7 @@ impl Metrics {
             beat_ms: AtomicU64::new(0),
             observed_ms: AtomicU64::new(0),
             http: OnceLock::new(),
-            targets: Mutex::new((0, "[]".to_owned())),
+            targets: Mutex::new((0, "[]".to_owned(), false)),
             curves: Curves::default(),
             not_ready: Mutex::new(Some("this coordinator is becoming the leader".to_owned())),
             is_leader: made.gauge("is_leader", "1 while this coordinator leads")?,
@@ -358,10 +358,19 @@ impl Metrics {
 
     fn list_targets(&self, leader: &CoordinatorCore, now: Now, now_ms: u64) {
         let mut listed = lock(&self.targets);
+        let leads = leader.scheduler().is_some();
+        // Until there is another leader nobody else names the workers, and their alerts could not fire.
+        if listed.2 && !leads && !leader.knows_leader() {
+            return;
+        }
         if let Some(http) = self.http.get()
             && now_ms >= listed.0
         {
-            *listed = (now_ms + TARGETS_MS, targets(leader, *http, now.mono_ms));
+            *listed = (
+                now_ms + TARGETS_MS,
+                targets(leader, *http, now.mono_ms),
+                leads,
+            );
         }
     }
 
