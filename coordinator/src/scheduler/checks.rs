@@ -268,7 +268,7 @@ impl Scheduler {
         if count > 0 && work.is_some_and(|work| work.driver.conversation().is_some()) {
             lines.push(format!("{count} earlier results of this worker may be wrong, and the client has them already"));
         } else if count > 0 && context.state.version() < RETRACT_SINCE {
-            lines.push(format!("{count} earlier results of this worker may be wrong, and stay: to retract them all coordinators must be upgraded"));
+            lines.push(format!("{count} earlier results of this worker may be wrong, and stay: retraction needs an upgrade of all coordinators"));
         } else if count > 0 {
             lines.push(format!("earlier results of this worker that are retracted, as nobody has confirmed them: {count}"));
             // So that entries, events and the driver's steps stay small.

@@ -358,19 +358,17 @@ impl Metrics {
 
     fn list_targets(&self, leader: &CoordinatorCore, now: Now, now_ms: u64) {
         let mut listed = lock(&self.targets);
+        let (until_ms, list, has_workers) = &mut *listed;
         let leads = leader.scheduler().is_some();
         // Until there is another leader nobody else names the workers, and their alerts could not fire.
-        if listed.2 && !leads && !leader.knows_leader() {
+        if *has_workers && !leads && !leader.knows_leader() {
             return;
         }
         if let Some(http) = self.http.get()
-            && now_ms >= listed.0
+            && now_ms >= *until_ms
         {
-            *listed = (
-                now_ms + TARGETS_MS,
-                targets(leader, *http, now.mono_ms),
-                leads,
-            );
+            *list = targets(leader, *http, now.mono_ms);
+            (*until_ms, *has_workers) = (now_ms + TARGETS_MS, leads);
         }
     }
 
