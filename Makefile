@@ -3,7 +3,7 @@
 CARGO ?= cargo
 export CARGO
 CACHE := $(or $(EVORING_CACHE),$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/evoring)
-DENY := $(CACHE)/tools/bin/cargo-deny
+DENY := $(CACHE)/cargo-deny/bin/cargo-deny
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 # Where workers find data sets by name; `make setup` makes the link.
 export EVORING_DATA ?= $(CURDIR)/.evoring-data
@@ -13,7 +13,7 @@ TIDY := python3 ops/tidy
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help setup weights demo test test-compose images wheel verify simulate simulate-combined fuzz-seeded injected-bugs simulator soak fuzz audit completions
+.PHONY: help setup weights demo test test-compose images wheel verify gates simulate simulate-combined fuzz-seeded injected-bugs simulator soak fuzz audit completions
 .PHONY: bench-prune bench-reid bench-tasks bench-machines bench-scale bench-raft bench-failover bench-restart bench-raft-programs
 
 # Simulations: how many seeds, from which on, and how long each lasts.
@@ -116,9 +116,13 @@ FUZZ_SECONDS ?= 120
 fuzz: setup
 	@cd fuzz && LD_LIBRARY_PATH="$(CURDIR)/.libtorch/lib" cargo +nightly fuzz run $(TARGET_NAME) -- -max_total_time=$(FUZZ_SECONDS)
 
+verify: setup
+	@$(GATE) "crates are here" $(CARGO) fetch --locked --quiet
+	@ops/overlap.py '$(MAKE) -s -o setup gates' '$(MAKE) -s -o setup simulate injected-bugs SEEDS=600'
+
 # The cheap gates come first; the tests last, so that their count is the last line. A test that cannot
 # run is a failure, unless EVORING_MUST_RUN is empty.
-verify: setup
+gates: setup
 	@$(GATE) "format" $(CARGO) fmt --all --check
 	@$(GATE) "tidy checks can fail" $(TIDY)/selftest.py
 	@$(GATE) "sources (sizes, paths, ignored tests)" $(TIDY)/sources.py
@@ -128,7 +132,6 @@ verify: setup
 	@$(GATE) "jobs and kernels without the transport" $(CARGO) check --locked --quiet -p evoring-jobs -p evoring-kernels
 	@RUSTDOCFLAGS="-D warnings" $(GATE) "rustdoc" $(CARGO) doc --workspace --no-deps --document-private-items --locked --quiet
 	@$(GATE) "what only tests need is there" ops/setup/setup.sh --deny --pytorch --python
-	@$(GATE) "crates are here" $(CARGO) fetch --locked --quiet
 	@$(GATE) "lock file of the benchmarks" $(CARGO) fetch --locked --quiet --manifest-path ops/bench/raft/Cargo.toml
 	@$(GATE) "lock file of the fuzz targets" $(CARGO) fetch --locked --quiet --manifest-path fuzz/Cargo.toml
 	@$(GATE) "bans, licences, sources" $(DENY) --offline --workspace --log-level warn check --hide-inclusion-graph bans licenses sources
@@ -136,8 +139,6 @@ verify: setup
 	@$(GATE) "libtorch only in the executor" $(TIDY)/libtorch.py
 	@$(GATE) "test build" $(CARGO) test --workspace --locked --no-run --quiet
 	@$(MAKE) --no-print-directory test-compose
-	@$(MAKE) --no-print-directory simulate SEEDS=600
-	@$(MAKE) --no-print-directory injected-bugs
 	@EVORING_MUST_RUN=$${EVORING_MUST_RUN-1} ops/test.py
 
 audit:

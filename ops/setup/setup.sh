@@ -3,7 +3,7 @@
 # Fashion-MNIST files into a cache outside the checkout, and links them in.
 #
 #   ops/setup/setup.sh              what `make setup` runs
-#   ops/setup/setup.sh --deny       also builds cargo-deny (for `make verify`)
+#   ops/setup/setup.sh --deny       also gets cargo-deny (for `make verify`)
 #   ops/setup/setup.sh --pytorch    also installs PyTorch, where it is a Debian package (for `make verify`)
 #   ops/setup/setup.sh --python     also makes an environment with the Python package and the libraries that it
 #                                   is tested with (for `make verify`)
@@ -22,7 +22,7 @@ case $cache in
 /*) ;;
 *) cache=$(pwd)/$cache ;;
 esac
-deny_version=0.20.2
+deny_version=0.19.0
 
 say() { printf 'setup: %s\n' "$*"; }
 fail() {
@@ -224,9 +224,12 @@ fi
 # --- cargo-deny, for `make verify` ---------------------------------------------
 
 if [ "$want_deny" = yes ]; then
-    deny=$cache/tools/bin/cargo-deny
+    deny=$cache/cargo-deny/bin/cargo-deny
     if [ "$("$deny" --version 2>/dev/null | awk '{ print $2 }')" = "$deny_version" ]; then
         say "cargo-deny $deny_version is in place"
+    elif have micromamba && rm -rf "$cache/cargo-deny" && micromamba create --quiet --yes --prefix "$cache/cargo-deny" \
+        --override-channels --channel conda-forge "cargo-deny=$deny_version"; then
+        say "cargo-deny $deny_version is installed from conda-forge"
     else
         say "building cargo-deny $deny_version (once per machine, some minutes)"
         began=$(date +%s)
@@ -235,7 +238,7 @@ if [ "$want_deny" = yes ]; then
         (cd "$cache" && CARGO_PROFILE_RELEASE_OPT_LEVEL=0 CARGO_PROFILE_RELEASE_LTO=off \
             CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 CARGO_TARGET_DIR="$cache/tmp/cargo-deny" \
             cargo install cargo-deny --locked --version "$deny_version" \
-            --root "$cache/tools" --force --quiet) || fail "building cargo-deny failed"
+            --root "$cache/cargo-deny" --force --quiet) || fail "building cargo-deny failed"
         rm -rf "$cache/tmp"
         say "built in $(seconds "$began") s"
     fi

@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """Shows that every tidy check fails on bad input: a check that cannot fail checks nothing."""
 
+import subprocess
 import sys
 from pathlib import Path
 
@@ -12,7 +13,17 @@ import libtorch  # noqa: E402
 import sources  # noqa: E402
 import words  # noqa: E402
 
+
+def overlap_fails():
+    """A failure of either command fails ops/overlap.py, and the count of tests is then not the last line."""
+    overlap = Path(__file__).resolve().parents[1] / "overlap.py"
+    for commands, is_ok in [(["echo count", "echo seeds"], True), (["echo count", "false"], False), (["false", "true"], False)]:
+        ran = subprocess.run([overlap, *commands], capture_output=True, text=True)
+        assert (ran.returncode == 0, ran.stdout.endswith("count\n")) == (is_ok, is_ok), ran
+
+
 if __name__ == "__main__":
     for check in (dependencies, libtorch, sources, words):
         check.selftest()
-    print("dependencies, libtorch, sources and words each fail on bad input")
+    overlap_fails()
+    print("dependencies, libtorch, sources, words and overlap each fail on bad input")
