@@ -31,7 +31,7 @@ pub fn cluster_file(data: &[u8]) {
 
 /// A `report.json` in the folder for results: the files that it names are replaced.
 pub fn report_file(data: &[u8]) {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let folder = super::folder();
     let path = folder.path().join("report.json");
     std::fs::write(&path, data).expect("a file is written");
     for name in report::files_of(&path).unwrap_or_default() {

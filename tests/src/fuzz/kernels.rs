@@ -1,5 +1,6 @@
 //! Files that kernels read: data sets in every format, weights, saved training states.
 
+use super::folder;
 use super::seeds::zip;
 use evoring_jobs::data::{DataSource, DataSpec};
 use evoring_jobs::network::{Layer, NetworkSpec};
@@ -8,16 +9,11 @@ use evoring_kernels::training::State;
 use evoring_kernels::weights::Weights;
 use std::fs;
 use std::path::Path;
-use tempfile::TempDir;
 
 /// Images that the targets ask for: RGB of 2 × 3, in two classes.
 pub const SHAPE: [u32; 3] = [3, 2, 3];
 /// Step of the checkpoints that the target asks for.
 pub const STEP: u64 = 12;
-
-fn folder() -> TempDir {
-    tempfile::tempdir().expect("a temporary folder")
-}
 
 fn write(path: &Path, bytes: &[u8]) {
     fs::write(path, bytes).expect("a file is written");

@@ -36,6 +36,11 @@ pub use pieces::snapshot_pieces;
 pub use storage::log_record;
 pub use texts::{identity, text};
 
+/// A folder for one input. It is in memory: on a disk, making and removing it takes longer than any decoder.
+fn folder() -> tempfile::TempDir {
+    tempfile::tempdir_in("/dev/shm").expect("a temporary folder in /dev/shm")
+}
+
 /// A decoder under test.
 #[derive(Debug, Clone, Copy)]
 pub struct Target {

@@ -48,7 +48,7 @@ pub fn identity(data: &[u8]) {
     if let Ok(identity) = Identity::from_pem(certificate, key, authority) {
         let again = Identity::from_pem(texts.0, texts.1, texts.2).expect("the same once more");
         assert_eq!(again.peer(), identity.peer());
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        let folder = super::folder();
         identity.save(folder.path()).expect("an identity is saved");
         let loaded = Identity::load(folder.path()).expect("what was saved can be loaded");
         assert_eq!(loaded.peer(), identity.peer());
