@@ -192,8 +192,8 @@ fn reference_is_not_degenerate() {
 fn example_loads_every_kind_of_layer() {
     let imports_torch = |name: &&str| python(name, &["-c", "import torch"]).is_ok();
     let Some(interpreter) = PYTHONS.into_iter().find(imports_torch) else {
-        let notice = "not run: examples/load_model.py (no python3 imports PyTorch)";
-        writeln!(std::io::stderr(), "\n{notice}").unwrap();
+        let notice = b"\nnot run: examples/load_model.py (no python3 imports PyTorch)\n";
+        std::io::stderr().write_all(notice).unwrap();
         return;
     };
     let folder = tempfile::tempdir().unwrap();

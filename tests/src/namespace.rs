@@ -48,8 +48,10 @@ impl NotAllowed {
 /// # Panics
 /// If standard error cannot be written.
 pub fn not_run(test: &str, reason: &dyn Display) {
-    let mut stderr = std::io::stderr();
-    writeln!(stderr, "\nnot run: {test} ({reason})").expect("standard error");
+    // In one write, or the line of another test may come in between.
+    let notice = format!("\nnot run: {test} ({reason})\n");
+    let written = std::io::stderr().write_all(notice.as_bytes());
+    written.expect("standard error");
 }
 
 impl Display for NotAllowed {

@@ -1,7 +1,6 @@
 //! Interpreters of Python with the libraries that a test needs.
 
 use crate::binaries::repository;
-use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -20,9 +19,7 @@ pub fn python(modules: &str, what: &str) -> Option<PathBuf> {
     };
     let found = made.into_iter().chain(known).find(imports);
     if found.is_none() {
-        let notice = format!("not run: {what} (no python3 imports {modules})");
-        // Past the capture of the test's output.
-        writeln!(std::io::stderr(), "\n{notice}").expect("standard error");
+        crate::namespace::not_run(what, &format!("no python3 imports {modules}"));
     }
     found
 }
