@@ -296,7 +296,9 @@ def loses_leaders(cluster, undisturbed):
 
 
 def loses_majority(cluster):
-    containers = [cluster.containers(name)[0] for name in COORDINATORS[:2]]
+    """The leader outlives the others: it steps down, and has to go on naming the workers to Prometheus."""
+    leader = until("a leader", cluster.leader)
+    containers = [cluster.containers(name)[0] for name in COORDINATORS if name != leader]
     run("docker", "kill", *containers, stdout=subprocess.DEVNULL)
     alerts = {"EvoringNoLeader", "EvoringMajorityAtRisk", "EvoringCoordinatorDown", "EvoringWorkerCutOff"}
     until("alerts, as nobody can lead", lambda: firing() == alerts)
