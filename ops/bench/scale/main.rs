@@ -46,8 +46,10 @@ fn main() {
     ];
     let is_wanted = |name: &str| wanted.is_empty() || wanted.iter().any(|word| word == name);
     let measured = all.into_iter().filter(|(name, _)| is_wanted(name));
-    let measured = measured.map(|(name, measure)| (name.to_owned(), measure()));
-    let mut all: serde_json::Map<String, Value> = measured.collect();
-    all.insert("GB".to_owned(), json!(memory()));
-    println!("{}", Value::Object(all));
+    let measured = measured.map(|(name, measure)| {
+        let mut figures = measure();
+        figures["GB, peak so far"] = json!(memory());
+        (name.to_owned(), figures)
+    });
+    println!("{}", Value::Object(measured.collect()));
 }
