@@ -3,6 +3,7 @@
 use super::{download, fetch_memory};
 use crate::client::Client;
 use crate::exit::{Exit, Failure};
+use evoring_jobs::kinds::program::Answer;
 use evoring_protocol::Digest;
 use evoring_protocol::client::JobView;
 use evoring_protocol::limits::BLOB_BYTES;
@@ -68,9 +69,8 @@ pub async fn write(client: &mut Client, view: &JobView, to: &Path) -> Result<Vec
         let parsed: Line = serde_json::from_str(&line).map_err(|error| wrong(RESULTS, &error))?;
         if let Some((field, digest, at, bytes)) = parsed.stored {
             let text = texts.bytes(client, digest_of(&digest)?, at, bytes).await?;
-            let text = String::from_utf8_lossy(text);
             let place = format!("\"stored\":[\"{field}\",\"{digest}\",{at},{bytes}]");
-            line = line.replace(&place, &format!("\"{field}\":{text}"));
+            line = line.replace(&place, &stored_field(&field, text));
         }
         if let Some(digest) = parsed.files {
             let names = unpack(client, &digest, to, item).await?;
@@ -86,6 +86,14 @@ pub async fn write(client: &mut Client, view: &JobView, to: &Path) -> Result<Vec
         .and_then(|file| file.sync_all())
         .map_err(error)?;
     Ok(written)
+}
+
+/// A long answer as a field of its line. It comes from a worker's blob, which no coordinator has checked.
+fn stored_field(field: &str, text: &[u8]) -> String {
+    match Answer::json_line(text) {
+        Some(text) => format!("\"{field}\":{text}"),
+        None => format!("\"error\":\"{}\"", Answer::MALFORMED),
+    }
 }
 
 fn digest_of(text: &str) -> Result<Digest, Failure> {
@@ -151,4 +159,17 @@ async fn unpack(
         }
     }
     Ok(names)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::stored_field;
+
+    /// Claim: a long answer cannot pass for that of another item. Method: a text that ends its line and begins another.
+    #[test]
+    fn long_answers_stay_in_their_field() {
+        assert_eq!(stored_field("value", b"[1]"), r#""value":[1]"#);
+        let forged = stored_field("value", b"0}\n{\"item\":7,\"value\":6");
+        assert!(forged.starts_with("\"error\":") && !forged.contains("item"));
+    }
 }

@@ -35,6 +35,8 @@ pub(crate) struct Sim {
     pub workers: BTreeMap<WorkerId, SimWorker>,
     next_connection: u64,
     pub events: Vec<(u64, EventKind)>,
+    /// Lines of all jobs' logs.
+    pub job_log: Vec<String>,
     pub replies: BTreeMap<Ticket, Result<Outcome, RemoteError>>,
     next_ticket: u64,
     pub blobs: BTreeMap<Digest, Vec<u8>>,
@@ -50,8 +52,12 @@ pub(crate) fn name(text: &str) -> WorkerId {
 
 impl Sim {
     pub fn new() -> Self {
+        Self::with_state(State::default())
+    }
+
+    pub fn with_state(state: State) -> Self {
         let mut sim = Self {
-            leader: leader(State::default(), 1),
+            leader: leader(state, 1),
             now: Now {
                 mono_ms: 0,
                 wall_ms: 1_000_000,
@@ -65,6 +71,7 @@ impl Sim {
             workers: BTreeMap::new(),
             next_connection: 1,
             events: Vec::new(),
+            job_log: Vec::new(),
             replies: BTreeMap::new(),
             next_ticket: 1,
             blobs: BTreeMap::new(),
@@ -167,10 +174,8 @@ impl Sim {
                 );
             }
             Action::Event { kind, .. } => self.events.push((self.now.mono_ms, kind)),
-            Action::Log { .. }
-            | Action::Members(_)
-            | Action::Answer { .. }
-            | Action::HandOver { .. } => {}
+            Action::Log { lines, .. } => self.job_log.extend(lines),
+            Action::Members(_) | Action::Answer { .. } | Action::HandOver { .. } => {}
             Action::Read { .. } => panic!("nobody asks"),
             Action::StoreBlob { digest, bytes } => {
                 self.blobs.insert(digest, bytes);

@@ -90,6 +90,12 @@ fn draw(context: Context<'_>, lease: &Lease, index: ItemIndex) -> f64 {
     chance.uniform()
 }
 
+/// Whether a job's results go to a client as they come.
+fn has_client(context: Context<'_>, job: JobId) -> bool {
+    let work = context.state.jobs().get(&job).and_then(Job::work);
+    work.is_some_and(|work| work.driver.conversation().is_some())
+}
+
 impl Scheduler {
     /// Gives a result back if it can be recorded; otherwise the item runs again first.
     pub(super) fn checked(
@@ -100,19 +106,19 @@ impl Scheduler {
         result: Vec<u8>,
     ) -> Option<Vec<u8>> {
         let key = (lease.job, lease.demand);
-        let is_checked = |map: &MapWork| map.checks.is_some();
-        if !self.maps.get(&key).is_some_and(is_checked) {
+        let map = self.maps.get(&key)?;
+        // Python's calls may answer `NaN`, which is not JSON.
+        let result = match map.is_program && !has_client(context, lease.job) {
+            true => Answer::well_formed(result),
+            false => result,
+        };
+        if map.checks.is_none() {
             return Some(result);
         }
         let can_compare = self.has_another(context, key, std::slice::from_ref(&lease.worker));
         let map = self.maps.get_mut(&key)?;
         let checks = map.checks.as_mut()?;
         let worker = lease.worker.clone();
-        let result = if map.is_program {
-            Answer::well_formed(result)
-        } else {
-            result
-        };
         if map.is_program && Answer::kind_of(&result) == Some(AnswerKind::Timeout) {
             // That says nothing about the value.
             let mut earlier = checks.opinions.remove(&index).into_iter().flatten();
@@ -264,8 +270,7 @@ impl Scheduler {
         let (results, inherited) = (checks.forget(worker), checks.inherited);
         let ((job, demand), count) = (key, results.len());
         let mut lines = Vec::new();
-        let work = context.state.jobs().get(&job).and_then(Job::work);
-        if count > 0 && work.is_some_and(|work| work.driver.conversation().is_some()) {
+        if count > 0 && has_client(context, job) {
             lines.push(format!("{count} earlier results of this worker may be wrong, and the client has them already"));
         } else if count > 0 && context.state.version() < RETRACT_SINCE {
             lines.push(format!("{count} earlier results of this worker may be wrong, and stay: retraction needs an upgrade of all coordinators"));

@@ -24,6 +24,8 @@ pub(crate) struct Spec {
     pub lacks: &'static str,
     /// Items fail with this.
     pub item_error: Option<WorkError>,
+    /// Every item has this result.
+    pub item_result: Option<Vec<u8>>,
     /// It answers items wrongly.
     pub lies: bool,
     /// Ranks other than 0 give another result.
@@ -42,6 +44,7 @@ impl Default for Spec {
             training_ms: 2_000,
             lacks: "",
             item_error: None,
+            item_result: None,
             lies: false,
             disagrees: false,
             port: 0,
@@ -207,7 +210,7 @@ impl SimWorker {
                     None => compute(&assignment.kernel, &assignment.payload, &item).map(|result| {
                         match spec.lies {
                             true => falsified(&assignment.kernel, result),
-                            false => result,
+                            false => spec.item_result.clone().unwrap_or(result),
                         }
                     }),
                 };

@@ -3,7 +3,9 @@
 use super::owners::{many, quota};
 use super::{JOB, Sim, Spec, finish, name};
 use crate::scheduler::{Exclusion, Reason};
-use crate::state::{AccessCommand, Command};
+use crate::state::{AccessCommand, Command, RETRACT_SINCE, State};
+use evoring_jobs::calls::encode;
+use evoring_jobs::kinds::program::{Answer, AnswerKind, Text};
 use evoring_protocol::event::EventKind;
 use evoring_protocol::work::{FailureCause, WorkError};
 
@@ -313,4 +315,85 @@ fn failing_trainings_harm_no_worker() {
     sim.advance(50);
     let (_, worker) = sim.leader.scheduler().unwrap().workers().next().unwrap();
     assert_eq!(worker.failures.in_row, 0);
+}
+
+/// A worker on which every program prints this text.
+fn answering(text: &str) -> Spec {
+    let answer = Answer {
+        kind: AnswerKind::Value,
+        text: Text::Here(text.into()),
+        files: None,
+        intermediate: Vec::new(),
+    };
+    Spec {
+        item_result: Some(encode(&answer)),
+        ..Spec::default()
+    }
+}
+
+fn logged(sim: &Sim, text: &str) -> usize {
+    sim.job_log.iter().filter(|it| it.contains(text)).count()
+}
+
+// Claim: a worker cannot answer an item that it was not given, also without `verify`.
+// Method: its answer ends its own line and begins that of item 77.
+#[test]
+fn no_answer_passes_for_another() {
+    let mut sim = Sim::new();
+    sim.worker("odd", answering("0}\n{\"item\":77,\"value\":6"));
+    sim.worker("w0", Spec::default());
+    let job = sim.submit(&many(4));
+    sim.until("its end", 5_000, |sim| sim.ended(job));
+    let stored = sim.blobs.values().map(|it| String::from_utf8_lossy(it));
+    let stored: String = stored.collect();
+    assert!(
+        stored.contains(Answer::MALFORMED) && !stored.contains("\"item\":77"),
+        "{stored}"
+    );
+}
+
+// Claim (SCHED-10): a group with older coordinators writes no retraction, and says that wrong results stay.
+// Method: records held at the version before.
+#[test]
+fn old_records_keep_wrong_results() {
+    let mut state = State::default();
+    state.hold_version(RETRACT_SINCE - 1);
+    let mut sim = Sim::with_state(state);
+    sim.worker("w0", Spec::default());
+    sim.worker("w1", Spec::default());
+    sim.worker("odd", answering("0"));
+    let job = sim.submit(&format!("verify = 0.02\n{}", many(1_000)));
+    finish(&mut sim, job);
+    assert_eq!(logged(&sim, "retraction needs an upgrade"), 1);
+    assert_eq!(sim.view(job).evaluated, 1_000);
+}
+
+// Claim (SCHED-10): a new leader finds a wrong worker again, and says that it cannot retract earlier results.
+// Method: a restart after the worker was found.
+#[test]
+fn a_new_leader_finds_a_wrong_worker_again() {
+    let mut sim = with_odd_worker(|spec| *spec = answering("0"));
+    let job = sim.submit(&format!("verify = 0.1\n{}", many(600)));
+    sim.until("it is found", 10_000, |sim| logged(sim, "differs") == 1);
+    sim.advance(1_000);
+    sim.restart();
+    finish(&mut sim, job);
+    assert_eq!(logged(&sim, "differs"), 2);
+    assert_eq!(logged(&sim, "before the last change of leader"), 1);
+}
+
+// Claim (SCHED-11): a job sets 16 wrong workers aside, says that results of a further one stay, and ends.
+// Method: they come one after the other.
+#[test]
+fn a_job_ends_with_many_wrong_workers() {
+    let mut sim = with_odd_worker(|_| {});
+    let job = sim.submit(&format!("verify = 1\n{}", many(600)));
+    for count in 1..=17 {
+        sim.worker(&format!("odd{count}"), answering("0"));
+        sim.until("it is outvoted", 10_000, |sim| {
+            logged(sim, "differs") + logged(sim, "outvoted, too") >= count
+        });
+    }
+    finish(&mut sim, job);
+    assert_eq!(logged(&sim, "differs"), 16);
 }

@@ -23,6 +23,15 @@ pub(super) struct Pieces {
 }
 
 impl Answer {
+    /// The error of an item whose text is refused by [`Self::json_line`].
+    pub const MALFORMED: &str = "the worker's answer is not one line of JSON";
+
+    /// The text of an answer, if it is one JSON value on one line.
+    pub fn json_line(text: &[u8]) -> Option<&str> {
+        let text = str::from_utf8(text).ok()?;
+        (!text.contains('\n') && serde_json::from_str::<IgnoredAny>(text).is_ok()).then_some(text)
+    }
+
     /// What kind of answer a worker's result is, if it is one.
     pub fn kind_of(bytes: &[u8]) -> Option<AnswerKind> {
         Some(result::<Self>("answer", bytes).ok()?.kind)
@@ -31,12 +40,10 @@ impl Answer {
     /// A worker's result if it is an answer with one line of JSON, and a failure otherwise: other text could pass for
     /// the lines of other items.
     pub fn well_formed(bytes: Vec<u8>) -> Vec<u8> {
-        let is_line =
-            |text: &str| !text.contains('\n') && serde_json::from_str::<IgnoredAny>(text).is_ok();
         match result::<Self>("answer", &bytes).map(|answer| answer.text) {
             Ok(Text::Stored { .. }) => bytes,
-            Ok(Text::Here(text)) if str::from_utf8(&text).is_ok_and(is_line) => bytes,
-            _ => encode(&Self::failed("the worker's answer is not one line of JSON")),
+            Ok(Text::Here(text)) if Self::json_line(&text).is_some() => bytes,
+            _ => encode(&Self::failed(Self::MALFORMED)),
         }
     }
 
