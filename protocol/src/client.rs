@@ -458,6 +458,16 @@ pub struct LogLine {
     pub text: String,
 }
 
+impl LogLine {
+    /// The coordinator's warnings begin with this.
+    pub const WARNING: &str = "warning: ";
+
+    /// Whether the coordinator warns of something that the job's owner has to know. No worker's line does.
+    pub fn is_warning(&self) -> bool {
+        self.worker.is_none() && self.text.starts_with(Self::WARNING)
+    }
+}
+
 /// A worker as people see it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerView {

@@ -5,6 +5,7 @@ pub(crate) mod describe;
 mod lines;
 mod live;
 mod pace;
+mod warnings;
 
 use crate::client::{Client, RequestError, unexpected};
 use crate::exit::{Exit, Failure};
@@ -83,7 +84,7 @@ impl Screen {
     }
 }
 
-/// Follows a job to its end and returns its last state.
+/// Follows a job to its end, shows its warnings, and returns its last state.
 pub async fn follow(client: &mut Client, job: JobId, screen: &Screen) -> Result<JobView, Failure> {
     let mut silence_began = None;
     let mut health = Health::default();
@@ -105,6 +106,7 @@ pub async fn follow(client: &mut Client, job: JobId, screen: &Screen) -> Result<
                     news = Instant::now();
                     screen.update(&view);
                     if view.status.is_final() {
+                        warnings::show(client, job, screen).await;
                         return Ok(*view);
                     }
                 }

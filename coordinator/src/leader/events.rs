@@ -210,8 +210,8 @@ pub enum Action {
     Log {
         /// The job.
         job: JobId,
-        /// Who says it.
-        worker: WorkerId,
+        /// Who wrote them, unless the coordinator did.
+        worker: Option<WorkerId>,
         /// The lines.
         lines: Vec<String>,
     },

@@ -4,7 +4,7 @@
 
 use super::maps::MapWork;
 use super::shares::Waiting;
-use super::{Action, Context, Exclusion, Scheduler};
+use super::{Context, Exclusion, Reason, Scheduler};
 use crate::state::{Command, Job, RETRACT_SINCE};
 use evoring_jobs::driver::{Driver, UncheckedResult};
 use evoring_jobs::kinds::program::{Answer, AnswerKind};
@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 
 /// If so many workers give as many results, the evaluation does not repeat, and nobody is to blame.
 const OPINIONS: usize = 3;
+const NOT_COMPARED: &str = "`verify` compares nothing while only one worker can run the job; it needs three to find a wrong one";
 
 /// What is compared of a map.
 #[derive(Debug)]
@@ -30,6 +31,8 @@ pub(super) struct Checks {
     unchecked: BTreeMap<WorkerId, Vec<UncheckedResult>>,
     /// Results that earlier leaders recorded: the log does not say whose they are.
     inherited: u32,
+    /// Whether an item was not compared because no other worker could run it.
+    was_alone: bool,
 }
 
 impl Checks {
@@ -38,6 +41,7 @@ impl Checks {
         Self {
             inherited,
             share,
+            was_alone: false,
             opinions: BTreeMap::new(),
             unchecked: BTreeMap::new(),
         }
@@ -127,8 +131,13 @@ impl Scheduler {
             return Some(result);
         }
         let Some(opinions) = checks.opinions.get_mut(&index) else {
-            if !can_compare || draw(context, lease, index) >= checks.share {
+            let is_drawn = draw(context, lease, index) < checks.share;
+            if !can_compare || !is_drawn {
+                let warns = is_drawn && !std::mem::replace(&mut checks.was_alone, true);
                 map.note_unchecked(worker, index, &result);
+                if warns {
+                    self.warn(lease.job, NOT_COMPARED);
+                }
                 return Some(result);
             }
             checks.opinions.insert(index, vec![(worker, result)]);
@@ -175,16 +184,15 @@ impl Scheduler {
                 Some("no more of this map are compared, as `verify` needs evaluations that repeat")
             }
         };
-        self.out.extend(advice.map(|advice| Action::Log {
-            job: lease.job,
-            worker: lease.worker.clone(),
-            lines: vec![format!(
-                "results of item {index} (counted from 0) differ on {}, and the first one counts; {advice}",
-                workers.join(", ")
-            )],
-        }));
         let (worker, result) = opinions.into_iter().next()?;
         map.note_unchecked(worker, index, &result);
+        if let Some(advice) = advice {
+            let workers = workers.join(", ");
+            let line = format!(
+                "results of item {index} (counted from 0) differ on {workers}, and the first one counts; {advice}"
+            );
+            self.warn(lease.job, line);
+        }
         Some(result)
     }
 
@@ -225,6 +233,7 @@ impl Scheduler {
     /// Two workers agree on another result of a map's item than this one's.
     fn outvoted(&mut self, context: Context<'_>, key: (JobId, DemandId), worker: WorkerId) {
         if !self.maps.get(&key).is_some_and(|map| map.is_program) {
+            self.warn(key.0, Reason::Distrusted(vec![worker.clone()]));
             return self.distrust(context, worker);
         }
         self.exclude(key.0, &worker, Exclusion::Wrong, u64::MAX);
@@ -232,9 +241,10 @@ impl Scheduler {
         if self.exclusion(key.0, &worker) == Some(Exclusion::Wrong) {
             return self.retract(context, key, &worker);
         }
-        let line = "this worker was outvoted, too, and its results stay: with so many, the program's answers probably do not repeat";
-        let (job, lines) = (key.0, vec![line.to_owned()]);
-        self.out.push(Action::Log { job, worker, lines });
+        let line = format!(
+            "{worker} was outvoted, too, and its results stay: with so many, the program's answers probably do not repeat"
+        );
+        self.warn(key.0, line);
     }
 
     /// A worker gave a wrong result: it gets nothing more, and what it answered is computed again.
@@ -269,13 +279,12 @@ impl Scheduler {
         };
         let (results, inherited) = (checks.forget(worker), checks.inherited);
         let ((job, demand), count) = (key, results.len());
-        let mut lines = Vec::new();
         if count > 0 && has_client(context, job) {
-            lines.push(format!("{count} earlier results of this worker may be wrong, and the client has them already"));
+            self.warn(job, format!("{count} earlier results of {worker} may be wrong, and the client has them already"));
         } else if count > 0 && context.state.version() < RETRACT_SINCE {
-            lines.push(format!("{count} earlier results of this worker may be wrong, and stay: retraction needs an upgrade of all coordinators"));
+            self.warn(job, format!("{count} earlier results of {worker} may be wrong, and stay: retraction needs an upgrade of all coordinators"));
         } else if count > 0 {
-            lines.push(format!("earlier results of this worker that are retracted, as nobody has confirmed them: {count}"));
+            self.warn(job, format!("earlier results of {worker} that are retracted, as nobody has confirmed them: {count}"));
             // So that entries, events and the driver's steps stay small.
             for results in results.chunks(LEASE_ITEMS).map(<[_]>::to_vec) {
                 self.propose(Command::Retract {
@@ -286,11 +295,7 @@ impl Scheduler {
             }
         }
         if inherited > 0 {
-            lines.push(format!("some of the {inherited} results from before the last change of leader may be this worker's, and stay: run the job again to be sure"));
-        }
-        if !lines.is_empty() {
-            let worker = worker.clone();
-            self.out.push(Action::Log { job, worker, lines });
+            self.warn(job, format!("some of the {inherited} results from before the last change of leader may be from {worker}, and stay: run the job again to be sure"));
         }
     }
 }

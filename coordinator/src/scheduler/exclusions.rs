@@ -105,9 +105,13 @@ impl Scheduler {
             .map_or(has_room, |(_, known_ms)| *known_ms < until_ms)
         {
             excluded.insert(worker.clone(), (cause, until_ms));
-            let lines = vec![Reason::Excluded(vec![(worker.clone(), cause)]).to_string()];
-            let worker = worker.clone();
-            self.out.push(Action::Log { job, worker, lines });
+            let reason = Reason::Excluded(vec![(worker.clone(), cause)]);
+            if cause == Exclusion::Wrong {
+                self.warn(job, reason);
+            } else {
+                let (worker, lines) = (None, vec![reason.to_string()]);
+                self.out.push(Action::Log { job, worker, lines });
+            }
         }
     }
 

@@ -47,6 +47,7 @@ pub use table::{Failures, SlotState, Worker};
 
 use crate::state::{Command, Effect, State};
 use evoring_jobs::driver::Driver as _;
+use evoring_protocol::client::LogLine;
 use evoring_protocol::event::EventKind;
 use evoring_protocol::numerics::GpuNeed;
 use evoring_protocol::work::{KernelName, Member};
@@ -158,8 +159,8 @@ pub enum Action {
     Log {
         /// The job.
         job: JobId,
-        /// Who says it.
-        worker: WorkerId,
+        /// Who wrote them, unless the coordinator did.
+        worker: Option<WorkerId>,
         /// The lines.
         lines: Vec<String>,
     },
@@ -355,6 +356,12 @@ impl Scheduler {
             command,
             acknowledge: None,
         });
+    }
+
+    /// Writes a line into a job's log that its owner is shown when the job ends.
+    fn warn(&mut self, job: JobId, text: impl std::fmt::Display) {
+        let (worker, lines) = (None, vec![format!("{}{text}", LogLine::WARNING)]);
+        self.out.push(Action::Log { job, worker, lines });
     }
 
     fn event(&mut self, event: EventKind) {

@@ -109,7 +109,7 @@ impl Scheduler {
                 let lines = lines.iter().map(|line| cut(line)).collect();
                 self.out.push(Action::Log {
                     job,
-                    worker: name,
+                    worker: Some(name),
                     lines,
                 });
             }

@@ -17,6 +17,8 @@ const JOB_BYTES: usize = 4 << 20;
 const ALL_BYTES: usize = 128 << 20;
 /// What a line takes besides its text.
 const LINE_BYTES: usize = 64;
+/// A job's first warnings are kept however much its programs print.
+const KEPT_WARNINGS: usize = 16;
 
 #[derive(Debug, Default)]
 struct Lines {
@@ -37,7 +39,9 @@ impl Lines {
         self.bytes += LINE_BYTES + line.text.len();
         self.lines.push_back(line);
         while self.lines.len() > limits::JOB_LOG_LINES || self.bytes > JOB_BYTES {
-            let Some(oldest) = self.lines.pop_front() else {
+            let front = self.lines.iter().take(KEPT_WARNINGS);
+            let kept = front.take_while(|line| line.is_warning()).count();
+            let Some(oldest) = self.lines.remove(kept) else {
                 return;
             };
             self.bytes -= LINE_BYTES + oldest.text.len();
@@ -226,5 +230,17 @@ mod tests {
         assert_eq!(logs.jobs[&JobId(1)].first, most as u64 + 7);
         let counted: usize = logs.jobs.values().map(|log| log.bytes).sum();
         assert_eq!(counted, logs.bytes);
+    }
+
+    // Claim: a program that prints much neither drops a warning from the log nor writes one.
+    // Method: the coordinator's line, then more equal ones of a worker than are kept.
+    #[test]
+    fn warnings_outlast_other_lines() {
+        let (logs, line) = (JobLogs::default(), format!("{}x", LogLine::WARNING));
+        logs.append(JobId(1), None, vec![line.clone()]);
+        let many = vec![line; limits::JOB_LOG_LINES + 5];
+        logs.append(JobId(1), WorkerId::new("w").ok(), many);
+        let (page, _) = logs.page(JobId(1), 0);
+        assert!(page[0].is_warning() && !page[1].is_warning());
     }
 }

@@ -589,7 +589,7 @@ impl EventLoop {
             }
             Action::Log { job, worker, lines } => {
                 if self.parts.leader.state().jobs().contains_key(&job) {
-                    self.parts.logs.append(job, Some(worker), lines);
+                    self.parts.logs.append(job, worker, lines);
                 }
             }
             Action::StoreBlob { digest, bytes } => {

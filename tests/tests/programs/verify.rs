@@ -1,17 +1,18 @@
-//! `verify` with real programs, on three workers.
+//! `verify` with real programs.
 
 use super::{results, text, told};
 use evoring_tests::cluster::{Cluster, alone};
 use serde_json::Value;
 
-/// Answers and the log of `map` over 300 items, of which a part is compared.
-fn map(cluster: &Cluster, part: &str, script: &str) -> (Vec<Value>, String) {
+/// Answers and standard error of `map` over so many items, of which a part is compared.
+fn map(cluster: &Cluster, items: u32, part: &str, script: &str) -> (Vec<Value>, String) {
     let [out, empty] = ["out", "empty"].map(|name| cluster.scratch().join(name));
     std::fs::create_dir_all(&empty).expect("a folder");
-    let items = ["map", "--array", "1-300", "--verify", part];
+    let items = ["map", "--array", &format!("1-{items}"), "--verify", part];
     let places = ["--workdir", text(&empty), "--out", text(&out)];
-    told(&cluster.run(&[&items[..], &places, &["--", "sh", "-c", script]].concat()));
-    (results(&out), told(&cluster.run(&["logs", "latest"])))
+    let ran = cluster.run(&[&items[..], &places, &["--", "sh", "-c", script]].concat());
+    told(&ran);
+    (results(&out), String::from_utf8_lossy(&ran.stderr).into())
 }
 
 /// A script that runs `right`, but `wrong` on the worker w1 after ten items, some of which have counted by then.
@@ -32,6 +33,7 @@ fn wrong_answers_are_computed_again() {
     let cluster = Cluster::start(3);
     let (lines, log) = map(
         &cluster,
+        300,
         "0.25",
         &wrong_on_w1(&cluster, "echo 0", "echo {}"),
     );
@@ -45,7 +47,7 @@ fn wrong_answers_are_computed_again() {
 fn long_answers_are_equal() {
     let _alone = alone();
     let cluster = Cluster::start(3);
-    let (lines, log) = map(&cluster, "1", r#"printf '"%0900d"\n' {}"#);
+    let (lines, log) = map(&cluster, 300, "1", r#"printf '"%0900d"\n' {}"#);
     assert!(lines.len() == 300 && !log.contains("differ"), "{log}");
 }
 
@@ -70,5 +72,16 @@ fn wrong_values_leave_a_search() {
         assert!(results(&out).iter().all(|line| line["value"] == 1), "{log}");
         assert_eq!(ended["metrics"]["best"], 1.0, "{ended}");
         told(&cluster.run(&["replay", "latest", "--verify"]));
+    }
+}
+
+/// Claim: whoever asks for `verify` on too few workers is warned that wrong answers may have counted.
+/// Method: a program that prints its worker's folder, on one worker and on two.
+#[test]
+fn too_few_workers_give_a_warning() {
+    let _alone = alone();
+    for (workers, warning) in [(1, "compares nothing"), (2, "a third worker could tell")] {
+        let (_, said) = map(&Cluster::start(workers), 20, "1", "pwd");
+        assert!(said.contains(warning), "{said}");
     }
 }
