@@ -35,7 +35,8 @@ impl Scheduler {
                 self.count_items(context, (*job, *demand), &[]);
                 if let Some(map) = self.maps.get_mut(&(*job, *demand)) {
                     for &item in items {
-                        if !map.holders.contains_key(&item) {
+                        // A worker that was lost may be back with the result before its loss is committed.
+                        if !map.holders.contains_key(&item) && !map.reported.contains(&item) {
                             map.put_back(item, context.now.mono_ms);
                         }
                     }

@@ -313,6 +313,7 @@ impl Scheduler {
                 let result = self.checked(context, lease, index, result)?;
                 let work = self.maps.get_mut(&(lease.job, lease.demand))?;
                 work.reported.insert(index);
+                work.take_out(index);
                 if work.is_program {
                     let failed_on = work.failed.get(&index).map(|item| item.workers.clone());
                     let (failed_on, now_ms) = (failed_on.unwrap_or_default(), context.now.mono_ms);

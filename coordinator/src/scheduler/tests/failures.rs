@@ -739,3 +739,22 @@ fn a_search_outlives_workers_and_leaders() {
     assert_eq!(replay.results, 30 * 21);
     assert_eq!(replay.ended.as_deref(), Some("finished"));
 }
+
+// Claim: an item whose result is on its way into the log is not granted again (combined seed 6612).
+// Method: its worker loses the connection, and is back with the result before the loss is committed.
+#[test]
+fn a_reported_item_is_not_granted_again() {
+    let mut sim = Sim::new();
+    let spec = Spec {
+        item_ms: 100,
+        ..Spec::default()
+    };
+    sim.worker("w0", spec);
+    let job = sim.submit(&super::owners::many(1));
+    sim.until("it runs", 5_000, |sim| sim.item("w0", 0).is_some());
+    sim.commit_ms = 300;
+    sim.reconnect("w0");
+    finish(&mut sim, job);
+    let grants = sim.count(|kind| matches!(kind, EventKind::LeaseGranted { .. }));
+    assert_eq!((sim.view(job).retries, grants), (1, 1));
+}
