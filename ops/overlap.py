@@ -40,8 +40,12 @@ def run_foreground(command):
     with subprocess.Popen(command, shell=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as process:
         # Ctrl-C reaches it as well; it needs its output to clean up.
         before = signal.signal(signal.SIGINT, signal.SIG_IGN)
-        for line in process.stdout:
-            show(line)
+        try:
+            for line in process.stdout:
+                show(line)
+        except SystemExit:
+            process.terminate()
+            raise
     signal.signal(signal.SIGINT, before)
     return process.returncode, line
 

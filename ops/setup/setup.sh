@@ -22,6 +22,7 @@ case $cache in
 /*) ;;
 *) cache=$(pwd)/$cache ;;
 esac
+# A version that conda-forge has built, too.
 deny_version=0.19.0
 
 say() { printf 'setup: %s\n' "$*"; }
