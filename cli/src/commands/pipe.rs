@@ -470,6 +470,7 @@ impl Answers {
             let reply: Reply = decode(answer).map_err(wrong)?;
             for (call, outcome) in reply.calls.iter().zip(&reply.outcomes) {
                 out.extend_from_slice(call.to_string().as_bytes());
+                let start = out.len();
                 match decode(outcome).map_err(wrong)? {
                     ProgramOutcome::Failed(message) => {
                         out.extend_from_slice(format!("?{}", json!(message)).as_bytes());
@@ -495,7 +496,7 @@ impl Answers {
                         }
                     }
                 }
-                out.push(b'\n');
+                end_answer(&mut out, start);
             }
             self.written.send_replace(number);
         }
@@ -511,4 +512,26 @@ fn write_bytes(bytes: &[u8]) -> Result<(), Failure> {
     let mut output = std::io::stdout().lock();
     let written = output.write_all(bytes).and_then(|()| output.flush());
     written.map_err(|error| Failure::local("standard output", error))
+}
+
+/// Ends the line of the answer from byte `start` on. One with further lines could pass for those of other calls.
+fn end_answer(out: &mut Vec<u8>, start: usize) {
+    if out[start..].contains(&b'\n') {
+        out.truncate(start);
+        out.extend_from_slice(format!("?{}", json!(Answer::MALFORMED)).as_bytes());
+    }
+    out.push(b'\n');
+}
+
+#[cfg(test)]
+mod tests {
+    /// Claim: an answer stays on its line, and need not be strict JSON. Method: `NaN`, and a line for call 7.
+    #[test]
+    fn answers_stay_on_their_line() {
+        for (line, expected) in [("0=NaN", "0=NaN\n"), ("0=1\n7=2", "0?\"the worker")] {
+            let mut out = line.as_bytes().to_vec();
+            super::end_answer(&mut out, 1);
+            assert!(out.starts_with(expected.as_bytes()));
+        }
+    }
 }
