@@ -92,6 +92,7 @@ async fn serve(connection: Connection, story: Story) -> Result<(), TransportErro
 fn replies(request: &ClientRequest, story: &Story) -> Vec<ClientReply> {
     match request {
         ClientRequest::Workers => vec![ClientReply::Workers(vec![worker()])],
+        ClientRequest::Logs { .. } => vec![ClientReply::LogLines(Vec::new())],
         ClientRequest::Submit { .. } => vec![ClientReply::Submitted {
             job: JobId(1),
             already_known: false,

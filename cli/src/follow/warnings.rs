@@ -8,15 +8,13 @@ use evoring_protocol::JobId;
 use evoring_protocol::client::{ClientReply, ClientRequest};
 use std::time::Duration;
 
-/// Warnings that are shown; further ones are counted.
-const SHOWN: usize = 8;
 /// For reading a log, of at most 4 MiB.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Shows a job's warnings, or why they cannot be read: that is no reason to do without its results.
 pub(super) async fn show(client: &mut Client, job: JobId, screen: &Screen) {
-    let cause = match tokio::time::timeout(TIMEOUT, read(client, job)).await {
-        Ok(Ok(lines)) => return lines.iter().for_each(|line| screen.note(line)),
+    let cause = match tokio::time::timeout(TIMEOUT, try_show(client, job, screen)).await {
+        Ok(Ok(())) => return,
         Ok(Err(failure)) => failure.to_string(),
         Err(_) => format!("no answer within {TIMEOUT:?}"),
     };
@@ -25,24 +23,16 @@ pub(super) async fn show(client: &mut Client, job: JobId, screen: &Screen) {
     ));
 }
 
-async fn read(client: &mut Client, job: JobId) -> Result<Vec<String>, Failure> {
+async fn try_show(client: &mut Client, job: JobId, screen: &Screen) -> Result<(), Failure> {
     let request = ClientRequest::Logs { job, follow: false };
     let mut replies = client.open(&request).await?;
-    let (mut shown, mut more) = (Vec::new(), 0u64);
     while let Some(reply) = replies.next().await.map_err(RequestError::into_failure)? {
         let ClientReply::LogLines(lines) = reply else {
             return Err(unexpected("Logs", &reply));
         };
-        for line in lines {
-            if !line.is_warning() || shown.contains(&line.text) {
-                continue;
-            }
-            match shown.len() < SHOWN {
-                true => shown.push(line.text),
-                false => more += 1,
-            }
+        for line in lines.iter().filter(|line| line.is_warning()) {
+            screen.note(&line.text);
         }
     }
-    shown.extend((more > 0).then(|| format!("further warnings in the job's log: {more}")));
-    Ok(shown)
+    Ok(())
 }

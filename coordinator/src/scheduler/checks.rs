@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 
 /// If so many workers give as many results, the evaluation does not repeat, and nobody is to blame.
 const OPINIONS: usize = 3;
-const NOT_COMPARED: &str = "`verify` compares nothing while only one worker can run the job; it needs three to find a wrong one";
+const NOT_COMPARED: &str = "some results were not compared, as no other worker was available; `verify` needs three to find a wrong one";
 
 /// What is compared of a map.
 #[derive(Debug)]
@@ -31,8 +31,6 @@ pub(super) struct Checks {
     unchecked: BTreeMap<WorkerId, Vec<UncheckedResult>>,
     /// Results that earlier leaders recorded: the log does not say whose they are.
     inherited: u32,
-    /// Whether an item was not compared because no other worker could run it.
-    was_alone: bool,
 }
 
 impl Checks {
@@ -41,7 +39,6 @@ impl Checks {
         Self {
             inherited,
             share,
-            was_alone: false,
             opinions: BTreeMap::new(),
             unchecked: BTreeMap::new(),
         }
@@ -95,7 +92,7 @@ fn draw(context: Context<'_>, lease: &Lease, index: ItemIndex) -> f64 {
 }
 
 /// Whether a job's results go to a client as they come.
-fn has_client(context: Context<'_>, job: JobId) -> bool {
+fn streams_results(context: Context<'_>, job: JobId) -> bool {
     let work = context.state.jobs().get(&job).and_then(Job::work);
     work.is_some_and(|work| work.driver.conversation().is_some())
 }
@@ -112,7 +109,7 @@ impl Scheduler {
         let key = (lease.job, lease.demand);
         let map = self.maps.get(&key)?;
         // Python's calls may answer `NaN`, which is not JSON.
-        let result = match map.is_program && !has_client(context, lease.job) {
+        let result = match map.is_program && !streams_results(context, lease.job) {
             true => Answer::well_formed(result),
             false => result,
         };
@@ -133,9 +130,8 @@ impl Scheduler {
         let Some(opinions) = checks.opinions.get_mut(&index) else {
             let is_drawn = draw(context, lease, index) < checks.share;
             if !can_compare || !is_drawn {
-                let warns = is_drawn && !std::mem::replace(&mut checks.was_alone, true);
                 map.note_unchecked(worker, index, &result);
-                if warns {
+                if is_drawn && self.is_first_warning(lease.job, NOT_COMPARED) {
                     self.warn(lease.job, NOT_COMPARED);
                 }
                 return Some(result);
@@ -191,7 +187,13 @@ impl Scheduler {
             let line = format!(
                 "results of item {index} (counted from 0) differ on {workers}, and the first one counts; {advice}"
             );
-            self.warn(lease.job, line);
+            match self.is_first_warning(lease.job, advice) {
+                true => self.warn(
+                    lease.job,
+                    format!("{line}. Further such items are only logged"),
+                ),
+                false => self.log(lease.job, line),
+            }
         }
         Some(result)
     }
@@ -244,7 +246,10 @@ impl Scheduler {
         let line = format!(
             "{worker} was outvoted, too, and its results stay: with so many, the program's answers probably do not repeat"
         );
-        self.warn(key.0, line);
+        match self.is_first_warning(key.0, "too many wrong workers") {
+            true => self.warn(key.0, line),
+            false => self.log(key.0, line),
+        }
     }
 
     /// A worker gave a wrong result: it gets nothing more, and what it answered is computed again.
@@ -279,7 +284,7 @@ impl Scheduler {
         };
         let (results, inherited) = (checks.forget(worker), checks.inherited);
         let ((job, demand), count) = (key, results.len());
-        if count > 0 && has_client(context, job) {
+        if count > 0 && streams_results(context, job) {
             self.warn(job, format!("{count} earlier results of {worker} may be wrong, and the client has them already"));
         } else if count > 0 && context.state.version() < RETRACT_SINCE {
             self.warn(job, format!("{count} earlier results of {worker} may be wrong, and stay: retraction needs an upgrade of all coordinators"));

@@ -3,10 +3,10 @@
 
 use super::checks::Checks;
 use super::table::{FAILURES_IN_ROW, Pace};
-use super::{Action, Reason, Scheduler};
+use super::{Reason, Scheduler};
 use evoring_protocol::numerics::NumericsClass;
 use evoring_protocol::{DemandId, JobId, WorkerId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// A worker on which alone a program fails gets its items again after this: somebody may have installed what it lacked.
@@ -49,9 +49,16 @@ pub(super) struct Exclusions {
     failures: BTreeMap<WorkerId, u32>,
     /// With the monotonic time until which that holds.
     excluded: BTreeMap<WorkerId, (Exclusion, u64)>,
+    /// Kinds of warnings that the job has had.
+    warned: BTreeSet<&'static str>,
 }
 
 impl Scheduler {
+    /// True once for each job and kind of warning, so that one for each item does not hide the others.
+    pub(super) fn is_first_warning(&mut self, job: JobId, kind: &'static str) -> bool {
+        self.exclusions.entry(job).or_default().warned.insert(kind)
+    }
+
     /// A job's program took so many times as long on a worker as it usually does.
     pub(super) fn program_took(&mut self, job: JobId, worker: &WorkerId, times: f64, now_ms: u64) {
         let paces = &mut self.exclusions.entry(job).or_default().paces;
@@ -109,8 +116,7 @@ impl Scheduler {
             if cause == Exclusion::Wrong {
                 self.warn(job, reason);
             } else {
-                let (worker, lines) = (None, vec![reason.to_string()]);
-                self.out.push(Action::Log { job, worker, lines });
+                self.log(job, reason.to_string());
             }
         }
     }

@@ -358,9 +358,13 @@ impl Scheduler {
         });
     }
 
-    /// Writes a line into a job's log that its owner is shown when the job ends.
+    /// Writes a line into a job's log that commands which follow the job print at its end.
     fn warn(&mut self, job: JobId, text: impl std::fmt::Display) {
-        let (worker, lines) = (None, vec![format!("{}{text}", LogLine::WARNING)]);
+        self.log(job, format!("{}{text}", LogLine::WARNING));
+    }
+
+    fn log(&mut self, job: JobId, line: String) {
+        let (worker, lines) = (None, vec![line]);
         self.out.push(Action::Log { job, worker, lines });
     }
 

@@ -22,7 +22,7 @@ const KEPT_WARNINGS: usize = 16;
 
 #[derive(Debug, Default)]
 struct Lines {
-    /// Number of the first line that is kept.
+    /// Number of the first line that is kept. Warnings that outlast later lines take their numbers.
     first: u64,
     lines: VecDeque<LogLine>,
     bytes: usize,
