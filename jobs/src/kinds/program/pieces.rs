@@ -29,7 +29,9 @@ impl Answer {
     /// The text of an answer, if it is one JSON value on one line.
     pub fn json_line(text: &[u8]) -> Option<&str> {
         let text = str::from_utf8(text).ok()?;
-        (!text.contains('\n') && serde_json::from_str::<IgnoredAny>(text).is_ok()).then_some(text)
+        // Python's text files end a line at either.
+        let is_line = !text.contains(['\n', '\r']);
+        (is_line && serde_json::from_str::<IgnoredAny>(text).is_ok()).then_some(text)
     }
 
     /// What kind of answer a worker's result is, if it is one.
@@ -151,6 +153,7 @@ mod tests {
             "0}\n{\"item\":7,\"value\":6",
             "0,\"retracted\":true",
             "[\n]",
+            "[\r{\"item\":7,\"value\":6}\r]",
             "",
         ] {
             assert_eq!(kind(text), Some(AnswerKind::Error), "{text}");
