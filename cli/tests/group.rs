@@ -3,14 +3,12 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-mod stage;
-
+use crate::stage::{FAITHFUL, Stage, signal, spawn, wait_for};
 use evoring_protocol::client::{
     ClientReply, ClientRequest, ClusterView, LeaderHint, MemberRole, MemberView,
 };
 use evoring_protocol::transport::{Connection, Identity, Listener, TransportError};
 use serde_json::Value;
-use stage::{FAITHFUL, Stage, signal, spawn, wait_for};
 use std::fs;
 use std::path::Path;
 use std::process::Child;

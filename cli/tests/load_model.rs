@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use std::fs;
 use std::io::Write;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
 
 /// Channels, height and width of an image, all different, so that no two can be confused.
 const IMAGE: [usize; 3] = [2, 4, 6];
@@ -158,7 +158,16 @@ fn logits() -> Vec<f64> {
 const PYTHONS: [&str; 2] = ["python3", "/usr/bin/python3"];
 
 fn python(python: &str, arguments: &[&str]) -> Result<String, String> {
-    let output = Command::new(python).args(arguments).output();
+    let output = {
+        let _guard = crate::stage::no_fork();
+        let mut command = Command::new(python);
+        command.args(arguments);
+        command
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+    };
+    let output = output.and_then(Child::wait_with_output);
     let output = output.map_err(|error| error.to_string())?;
     if output.status.success() {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())

@@ -4,9 +4,7 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-mod stage;
-
-use stage::{DYING, FAITHFUL, Local, REFUSED, STUBBORN, Stage, lives, wait_for};
+use crate::stage::{DYING, FAITHFUL, Local, REFUSED, STUBBORN, Stage, lives, wait_for};
 use std::fs;
 use std::time::{Duration, Instant};
 

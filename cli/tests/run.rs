@@ -3,12 +3,10 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-mod stage;
-
+use crate::stage::{DYING, FAITHFUL, JOB, Stage, signal, spawn, wait_for};
 use evoring_protocol::client::{ClientReply, ClientRequest, JobStatus, JobView, WorkerView};
 use evoring_protocol::transport::{Connection, Identity, Listener, TransportError};
 use evoring_protocol::{Digest, ErrorCode, JobId, RemoteError, WorkerId};
-use stage::{DYING, FAITHFUL, JOB, Stage, signal, spawn, wait_for};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};

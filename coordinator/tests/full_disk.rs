@@ -6,15 +6,13 @@
     reason = "real processes need clocks and threads"
 )]
 
-mod support;
-
+use crate::support::{Client, Cluster, JOB, Plan, TIMEOUT, submission};
 use evoring_protocol::ErrorCode;
 use evoring_protocol::client::{ClientReply, ClientRequest, JobStatus};
 use evoring_protocol::event::EventKind;
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;
 use std::time::Duration;
-use support::{Client, Cluster, JOB, Plan, TIMEOUT, submission};
 
 /// Writes until there is no space at all.
 fn fill(file: &mut File) {

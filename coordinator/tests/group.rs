@@ -6,8 +6,7 @@
     reason = "real processes need clocks and threads"
 )]
 
-mod support;
-
+use crate::support::{Build, Cluster, JOB, Plan, TIMEOUT};
 use evoring_coordinator::state::NEWEST_RECORDS;
 use evoring_protocol::client::{ClientReply, ClientRequest, ClusterView, MemberRole, MemberView};
 use evoring_protocol::transport::{Connection, Connector, Role};
@@ -15,7 +14,6 @@ use evoring_protocol::{JobId, RequestKey, SubmissionKey};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
-use support::{Build, Cluster, JOB, Plan, TIMEOUT};
 
 /// A submission that takes this long was stopped: far longer than an election and than a client's search
 /// among coordinators of which some have ended.

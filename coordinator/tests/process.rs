@@ -6,8 +6,7 @@
     reason = "real processes need clocks and threads"
 )]
 
-mod support;
-
+use crate::support::{Client, Cluster, JOB, Plan, submission};
 use evoring_jobs::history::is_piece;
 use evoring_protocol::client::{ClientReply, ClientRequest, JobStatus, JobView};
 use evoring_protocol::event::EventKind;
@@ -15,7 +14,6 @@ use evoring_protocol::transport::Role;
 use evoring_protocol::worker::{WorkerCommand, WorkerReport};
 use evoring_protocol::{ErrorCode, JobId};
 use std::time::Duration;
-use support::{Client, Cluster, JOB, Plan, submission};
 
 /// Claim: a job goes through all stages, its artifacts can be fetched, its events tell the story.
 /// Method: one worker of one slot; submit, wait, look at everything a client can ask.
@@ -140,7 +138,7 @@ async fn wrong_roles() {
         panic!()
     };
     assert_eq!(error.code, ErrorCode::Forbidden);
-    let hello = support::hello("w2");
+    let hello = crate::support::hello("w2");
     for (role, name) in [(Role::Submitter, "w2"), (Role::Worker, "w1")] {
         let connection = cluster.connect(role, name).await;
         let (mut sender, mut receiver) = connection.open().await.unwrap();
@@ -359,7 +357,7 @@ async fn lifeline() {
     drop(read);
     let began = std::time::Instant::now();
     while !announce.exists() {
-        assert!(began.elapsed() < support::TIMEOUT && child.try_wait().unwrap().is_none());
+        assert!(began.elapsed() < crate::support::TIMEOUT && child.try_wait().unwrap().is_none());
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     drop(write);
@@ -384,7 +382,7 @@ async fn one_process_per_folder() {
 async fn wait_ready(cluster: &Cluster) {
     let began = std::time::Instant::now();
     while cluster.get("/readyz", "localhost").0 != 200 {
-        assert!(began.elapsed() < support::TIMEOUT, "not ready");
+        assert!(began.elapsed() < crate::support::TIMEOUT, "not ready");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }

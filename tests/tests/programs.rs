@@ -4,9 +4,7 @@
 //! Method: the real binaries with shell scripts, the Python package's own tests, three libraries for
 //! searches, and a script of PyTorch. What a program may do wrong is tested beside its kernel.
 
-#[path = "programs/sandbox.rs"]
 mod sandbox;
-#[path = "programs/verify.rs"]
 mod verify;
 
 use evoring_tests::binaries;

@@ -1,7 +1,5 @@
 //! `evoring` with scripts in the place of the other programs.
 
-#![allow(dead_code, reason = "each test program uses a part of this")]
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -25,7 +23,7 @@ pub const REFUSED: &str = "echo 'the coordinator refused this worker' >&2\nexit 
 /// inherit the open file, and a program that is open for writing cannot be executed.
 static FORK: Mutex<()> = Mutex::new(());
 
-fn no_fork() -> MutexGuard<'static, ()> {
+pub fn no_fork() -> MutexGuard<'static, ()> {
     FORK.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

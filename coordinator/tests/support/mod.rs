@@ -1,7 +1,7 @@
 //! A real coordinator process, and workers that speak the real protocol but compute made-up
 //! results: pure functions of what they are asked, so that any two runs must agree.
 
-#![allow(dead_code, reason = "each test binary uses its part")]
+#![allow(dead_code, reason = "the benchmarks use only a part")]
 
 mod agent;
 

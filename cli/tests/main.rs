@@ -1,0 +1,7 @@
+//! Integration tests of the `evoring` command, with shell scripts in place of the other binaries.
+
+mod group;
+mod load_model;
+mod local;
+mod run;
+mod stage;

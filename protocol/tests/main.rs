@@ -1,0 +1,5 @@
+//! Integration tests of the wire format: size limits, golden bytes and round trips.
+
+mod codec;
+mod golden;
+mod round_trips;
