@@ -61,9 +61,8 @@ demo: setup
 	@$(GATE) "job examples/prune-fashion.toml" $(TARGET)/release/evoring run examples/prune-fashion.toml
 
 test: setup
-	@$(GATE) "test build" $(CARGO) test --workspace --locked --no-run
-	@$(MAKE) --no-print-directory simulate SEEDS=200
-	@ops/test.py
+	@$(GATE) "test build" $(CARGO) test --workspace --locked --tests --no-run
+	@ops/test.py --fast
 
 # Nothing is compiled in the images, so that their first stage needs no compiler.
 images: setup
@@ -102,7 +101,7 @@ soak: setup
 	@$(MAKE) --no-print-directory simulate SEEDS=200 START=5000000 MINUTES=600
 	@$(MAKE) --no-print-directory simulate-combined MINUTES=3
 	@$(MAKE) --no-print-directory fuzz-seeded
-	@EVORING_WHOLE_EXAMPLE=1 ops/test.py -p evoring-tests --test example
+	@EVORING_WHOLE_EXAMPLE=1 ops/test.py --test e2e example::
 	@ops/setup/setup.sh --deploy
 	@$(GATE) "ten minutes without an alert" ops/deploy/test_compose.py $(PROMETHEUS)/prometheus 600
 

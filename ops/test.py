@@ -1,12 +1,16 @@
 #!/usr/bin/env python3
-"""Runs every test of the workspace and ends with `N passed, M failed` over all test programs.
+"""Runs the workspace's tests and ends with `N passed, M failed`.
 
-A test that cannot do its work on this machine says `not run: WHAT (WHY)` on a line of its own,
-which is repeated before the summary. It does not count as passed, and where `EVORING_MUST_RUN` is set
-(as `make verify` does) it counts as failed.
+    ops/test.py [--fast] [CARGO ARGUMENTS]
 
-Arguments are handed to `cargo test` (a filter, `-p PACKAGE`, `-- --nocapture`).
-The exit status is 0 only if something ran and nothing failed.
+`--fast` is the tier of `make test`: it skips doctests and the tests listed in `tests/slow.txt`.
+Other arguments (a name filter, `--test NAME`) are passed on. Tests run under cargo-nextest if it is
+installed and `EVORING_NO_NEXTEST` is not set, and under `cargo test` otherwise.
+
+A test that cannot run on this machine prints a line `not run: TEST (REASON)`. It is listed before the
+summary and does not count as passed; if `EVORING_MUST_RUN` is set, as in `make verify`, it counts as failed.
+
+The exit status is 0 only if at least one test ran and none failed.
 """
 
 import os
@@ -14,80 +18,115 @@ import re
 import subprocess
 import sys
 import time
+from dataclasses import dataclass, field
+from pathlib import Path
+from xml.etree import ElementTree
 
-RESULT = re.compile(r"^test result: \w+\. (\d+) passed; (\d+) failed; (\d+) ignored")
+ROOT = Path(__file__).resolve().parents[1]
+CARGO = os.environ.get("CARGO", "cargo")
+COMMON = ["--workspace", "--locked", "--no-fail-fast"]
+JUNIT = ROOT / "target/nextest/default/junit.xml"  # See .config/nextest.toml.
+
+RESULT = re.compile(r"^test result: \w+\. (\d+) passed; (\d+) failed;")
 FAILED = re.compile(r"^test (.+) \.\.\. FAILED")
-NOT_RUN = re.compile(r"^not run: .+")
-PROGRAM = re.compile(r"^\s+(?:Running|Doc-tests) (.+?)(?: \(.*\))?$")
+NOT_RUN = re.compile(r"^not run: .+", re.MULTILINE)
 
 
+@dataclass
 class Tally:
-    """Counts what the lines of `cargo test` report."""
+    """Test outcomes, summed over all test binaries."""
 
-    def __init__(self):
-        self.passed = self.failed = self.ignored = 0
-        self.failures = []
-        self.not_run = []
-        self.program = ""
+    passed: int = 0
+    failed: int = 0
+    failures: list[str] = field(default_factory=list)
+    not_run: list[str] = field(default_factory=list)
 
-    def read(self, line):
-        if found := RESULT.match(line):
-            passed, failed, ignored = map(int, found.groups())
-            self.passed += passed
-            self.failed += failed
-            self.ignored += ignored
-        elif found := FAILED.match(line):
-            self.failures.append(f"{found.group(1)} ({self.program})")
-        elif found := NOT_RUN.match(line):
-            self.not_run.append(line)
-        elif found := PROGRAM.match(line):
-            self.program = found.group(1)
+    def check_status(self, command: str, status: int) -> None:
+        """Counts a failure that no test reported: a compile error, a crash or an interrupt."""
+        if status != 0 and self.failed == 0:
+            self.failed = 1
+            self.failures.append(f"{command} exited with status {status}; see above")
 
 
-def finish(tally, status, seconds):
-    """Prints the closing lines and returns the exit status."""
-    if tally.failures:
-        print("\nfailed:")
-        for failure in tally.failures:
-            print(f"  {failure}")
-    failed = tally.failed
-    if status != 0 and failed == 0:
-        # A compile error, a crashed test program, an interrupt.
-        print(f"\ncargo test ended with exit status {status} before all tests could report; see above")
-        failed = 1
-    if tally.ignored:
-        print(f"\n{tally.ignored} ignored (a test that is not run proves nothing; see ops/tidy)")
-    if tally.not_run:
-        must_run = bool(os.environ.get("EVORING_MUST_RUN"))
-        print(f"\n{len(tally.not_run)} skipped" + (" (a failure, as EVORING_MUST_RUN is set)" if must_run else ""))
-        for line in tally.not_run:
-            print(line)
-        # The test itself had to end well to say so.
-        tally.passed -= len(tally.not_run)
-        failed += len(tally.not_run) if must_run else 0
-    if tally.passed == 0 and failed == 0:
-        print("\nno test ran")
-        failed = 1 if len(sys.argv) == 1 else 0
-    print(f"\n== tests: {'FAILED' if failed else 'ok'} ({seconds:.0f} s)")
-    print(f"{tally.passed} passed, {failed} failed", flush=True)
-    return 1 if failed else 0
-
-
-def main():
-    cargo = os.environ.get("CARGO", "cargo")
-    command = [cargo, "test", "--workspace", "--locked", "--no-fail-fast", *sys.argv[1:]]
-    tally = Tally()
-    began = time.monotonic()
-    print("== tests", flush=True)
+def run_cargo_test(tally: Tally, arguments: list[str]) -> None:
+    command = [CARGO, "test", *COMMON, *arguments]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, errors="replace") as run:
         try:
             for line in run.stdout:
                 print(line, end="", flush=True)
-                tally.read(line.rstrip("\n"))
+                if found := RESULT.match(line):
+                    tally.passed += int(found[1])
+                    tally.failed += int(found[2])
+                tally.failures += FAILED.findall(line)
+                tally.not_run += NOT_RUN.findall(line)
         except KeyboardInterrupt:
-            pass  # cargo got it too, and ends
-    return finish(tally, run.returncode, time.monotonic() - began)
+            pass  # cargo received it too.
+    tally.check_status("cargo test", run.wait())
+
+
+def run_nextest(tally: Tally, arguments: list[str]) -> None:
+    JUNIT.unlink(missing_ok=True)
+    with subprocess.Popen([CARGO, "nextest", "run", "--profile", "default", *COMMON, *arguments]) as run:
+        try:
+            run.wait()
+        except KeyboardInterrupt:
+            pass  # nextest received it too, and still writes its report.
+    for case in ElementTree.parse(JUNIT).iter("testcase") if JUNIT.exists() else []:
+        if case.find("failure") is not None or case.find("error") is not None:
+            tally.failed += 1
+            tally.failures.append(f"{case.get('name')} ({case.get('classname')})")
+        elif case.find("skipped") is None:
+            tally.passed += 1
+            tally.not_run += NOT_RUN.findall("\n".join(case.itertext()))
+    tally.check_status("cargo nextest", run.wait())
+
+
+def has_nextest() -> bool:
+    if os.environ.get("EVORING_NO_NEXTEST"):
+        return False
+    return subprocess.run([CARGO, "nextest", "--version"], capture_output=True).returncode == 0
+
+
+def skip_slow_tests() -> list[str]:
+    lines = (ROOT / "tests/slow.txt").read_text().splitlines()
+    return [word for line in lines if line and not line.startswith("#") for word in ("--skip", line)]
+
+
+def print_summary(tally: Tally, seconds: float) -> int:
+    """Prints the closing lines and returns the exit status."""
+    passed, failed = tally.passed, tally.failed
+    if tally.failures:
+        print("\nfailed:", *tally.failures, sep="\n  ")
+    if tally.not_run:
+        must_run = bool(os.environ.get("EVORING_MUST_RUN"))
+        print(f"\n{len(tally.not_run)} skipped" + (" (counted as failed, because EVORING_MUST_RUN is set)" if must_run else ""))
+        print(*tally.not_run, sep="\n")
+        # The test runner counted them as passed.
+        passed -= len(tally.not_run)
+        failed += len(tally.not_run) if must_run else 0
+    if passed == 0 and failed == 0:
+        print("\nno test ran")
+        failed = 1
+    print(f"\n== tests: {'FAILED' if failed else 'ok'} ({seconds:.0f} s)")
+    print(f"{passed} passed, {failed} failed", flush=True)
+    return 1 if failed else 0
+
+
+def main(arguments: list[str]) -> int:
+    if arguments[:1] == ["--fast"]:
+        separator = [] if "--" in arguments else ["--"]
+        arguments = ["--tests", *arguments[1:], *separator, *skip_slow_tests()]
+    tally = Tally()
+    start = time.monotonic()
+    print("== tests", flush=True)
+    if has_nextest():
+        run_nextest(tally, arguments)
+        if not arguments:
+            run_cargo_test(tally, ["--doc"])  # nextest does not run doctests.
+    else:
+        run_cargo_test(tally, arguments)
+    return print_summary(tally, time.monotonic() - start)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(main(sys.argv[1:]))
