@@ -58,10 +58,14 @@ impl Group {
                 self.leader = 3 - self.leader;
                 ClientReply::Done
             }
-            ClientRequest::LabelOnce {
+            ClientRequest::Label {
                 job, key, value, ..
             } => {
                 self.changes.push(format!("label {job} {key}={value}"));
+                ClientReply::Done
+            }
+            ClientRequest::SetPriority { job, priority, .. } => {
+                self.changes.push(format!("priority {job} {priority}"));
                 ClientReply::Done
             }
             other => panic!("not expected in this test: {other:?}"),
@@ -313,9 +317,16 @@ fn commands_about_the_group() {
     assert_eq!((&added["id"], &added["votes"]), (&3.into(), &true.into()));
     let labelled = answers(&stage, &["label", "7", "data=v3", "--json"]);
     assert_eq!(labelled["label"]["data"], "v3");
+    answers(&stage, &["label", "7", "priority=-5", "--json"]);
     assert_eq!(
         changes(&group),
-        ["transfer", "remove 3", "add c9", "label 7 data=v3"]
+        [
+            "transfer",
+            "remove 3",
+            "add c9",
+            "label 7 data=v3",
+            "priority 7 -5"
+        ]
     );
     let absent = stage.output(&["cluster", "remove", "c5"]);
     assert_eq!(absent.status.code(), Some(4));

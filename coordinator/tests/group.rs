@@ -6,8 +6,8 @@
     reason = "real processes need clocks and threads"
 )]
 
-use crate::support::{Build, Cluster, JOB, Plan, TIMEOUT};
-use evoring_coordinator::state::NEWEST_RECORDS;
+use crate::support::{Cluster, JOB, Plan, TIMEOUT};
+use evoring_coordinator::state::{NEWEST_RECORDS, TEST_NEXT_RECORDS};
 use evoring_protocol::client::{ClientReply, ClientRequest, ClusterView, MemberRole, MemberView};
 use evoring_protocol::transport::{Connection, Connector, Role};
 use evoring_protocol::{JobId, RequestKey, SubmissionKey};
@@ -179,7 +179,7 @@ async fn a_killed_leader_loses_nothing() {
 async fn all_killed_at_once() {
     let mut group = Group::start(3).await;
     let job = group.submit(1).await;
-    let request = ClientRequest::LabelOnce {
+    let request = ClientRequest::Label {
         job,
         key: "note".to_owned(),
         value: "kept".to_owned(),
@@ -438,23 +438,13 @@ async fn a_job_outlives_leaders() {
     }
 }
 
-// Claim: two versions work in one group: what is new is written as the older one reads it until every
-// member is upgraded, one after the other, without a stop; then a member that can no longer read the
-// records says so and ends.
-// Method: three processes held at the oldest version (or of the build that EVORING_OLDER_COORDINATOR
-// names), upgraded by restarts in turn, the leader too; requests for labels have keys in the newest
-// version alone; then one goes back.
+// Rolling upgrade: three coordinators are restarted in turn as the test-only next build. The group accepts
+// writes throughout and raises the record version only after the last restart. A member that is then
+// downgraded exits with an error.
 #[tokio::test(flavor = "multi_thread")]
 async fn two_versions_in_one_group() {
-    // What both builds know, at versions of the records that not both read.
-    let label = |job| ClientRequest::Label {
-        job,
-        key: "note".to_owned(),
-        value: "old".to_owned(),
-    };
-    // A group that was made by the older build.
     let mut group = {
-        let mut group = Group(vec![Cluster::start_as(Build::older())]);
+        let mut group = Group(vec![Cluster::start()]);
         for name in ["c2", "c3"] {
             let next = group.0[0].start_another(name);
             group.0.push(next);
@@ -464,28 +454,22 @@ async fn two_versions_in_one_group() {
         group
     };
     let job = group.submit(1).await;
-    let once = |request| ClientRequest::LabelOnce {
+    let label = |request| ClientRequest::Label {
         job,
         key: "note".to_owned(),
         value: "new".to_owned(),
         request: RequestKey([request; 16]),
     };
-    let old = group.until("a leader", |_| true).await.version;
-    assert!(old < NEWEST_RECORDS);
     for at in 0..3 {
         let view = group
-            .until("the old version", |view| view.version == old)
+            .until("the old version", |view| view.version == NEWEST_RECORDS)
             .await;
         assert_eq!(view.members.len(), 3);
         let leader = group.leader().await;
-        let reply = group.try_ask(leader, &label(job)).await;
+        let reply = group.try_ask(leader, &label(at as u8)).await;
         assert_eq!(reply, Some(ClientReply::Done));
-        if group.0[leader].build == Build::This {
-            let reply = group.try_ask(leader, &once(at as u8)).await;
-            assert_eq!(reply, Some(ClientReply::Done));
-        }
         assert!(group.0[at].stop().success());
-        group.0[at].build = Build::This;
+        group.0[at].is_next_build = true;
         group.0[at].start_process();
         group.submit(10 + at as u64).await;
         let name = format!("c{}", at + 1);
@@ -493,16 +477,15 @@ async fn two_versions_in_one_group() {
             .until("it has caught up", |view| {
                 let member = view.members.iter().find(|m| m.name == name).unwrap();
                 member.health.as_ref().is_some_and(|health| {
-                    health.version == NEWEST_RECORDS && health.free_bytes > Some(0)
+                    health.version == TEST_NEXT_RECORDS && health.free_bytes > Some(0)
                 })
             })
             .await;
     }
     group
-        .until("the new version", |view| view.version == NEWEST_RECORDS)
+        .until("the new version", |view| view.version == TEST_NEXT_RECORDS)
         .await;
-    assert_eq!(group.ask(label(job)).await, ClientReply::Done);
-    assert_eq!(group.ask(once(9)).await, ClientReply::Done);
+    assert_eq!(group.ask(label(9)).await, ClientReply::Done);
     let follower = (group.leader().await + 1) % 3;
     group
         .until("the label is everywhere", |view| {
@@ -511,7 +494,7 @@ async fn two_versions_in_one_group() {
         })
         .await;
     group.0[follower].kill();
-    group.0[follower].build = Build::older();
+    group.0[follower].is_next_build = false;
     let status = group.0[follower].start_until_end();
     assert_eq!(status.code(), Some(1));
     group.submit(20).await;

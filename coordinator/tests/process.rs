@@ -183,22 +183,33 @@ async fn jobs_belong_to_somebody() {
         job,
         key: key.to_owned(),
         value: value.to_owned(),
+        request: evoring_protocol::RequestKey([1; 16]),
+    };
+    let priority = || ClientRequest::SetPriority {
+        job,
+        priority: 7,
+        request: evoring_protocol::RequestKey([2; 16]),
     };
     let logs = || ClientRequest::Logs { job, follow: false };
-    for request in [ClientRequest::Cancel { job }, label("note", "x"), logs()] {
+    for request in [
+        ClientRequest::Cancel { job },
+        label("note", "x"),
+        priority(),
+        logs(),
+    ] {
         let reply = bob.ask(request).await;
         let is_refused = matches!(&reply, ClientReply::Error(error) if error.code == ErrorCode::Forbidden && error.message.contains("belongs to alice, and you are bob"));
         assert!(is_refused, "{reply:?}");
     }
-    assert_eq!(alice.ask(label("priority", "7")).await, ClientReply::Done);
+    assert_eq!(alice.ask(priority()).await, ClientReply::Done);
     let reply = alice.ask(label("owner", "bob")).await;
     assert!(matches!(reply, ClientReply::Error(_)), "{reply:?}");
     let ended = alice
         .wait(job, "the end", |view| view.status.is_final())
         .await;
-    let labels = [("owner", "alice"), ("priority", "7")];
-    let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned()));
-    assert_eq!(ended.labels, labels);
+    assert_eq!(ended.owner.as_deref(), Some("alice"));
+    assert_eq!(ended.policy.priority, 7);
+    assert_eq!(ended.labels, []);
     assert!(!ended.artifacts.is_empty());
     assert_eq!(bob.show(job).await.artifacts, []);
     let operator = cluster.client().await;

@@ -6,7 +6,6 @@
 
 use crate::conversation::Conversation;
 use evoring_protocol::bounded::bytes;
-use evoring_protocol::numerics::GpuNeed;
 use evoring_protocol::work::{KernelName, Progress, WorkError};
 use evoring_protocol::{DemandId, Digest, ItemIndex};
 use serde::{Deserialize, Serialize};
@@ -226,10 +225,6 @@ pub trait Driver {
     fn on(&mut self, event: &DriverEvent) -> Result<Vec<DriverAction>, DriverError>;
     /// What it says to its client, if it talks with one: the job then ends with the client.
     fn conversation(&self) -> Option<&Conversation> {
-        None
-    }
-    /// The GPU that each of its slots needs.
-    fn gpu(&self) -> Option<GpuNeed> {
         None
     }
 }

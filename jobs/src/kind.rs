@@ -4,11 +4,9 @@ use crate::calls::{self, CallError};
 use crate::command::JobCommand;
 use crate::conversation::Conversation;
 use crate::driver::{Driver, DriverAction, DriverError, DriverEvent};
-use crate::gpus::OnGpus;
 use crate::job_file::Section;
 use crate::report::{Files, Report, ReportError};
 use evoring_protocol::bounded::bytes;
-use evoring_protocol::numerics::GpuNeed;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize, Serializer};
 use std::any::Any;
@@ -125,12 +123,6 @@ impl JobDriver {
         self.0.id()
     }
 
-    /// As [`JobDriver::id`], of all kinds that have a part in it: whoever reads it must know each.
-    pub fn ids(&self) -> Vec<String> {
-        let inner = self.downcast::<OnGpus>().map(|outer| outer.job().id());
-        std::iter::once(self.id()).chain(inner).collect()
-    }
-
     /// The driver itself, if it is of this kind and version.
     pub fn downcast<K: Kind>(&self) -> Option<&K> {
         self.0.as_any().downcast_ref()
@@ -151,10 +143,6 @@ impl Driver for JobDriver {
 
     fn conversation(&self) -> Option<&Conversation> {
         self.0.conversation()
-    }
-
-    fn gpu(&self) -> Option<GpuNeed> {
-        self.0.gpu()
     }
 }
 
@@ -186,11 +174,6 @@ pub(crate) struct Written {
 }
 
 impl Written {
-    /// Whether it is of one of these kinds.
-    pub(crate) fn is_of(&self, kinds: &[KindEntry]) -> bool {
-        kinds.iter().any(|entry| entry.id() == self.kind)
-    }
-
     /// The driver, if it is of one of these kinds.
     pub(crate) fn driver<E: serde::de::Error>(&self, kinds: &[KindEntry]) -> Result<JobDriver, E> {
         let Some(entry) = kinds.iter().find(|entry| entry.id() == self.kind) else {

@@ -11,14 +11,12 @@ pub mod program;
 pub mod prune;
 pub mod reid;
 
-use crate::gpus::OnGpus;
 use crate::kind::{JobDriver, KindEntry, Written};
 use crate::report::{Files, Report, ReportError};
 use serde::{Deserialize, Deserializer};
 
 /// Later versions of one kind stand behind earlier ones ([`newest`]).
 pub const KINDS: &[KindEntry] = &[
-    KindEntry::of::<prune::PruneDriver>(),
     KindEntry::of::<prune::PruneKind>(),
     KindEntry::of::<function::FunctionDriver>(),
     KindEntry::of::<reid::ReidDriver>(),
@@ -36,9 +34,6 @@ pub const KINDS: &[KindEntry] = &[
     KindEntry::of::<program::SearchDriver>(),
 ];
 
-/// What any of these can be part of.
-const ON_GPUS: &[KindEntry] = &[KindEntry::of::<OnGpus>()];
-
 /// The last version of each kind, which new jobs get.
 pub fn newest() -> impl Iterator<Item = &'static KindEntry> {
     let is_last = |(at, kind): &(usize, &KindEntry)| {
@@ -53,7 +48,7 @@ pub fn newest() -> impl Iterator<Item = &'static KindEntry> {
 
 /// Names and versions of all kinds, as coordinators tell them to each other.
 pub fn known_kinds() -> std::collections::BTreeSet<String> {
-    KINDS.iter().chain(ON_GPUS).map(KindEntry::id).collect()
+    KINDS.iter().map(KindEntry::id).collect()
 }
 
 /// Tables and pictures of a job of any kind. A kind that this build does not know has none.
@@ -69,10 +64,6 @@ pub fn report(kind: &str, title: &str, files: &dyn Files) -> Result<Report, Repo
 
 impl<'de> Deserialize<'de> for JobDriver {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let written = Written::deserialize(from)?;
-        written.driver(match written.is_of(ON_GPUS) {
-            true => ON_GPUS,
-            false => KINDS,
-        })
+        Written::deserialize(from)?.driver(KINDS)
     }
 }

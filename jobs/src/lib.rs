@@ -12,7 +12,6 @@ pub mod conversation;
 pub mod data;
 pub mod driver;
 pub mod evolution;
-pub mod gpus;
 pub mod history;
 pub mod job_file;
 pub mod kind;

@@ -3,6 +3,7 @@
 
 use crate::bounded::{at_most, bytes, pieces};
 use crate::event::Event;
+use crate::job::{Policy, Resources};
 use crate::join::{Certificate, TokenView};
 use crate::limits::{
     ADDRESS_BYTES, ARTIFACTS, CLIENT_REPLY_BYTES, CLIENT_REQUEST_BYTES, CURVE_POINTS, CURVES,
@@ -14,18 +15,6 @@ use crate::peer::PeerHealth;
 use crate::work::Progress;
 use crate::{Digest, JobId, RemoteError, RequestKey, Role, SubmissionKey, WorkerId};
 use serde::{Deserialize, Serialize};
-use std::ops::RangeInclusive;
-
-/// Label of a job that names its owner; only the cluster sets it.
-pub const OWNER_LABEL: &str = "owner";
-/// Label of a job with its priority among those of its owner, one of [`PRIORITIES`].
-pub const PRIORITY_LABEL: &str = "priority";
-/// Label of a job with the part of its evaluations that run twice and are compared, 0 to 1.
-pub const VERIFY_LABEL: &str = "verify";
-/// Label of a job whose programs may run twice for one item at once, if it is `true`.
-pub const SPECULATE_LABEL: &str = "speculate";
-/// Priorities; 0 is the usual one.
-pub const PRIORITIES: RangeInclusive<i32> = -100..=100;
 
 /// What a client asks.
 #[expect(
@@ -73,13 +62,13 @@ pub enum ClientRequest {
     Blob { digest: Digest },
     /// The coordinator itself. Reply: [`ClientReply::Status`].
     Status,
-    /// [`ClientRequest::LabelOnce`] of protocol 5: a late copy may undo what another client set.
-    Label {
+    /// Change the priority of a job. Reply: [`ClientReply::Done`].
+    SetPriority {
         job: JobId,
-        /// At most [`crate::limits::LABEL_KEY_BYTES`].
-        key: String,
-        /// At most [`crate::limits::LABEL_BYTES`].
-        value: String,
+        /// Within [`crate::job::PRIORITIES`].
+        priority: i32,
+        /// Idempotency key: a delayed retry does not overwrite a later change.
+        request: RequestKey,
     },
     /// The group of coordinators, as this one knows it; answered by any. Reply:
     /// [`ClientReply::Cluster`].
@@ -97,8 +86,8 @@ pub enum ClientRequest {
     /// Make another coordinator the leader, for maintenance. Reply: [`ClientReply::Done`].
     TransferLeadership,
     /// Attach a label to a job, or replace its value; a copy that comes later changes nothing. Reply:
-    /// [`ClientReply::Done`]. Since protocol 6.
-    LabelOnce {
+    /// [`ClientReply::Done`].
+    Label {
         job: JobId,
         /// At most [`crate::limits::LABEL_KEY_BYTES`].
         key: String,
@@ -107,7 +96,7 @@ pub enum ClientRequest {
         /// Of this request and all its copies.
         request: RequestKey,
     },
-    /// Say something to a job that talks with its client. Reply: [`ClientReply::Done`]. Since protocol 7.
+    /// Say something to a job that talks with its client. Reply: [`ClientReply::Done`].
     Tell {
         job: JobId,
         /// What the job's driver reads.
@@ -116,11 +105,10 @@ pub enum ClientRequest {
         message: Vec<u8>,
     },
     /// Hear what such a job says after the answer of this number. The job is cancelled soon after nobody
-    /// listens any more. Replies: [`ClientReply::Answers`], and [`ClientReply::Job`] at its end. Since
-    /// protocol 7.
+    /// listens any more. Replies: [`ClientReply::Answers`], and [`ClientReply::Job`] at its end.
     Listen { job: JobId, after: u64 },
     /// Put a blob of so many bytes into the blob store. Reply: [`ClientReply::Done`] if it is there, or
-    /// [`ClientReply::Wanted`]: its [`ClientRequest::Piece`]s follow on the same stream. Since protocol 7.
+    /// [`ClientReply::Wanted`]: its [`ClientRequest::Piece`]s follow on the same stream.
     Store { digest: Digest, bytes: u64 },
     /// The next piece of a blob, of at most [`crate::limits::BLOB_CHUNK_BYTES`]. Reply:
     /// [`ClientReply::Wanted`], or [`ClientReply::Done`] after the last.
@@ -129,7 +117,7 @@ pub enum ClientRequest {
         #[serde(deserialize_with = "bytes::at_most::<_, CLIENT_REQUEST_BYTES>")]
         Vec<u8>,
     ),
-    /// Open tokens and drained workers. Reply: [`ClientReply::Access`]. Since protocol 8, as all that follow.
+    /// Open tokens and drained workers. Reply: [`ClientReply::Access`].
     Access,
     /// Make a token for newcomers. Reply: [`ClientReply::Done`].
     MakeToken {
@@ -157,7 +145,7 @@ pub enum ClientRequest {
     },
     /// What a job's values were, step by step. Reply: [`ClientReply::Curves`].
     Curves { job: JobId },
-    /// Who uses how many slots. Reply: [`ClientReply::Owners`]. Since protocol 9, as all that follow.
+    /// Who uses how many slots. Reply: [`ClientReply::Owners`].
     Owners,
     /// Say how many slots an owner counts on; absent = an equal part of the rest. Reply: [`ClientReply::Done`].
     SetQuota { owner: String, slots: Option<u32> },
@@ -407,6 +395,12 @@ pub struct JobView {
     pub name: String,
     /// Kind in the job file (`evolve.prune`).
     pub kind: String,
+    /// Owner, or `None` if an operator submitted the job.
+    pub owner: Option<String>,
+    /// Resources requested per task or rank.
+    pub resources: Resources,
+    /// Scheduling policy.
+    pub policy: Policy,
     /// State.
     pub status: JobStatus,
     /// Stage that runs now.
@@ -489,15 +483,6 @@ pub struct WorkerView {
     pub numerics: String,
     /// Address of its metrics.
     pub metrics: Option<String>,
-}
-
-impl JobView {
-    /// Whose it is; nobody's if operators submitted it.
-    pub fn owner(&self) -> Option<&str> {
-        let mut labels = self.labels.iter();
-        let owner = labels.find(|(key, _)| key == OWNER_LABEL);
-        owner.map(|(_, owner)| owner.as_str())
-    }
 }
 
 impl WorkerView {

@@ -101,8 +101,8 @@ injected_bugs! {
     PreemptedForgotten,
     /// A snapshot lacks the owners' quotas.
     SnapshotForgetsOwners,
-    /// A worker of an older protocol gets a rank of a gang that spans hosts.
-    OldWorkerLinked,
+    /// A worker without a peer address gets a rank of a multi-host gang.
+    UnlinkedWorkerSpansHosts,
 }
 
 impl InjectedBug {

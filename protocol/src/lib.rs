@@ -22,6 +22,7 @@ pub mod http;
 pub mod ids;
 #[cfg(evoring_injected_bugs)]
 pub mod injected_bugs;
+pub mod job;
 pub mod join;
 pub mod kept_address;
 pub mod limits;

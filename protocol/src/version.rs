@@ -9,12 +9,10 @@
 //! the replicated records says that all of them do. A command does not know whom it asks: a coordinator
 //! that does not know a request says so.
 
-/// Version of the messages in this crate; raised by any change of a message. 6 brought
-/// [`crate::client::ClientRequest::LabelOnce`], 7 uploads and what jobs and their clients say to each other,
-/// 8 newcomers, and gangs and blobs of several machines, 9 owners of jobs.
-pub const PROTOCOL_VERSION: u16 = 9;
+/// Version of the messages in this crate; raised by any change of a message.
+pub const PROTOCOL_VERSION: u16 = 10;
 /// Oldest version that this build still talks to.
-pub const OLDEST_PROTOCOL: u16 = 5;
+pub const OLDEST_PROTOCOL: u16 = 10;
 
 /// Between a build's version and the number of its protocol.
 const SEPARATOR: &str = "+protocol.";
@@ -55,10 +53,12 @@ pub fn spoken_with(build: &str) -> Result<u16, BuildError> {
     let got = protocol_of(build)
         .ok_or_else(|| BuildError::Malformed(build.escape_debug().take(80).collect()))?;
     let build = build.to_owned();
-    match got {
-        OLDEST_PROTOCOL..=PROTOCOL_VERSION => Ok(got),
-        ..OLDEST_PROTOCOL => Err(BuildError::TooOld { build, got }),
-        _ => Err(BuildError::TooNew { build, got }),
+    if got < OLDEST_PROTOCOL {
+        Err(BuildError::TooOld { build, got })
+    } else if got > PROTOCOL_VERSION {
+        Err(BuildError::TooNew { build, got })
+    } else {
+        Ok(got)
     }
 }
 

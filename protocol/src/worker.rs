@@ -126,12 +126,12 @@ pub enum WorkerReport {
         #[serde(deserialize_with = "at_most::<_, _, REPORT_LINES>")]
         lines: Vec<String>,
     },
-    /// Where other agents reach this one, so that its ranks can train with theirs. Since protocol 8.
+    /// Where other agents reach this one, so that its ranks can train with theirs.
     Listens {
         /// The address.
         address: SocketAddr,
     },
-    /// The agent that listens at this address is not reached by this one. Since protocol 8; may be lost.
+    /// The agent that listens at this address is not reached by this one. May be lost.
     Unreached {
         /// The address.
         address: SocketAddr,
@@ -229,7 +229,7 @@ pub enum WorkerCommand {
         /// Who leads.
         leader: Option<LeaderHint>,
     },
-    /// Run a rank of a gang that spans hosts. Since protocol 8.
+    /// Run a rank of a gang that spans hosts.
     StartRankAcrossHosts {
         /// Which, and where.
         held: HeldRank,

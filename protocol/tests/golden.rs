@@ -25,7 +25,7 @@ use std::io::Cursor;
 /// The versions that the bytes below belong to.
 #[test]
 fn versions() {
-    assert_eq!((FRAME_VERSION, PROTOCOL_VERSION), (4, 9));
+    assert_eq!((FRAME_VERSION, PROTOCOL_VERSION), (4, 10));
 }
 
 /// Claim: `message` has these bytes, and they mean it.
@@ -317,12 +317,15 @@ fn health() -> PeerHealth {
 
 #[test]
 fn groups() {
-    let label = ClientRequest::Label {
+    let priority = ClientRequest::SetPriority {
         job: JobId(300),
-        key: "k".to_owned(),
-        value: "v".to_owned(),
+        priority: -3,
+        request: RequestKey([0x22; 16]),
     };
-    pinned(&label, "07000000 03 04 0bac02016b0176");
+    pinned(
+        &priority,
+        "14000000 03 04 0bac020522222222222222222222222222222222",
+    );
     pinned(&ClientRequest::Cluster, "01000000 03 04 0c");
     let add = ClientRequest::AddMember {
         name: "c2".to_owned(),
@@ -334,14 +337,14 @@ fn groups() {
         "03000000 03 04 0eac02",
     );
     pinned(&ClientRequest::TransferLeadership, "01000000 03 04 0f");
-    let once = ClientRequest::LabelOnce {
+    let label = ClientRequest::Label {
         job: JobId(300),
         key: "k".to_owned(),
         value: "v".to_owned(),
         request: RequestKey([0x22; 16]),
     };
     pinned(
-        &once,
+        &label,
         "17000000 03 04 10ac02016b017622222222222222222222222222222222",
     );
     let tell = ClientRequest::Tell {

@@ -12,13 +12,9 @@ use evoring_protocol::peer::{GroupId, PeerHealth, PeerHello, PeerMessage, PeerRe
 use evoring_protocol::work::*;
 use evoring_protocol::worker::{Hello, Ran, RankEvent, WorkerCommand, WorkerReport};
 use evoring_protocol::*;
-use proptest::collection::vec;
-use proptest::option;
-use proptest::prelude::*;
-use std::fmt::Debug;
-use std::io::Cursor;
+use proptest::{collection::vec, option, prelude::*};
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::{fmt::Debug, io::Cursor, path::PathBuf};
 
 /// Any value of a type, put together from its fields' strategies.
 macro_rules! build {
@@ -391,10 +387,10 @@ fn client_request() -> impl Strategy<Value = ClientRequest> {
         Just(ClientRequest::Workers),
         build!(ClientRequest::Blob { digest: digest() }),
         Just(ClientRequest::Status),
-        build!(ClientRequest::Label {
+        build!(ClientRequest::SetPriority {
             job: job(),
-            key: text(),
-            value: text()
+            priority: any::<i32>(),
+            request: any::<[u8; 16]>().prop_map(RequestKey)
         }),
         Just(ClientRequest::Cluster),
         build!(ClientRequest::AddMember {
@@ -403,7 +399,7 @@ fn client_request() -> impl Strategy<Value = ClientRequest> {
         }),
         build!(ClientRequest::RemoveMember { id: any::<u64>() }),
         Just(ClientRequest::TransferLeadership),
-        build!(ClientRequest::LabelOnce {
+        build!(ClientRequest::Label {
             job: job(),
             key: text(),
             value: text(),
@@ -569,6 +565,9 @@ fn job_view() -> impl Strategy<Value = JobView> {
                 job,
                 name: name.clone(),
                 kind: "evolve.prune".to_owned(),
+                owner: error.clone(),
+                resources: Default::default(),
+                policy: Default::default(),
                 status,
                 stage: name.clone(),
                 stages,

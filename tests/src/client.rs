@@ -192,7 +192,7 @@ impl Clients {
     ) {
         let request = match &input {
             LabelInput::Read => ClientRequest::Show { job },
-            LabelInput::Put(value) => ClientRequest::LabelOnce {
+            LabelInput::Put(value) => ClientRequest::Label {
                 job,
                 key: label.to_owned(),
                 value: value.clone(),

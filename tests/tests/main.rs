@@ -11,7 +11,6 @@ mod gpus;
 mod kills;
 mod machine_failures;
 mod machines;
-mod older_state;
 mod orphans;
 mod programs;
 mod refusals;

@@ -45,7 +45,7 @@ async fn transfer(
         other => return Err(unexpected("Show", &other)),
     };
     let is_hidden = view.artifacts.is_empty() && view.status == JobStatus::Finished;
-    if let Some(owner) = view.owner().filter(|_| is_hidden) {
+    if let Some(owner) = view.owner.as_ref().filter(|_| is_hidden) {
         let message =
             format!("job {job} belongs to {owner}: its results are for {owner} and for operators");
         return Err(Failure::new(Exit::Refused, message));

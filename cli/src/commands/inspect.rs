@@ -11,9 +11,7 @@ use crate::output::table::{Align, Table, count, thousands};
 use crate::output::time::{duration, minute, rfc3339};
 use crate::output::{one_line, print, print_json};
 use evoring_protocol::RequestKey;
-use evoring_protocol::client::{
-    ClientReply, ClientRequest, JobView, OWNER_LABEL, PRIORITY_LABEL, WorkerView,
-};
+use evoring_protocol::client::{ClientReply, ClientRequest, JobView, WorkerView};
 
 /// `evoring jobs`.
 pub(super) async fn jobs(context: &Context, arguments: JobsArgs) -> Result<Exit, Failure> {
@@ -54,7 +52,7 @@ fn is_wanted(view: &JobView, wanted: &JobsArgs, now_ms: u64) -> bool {
 
 pub(super) fn jobs_table(views: &[JobView], now_ms: u64) -> Table {
     // Where everything is the operators' there is nothing to tell apart.
-    let has_owners = views.iter().any(|view| view.owner().is_some());
+    let has_owners = views.iter().any(|view| view.owner.is_some());
     let mut columns = vec![
         ("job", Align::Right),
         ("name", Align::Left),
@@ -81,7 +79,7 @@ pub(super) fn jobs_table(views: &[JobView], now_ms: u64) -> Table {
             time_text(view, now_ms),
         ];
         if has_owners {
-            row.push(view.owner().unwrap_or("").to_owned());
+            row.push(view.owner.clone().unwrap_or_default());
         }
         table.row(row);
     }
@@ -158,11 +156,11 @@ fn job_text(view: &JobView, now_ms: u64) -> String {
         ),
     );
     line("run again", view.retries.to_string());
+    for (name, value) in describe::settings(view) {
+        line(name, one_line(&value));
+    }
     for (key, value) in &view.labels {
-        match key.as_str() {
-            OWNER_LABEL | PRIORITY_LABEL => line(key, one_line(value)),
-            _ => line("label", one_line(&format!("{key}={value}"))),
-        }
+        line("label", one_line(&format!("{key}={value}")));
     }
     // The files of the generations become one, and their digests are for programs.
     let names = view.artifacts.iter().map(|(name, _)| name.as_str());
@@ -246,11 +244,27 @@ pub(super) async fn label(context: &Context, arguments: LabelArgs) -> Result<Exi
     let mut client = context.client_for_changes()?;
     let job = resolve(&mut client, arguments.job).await?;
     let Label { key, value } = arguments.label;
-    let request = ClientRequest::LabelOnce {
-        job,
-        key: key.clone(),
-        value: value.clone(),
-        request: RequestKey(random()?),
+    let request = RequestKey(random()?);
+    let request = if key == "priority" {
+        let priority = value.parse().map_err(|_| {
+            Failure::new(
+                Exit::Usage,
+                format!("priority must be an integer, got {value:?}"),
+            )
+        })?;
+        ClientRequest::SetPriority {
+            job,
+            priority,
+            request,
+        }
+    } else {
+        let (key, value) = (key.clone(), value.clone());
+        ClientRequest::Label {
+            job,
+            key,
+            value,
+            request,
+        }
     };
     match client.ask(&request).await? {
         ClientReply::Done if context.style.json => {

@@ -97,7 +97,7 @@ fn job_file(arguments: &MapArgs) -> String {
     text
 }
 
-/// Lines at the top of a job file, without those that have their default: coordinators of earlier builds do not know them.
+/// Lines at the top of a job file, without those that have their default.
 pub(super) fn top_fields(gpus: u32, speculates: bool, verify: Option<f64>) -> String {
     let lines = [
         (gpus > 0).then(|| format!("gpus = {gpus}\n")),

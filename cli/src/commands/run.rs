@@ -22,7 +22,6 @@ use crate::local::{
 use crate::output::json::JobJson;
 use crate::output::table::count;
 use crate::output::{print_json, say};
-use evoring_jobs::driver::Driver as _;
 use evoring_protocol::JobId;
 use evoring_protocol::client::{ClientReply, ClientRequest, JobStatus, JobView};
 use std::cell::Cell;
@@ -49,7 +48,7 @@ pub(super) async fn run(
     let binaries = Binaries::beside_this_program(1, arguments.cluster.workers)?;
     let mut size = arguments.cluster.size();
     check_slots(&file, size)?;
-    if file.spec.driver.gpu().is_none() {
+    if file.spec.resources.gpu.is_none() {
         size.gpus = 0;
     }
     let state = state_folder();
@@ -327,7 +326,7 @@ async fn work(client: &mut Client, run: &Run, out: OutFolder) -> Result<Ended, F
 
 /// Refuses before anything is started.
 fn check_slots(file: &JobFile, size: Size) -> Result<(), Failure> {
-    if file.spec.driver.gpu().is_some() {
+    if file.spec.resources.gpu.is_some() {
         let needed = file.spec.min_ranks.max(1);
         let message = format!(
             "{}: the job needs {needed} slots with a GPU at once, {} present: `nvidia-smi` lists this machine's, and --gpu-slots lets slots share them",

@@ -91,6 +91,23 @@ pub fn items(view: &JobView, pace: &Pace) -> Option<String> {
     })
 }
 
+/// Returns a job's owner, resources and policy as name-value pairs, omitting defaults.
+pub fn settings(view: &JobView) -> impl Iterator<Item = (&'static str, String)> {
+    let policy = view.policy;
+    let gpu = view.resources.gpu.map(|gpu| match gpu.memory_mib {
+        0 => "1".to_owned(),
+        mib => format!("1, at least {mib} MiB"),
+    });
+    let settings = [
+        view.owner.clone().map(|owner| ("owner", owner)),
+        gpu.map(|gpu| ("gpus", gpu)),
+        (policy.priority != 0).then(|| ("priority", policy.priority.to_string())),
+        (policy.verify > 0.0).then(|| ("verify", policy.verify.to_string())),
+        policy.speculate.then(|| ("speculate", "true".to_owned())),
+    ];
+    settings.into_iter().flatten()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -193,6 +193,9 @@ pub(crate) mod tests {
             job: JobId(1),
             name: "small".to_owned(),
             kind: "evolve.prune".to_owned(),
+            owner: None,
+            resources: Default::default(),
+            policy: Default::default(),
             status: JobStatus::Running,
             stage: String::new(),
             stages: ["train", "search", "finetune", "evaluate"]

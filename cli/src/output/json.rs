@@ -3,6 +3,7 @@
 
 use super::time::rfc3339;
 use evoring_protocol::client::{ClusterView, JobStatus, JobView, LogLine, MemberView, WorkerView};
+use evoring_protocol::job::{Policy, Resources};
 use serde::Serialize;
 use std::collections::BTreeMap;
 
@@ -23,6 +24,9 @@ pub struct JobJson<'a> {
     job: u64,
     name: &'a str,
     kind: &'a str,
+    owner: Option<&'a str>,
+    resources: Resources,
+    policy: Policy,
     status: &'static str,
     stage: &'a str,
     stages: &'a [String],
@@ -61,6 +65,9 @@ impl<'a> From<&'a JobView> for JobJson<'a> {
             job: view.job.0,
             name: &view.name,
             kind: &view.kind,
+            owner: view.owner.as_deref(),
+            resources: view.resources,
+            policy: view.policy,
             status: status_name(view.status),
             stage: &view.stage,
             stages: &view.stages,
@@ -239,6 +246,9 @@ pub(crate) mod tests {
             job: JobId(3),
             name: "prune".to_owned(),
             kind: "evolve.prune".to_owned(),
+            owner: None,
+            resources: Default::default(),
+            policy: Default::default(),
             status: JobStatus::Running,
             stage: "search".to_owned(),
             stages: vec!["train".to_owned(), "search".to_owned()],
@@ -275,6 +285,7 @@ pub(crate) mod tests {
             "slots": 2, "items_recorded": 3, "items_total": 32, "evaluated": 40, "cache_hits": 5, "retries": 1,
             "progress": [{"title": "full net", "done": 10, "total": 20, "values": {"loss": 0.5}}],
             "metrics": {"accuracy": 0.9},
+            "owner": null, "resources": {"gpu": null}, "policy": {"priority": 0, "verify": 0.0, "speculate": false},
             "artifacts": {"model.safetensors": "11".repeat(32)}, "labels": {"data": "v3"},
         });
         assert_eq!(value, expected);

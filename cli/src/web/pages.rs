@@ -214,6 +214,9 @@ pub fn job(view: &JobView, reasons: &[String], curves: &[Curve], now_ms: u64) ->
         "p",
         format_args!("{computed} computed, {cached} from the cache, {again} run again"),
     );
+    for (name, value) in describe::settings(view) {
+        body.element("div", format_args!("{name}: {value}"));
+    }
     if !view.labels.is_empty() {
         body.element("h2", "Labels");
         heads(&mut body, &["Name", "Value"]);

@@ -115,8 +115,6 @@ pub enum Event {
         ticket: Ticket,
         /// The job.
         submission: Box<Submission>,
-        /// Its labels, with its owner and priority.
-        labels: BTreeMap<String, String>,
         /// Refuse it if its gangs need more slots than there are.
         refuse_unless_fits: bool,
     },

@@ -361,7 +361,7 @@ mod tests {
     use crate::consensus::Committed;
     use crate::leader::{Action, CoordinatorCore, Denial, Event, LeaderConfig, Secrets, Ticket};
     use crate::scheduler::{ConnectionId, Now, TICK_MS};
-    use crate::state::{Batch, Command, NEWEST_RECORDS, OLDEST_RECORDS, State};
+    use crate::state::{Batch, Command, NEWEST_RECORDS, State, TEST_NEXT_RECORDS};
     use evoring_protocol::WorkerId;
     use evoring_protocol::numerics::NumericsClass;
     use evoring_protocol::peer::GroupId;
@@ -382,7 +382,7 @@ mod tests {
                 Action::Propose { data, .. } => Some(data),
                 _ => None,
             });
-            let decoded = |data: Vec<u8>| Batch::decode(&data, NEWEST_RECORDS).unwrap();
+            let decoded = |data: Vec<u8>| Batch::decode(&data, TEST_NEXT_RECORDS).unwrap();
             entries.flat_map(|data| decoded(data).commands).collect()
         }
 
@@ -396,7 +396,7 @@ mod tests {
                 index: self.index,
                 term,
                 proposal: None,
-                data: batch.encode(OLDEST_RECORDS),
+                data: batch.encode(NEWEST_RECORDS),
             };
             self.feed(Event::Committed(vec![entry]))
         }
@@ -409,9 +409,8 @@ mod tests {
 
     fn coordinator() -> TestCoordinator {
         let mut state = State::of_new_group(GroupId([1; 16]), "a".into(), "a:1".into());
-        state.hold_version(OLDEST_RECORDS);
-        state.hold_version(NEWEST_RECORDS);
-        assert_eq!(state.version(), OLDEST_RECORDS);
+        state.read_up_to(TEST_NEXT_RECORDS);
+        assert_eq!(state.version(), NEWEST_RECORDS);
         let config = LeaderConfig::of_test("a", "a:1");
         let now = Now {
             mono_ms: 0,
@@ -461,7 +460,7 @@ mod tests {
     fn a_lost_version_is_proposed_again() {
         let mut coordinator = coordinator();
         let raise = Command::RaiseVersion {
-            version: NEWEST_RECORDS,
+            version: TEST_NEXT_RECORDS,
         };
         for term in 1..=2 {
             coordinator.feed(Event::Elected { term });
@@ -474,6 +473,34 @@ mod tests {
             assert_eq!(coordinator.tick(), []);
             coordinator.feed(Event::SteppedDown);
         }
+    }
+
+    /// A command of the next record version is rejected until the version has been raised, and is
+    /// invalid in an entry of the current version.
+    #[test]
+    fn a_new_command_needs_the_new_version() {
+        let mut coordinator = coordinator();
+        coordinator.feed(Event::Elected { term: 1 });
+        coordinator.commit(1, vec![KEY]);
+        let write = |ticket| Event::Write {
+            ticket: Ticket(ticket),
+            command: Command::OfNextVersion,
+        };
+        let actions = coordinator
+            .leader
+            .handle(write(1), coordinator.now)
+            .unwrap();
+        let actions = format!("{actions:?}");
+        assert!(actions.contains("NotReady"), "{actions}");
+        let raise = coordinator.tick();
+        coordinator.commit(1, raise);
+        let proposed = [coordinator.feed(write(2)), coordinator.tick()].concat();
+        assert_eq!(proposed, [Command::OfNextVersion]);
+        let batch = Batch {
+            time_ms: 0,
+            commands: proposed,
+        };
+        assert!(Batch::decode(&batch.encode(NEWEST_RECORDS), TEST_NEXT_RECORDS).is_err());
     }
 
     /// Claim: the version is not raised while one that was removed, and may not read it, still belongs to
@@ -494,7 +521,7 @@ mod tests {
         assert_eq!(coordinator.tick(), []);
         coordinator.feed(report(&[1]));
         let raise = Command::RaiseVersion {
-            version: NEWEST_RECORDS,
+            version: TEST_NEXT_RECORDS,
         };
         assert_eq!(coordinator.tick(), std::slice::from_ref(&raise));
     }

@@ -24,8 +24,6 @@ pub use secrets::Secrets;
 use crate::consensus::{Committed, Refusal};
 use crate::scheduler::{self, ConnectionId, Now, Scheduler};
 use crate::state::{AccessCommand, Applied, Command, Effect, State, Submission, UNKNOWN_TOKEN};
-use evoring_jobs::driver::Driver as _;
-use evoring_protocol::client::OWNER_LABEL;
 use evoring_protocol::event::EventKind;
 #[cfg(evoring_injected_bugs)]
 use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
@@ -230,10 +228,9 @@ impl CoordinatorCore {
             Event::Submit {
                 ticket,
                 submission,
-                labels,
                 refuse_unless_fits,
             } => {
-                self.submit(ticket, submission, labels, refuse_unless_fits, now);
+                self.submit(ticket, submission, refuse_unless_fits, now);
             }
             Event::Write { ticket, command } => self.write(ticket, command, now),
             Event::Ask { ticket, question } => self.ask(ticket, question, now),
@@ -317,7 +314,7 @@ impl CoordinatorCore {
         let reads = self.state.reads();
         let mut state =
             State::decode(data).map_err(|source| ApplyError::Snapshot { index, source })?;
-        state.hold_version(reads);
+        state.read_up_to(reads);
         state.begin_after(index);
         self.state = state;
         self.applied_term = term;
@@ -508,38 +505,31 @@ impl CoordinatorCore {
         &mut self,
         ticket: Ticket,
         submission: Box<Submission>,
-        labels: BTreeMap<String, String>,
         refuse_unless_fits: bool,
         now: Now,
     ) {
         let is_known = self.state.submission(&submission.key).is_some();
         if let Some(scheduler) = self.scheduler.as_ref().filter(|_| !is_known) {
             if refuse_unless_fits
-                && let Err(shortage) = scheduler.fits(submission.min_ranks, submission.driver.gpu())
+                && let Err(shortage) =
+                    scheduler.fits(submission.min_ranks, submission.resources.gpu)
             {
                 let message = format!("job {:?} {shortage}", submission.name);
                 return self.reply_error(ticket, ErrorCode::Invalid, message);
             }
-            let owner = labels.get(OWNER_LABEL).map(String::as_str);
-            if let Err(message) = scheduler.check_memory(owner) {
+            if let Err(message) = scheduler.check_memory(submission.owner.as_deref()) {
                 return self.reply_error(ticket, ErrorCode::Busy, message);
             }
         }
-        let command = match labels.is_empty() {
-            true => Command::Submit(submission),
-            false => Command::SubmitLabelled { submission, labels },
-        };
-        self.write(ticket, command, now);
+        self.write(ticket, Command::Submit(submission), now);
     }
 
     fn write(&mut self, ticket: Ticket, command: Command, now: Now) {
-        let command = command.as_of(self.state.version());
         // What ends work, and makes room, is still taken while space is low.
         let refuses = match &command {
             Command::Submit(_)
-            | Command::SubmitLabelled { .. }
+            | Command::SetPriority { .. }
             | Command::Label { .. }
-            | Command::LabelOnce { .. }
             | Command::Tell { .. } => self.read_only(),
             _ => self.store_failure.as_deref(),
         };
@@ -553,10 +543,9 @@ impl CoordinatorCore {
                 command.since()
             );
             self.reply_error(ticket, ErrorCode::NotReady, message);
-        } else if let Command::Submit(submission) | Command::SubmitLabelled { submission, .. } =
-            &command
-            && let mut kinds = submission.driver.ids().into_iter()
-            && let Some(kind) = kinds.find(|kind| !self.state.accepts(kind))
+        } else if let Command::Submit(submission) = &command
+            && let kind = submission.driver.id()
+            && !self.state.accepts(&kind)
         {
             let message = format!(
                 "not every coordinator has said that it knows jobs of kind {kind}: start or upgrade them (`evoring cluster status` shows their builds), then repeat it"
@@ -584,7 +573,7 @@ impl CoordinatorCore {
             self.reply_error(ticket, ErrorCode::NotReady, message);
         } else {
             #[cfg(evoring_injected_bugs)]
-            let is_label = matches!(command, Command::Label { .. } | Command::LabelOnce { .. });
+            let is_label = matches!(command, Command::Label { .. });
             #[cfg(evoring_injected_bugs)]
             if is_label && is_injected(InjectedBug::AnswersAtPropose) {
                 let outcome = Ok(crate::state::Outcome::Done);

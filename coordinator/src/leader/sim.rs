@@ -10,7 +10,7 @@ use crate::consensus::Committed;
 use crate::leader::Answer;
 use crate::scheduler::{ConnectionId, Now, Reason};
 use crate::state::{Command, Outcome, State, Submission};
-use evoring_protocol::client::{JobView, OWNER_LABEL};
+use evoring_protocol::client::JobView;
 use evoring_protocol::event::EventKind;
 use evoring_protocol::work::{Checkpoint, FailureCause, ItemOutcome, Progress, WorkError};
 use evoring_protocol::worker::{Ran, RankEvent, WorkerCommand, WorkerReport};
@@ -552,19 +552,14 @@ impl Sim {
         let spec = evoring_jobs::job_file::parse("job.toml", text).unwrap();
         let ticket = Ticket(self.next_ticket);
         self.next_ticket += 1;
-        let submission = Box::new(Submission {
-            key: SubmissionKey(u128::from(ticket.0).to_le_bytes()),
-            name: spec.name,
-            kind: spec.kind,
-            min_ranks: spec.min_ranks,
-            driver: spec.driver,
-        });
-        let owner = owner.map(|owner| (OWNER_LABEL.to_owned(), owner.to_owned()));
-        let labels = owner.into_iter().chain(spec.labels).collect();
+        let submission = Box::new(Submission::new(
+            SubmissionKey(u128::from(ticket.0).to_le_bytes()),
+            spec,
+            owner.map(str::to_owned),
+        ));
         self.feed(Event::Submit {
             ticket,
             submission,
-            labels,
             refuse_unless_fits,
         });
         self.until("an answer", 1_000, |sim| sim.replies.contains_key(&ticket));

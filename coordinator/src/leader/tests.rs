@@ -258,13 +258,7 @@ fn low_space() {
 fn one_key_one_job() {
     let mut sim = Sim::new();
     let spec = evoring_jobs::job_file::parse("job.toml", JOB).unwrap();
-    let submission = Submission {
-        key: evoring_protocol::SubmissionKey([9; 16]),
-        name: spec.name,
-        kind: spec.kind,
-        min_ranks: spec.min_ranks,
-        driver: spec.driver,
-    };
+    let submission = Submission::new(evoring_protocol::SubmissionKey([9; 16]), spec, None);
     let mut outcomes = Vec::new();
     for number in 100..103 {
         let ticket = Ticket(number);
@@ -272,7 +266,6 @@ fn one_key_one_job() {
         sim.feed(Event::Submit {
             ticket,
             submission,
-            labels: BTreeMap::new(),
             refuse_unless_fits: false,
         });
         sim.advance(50);

@@ -5,7 +5,7 @@
 use super::maps::MapWork;
 use super::shares::Waiting;
 use super::{Context, Exclusion, Reason, Scheduler};
-use crate::state::{Command, Job, RETRACT_SINCE};
+use crate::state::{Command, Job};
 use evoring_jobs::driver::{Driver, UncheckedResult};
 use evoring_jobs::kinds::program::{Answer, AnswerKind};
 use evoring_jobs::random::{Purpose, Stream};
@@ -286,8 +286,6 @@ impl Scheduler {
         let ((job, demand), count) = (key, results.len());
         if count > 0 && streams_results(context, job) {
             self.warn(job, format!("{count} earlier results of {worker} may be wrong, and the client has them already"));
-        } else if count > 0 && context.state.version() < RETRACT_SINCE {
-            self.warn(job, format!("{count} earlier results of {worker} may be wrong, and stay: retraction needs an upgrade of all coordinators"));
         } else if count > 0 {
             self.warn(job, format!("earlier results of {worker} that are retracted, as nobody has confirmed them: {count}"));
             // So that entries, events and the driver's steps stay small.

@@ -3,7 +3,6 @@
 
 use super::maps::Running;
 use super::{Context, Scheduler};
-use crate::state::Job;
 use evoring_protocol::{ItemIndex, Term};
 
 /// A lease is run again once it takes this many times as long as expected: few evaluations of one kind differ by more …
@@ -76,7 +75,7 @@ impl Scheduler {
                 .state
                 .jobs()
                 .get(&lease.job)
-                .is_some_and(Job::speculates)
+                .is_some_and(|job| job.policy.speculate)
         };
         if map.is_some_and(|map| map.is_program) && !(item_ms.is_some() && speculates()) {
             return false;

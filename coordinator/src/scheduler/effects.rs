@@ -5,7 +5,7 @@ use super::gangs::GangWork;
 use super::maps::MapWork;
 use super::shares::Waiting;
 use super::{Context, Scheduler};
-use crate::state::{Body, Effect, Job, OWNERS_SINCE};
+use crate::state::{Body, Effect};
 use evoring_jobs::driver::ItemRule;
 use evoring_protocol::work::FailureCause;
 use evoring_protocol::worker::WorkerCommand;
@@ -128,8 +128,7 @@ impl Scheduler {
                     MapWork::new(map.call.kernel.clone(), map.open_items().collect(), item_ms);
                 let is_program = matches!(map.rule, ItemRule::Program { .. });
                 let known = context.state.jobs().get(&job);
-                let known = known.filter(|_| context.state.version() >= OWNERS_SINCE);
-                let share = known.map_or(0.0, Job::verified);
+                let share = known.map_or(0.0, |job| job.policy.verify);
                 let checks = (share > 0.0).then(|| Checks::new(share, map.evaluated));
                 let work = MapWork {
                     checks,

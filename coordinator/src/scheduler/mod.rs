@@ -46,7 +46,6 @@ pub use reasons::{DemandName, Reason, Shortage, WAITS_FOR};
 pub use table::{Failures, SlotState, Worker};
 
 use crate::state::{Command, Effect, State};
-use evoring_jobs::driver::Driver as _;
 use evoring_protocol::client::LogLine;
 use evoring_protocol::event::EventKind;
 use evoring_protocol::numerics::GpuNeed;
@@ -211,7 +210,7 @@ pub struct Scheduler {
 
 /// The GPU that each slot of a job needs.
 fn gpu_need(state: &State, job: JobId) -> Option<GpuNeed> {
-    state.jobs().get(&job)?.work()?.driver.gpu()
+    state.jobs().get(&job)?.resources.gpu
 }
 
 impl Scheduler {

@@ -3,7 +3,7 @@
 use super::gangs::GangStatus;
 use super::shares::Waiting;
 use super::{Context, Scheduler, gpu_need};
-use crate::state::{GangState, OWNERS_SINCE};
+use crate::state::GangState;
 use evoring_protocol::event::RosterEnd;
 #[cfg(evoring_injected_bugs)]
 use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
@@ -45,8 +45,7 @@ impl Scheduler {
     /// Takes slots from owners that use more than their share, if one waits that uses less than its own.
     pub(super) fn reclaim(&mut self, context: Context<'_>) {
         let now_ms = context.now.mono_ms;
-        // Older coordinators do not know this end of a roster.
-        if now_ms < self.reclaimed_ms + LOOK_MS || context.state.version() < OWNERS_SINCE {
+        if now_ms < self.reclaimed_ms + LOOK_MS {
             return;
         }
         self.reclaimed_ms = now_ms;

@@ -510,9 +510,8 @@ impl Scheduler {
         let work = self.gangs.get(&(job, demand));
         let progress = work.and_then(|work| work.progress.as_ref());
         let step = Step(progress.map_or(0, |progress| progress.done));
-        let command = Command::GangReached { job, demand, step };
-        if step > context.state.reached(job, demand) && command.since() <= context.state.version() {
-            self.propose(command);
+        if step > context.state.reached(job, demand) {
+            self.propose(Command::GangReached { job, demand, step });
         }
     }
 

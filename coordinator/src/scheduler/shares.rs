@@ -156,7 +156,7 @@ impl Account {
 impl Shares {
     /// Notes an active job, or what changed of it.
     pub(super) fn note_job(&mut self, id: JobId, job: &Job) {
-        let priority = job.priority();
+        let priority = job.policy.priority;
         if let Some(known) = self.jobs.get_mut(&id) {
             let before = std::mem::replace(&mut known.priority, priority);
             let account = &mut self.accounts[known.account];

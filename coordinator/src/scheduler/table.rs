@@ -273,7 +273,7 @@ impl Workers {
         self.workers.insert_sorted(hello.worker.clone(), worker);
         self.connections.insert(connection, hello.worker.clone());
         #[cfg(evoring_injected_bugs)]
-        if is_injected(InjectedBug::OldWorkerLinked) {
+        if is_injected(InjectedBug::UnlinkedWorkerSpansHosts) {
             self.listens(&hello.worker, ([10, 0, 0, 1], 7_402).into());
         }
         for slot in 0..hello.slots {

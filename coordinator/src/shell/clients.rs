@@ -15,9 +15,7 @@ use super::request_limits::RequestLimits;
 use super::workers::is_kind;
 use crate::leader::{Answer, Denial, Question};
 use crate::state::{AccessCommand, Command, Outcome, OwnerCommand, Submission};
-use evoring_protocol::client::{
-    ClientReply, ClientRequest, LeaderHint, OWNER_LABEL, WorkerView, is_address,
-};
+use evoring_protocol::client::{ClientReply, ClientRequest, LeaderHint, WorkerView, is_address};
 use evoring_protocol::codec::{CodecError, FrameKind};
 use evoring_protocol::transport::{Connection, Receiver, Role, Sender, TransportError};
 use evoring_protocol::worker::WorkerCommand;
@@ -264,16 +262,25 @@ impl Request {
                 refuse_unless_fits,
             } => self.submit(key, file, text, refuse_unless_fits).await?,
             ClientRequest::Cancel { job } => self.write(Command::Cancel { job }).await?,
-            ClientRequest::Label { job, key, value } => {
-                self.write(Command::Label { job, key, value }).await?
+            ClientRequest::SetPriority {
+                job,
+                priority,
+                request,
+            } => {
+                self.write(Command::SetPriority {
+                    job,
+                    priority,
+                    request,
+                })
+                .await?
             }
-            ClientRequest::LabelOnce {
+            ClientRequest::Label {
                 job,
                 key,
                 value,
                 request,
             } => {
-                self.write(Command::LabelOnce {
+                self.write(Command::Label {
                     job,
                     key,
                     value,
@@ -411,7 +418,7 @@ impl Request {
         Ok(match answer? {
             Answer::Jobs(jobs) => ClientReply::Jobs(pages::newest(jobs)),
             Answer::Job(mut job) => {
-                if !self.reach().reads(job.owner()) {
+                if !self.reach().reads(job.owner.as_deref()) {
                     job.artifacts.clear();
                 }
                 ClientReply::Job(job)
@@ -459,19 +466,13 @@ impl Request {
                 )
             })?
             .map_err(|error| RemoteError::new(ErrorCode::Invalid, error.to_string()))?;
-        let submission = Box::new(Submission {
-            key,
-            name: spec.name,
-            kind: spec.kind,
-            min_ranks: spec.min_ranks,
-            driver: spec.driver,
-        });
-        let mut labels = spec.labels;
-        if let Reach::Of(owner) = self.reach() {
-            labels.insert(OWNER_LABEL.to_owned(), owner);
-        }
+        let owner = match self.reach() {
+            Reach::Of(owner) => Some(owner),
+            Reach::All => None,
+        };
+        let submission = Box::new(Submission::new(key, spec, owner));
         let inbox = &self.clients.inbox;
-        self.added(inbox.submit(submission, labels, refuse_unless_fits))
+        self.added(inbox.submit(submission, refuse_unless_fits))
             .await
     }
 

@@ -42,7 +42,6 @@ pub(super) enum Message {
     /// A job.
     Submit {
         submission: Box<Submission>,
-        labels: BTreeMap<String, String>,
         refuse_unless_fits: bool,
         reply: Reply<Result<Outcome, Denial>>,
     },
@@ -157,13 +156,11 @@ impl Inbox {
     pub(super) async fn submit(
         &self,
         submission: Box<Submission>,
-        labels: BTreeMap<String, String>,
         refuse_unless_fits: bool,
     ) -> Result<Outcome, Denial> {
         let (reply, outcome) = tokio::sync::oneshot::channel();
         self.send(Message::Submit {
             submission,
-            labels,
             refuse_unless_fits,
             reply,
         })
@@ -435,7 +432,6 @@ impl EventLoop {
             }
             Message::Submit {
                 submission,
-                labels,
                 refuse_unless_fits,
                 reply,
             } => {
@@ -443,7 +439,6 @@ impl EventLoop {
                 round.add(Event::Submit {
                     ticket,
                     submission,
-                    labels,
                     refuse_unless_fits,
                 });
             }

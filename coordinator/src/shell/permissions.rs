@@ -30,8 +30,8 @@ impl Kind {
         match request {
             ClientRequest::Submit { .. } => Self::Submit,
             ClientRequest::Cancel { job }
+            | ClientRequest::SetPriority { job, .. }
             | ClientRequest::Label { job, .. }
-            | ClientRequest::LabelOnce { job, .. }
             | ClientRequest::Tell { job, .. }
             | ClientRequest::Listen { job, .. } => Self::Change(*job),
             ClientRequest::Logs { job, .. } => Self::Read(*job),
@@ -180,18 +180,18 @@ mod tests {
         let (job, digest, text) = (JobId(1), Digest([0; 32]), || "x".to_owned());
         Some(match request {
             R::Submit { .. } => R::Cancel { job },
-            R::Cancel { .. } => R::Label {
+            R::Cancel { .. } => R::SetPriority {
                 job,
-                key: text(),
-                value: text(),
+                priority: 1,
+                request: RequestKey([0; 16]),
             },
-            R::Label { .. } => R::LabelOnce {
+            R::SetPriority { .. } => R::Label {
                 job,
                 key: text(),
                 value: text(),
                 request: RequestKey([0; 16]),
             },
-            R::LabelOnce { .. } => R::Tell {
+            R::Label { .. } => R::Tell {
                 job,
                 message: Vec::new(),
             },

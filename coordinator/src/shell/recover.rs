@@ -6,7 +6,7 @@ use super::settings::Settings;
 use super::timed_disk::TimedDisk;
 use crate::consensus::{Consensus, NodeConfig, first_write};
 use crate::leader::{CoordinatorCore, LeaderConfig, Secrets};
-use crate::state::State;
+use crate::state::{NEWEST_RECORDS, State, TEST_NEXT_RECORDS};
 use crate::storage::{LogStore, RedbStore, Stored};
 use anyhow::Context as _;
 use evoring_protocol::peer::GroupId;
@@ -51,7 +51,9 @@ fn found(
 
 fn hold(state: &mut State, settings: &Settings) {
     if let Some(version) = settings.hold_version {
-        state.hold_version(version);
+        state.read_up_to(version.min(NEWEST_RECORDS));
+    } else if settings.test_next_version {
+        state.read_up_to(TEST_NEXT_RECORDS);
     }
 }
 

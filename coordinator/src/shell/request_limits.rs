@@ -40,8 +40,8 @@ impl Class {
         match request {
             ClientRequest::Submit { .. }
             | ClientRequest::Cancel { .. }
+            | ClientRequest::SetPriority { .. }
             | ClientRequest::Label { .. }
-            | ClientRequest::LabelOnce { .. }
             | ClientRequest::AddMember { .. }
             | ClientRequest::RemoveMember { .. }
             | ClientRequest::TransferLeadership

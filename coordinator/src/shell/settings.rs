@@ -48,6 +48,9 @@ pub struct Settings {
     /// build; for the time of an upgrade.
     #[arg(long, value_name = "N")]
     pub hold_version: Option<u16>,
+    /// Act as the next build, which reads one more record version; only for testing rolling upgrades.
+    #[arg(long, hide = true, conflicts_with = "hold_version")]
+    pub test_next_version: bool,
     /// Inherited pipe at whose end of file the coordinator stops.
     #[arg(long, value_name = "N")]
     pub lifeline_fd: Option<u32>,

@@ -4,7 +4,7 @@
 //! - `ACCESS-2`: a name of a role belongs to one key, and to nobody once it is revoked, for as long as a
 //!   certificate of it can be valid.
 
-use super::{OWNERS_SINCE, Outcome, State};
+use super::{Outcome, State};
 #[cfg(evoring_injected_bugs)]
 use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
 use evoring_protocol::join::{LIFETIME, TokenView};
@@ -93,11 +93,6 @@ pub enum AccessCommand {
 }
 
 impl Access {
-    /// Whether nothing was ever said about it.
-    pub(super) fn is_empty(&self) -> bool {
-        self.tokens.is_empty() && self.names.is_empty() && self.drained.is_empty()
-    }
-
     /// Roles and names whose certificates are good for nothing any more.
     pub fn revoked(&self) -> BTreeSet<(Role, String)> {
         let names = self.names.iter();
@@ -326,7 +321,6 @@ impl State {
             }
             AccessCommand::Join { secret, .. }
                 if !has_joined
-                    && self.version >= OWNERS_SINCE
                     && self.owners.is_taken(secret, *role, name, |role| {
                         self.access.names.contains_key(&(role, name.clone()))
                     }) =>
@@ -443,7 +437,6 @@ mod tests {
         };
         state.members.insert(1, member);
         state.members.insert(2, without_worker);
-        state.version = crate::state::NEWEST_RECORDS;
         let admission = crate::state::Admission {
             host: "h".to_owned(),
             slots: 1,

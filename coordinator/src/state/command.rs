@@ -1,13 +1,14 @@
 //! What the log holds: batches of commands.
 
 use super::access::AccessCommand;
-use super::items::RETRACT_SINCE;
-use super::members::{NEWEST_RECORDS, OLDEST_RECORDS};
-use super::owners::{OWNERS_SINCE, OwnerCommand};
+use super::members::OLDEST_RECORDS;
+use super::owners::OwnerCommand;
 use evoring_jobs::driver::UncheckedResult;
+use evoring_jobs::job_file::JobSpec;
 use evoring_jobs::kind::JobDriver;
 use evoring_protocol::bounded::{bytes, result_bytes};
 use evoring_protocol::event::RosterEnd;
+use evoring_protocol::job::{Policy, Resources};
 use evoring_protocol::numerics::NumericsClass;
 use evoring_protocol::work::{Checkpoint, Member, WorkError};
 use evoring_protocol::{
@@ -15,7 +16,6 @@ use evoring_protocol::{
     SubmissionKey, WorkerId,
 };
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
 /// One log entry: commands that share a sync.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -159,17 +159,17 @@ pub enum Command {
         /// As `NAME/VERSION`.
         kinds: Vec<String>,
     },
-    /// Attaches a label to a job, as [`Command::LabelOnce`] but for its copies.
-    Label {
-        /// The job.
+    /// Changes the priority of a job, unless this request was already applied.
+    SetPriority {
+        /// Job to change.
         job: JobId,
-        /// The label's name.
-        key: String,
-        /// Its value.
-        value: String,
+        /// New priority.
+        priority: i32,
+        /// Idempotency key.
+        request: RequestKey,
     },
-    /// Attaches a label to a job, unless a copy of the request has done that. Since version 6.
-    LabelOnce {
+    /// Attaches a label to a job, unless a copy of the request has done that.
+    Label {
         /// The job.
         job: JobId,
         /// The label's name.
@@ -179,7 +179,7 @@ pub enum Command {
         /// The request.
         request: RequestKey,
     },
-    /// A job's client says something to its driver. Since version 7.
+    /// A job's client says something to its driver.
     Tell {
         /// The job.
         job: JobId,
@@ -188,9 +188,9 @@ pub enum Command {
         #[serde(deserialize_with = "bytes::at_most::<_, { usize::MAX }>")]
         message: Vec<u8>,
     },
-    /// Changes who may join. Since version 8.
+    /// Changes who may join.
     Access(AccessCommand),
-    /// A gang came so far before its roster ended: what failed before does not count any more. Since version 8.
+    /// A gang came so far before its roster ended: what failed before does not count any more.
     GangReached {
         /// The job.
         job: JobId,
@@ -199,23 +199,16 @@ pub enum Command {
         /// Completed steps.
         step: Step,
     },
-    /// Accepts a job with labels, its owner's among them. Since version 9.
-    SubmitLabelled {
-        /// The job.
-        submission: Box<Submission>,
-        /// The labels.
-        labels: BTreeMap<String, String>,
-    },
-    /// Changes whose jobs are whose. Since version 9.
+    /// Changes whose jobs are whose.
     Owners(OwnerCommand),
-    /// A worker gave a wrong result: it gets nothing more, and what it answered is computed again. Since version 9.
+    /// A worker gave a wrong result: it gets nothing more, and what it answered is computed again.
     Distrust {
         /// The worker.
         worker: WorkerId,
         /// Items of maps that it answered.
         answers: Vec<(JobId, DemandId, Vec<ItemIndex>)>,
     },
-    /// Takes back what a wrong worker answered in an open map. Since version 10.
+    /// Takes back what a wrong worker answered in an open map.
     Retract {
         /// The job.
         job: JobId,
@@ -224,38 +217,20 @@ pub enum Command {
         /// The results.
         results: Vec<UncheckedResult>,
     },
+    /// No-op that stands for a command introduced by the next record version.
+    #[cfg(test)]
+    OfNextVersion,
 }
 
 impl Command {
-    /// Version of the records that brought it.
+    /// Returns the record version that introduced this command. A leader rejects the command until the
+    /// group has raised its version that far (`GROUP-2`).
     pub fn since(&self) -> u16 {
-        match self {
-            Self::LabelOnce { .. } => 6,
-            Self::Tell { .. } => 7,
-            Self::Access(_) | Self::GangReached { .. } => 8,
-            Self::SubmitLabelled { .. }
-            | Self::Owners(_)
-            | Self::Distrust { .. }
-            | Self::BreakRoster {
-                end: RosterEnd::Preempted { .. },
-                ..
-            } => OWNERS_SINCE,
-            Self::Retract { .. } => RETRACT_SINCE,
-            _ => OLDEST_RECORDS,
+        #[cfg(test)]
+        if *self == Self::OfNextVersion {
+            return super::TEST_NEXT_RECORDS;
         }
-    }
-
-    /// What comes closest to it while records of `version` are in force.
-    pub fn as_of(self, version: u16) -> Self {
-        match self {
-            Self::LabelOnce {
-                job, key, value, ..
-            } if version < 6 => Self::Label { job, key, value },
-            Self::SubmitLabelled { submission, .. } if version < OWNERS_SINCE => {
-                Self::Submit(submission)
-            }
-            command => command,
-        }
+        OLDEST_RECORDS
     }
 }
 
@@ -270,8 +245,30 @@ pub struct Submission {
     pub kind: String,
     /// Fewest slots that its gangs need at once.
     pub min_ranks: u32,
+    /// Owner, or `None` if an operator submits the job.
+    pub owner: Option<String>,
+    /// Resources requested per task or rank.
+    pub resources: Resources,
+    /// Scheduling policy.
+    pub policy: Policy,
     /// Its driver, before the first event.
     pub driver: JobDriver,
+}
+
+impl Submission {
+    /// Creates a submission from a parsed job file.
+    pub fn new(key: SubmissionKey, spec: JobSpec, owner: Option<String>) -> Self {
+        Self {
+            key,
+            name: spec.name,
+            kind: spec.kind,
+            min_ranks: spec.min_ranks,
+            owner,
+            resources: spec.resources,
+            policy: spec.policy,
+            driver: spec.driver,
+        }
+    }
 }
 
 /// What the cluster remembers of a worker.
@@ -366,7 +363,6 @@ impl Batch {
         let Some((&version, body)) = entry.split_first() else {
             return Err(error("it is empty".to_owned()));
         };
-        let newest = newest.min(NEWEST_RECORDS);
         if !(OLDEST_RECORDS..=newest).contains(&u16::from(version)) {
             return Err(error(format!(
                 "version {version}, expected {OLDEST_RECORDS} to {newest}"

@@ -10,9 +10,6 @@ use evoring_protocol::work::WorkError;
 use evoring_protocol::{Attempt, DemandId, ItemIndex, JobId, WorkerId};
 use std::collections::BTreeSet;
 
-/// Version of the records from which results are taken back that drivers have heard, or that are in the cache.
-pub(crate) const RETRACT_SINCE: u16 = 10;
-
 impl State {
     /// Fixes the class of a job; the cache may then answer items of its maps.
     pub(super) fn assign_class(
@@ -119,10 +116,8 @@ impl State {
         let reason = format!("worker {worker} gave wrong results");
         self.distrusted.insert(worker.clone());
         effects.push(Effect::WorkerDrained { worker });
-        if self.version >= RETRACT_SINCE {
-            // It does not know whose results it has, and would give them to later generations and to other jobs.
-            self.cache = FitnessCache::default();
-        }
+        // It does not know whose results it has, and would give them to later generations and to other jobs.
+        self.cache = FitnessCache::default();
         for (id, demand, items) in answers {
             let Some(job) = self.jobs.get_mut(&id) else {
                 continue;

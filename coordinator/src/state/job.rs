@@ -4,6 +4,7 @@ use super::gang::GangState;
 use super::map::MapState;
 use evoring_jobs::driver::Call;
 use evoring_jobs::kind::JobDriver;
+use evoring_protocol::job::{Policy, Resources};
 use evoring_protocol::numerics::NumericsClass;
 use evoring_protocol::work::{Assignment, Progress};
 use evoring_protocol::{DemandId, Digest, JobId, SubmissionKey};
@@ -17,6 +18,12 @@ pub struct Job {
     pub name: String,
     /// Kind, as in the job file.
     pub kind: String,
+    /// Owner, or `None` if an operator submitted the job. Determines access and fair share.
+    pub owner: Option<String>,
+    /// Resources requested per task or rank.
+    pub resources: Resources,
+    /// Scheduling policy.
+    pub policy: Policy,
     /// The key of its submission.
     pub key: SubmissionKey,
     /// Replicated time of submission.
@@ -96,6 +103,11 @@ pub enum Body {
 }
 
 impl Job {
+    /// Returns the owner's name, or `None` if an operator submitted the job.
+    pub fn owner(&self) -> Option<&str> {
+        self.owner.as_deref()
+    }
+
     /// Its work, while it is active.
     pub fn work(&self) -> Option<&Work> {
         match &self.phase {

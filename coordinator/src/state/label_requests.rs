@@ -1,5 +1,5 @@
-//! Which requests have labelled jobs: a client that gets no answer sends its request to another
-//! coordinator, and the first copy may come to life again after others have labelled the job.
+//! Deduplication of label and priority changes. A client that times out retries at another coordinator,
+//! so the first copy of its request may be applied after later changes to the same job.
 
 use evoring_protocol::limits::LABEL_REQUESTS;
 use evoring_protocol::{JobId, RequestKey};
@@ -27,10 +27,5 @@ impl LabelRequests {
     /// The job is not kept any more.
     pub(super) fn forget(&mut self, job: JobId) {
         self.0.remove(&job);
-    }
-
-    /// Whether there are none.
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
     }
 }

@@ -16,10 +16,12 @@ use evoring_protocol::peer::GroupId;
 use serde::{Deserialize, Serialize};
 
 /// Oldest version of the records that this build reads.
-pub const OLDEST_RECORDS: u16 = 5;
-/// Newest version of the records that this build reads. 6 brought the keys of requests that label jobs,
-/// 7 what clients say to running jobs, 8 who may join, 9 owners of jobs, 10 results that are retracted.
-pub const NEWEST_RECORDS: u16 = 10;
+pub const OLDEST_RECORDS: u16 = 11;
+/// Newest record version that this build reads.
+pub const NEWEST_RECORDS: u16 = 11;
+/// Fake future record version for testing rolling upgrades. Its entries differ only in their version
+/// byte, and a process rejects them unless it opts in with [`State::read_up_to`].
+pub const TEST_NEXT_RECORDS: u16 = NEWEST_RECORDS + 1;
 
 /// A coordinator of the group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -155,6 +157,6 @@ impl State {
     }
 
     pub(super) fn raise_version(&mut self, version: u16) {
-        self.version = self.version.max(version.min(NEWEST_RECORDS));
+        self.version = self.version.max(version.min(TEST_NEXT_RECORDS));
     }
 }

@@ -37,21 +37,19 @@ pub use encoding::StateError;
 pub use gang::GangState;
 pub use job::{Body, DemandState, Job, Phase, Work};
 pub use map::{ItemState, MapState, Tries};
-pub use members::{Member, NEWEST_RECORDS, OLDEST_RECORDS};
+pub use members::{Member, NEWEST_RECORDS, OLDEST_RECORDS, TEST_NEXT_RECORDS};
 pub use owners::{OwnerCommand, Owners};
 
-pub(crate) use items::RETRACT_SINCE;
 use label_requests::LabelRequests;
-pub(crate) use owners::OWNERS_SINCE;
 
 use evoring_jobs::driver::{Driver, DriverEvent};
 use evoring_jobs::history::Recorder;
 use evoring_jobs::kinds::known_kinds;
 use evoring_protocol::bounded::map_to_bytes;
-use evoring_protocol::client::OWNER_LABEL;
 use evoring_protocol::event::EventKind;
 #[cfg(evoring_injected_bugs)]
 use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
+use evoring_protocol::job::PRIORITIES;
 use evoring_protocol::limits::{LABEL_BYTES, LABEL_KEY_BYTES, LABELS};
 use evoring_protocol::peer::GroupId;
 use evoring_protocol::{
@@ -69,8 +67,8 @@ const FORGOTTEN: usize = 100;
 pub const ACTIVE_JOBS: usize = 40_000;
 /// … and those of one owner among them, so that nobody takes the room of all others.
 pub const ACTIVE_JOBS_OF_OWNER: usize = 10_000;
-/// Jobs that could be active at once before there were owners.
-const ACTIVE_JOBS_WITHOUT_OWNERS: usize = 1_000;
+/// Label keys that are rejected, because they would be mistaken for the job fields of the same name.
+const RESERVED_LABELS: [&str; 4] = ["owner", "priority", "verify", "speculate"];
 /// Workers that are remembered.
 pub const WORKERS: usize = 100_000;
 
@@ -99,23 +97,14 @@ pub struct State {
     version: u16,
     /// Kinds of jobs that every member reads, as `NAME/VERSION` (`GROUP-3`).
     kinds: BTreeSet<String>,
-    /// Since version 6; it follows the rest (`encoding`).
-    #[serde(skip)]
     label_requests: LabelRequests,
-    /// Since version 8; it follows these.
-    #[serde(skip)]
     access: Access,
-    /// Steps that gangs of active jobs had completed when a roster ended; likewise.
-    #[serde(skip)]
+    /// Steps that each gang of an active job had completed when its last roster ended.
     reached: BTreeMap<(JobId, DemandId), Step>,
-    /// Since version 9; it follows these.
-    #[serde(skip)]
     owners: Owners,
-    /// Workers that gave wrong results; likewise.
-    #[serde(skip)]
+    /// Workers that returned wrong results.
     distrusted: BTreeSet<WorkerId>,
-    /// Histories of searches that run; likewise.
-    #[serde(skip)]
+    /// Recorded histories of running searches.
     histories: BTreeMap<JobId, Recorder>,
     /// Number of active jobs of each owner; it follows from them.
     #[serde(skip)]
@@ -234,10 +223,10 @@ impl State {
         &self.blobs
     }
 
-    /// Makes this process behave like a build that reads records up to `version` only: for groups
-    /// that shall be able to go back to that build.
-    pub fn hold_version(&mut self, version: u16) {
-        self.reads = version.clamp(OLDEST_RECORDS, NEWEST_RECORDS);
+    /// Sets the newest record version that this process reads: an older one to keep a downgrade
+    /// possible, or [`TEST_NEXT_RECORDS`] to act as the next build in a test.
+    pub fn read_up_to(&mut self, version: u16) {
+        self.reads = version.clamp(OLDEST_RECORDS, TEST_NEXT_RECORDS);
         if self.applied <= 1 {
             self.version = self.version.min(self.reads);
         }
@@ -284,12 +273,7 @@ impl State {
             Command::SetLeaseKey { key } => {
                 self.lease_key.get_or_insert(key);
             }
-            Command::Submit(submission) => {
-                return self.submit(index, *submission, BTreeMap::new(), effects);
-            }
-            Command::SubmitLabelled { submission, labels } => {
-                return self.submit(index, *submission, labels, effects);
-            }
+            Command::Submit(submission) => return self.submit(index, *submission, effects),
             Command::Cancel { job } => return self.cancel(job, effects),
             Command::AdmitWorker { worker, admission } => {
                 if self.workers.len() < WORKERS || self.workers.contains_key(&worker) {
@@ -305,15 +289,17 @@ impl State {
             Command::BlobStored { digest } => {
                 self.blobs.remove(&digest);
             }
-            Command::Label { job, key, value } => {
-                return self.label(job, key, value, None, effects);
-            }
-            Command::LabelOnce {
+            Command::SetPriority {
+                job,
+                priority,
+                request,
+            } => return self.set_priority(job, priority, request, effects),
+            Command::Label {
                 job,
                 key,
                 value,
                 request,
-            } => return self.label(job, key, value, Some(request), effects),
+            } => return self.label(job, key, value, request),
             Command::Tell { job, message } => return self.tell(index, job, message, effects),
             Command::AddMember { name, address } => return self.add_member(name, address),
             Command::RemoveMember { id } => return self.remove_member(id),
@@ -339,6 +325,8 @@ impl State {
             | Command::RankFinished { .. }
             | Command::GangReached { .. }
             | Command::Checkpoint { .. }) => self.gang_command(index, of_gang, effects),
+            #[cfg(test)]
+            Command::OfNextVersion => {}
         }
         Outcome::Done
     }
@@ -351,17 +339,14 @@ impl State {
         effects.push(Effect::WorkerDrained { worker });
     }
 
-    fn submit(
-        &mut self,
-        index: u64,
-        submission: Submission,
-        labels: BTreeMap<String, String>,
-        effects: &mut Vec<Effect>,
-    ) -> Outcome {
+    fn submit(&mut self, index: u64, submission: Submission, effects: &mut Vec<Effect>) -> Outcome {
         let Submission {
             key,
             name,
             kind,
+            owner,
+            resources,
+            policy,
             driver,
             ..
         } = submission;
@@ -375,7 +360,7 @@ impl State {
                 already_known: true,
             };
         }
-        if let Err(message) = self.check_room(labels.get(OWNER_LABEL)) {
+        if let Err(message) = self.check_room(owner.as_ref()) {
             let code = ErrorCode::Busy;
             return Outcome::Refused { code, message };
         }
@@ -391,6 +376,9 @@ impl State {
         let job = Job {
             name,
             kind,
+            owner,
+            resources,
+            policy,
             key,
             submitted_ms: self.time_ms,
             started_ms: None,
@@ -407,15 +395,14 @@ impl State {
             cache_hits: 0,
             retries: 0,
             artifacts: Vec::new(),
-            labels,
+            labels: BTreeMap::new(),
         };
-        if self.version >= OWNERS_SINCE
-            && job.kind.starts_with("evolve.")
+        if job.kind.starts_with("evolve.")
             && let Some(work) = job.work()
         {
             self.histories.insert(id, Recorder::new(&work.driver));
         }
-        self.count_active(job.owner().map(str::to_owned), true);
+        self.count_active(job.owner.clone(), true);
         self.jobs.insert(id, job);
         self.active.insert(id);
         self.step(index, id, DriverEvent::Start, effects);
@@ -439,17 +426,13 @@ impl State {
     /// Whether an owner may have one more active job.
     fn check_room(&self, owner: Option<&String>) -> Result<(), String> {
         let active = self.active.len();
-        let most = match self.version {
-            OWNERS_SINCE.. => ACTIVE_JOBS,
-            _ => ACTIVE_JOBS_WITHOUT_OWNERS,
-        };
-        if active >= most {
+        if active >= ACTIVE_JOBS {
             return Err(format!(
-                "the cluster has {active} active jobs, at most {most} are allowed; wait for one or cancel one"
+                "the cluster has {active} active jobs, at most {ACTIVE_JOBS} are allowed; wait for one or cancel one"
             ));
         }
         let own = self.active_of.get(&owner.cloned()).copied().unwrap_or(0);
-        if self.version < OWNERS_SINCE || own < ACTIVE_JOBS_OF_OWNER {
+        if own < ACTIVE_JOBS_OF_OWNER {
             return Ok(());
         }
         let owner = owner.map_or("the operators", String::as_str);
@@ -465,16 +448,12 @@ impl State {
             return;
         }
         let ended = || self.jobs.iter().filter(|(_, job)| job.work().is_none());
-        let forgotten: Vec<JobId> = if self.version < OWNERS_SINCE {
-            ended().map(|(&id, _)| id).take(1).collect()
-        } else {
-            let mut counts: BTreeMap<Option<&str>, usize> = BTreeMap::new();
-            ended().for_each(|(_, job)| *counts.entry(job.owner()).or_default() += 1);
-            let most = counts.into_iter().max_by_key(|(_, count)| *count);
-            let most = most.map(|(owner, _)| owner);
-            let of_most = ended().filter(|(_, job)| Some(job.owner()) == most);
-            of_most.map(|(&id, _)| id).take(FORGOTTEN).collect()
-        };
+        let mut counts: BTreeMap<Option<&str>, usize> = BTreeMap::new();
+        ended().for_each(|(_, job)| *counts.entry(job.owner()).or_default() += 1);
+        let most = counts.into_iter().max_by_key(|(_, count)| *count);
+        let most = most.map(|(owner, _)| owner);
+        let of_most = ended().filter(|(_, job)| Some(job.owner()) == most);
+        let forgotten: Vec<JobId> = of_most.map(|(&id, _)| id).take(FORGOTTEN).collect();
         for id in forgotten {
             if let Some(job) = self.jobs.remove(&id) {
                 self.submissions.remove(&job.key);
@@ -530,16 +509,10 @@ impl State {
         Outcome::Done
     }
 
-    fn label(
-        &mut self,
-        id: JobId,
-        key: String,
-        value: String,
-        request: Option<RequestKey>,
-        effects: &mut Vec<Effect>,
-    ) -> Outcome {
+    fn label(&mut self, id: JobId, key: String, value: String, request: RequestKey) -> Outcome {
         let refused = |code, message| Outcome::Refused { code, message };
-        if let Err(message) = self.check_label(id, &key, &value, effects) {
+        if RESERVED_LABELS.contains(&key.as_str()) {
+            let message = format!("`{key}` is a job field and cannot be used as a label key");
             return refused(ErrorCode::Invalid, message);
         }
         let Some(job) = self.jobs.get_mut(&id) else {
@@ -558,16 +531,35 @@ impl State {
             let message = format!("job {id} has {LABELS} labels, more are not kept");
             return refused(ErrorCode::Busy, message);
         }
-        let is_first = request.is_none_or(|request| self.label_requests.is_first(id, request));
+        let is_first = self.label_requests.is_first(id, request);
         #[cfg(evoring_injected_bugs)]
         let is_first = is_first || is_injected(InjectedBug::LabelsAgain);
-        if is_first && key == OWNER_LABEL && self.active.contains(&id) {
-            // Before records of version 9 this label is anybody's.
-            let before = job.labels.insert(key, value.clone());
-            self.count_active(before, false);
-            self.count_active(Some(value), true);
-        } else if is_first {
+        if is_first {
             job.labels.insert(key, value);
+        }
+        Outcome::Done
+    }
+
+    fn set_priority(
+        &mut self,
+        id: JobId,
+        priority: i32,
+        request: RequestKey,
+        effects: &mut Vec<Effect>,
+    ) -> Outcome {
+        let refused = |code, message| Outcome::Refused { code, message };
+        let Some(job) = self.jobs.get_mut(&id) else {
+            let message = format!("no job {id}; `evoring jobs` lists them");
+            return refused(ErrorCode::NotFound, message);
+        };
+        if !PRIORITIES.contains(&priority) {
+            let (min, max) = PRIORITIES.into_inner();
+            let message = format!("priority must be from {min} to {max}, got {priority}");
+            return refused(ErrorCode::Invalid, message);
+        }
+        if self.label_requests.is_first(id, request) {
+            job.policy.priority = priority;
+            effects.push(Effect::PriorityChanged { job: id });
         }
         Outcome::Done
     }
@@ -589,7 +581,7 @@ impl State {
             Phase::Cancelled => EventKind::JobCancelled { job: id },
         };
         job.phase = phase;
-        let owner = job.owner().map(str::to_owned);
+        let owner = job.owner.clone();
         self.active.remove(&id);
         let of_job = (id, DemandId(0))..=(id, DemandId(u32::MAX));
         let gangs: Vec<_> = self.reached.range(of_job).map(|(key, _)| *key).collect();

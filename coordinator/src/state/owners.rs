@@ -1,20 +1,13 @@
 //! Whose jobs are whose, and how many slots their owners count on.
 //!
 //! Everybody owns what they submit, under the name in their certificate; who joined with a token that was made for
-//! somebody submits for that one. What operators submit has no owner. A job's owner is a label of it that only the
-//! cluster sets, and so is its priority, which whoever may change the job changes.
+//! somebody submits for that one. What operators submit has no owner.
 
-use super::{Effect, Job, Outcome, State};
-use evoring_protocol::client::{
-    OWNER_LABEL, PRIORITIES, PRIORITY_LABEL, SPECULATE_LABEL, VERIFY_LABEL,
-};
+use super::{Outcome, State};
 use evoring_protocol::limits::{QUOTAS, TOKENS};
-use evoring_protocol::{Digest, ErrorCode, JobId, Role};
+use evoring_protocol::{Digest, ErrorCode, Role};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-
-/// Version of the records that brought all this.
-pub(crate) const OWNERS_SINCE: u16 = 9;
 
 /// What all coordinators know about owners.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -47,10 +40,6 @@ pub enum OwnerCommand {
 }
 
 impl Owners {
-    pub(super) fn is_empty(&self) -> bool {
-        self.tokens.is_empty() && self.members.is_empty() && self.quotas.is_empty()
-    }
-
     /// Those who submit for somebody else than themselves.
     pub fn members(&self) -> &BTreeMap<(Role, String), String> {
         &self.members
@@ -125,82 +114,12 @@ impl State {
         }
         Outcome::Done
     }
-
-    /// Checks a label that means something to the cluster, and says what follows from it.
-    pub(super) fn check_label(
-        &self,
-        job: JobId,
-        key: &str,
-        value: &str,
-        effects: &mut Vec<Effect>,
-    ) -> Result<(), String> {
-        // Before owners these were labels as any other.
-        if self.version < OWNERS_SINCE {
-            return Ok(());
-        }
-        match key {
-            OWNER_LABEL => Err(format!(
-                "the label {OWNER_LABEL} is set by the cluster alone"
-            )),
-            PRIORITY_LABEL if priority(value).is_none() => Err(format!(
-                "the priority of job {job}: expected a whole number from {} to {}, got {value:?}",
-                PRIORITIES.start(),
-                PRIORITIES.end()
-            )),
-            VERIFY_LABEL if verified(value).is_none() => Err(format!(
-                "{VERIFY_LABEL} of job {job}: expected a number from 0 to 1, got {value:?}"
-            )),
-            PRIORITY_LABEL => {
-                effects.push(Effect::PriorityChanged { job });
-                Ok(())
-            }
-            _ => Ok(()),
-        }
-    }
-}
-
-impl Job {
-    /// Who may change it beside operators, and whose share its slots are of.
-    pub fn owner(&self) -> Option<&str> {
-        self.labels.get(OWNER_LABEL).map(String::as_str)
-    }
-
-    /// Part of its evaluations that run twice, on different workers.
-    pub fn verified(&self) -> f64 {
-        let label = self.labels.get(VERIFY_LABEL);
-        let part = label.and_then(|value| verified(value));
-        part.unwrap_or(0.0)
-    }
-
-    /// Whether a slow item of its program may run a second time meanwhile.
-    pub fn speculates(&self) -> bool {
-        self.labels
-            .get(SPECULATE_LABEL)
-            .is_some_and(|value| value == "true")
-    }
-
-    /// Of the jobs of one owner, those with a higher one come first.
-    pub fn priority(&self) -> i32 {
-        let label = self.labels.get(PRIORITY_LABEL);
-        label.and_then(|value| priority(value)).unwrap_or(0)
-    }
-}
-
-fn verified(text: &str) -> Option<f64> {
-    let part: f64 = text.parse().ok()?;
-    (0.0..=1.0).contains(&part).then_some(part)
-}
-
-fn priority(text: &str) -> Option<i32> {
-    let priority = text.parse().ok()?;
-    PRIORITIES.contains(&priority).then_some(priority)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::{AccessCommand, Batch, Command, Submission};
-    use evoring_protocol::SubmissionKey;
+    use crate::state::{AccessCommand, Batch, Command};
 
     fn apply(state: &mut State, command: Command) -> Outcome {
         let commands = vec![command];
@@ -211,34 +130,6 @@ mod tests {
         .encode(state.version());
         let applied = state.apply(state.applied() + 1, &entry).unwrap();
         applied.outcomes.into_iter().next().unwrap()
-    }
-
-    /// Claim: a job that got somebody's name while that was an ordinary label is counted as that one's until its end.
-    /// Method: records of the version before; a label, and the end.
-    #[test]
-    fn older_labels_are_counted() {
-        let mut state = State {
-            version: OWNERS_SINCE - 1,
-            ..State::default()
-        };
-        let spec = evoring_jobs::job_file::parse("x.toml", evoring_jobs::made_up::JOB).unwrap();
-        let submission = Submission {
-            key: SubmissionKey([1; 16]),
-            name: spec.name,
-            kind: spec.kind,
-            min_ranks: spec.min_ranks,
-            driver: spec.driver,
-        };
-        let kinds = submission.driver.ids().into_iter().collect();
-        apply(&mut state, Command::AcceptKinds { kinds });
-        apply(&mut state, Command::Submit(Box::new(submission)));
-        let job = JobId(1);
-        let (key, value) = (OWNER_LABEL.to_owned(), "alice".to_owned());
-        apply(&mut state, Command::Label { job, key, value });
-        let alices = BTreeMap::from([(Some("alice".to_owned()), 1)]);
-        assert_eq!(state.active_of, alices);
-        apply(&mut state, Command::Cancel { job });
-        assert!(state.active_of.is_empty());
     }
 
     /// Claim: who joins with a token that was made for somebody submits for that one, and nobody else can take that

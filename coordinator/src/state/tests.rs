@@ -13,13 +13,11 @@ mod open_maps;
 
 fn submission(number: u8) -> Command {
     let spec = evoring_jobs::job_file::parse("job.toml", JOB).unwrap();
-    Command::Submit(Box::new(Submission {
-        key: SubmissionKey([number; 16]),
-        name: spec.name,
-        kind: spec.kind,
-        min_ranks: spec.min_ranks,
-        driver: spec.driver,
-    }))
+    Command::Submit(Box::new(Submission::new(
+        SubmissionKey([number; 16]),
+        spec,
+        None,
+    )))
 }
 
 /// A state that one applies commands to, one entry each.
@@ -467,7 +465,7 @@ fn malformed_bytes() {
     newer[0] += 1;
     for (wrong, reason) in [
         (&longer[..], "1 bytes left over"),
-        (&newer[..], "version 11, expected 5 to 10"),
+        (&newer[..], "version 12, expected 11 to 11"),
         (&entry[..2], "entry of 2 bytes"),
     ] {
         let error = Batch::decode(wrong, NEWEST_RECORDS)
@@ -488,7 +486,7 @@ fn malformed_bytes() {
     other[0] = b'X';
     for (wrong, reason) in [
         (&longer[..], "left over"),
-        (&newer[..], "version 9, expected 5 to 8"),
+        (&newer[..], "version 10, expected 9"),
         (&other[..], "not a state of Evoring"),
         (&bytes[..3], "too short"),
         (&bytes[..bytes.len() - 1], "snapshot of"),
@@ -705,7 +703,7 @@ proptest! {
 }
 
 fn labelled(value: &str, request: u8) -> Command {
-    Command::LabelOnce {
+    Command::Label {
         job: JOB_1,
         key: "note".to_owned(),
         value: value.to_owned(),
@@ -733,26 +731,19 @@ fn late_copies_of_labels() {
     assert_eq!(label(&log), "old");
 }
 
-// Claim: a state is written as every member can read it: without the keys of requests while an older
-// version of the records is in force, with them afterwards; and a state has one encoding.
-// Method: states of both versions, there and back; each with the other's version in front.
+// A delayed duplicate of a priority change does not overwrite a later change.
 #[test]
-fn two_encodings() {
-    for (version, encoding) in [(5, 5), (6, 6)] {
-        let mut log = Log::default();
-        log.state.hold_version(version);
-        log.one(submission(1));
-        log.one(labelled("value", 1).as_of(version));
-        assert_eq!(log.state.jobs()[&JOB_1].labels["note"], "value");
-        let bytes = log.state.encode();
-        assert_eq!(bytes[4..6], u16::to_le_bytes(encoding));
-        let mut decoded = State::decode(&bytes).unwrap();
-        decoded.hold_version(version);
-        assert_eq!(decoded, log.state);
-        for other in (4..=7).filter(|other| *other != encoding) {
-            let mut wrong = bytes.clone();
-            wrong[4..6].copy_from_slice(&u16::to_le_bytes(other));
-            assert!(State::decode(&wrong).is_err(), "{other} for {encoding}");
-        }
+fn priority_changes_are_deduplicated() {
+    let mut log = Log::default();
+    log.one(submission(1));
+    for (priority, request) in [(1, 1), (2, 2), (1, 1)] {
+        let (job, request) = (JOB_1, RequestKey([request; 16]));
+        let applied = log.one(Command::SetPriority {
+            job,
+            priority,
+            request,
+        });
+        assert_eq!(applied.outcomes, [Outcome::Done]);
     }
+    assert_eq!(log.state.jobs()[&JOB_1].policy.priority, 2);
 }

@@ -8,7 +8,6 @@ mod agent;
 use agent::Agent;
 pub use evoring_jobs::made_up::JOB;
 
-use evoring_coordinator::state::OLDEST_RECORDS;
 use evoring_protocol::client::{ClientReply, ClientRequest, JobView};
 use evoring_protocol::event::Event;
 use evoring_protocol::numerics::NumericsClass;
@@ -28,26 +27,6 @@ pub const TIMEOUT: Duration = Duration::from_secs(20);
 
 const THIS_BUILD: &str = env!("CARGO_BIN_EXE_evoring-coordinator");
 
-/// What a coordinator's process is.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Build {
-    /// This build.
-    This,
-    /// This one, which goes no further than the oldest version of the records, as an older build would
-    /// not.
-    Held,
-    /// Another one.
-    Other(PathBuf),
-}
-
-impl Build {
-    /// The one of `EVORING_OLDER_COORDINATOR`, or this one, held.
-    pub fn older() -> Self {
-        let other = std::env::var_os("EVORING_OLDER_COORDINATOR");
-        other.map_or(Self::Held, |program| Self::Other(program.into()))
-    }
-}
-
 /// A folder, an authority and a coordinator process.
 pub struct Cluster {
     pub folder: tempfile::TempDir,
@@ -56,7 +35,8 @@ pub struct Cluster {
     name: String,
     /// The first of its group.
     creates: bool,
-    pub build: Build,
+    /// Whether the process starts as the test-only next build.
+    pub is_next_build: bool,
     child: Option<Child>,
     /// Passes on what the process logs, and gives it back when the process has ended.
     log: Option<JoinHandle<String>>,
@@ -85,21 +65,7 @@ impl Cluster {
     fn start_with(tmpfs_bytes: Option<u64>) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let authority = Authority::create(ClusterId(*b"made-up!"), SystemTime::now()).unwrap();
-        Self::start_named(
-            "c1",
-            true,
-            Build::This,
-            authority.into(),
-            folder,
-            tmpfs_bytes,
-        )
-    }
-
-    /// The first of a group, of another build.
-    pub fn start_as(build: Build) -> Self {
-        let authority = Authority::create(ClusterId(*b"made-up!"), SystemTime::now()).unwrap();
-        let folder = tempfile::tempdir().unwrap();
-        Self::start_named("c1", true, build, authority.into(), folder, None)
+        Self::start_named("c1", true, authority.into(), folder, tmpfs_bytes)
     }
 
     /// Starts a process that is expected to end by itself; the log goes nowhere.
@@ -112,20 +78,12 @@ impl Cluster {
     /// A coordinator of the same cluster that waits to join its group.
     pub fn start_another(&self, name: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        Self::start_named(
-            name,
-            false,
-            self.build.clone(),
-            self.authority.clone(),
-            folder,
-            None,
-        )
+        Self::start_named(name, false, self.authority.clone(), folder, None)
     }
 
     fn start_named(
         name: &str,
         creates: bool,
-        build: Build,
         authority: std::sync::Arc<Authority>,
         folder: tempfile::TempDir,
         tmpfs_bytes: Option<u64>,
@@ -140,7 +98,7 @@ impl Cluster {
             authority,
             name: name.to_owned(),
             creates,
-            build,
+            is_next_build: false,
             child: None,
             log: None,
             tmpfs_bytes,
@@ -157,13 +115,8 @@ impl Cluster {
 
     pub fn command(&self) -> Command {
         let path = self.folder.path();
-        let program = match &self.build {
-            Build::This | Build::Held => Path::new(THIS_BUILD),
-            Build::Other(program) => program,
-        };
-        let is_held = self.build == Build::Held;
         let mut command = match self.tmpfs_bytes {
-            None => Command::new(program),
+            None => Command::new(THIS_BUILD),
             Some(bytes) => {
                 std::fs::create_dir_all(self.dir()).unwrap();
                 let script = format!("mount -t tmpfs -o size={bytes} none \"$0\" && exec \"$@\"");
@@ -171,7 +124,7 @@ impl Cluster {
                 command
                     .args(["--user", "--map-root-user", "--mount", "sh", "-c", &script])
                     .arg(self.dir())
-                    .arg(program);
+                    .arg(THIS_BUILD);
                 command
             }
         };
@@ -187,7 +140,7 @@ impl Cluster {
             .arg("--announce")
             .arg(path.join("announce"))
             .args(self.creates.then_some("--create"))
-            .args(is_held.then(|| format!("--hold-version={OLDEST_RECORDS}")))
+            .args(self.is_next_build.then_some("--test-next-version"))
             .stdin(Stdio::null())
             .stderr(Stdio::piped());
         command

@@ -18,14 +18,12 @@ pub use paths::{
     NamedPath, blob_of, paths, refuse_tilde, set, uploads, with_absolute_paths, with_text,
 };
 
-use crate::gpus::OnGpus;
 use crate::kind::{JobDriver, KindEntry};
 use crate::kinds::newest;
-use evoring_protocol::client::{PRIORITIES, PRIORITY_LABEL, SPECULATE_LABEL, VERIFY_LABEL};
+use evoring_protocol::job::{PRIORITIES, Policy, Resources};
 use evoring_protocol::limits::JOB_FILE_BYTES;
 use evoring_protocol::numerics::GpuNeed;
 use reader::{Lines, Reader};
-use std::collections::BTreeMap;
 use toml_parser::lexer::{Token, TokenKind};
 
 pub use reader::Section;
@@ -58,8 +56,10 @@ pub struct JobSpec {
     pub kind: String,
     /// Fewest slots that its gangs need at once.
     pub min_ranks: u32,
-    /// What it asks of the scheduler: `priority`, `verify` and `speculate`, unless they have their defaults.
-    pub labels: BTreeMap<String, String>,
+    /// Resources requested per task or rank.
+    pub resources: Resources,
+    /// Scheduling policy.
+    pub policy: Policy,
     /// Its driver, before the first event.
     pub driver: JobDriver,
 }
@@ -132,35 +132,27 @@ fn job(reader: &Reader<'_>, table: &toml_edit::Table) -> Option<JobSpec> {
     let kinds: Vec<(&str, &KindEntry)> = newest().map(|kind| (kind.name, kind)).collect();
     let kind = top.choice_without_default("kind", &kinds)?;
     let job = (kind.read)(&mut top, name.as_deref().unwrap_or_default());
-    let need = gpu_need(&mut top, kind);
-    let labels = labels(&mut top);
+    let gpu = gpu_need(&mut top, kind);
+    let policy = policy(&mut top);
     top.finish();
     let (driver, min_ranks) = job?;
-    let driver = match need {
-        Some(need) => JobDriver::new(OnGpus::new(need, driver)),
-        None => driver,
-    };
     Some(JobSpec {
         name: name?,
         kind: kind.name.to_owned(),
         min_ranks,
-        labels,
+        resources: Resources { gpu },
+        policy,
         driver,
     })
 }
 
-/// Fields that jobs of all kinds have, and that become their labels.
-fn labels(top: &mut Section<'_>) -> BTreeMap<String, String> {
-    let priority = priority(top);
-    let verify = top.number(VERIFY_LABEL, 0.0, 0.0..=1.0);
-    let speculates = top.boolean(SPECULATE_LABEL, false);
-    let labels = [
-        (priority != 0).then(|| (PRIORITY_LABEL, priority.to_string())),
-        (verify > 0.0).then(|| (VERIFY_LABEL, verify.to_string())),
-        speculates.then(|| (SPECULATE_LABEL, speculates.to_string())),
-    ];
-    let labels = labels.into_iter().flatten();
-    labels.map(|(key, value)| (key.to_owned(), value)).collect()
+/// Reads the scheduling policy from the top-level keys.
+fn policy(top: &mut Section<'_>) -> Policy {
+    Policy {
+        priority: priority(top),
+        verify: top.number("verify", 0.0, 0.0..=1.0),
+        speculate: top.boolean("speculate", false),
+    }
 }
 
 fn priority(top: &mut Section<'_>) -> i32 {

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::kinds::prune::{PruneJob, PruneKind};
+use evoring_protocol::job::{Policy, Resources};
 use proptest::prelude::*;
 
 const SMALLEST: &str = "name = \"a\"\nkind = \"evolve.prune\"\n[data]\nset = \"fashion-mnist\"\n[network]\nname = \"lenet\"\n";
@@ -653,4 +654,47 @@ fn value() -> impl Strategy<Value = String> {
         Just("{ a = { b = [1979-05-27] } }".to_owned()),
         Just("1979-05-27T07:32:00Z".to_owned()),
     ]
+}
+
+const GPU_JOB: &str = "name = \"x\"\ngpus = 1\ngpu_memory = \"20 GB\"\nkind = \"train.command\"\n[program]\ncommand = [\"a\"]\n";
+
+/// Resources and policy are parsed into typed fields and do not affect the driver.
+#[test]
+fn resources_and_policy_are_typed_fields() {
+    let text = format!("priority = -3\nverify = 0.5\nspeculate = true\n{GPU_JOB}");
+    let spec = parse("x.toml", &text).unwrap();
+    assert_eq!(spec.resources.gpu.unwrap().memory_mib, 19_074);
+    let policy = Policy {
+        priority: -3,
+        verify: 0.5,
+        speculate: true,
+    };
+    assert_eq!(spec.policy, policy);
+    let plain = GPU_JOB.replace("gpus = 1\ngpu_memory = \"20 GB\"\n", "");
+    let plain = parse("x.toml", &plain).unwrap();
+    assert_eq!(plain.resources, Resources::default());
+    assert_eq!(plain.policy, Policy::default());
+    assert_eq!(plain.driver, spec.driver);
+}
+
+/// Claim: what cannot be had is said, with what would be right.
+#[test]
+fn wrong_needs() {
+    let section = GPU_JOB.replace("gpus = 1\n", "") + "gpus = 1\n";
+    for (text, said) in [
+        (GPU_JOB.replace("gpus = 1", "gpus = 2"), "gpus: expected"),
+        (
+            GPU_JOB.replace("gpus = 1", "gpus = 0"),
+            "gpu_memory: expected",
+        ),
+        (GPU_JOB.replace("20 GB", "much"), "gpu_memory: expected"),
+        (section, "program.gpus: expected"),
+        (
+            "name = \"x\"\ngpus = 1\nkind = \"measure.sums\"\n[sums]\nranks = 2\n".to_owned(),
+            "gpus: expected 0, as jobs of kind measure.sums compute on processors",
+        ),
+    ] {
+        let error = parse("x.toml", &text).unwrap_err().to_string();
+        assert!(error.contains(said), "{error}");
+    }
 }

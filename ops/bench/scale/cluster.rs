@@ -8,7 +8,6 @@ use evoring_coordinator::scheduler::{ConnectionId, Now};
 use evoring_coordinator::state::{State, Submission};
 use evoring_jobs::job_file::JobSpec;
 use evoring_jobs::made_up::{KERNELS, compute};
-use evoring_protocol::client::OWNER_LABEL;
 use evoring_protocol::event::EventKind;
 use evoring_protocol::numerics::NumericsClass;
 use evoring_protocol::version::build_id;
@@ -317,17 +316,14 @@ impl Cluster {
         self.submitted += 1;
         let mut key = [0; 16];
         key[..8].copy_from_slice(&self.submitted.to_le_bytes());
-        let submission = Box::new(Submission {
-            key: SubmissionKey(key),
-            name: spec.name.clone(),
-            kind: spec.kind.clone(),
-            min_ranks: spec.min_ranks,
-            driver: spec.driver.clone(),
-        });
+        let submission = Box::new(Submission::new(
+            SubmissionKey(key),
+            spec.clone(),
+            Some(owner.to_owned()),
+        ));
         self.feed(Event::Submit {
             ticket: Ticket(self.submitted),
             submission,
-            labels: BTreeMap::from([(OWNER_LABEL.to_owned(), owner.to_owned())]),
             refuse_unless_fits: false,
         });
         JobId(self.submitted)

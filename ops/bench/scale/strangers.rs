@@ -8,7 +8,7 @@ use crate::cluster::percentile;
 use evoring_protocol::client::{ClientReply, ClientRequest, ClusterView, MemberRole};
 use evoring_protocol::transport::{Connector, Identity, Role};
 use evoring_protocol::worker::{CONNECT_MS, RECONNECT_MS};
-use evoring_protocol::{ClusterId, JobId};
+use evoring_protocol::{ClusterId, JobId, RequestKey};
 use rustix::thread::{CpuSet, sched_setaffinity};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -76,7 +76,15 @@ async fn waits(client: &Client, job: JobId, time: Duration) -> (f64, f64) {
         questions.push(asked.elapsed().as_secs_f64() * 1e3);
         let (key, value) = ("number".to_owned(), changes.len().to_string());
         let asked = Instant::now();
-        let changed = client.ask(ClientRequest::Label { job, key, value }).await;
+        let request = RequestKey((changes.len() as u128).to_le_bytes());
+        let changed = client
+            .ask(ClientRequest::Label {
+                job,
+                key,
+                value,
+                request,
+            })
+            .await;
         assert!(matches!(changed, ClientReply::Done), "{changed:?}");
         changes.push(asked.elapsed().as_secs_f64() * 1e3);
         sleep(Duration::from_millis(5)).await;

@@ -10,9 +10,8 @@ use evoring_coordinator::scheduler::ConnectionId;
 use evoring_jobs::made_up::KERNELS;
 use evoring_protocol::executor::ExecutorCommand;
 use evoring_protocol::numerics::NumericsClass;
-use evoring_protocol::version::PROTOCOL_VERSION;
 use evoring_protocol::work::{FailureCause, WorkError};
-use evoring_protocol::worker::{CONNECT_MS, RECONNECT_MS, WorkerCommand, WorkerReport};
+use evoring_protocol::worker::{CONNECT_MS, RECONNECT_MS, WorkerCommand};
 use evoring_protocol::{Digest, RosterNumber, SlotIndex, WorkerId};
 use evoring_worker::agent::core::Core;
 use evoring_worker::agent::work::{Action, Event, Profile, Purpose, Work};
@@ -23,9 +22,6 @@ use std::time::Duration;
 const TICK_US: u64 = 100 * MS;
 /// Pause before the second attempt to connect.
 const FIRST_WAIT_US: u64 = 50 * MS;
-
-/// The last protocol that changed what workers say and hear: since then gangs span hosts.
-const LINKS_SINCE: u16 = 8;
 
 /// From a coordinator, over a connection.
 #[derive(Debug)]
@@ -58,8 +54,8 @@ pub(super) enum AgentEvent {
 pub(super) struct Agent {
     pub name: WorkerId,
     pub core: Option<Core>,
-    /// Protocol of its build.
-    protocol: u16,
+    /// Whether the agent has a peer address, which multi-host gangs require.
+    is_linked: bool,
     pub incarnation: u64,
     pub executors: Vec<Executor>,
     pub connection: Option<ConnectionId>,
@@ -93,10 +89,7 @@ impl World {
             self.agents.push(Agent {
                 name,
                 core: None,
-                protocol: match self.plan.upgrade {
-                    true => LINKS_SINCE - 1,
-                    false => PROTOCOL_VERSION,
-                },
+                is_linked: false,
                 incarnation: 0,
                 executors: Vec::new(),
                 connection: None,
@@ -133,9 +126,8 @@ impl World {
         agent.is_dialing = false;
         agent.executors = (0..slots).map(|_| Executor::default()).collect();
         let incarnation = agent.incarnation;
-        // Where builds differ each worker has a host of its own, so that the difference matters.
+        // Upgrade runs also cover multi-host gangs, so each worker gets its own host.
         let host = if self.plan.upgrade { index } else { 0 };
-        let is_linked = self.plan.upgrade && agent.protocol >= LINKS_SINCE;
         agent.core = Some(Core::new(Profile {
             worker: agent.name.clone(),
             incarnation: incarnation * 1_000 + index as u64,
@@ -143,16 +135,18 @@ impl World {
             host: format!("host{host}"),
             slots,
             metrics: None,
-            listens: is_linked.then(|| ([10, 0, 0, host as u8], 7_402).into()),
+            listens: agent
+                .is_linked
+                .then(|| ([10, 0, 0, host as u8], 7_402).into()),
         }));
         self.after(0, SimEvent::Agent(index, incarnation, AgentEvent::Tick));
         self.after(0, SimEvent::Agent(index, incarnation, AgentEvent::Dial));
         Ok(())
     }
 
-    /// An agent is replaced by one of the newest build.
-    pub(super) fn upgrade_agent(&mut self, index: usize) {
-        self.agents[index].protocol = PROTOCOL_VERSION;
+    /// Restarts an agent with a peer address.
+    pub(super) fn link_agent(&mut self, index: usize) {
+        self.agents[index].is_linked = true;
         self.kill_agent(index);
     }
 
@@ -295,13 +289,7 @@ impl World {
         let incarnation = agent.incarnation;
         let happens = |event| SimEvent::Agent(index, incarnation, event);
         match action {
-            Action::Send {
-                session,
-                mut report,
-            } => {
-                if let WorkerReport::Hello(hello) = &mut report {
-                    hello.build = format!("0.1.0+protocol.{}", agent.protocol);
-                }
+            Action::Send { session, report } => {
                 let connection = agent.connection.filter(|_| agent.session == session);
                 if let Some(connection) = connection {
                     self.report(index, connection, report);
@@ -423,11 +411,12 @@ impl World {
     fn agent_commanded(&mut self, index: usize, command: WorkerCommand) -> Checked {
         if matches!(command, WorkerCommand::StartRankAcrossHosts { .. }) {
             self.watch.counters.hit(Sometimes::GangSpansHosts);
-            let Agent { name, protocol, .. } = &self.agents[index];
-            if *protocol < LINKS_SINCE {
-                let what = format!(
-                    "{name} speaks protocol {protocol}, and gets a command of {LINKS_SINCE}"
-                );
+            let Agent {
+                name, is_linked, ..
+            } = &self.agents[index];
+            if !is_linked {
+                let what =
+                    format!("{name} has no peer address but got a rank of a multi-host gang");
                 return Err(Violation::new("protocol", what));
             }
         }

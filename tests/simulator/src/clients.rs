@@ -9,9 +9,9 @@ use super::process::Input;
 use super::world::{MS, SECOND, SimEvent, World};
 use evoring_coordinator::leader::{self, Answer, Denial, Question, Ticket};
 use evoring_coordinator::state::{Command, Outcome, OwnerCommand};
-use evoring_protocol::client::{JobView, OWNER_LABEL, VERIFY_LABEL};
+use evoring_protocol::client::JobView;
 use evoring_protocol::{ErrorCode, JobId, RemoteError};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 /// How long clients hurry, once they do …
 const HURRY_US: u64 = 1_500 * MS;
@@ -21,8 +21,6 @@ const HURRIED_PAUSE_US: (u64, u64) = (MS, 20 * MS);
 const HURRIED_ELSEWHERE: u64 = 400_000;
 /// Share of a run in which jobs are submitted, in percent.
 const SUBMITTING_PERCENT: u64 = 50;
-/// Version of the records that tells copies of a request for a label.
-const REQUEST_KEYS: u16 = 6;
 /// Name of the one label that clients set.
 const LABEL: &str = "note";
 
@@ -72,8 +70,6 @@ pub(super) struct Client {
     pub since_us: u64,
     /// Whether its first task was asked for before.
     asks_again: bool,
-    /// Whether what it asks now may be sent to more than one coordinator.
-    may_copy: bool,
     /// Whether what it asks now was sent to more than one coordinator.
     has_copies: bool,
     /// Counts its attempts: answers to older ones come too late.
@@ -103,7 +99,6 @@ impl World {
                 asking: None,
                 since_us: 0,
                 asks_again: false,
-                may_copy: false,
                 has_copies: false,
                 number: 0,
                 target: index % self.hosts.len().max(1),
@@ -138,9 +133,6 @@ impl World {
         }
         let operation = self.watch.history.asks(index, &request, self.now);
         self.clients[index].asking = Some((request, operation));
-        // Before, a label is written without the key of its request.
-        let knows_keys = self.watch.log.reference().version() >= REQUEST_KEYS;
-        self.clients[index].may_copy = knows_keys;
         self.clients[index].has_copies = false;
         self.attempts(index);
     }
@@ -213,7 +205,7 @@ impl World {
         client.target = (client.target + 1) % hosts.max(1);
         self.watch.counters.hit(Sometimes::RequestTimedOut);
         let is_label = matches!(client.asking, Some((Request::Label { .. }, _)));
-        if is_label && client.may_copy && self.dice.chance(700_000) {
+        if is_label && self.dice.chance(700_000) {
             // The same request, as commands do: whichever copy comes first counts.
             self.clients[index].has_copies = true;
             self.watch.counters.hit(Sometimes::LabelSentAgain);
@@ -292,21 +284,18 @@ impl World {
         process.tickets.insert(ticket, (client, number));
         let command = match request {
             Request::Submit { key } => {
-                let Some(submission) = made_up::submission(key, self.plan.load.is_heavy) else {
+                let submission =
+                    made_up::submission(key, self.plan.load.is_heavy, owner(client as u64));
+                let Some(mut submission) = submission else {
                     return Ok(());
                 };
-                let mut labels = BTreeMap::from([(OWNER_LABEL.to_owned(), owner(client as u64))]);
                 if self.plan.liar {
                     // With a part alone, wrong results count before it is found out.
-                    labels.insert(
-                        VERIFY_LABEL.to_owned(),
-                        ["1", "0.4"][(self.plan.seed % 2) as usize].to_owned(),
-                    );
+                    submission.policy.verify = [1.0, 0.4][(self.plan.seed % 2) as usize];
                 }
                 let event = leader::Event::Submit {
                     ticket,
                     submission: Box::new(submission),
-                    labels,
                     refuse_unless_fits: false,
                 };
                 return self.feed(host, Input::Lead(event));
@@ -317,7 +306,7 @@ impl World {
                 return self.feed(host, Input::Lead(event));
             }
             Request::Cancel { job, .. } => Command::Cancel { job },
-            Request::Label { job, value } => Command::LabelOnce {
+            Request::Label { job, value } => Command::Label {
                 job,
                 key: LABEL.to_owned(),
                 value: value.to_string(),

@@ -9,7 +9,6 @@ use super::process::Input;
 use super::world::{MS, SECOND, SimEvent, World};
 use evoring_coordinator::consensus;
 use evoring_coordinator::scheduler::{ConnectionId, HEARTBEAT_MS, LOST_MS};
-use evoring_coordinator::state::NEWEST_RECORDS;
 use evoring_coordinator::storage;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,8 +23,8 @@ const CUTS_IN_WRITES: u64 = 750_000;
 const ENDS_IN_WRITES: u64 = 500_000;
 /// … and at which processes are replaced by those of a newer build.
 const UPGRADE_FROM: u64 = 15;
-/// When the first two workers are replaced by newer builds, in percent of the run.
-const AGENT_UPGRADES_AT: [u64; 2] = [30, 36];
+/// Times at which the first two workers restart with a peer address, in percent of the run.
+const AGENT_LINKS_AT: [u64; 2] = [30, 36];
 
 /// A pause that a coordinator notices, as in its shell.
 const NOTICED_PAUSE_US: u64 = (LOST_MS - 2 * HEARTBEAT_MS) * MS;
@@ -48,7 +47,7 @@ pub(super) enum Fault {
     Ends(usize, bool),
     Damage,
     Upgrade(usize),
-    UpgradeAgent(usize),
+    LinkAgent(usize),
     /// Members come and go.
     Churn,
     /// A member loses its disk.
@@ -128,9 +127,9 @@ impl World {
                 let percent = UPGRADE_FROM + 6 * host as u64;
                 (share(percent), Fault::Upgrade(host))
             }));
-            // Workers follow; a third one keeps its old build.
-            let agents = AGENT_UPGRADES_AT.into_iter().enumerate();
-            planned.extend(agents.map(|(agent, at)| (share(at), Fault::UpgradeAgent(agent))));
+            // Two workers then restart with a peer address; a third one never gets one.
+            let agents = AGENT_LINKS_AT.into_iter().enumerate();
+            planned.extend(agents.map(|(agent, at)| (share(at), Fault::LinkAgent(agent))));
         }
         if self.plan.membership {
             let times = [5, 15, 25, 35, 45, 55];
@@ -205,8 +204,8 @@ impl World {
             Fault::CutAll | Fault::CutAllNow | Fault::Ends(..) => Ok(()),
             Fault::Damage | Fault::Wipe => Ok(()),
             Fault::Upgrade(host) => self.upgrade(host),
-            Fault::UpgradeAgent(index) => {
-                self.upgrade_agent(index);
+            Fault::LinkAgent(index) => {
+                self.link_agent(index);
                 Ok(())
             }
             Fault::Churn => {
@@ -638,7 +637,7 @@ impl World {
 
     /// A process is replaced by one of a newer build.
     fn upgrade(&mut self, host: usize) -> Checked {
-        self.hosts[host].reads = NEWEST_RECORDS;
+        self.hosts[host].reads = self.plan.final_records();
         self.end_process(host, None);
         self.start_soon(host);
         Ok(())
@@ -679,8 +678,9 @@ impl World {
                 self.after(0, SimEvent::Resume(host));
             }
             self.start_soon(host);
-            let is_old = |process: &super::process::Process| process.birth.reads < NEWEST_RECORDS;
-            self.hosts[host].reads = NEWEST_RECORDS;
+            let newest = self.plan.final_records();
+            let is_old = |process: &super::process::Process| process.birth.reads < newest;
+            self.hosts[host].reads = newest;
             if self.hosts[host].process.as_ref().is_some_and(is_old) {
                 self.after(0, SimEvent::Fault(Fault::Upgrade(host)));
             }

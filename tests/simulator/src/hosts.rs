@@ -110,9 +110,9 @@ impl World {
                 disk: Disk::new(self.plan.uses_redb),
                 // New machines come with the new build.
                 reads: if is_member {
-                    self.plan.first_reads()
-                } else {
                     NEWEST_RECORDS
+                } else {
+                    self.plan.final_records()
                 },
                 was_damaged: false,
                 is_suspect: false,
@@ -480,7 +480,7 @@ impl World {
         host.was_damaged = false;
         host.is_suspect = false;
         host.id = None;
-        host.reads = NEWEST_RECORDS;
+        host.reads = self.plan.final_records();
         host.absence = Absence::Spare;
         host.is_reserved = true;
     }

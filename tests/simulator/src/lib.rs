@@ -80,7 +80,7 @@ pub struct Setup {
     /// All disks say that they have written what they have not: no group survives that, so that the
     /// simulator must find it out.
     pub disks_lie: bool,
-    /// Every seed has changes of membership, power cuts, two protocol versions and drifting clocks.
+    /// Every seed has changes of membership, power cuts, a rolling upgrade and drifting clocks.
     pub combined: bool,
     /// Number of the injected bug of this process, for the command that runs a seed again.
     pub bug: Option<u64>,

@@ -70,16 +70,10 @@ fn specs(is_large: bool) -> &'static [JobSpec] {
 }
 
 /// A submission with this key.
-pub(super) fn submission(key: u64, is_large: bool) -> Option<Submission> {
+pub(super) fn submission(key: u64, is_large: bool, owner: String) -> Option<Submission> {
     let specs = specs(is_large);
     let spec = specs.get((key % specs.len() as u64) as usize)?.clone();
-    Some(Submission {
-        key: submission_key(key),
-        name: spec.name,
-        kind: spec.kind,
-        min_ranks: spec.min_ranks,
-        driver: spec.driver,
-    })
+    Some(Submission::new(submission_key(key), spec, Some(owner)))
 }
 
 /// The key of a request.

@@ -4,7 +4,7 @@ use super::Setup;
 use super::dice::Dice;
 use super::invariants::Violation;
 use super::world::{MS, SECOND};
-use evoring_coordinator::state::{Batch, Command, NEWEST_RECORDS, OLDEST_RECORDS, State};
+use evoring_coordinator::state::{Batch, Command, NEWEST_RECORDS, State, TEST_NEXT_RECORDS};
 use evoring_protocol::peer::GroupId;
 
 /// The share of a run, in percent, in which things fail; then nothing does, and all must end well.
@@ -104,7 +104,7 @@ pub(super) struct Plan {
     pub fault_every_us: Option<u64>,
     /// Whether members come and go.
     pub membership: bool,
-    /// Whether all processes begin as an older build.
+    /// Whether coordinators are upgraded to the test-only next record version during the run.
     pub upgrade: bool,
     /// Whether disks become full, fail and stall.
     pub disk_faults: bool,
@@ -185,13 +185,10 @@ impl Plan {
         }
     }
 
-    /// Newest version of the records that a build reads at first.
-    pub(super) fn first_reads(&self) -> u16 {
+    /// Record version that coordinators read at the end of the run; all start with [`NEWEST_RECORDS`].
+    pub(super) fn final_records(&self) -> u16 {
         match self.upgrade {
-            true => {
-                let versions = u64::from(NEWEST_RECORDS - OLDEST_RECORDS);
-                OLDEST_RECORDS + (share_of(self.seed, 4) % versions) as u16
-            }
+            true => TEST_NEXT_RECORDS,
             false => NEWEST_RECORDS,
         }
     }
@@ -211,7 +208,7 @@ pub(super) fn address(host: usize) -> String {
 pub(super) fn first_state(plan: &Plan) -> Result<State, Violation> {
     let group = GroupId([plan.seed as u8; 16]);
     let mut state = State::of_new_group(group, name(0), address(0));
-    state.hold_version(plan.first_reads());
+    state.read_up_to(plan.final_records());
     let others = 1..plan.members as usize;
     let commands = others.flat_map(|host| {
         let (name, address) = (name(host), address(host));
@@ -228,7 +225,5 @@ pub(super) fn first_state(plan: &Plan) -> Result<State, Violation> {
     let entry = batch.encode(state.version());
     let applied = state.apply(super::invariants::FIRST_INDEX, &entry);
     applied.map_err(|error| Violation::new("start", error.to_string()))?;
-    // As whoever decodes it: an older build is one by its settings.
-    let state = State::decode(&state.encode());
-    state.map_err(|error| Violation::new("start", error.to_string()))
+    Ok(state)
 }

@@ -136,7 +136,7 @@ impl Process {
                 state
             }
         };
-        state.hold_version(birth.reads);
+        state.read_up_to(birth.reads);
         watch.started(&birth, &stored, &state)?;
         let config = NodeConfig {
             id: birth.id,

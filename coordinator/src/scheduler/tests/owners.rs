@@ -5,7 +5,8 @@ use crate::scheduler::Reason;
 use crate::state::{Command, OwnerCommand};
 use evoring_jobs::calls::encode;
 use evoring_jobs::kinds::program::{Calls, Telling};
-use evoring_protocol::client::{JobStatus, PRIORITY_LABEL};
+use evoring_protocol::RequestKey;
+use evoring_protocol::client::JobStatus;
 use evoring_protocol::event::{EventKind, RosterEnd};
 use evoring_protocol::{Digest, JobId};
 
@@ -90,21 +91,18 @@ fn priorities_order_the_jobs_of_one_owner() {
     let urgent = sim.submit_for(ALICE, &format!("priority = 5\n{}", many(50_000)));
     sim.advance(2_000);
     assert_eq!(slots(&sim, [usual, urgent]), [0, 5]);
-    let label = |value: &str| Command::Label {
+    let set_priority = |priority: i32| Command::SetPriority {
         job: usual,
-        key: PRIORITY_LABEL.to_owned(),
-        value: value.to_owned(),
+        priority,
+        request: RequestKey([priority as u8; 16]),
     };
-    sim.write(label("6")).unwrap();
+    sim.write(set_priority(6)).unwrap();
     sim.advance(2_000);
     assert_eq!(slots(&sim, [usual, urgent]), [5, 0]);
     assert_eq!(sim.view(of_bob).slots, 5);
-    let refused = sim.write(label("high")).unwrap();
+    let refused = sim.write(set_priority(101)).unwrap();
     let said = format!("{refused:?}");
-    assert!(
-        said.contains("expected a whole number from -100 to 100"),
-        "{said}"
-    );
+    assert!(said.contains("must be from -100 to 100"), "{said}");
 }
 
 // Claim (SCHED-8): a gang gets its slots although another owner's evaluations could use them for ever, within a batch.

@@ -3,7 +3,7 @@
 use super::owners::{many, quota};
 use super::{JOB, Sim, Spec, finish, name};
 use crate::scheduler::{Exclusion, Reason};
-use crate::state::{AccessCommand, Command, RETRACT_SINCE, State};
+use crate::state::{AccessCommand, Command};
 use evoring_jobs::calls::encode;
 use evoring_jobs::kinds::program::{Answer, AnswerKind, Text};
 use evoring_protocol::event::EventKind;
@@ -350,22 +350,6 @@ fn no_answer_passes_for_another() {
         stored.contains(Answer::MALFORMED) && !stored.contains("\"item\":77"),
         "{stored}"
     );
-}
-
-// Claim (SCHED-10): a group with older coordinators writes no retraction, and says that wrong results stay.
-// Method: records held at the version before.
-#[test]
-fn old_records_keep_wrong_results() {
-    let mut state = State::default();
-    state.hold_version(RETRACT_SINCE - 1);
-    let mut sim = Sim::with_state(state);
-    sim.worker("w0", Spec::default());
-    sim.worker("w1", Spec::default());
-    sim.worker("odd", answering("0"));
-    let job = sim.submit(&format!("verify = 0.02\n{}", many(1_000)));
-    finish(&mut sim, job);
-    assert_eq!(logged(&sim, "retraction needs an upgrade"), 1);
-    assert_eq!(sim.view(job).evaluated, 1_000);
 }
 
 // Claim (SCHED-10): a new leader finds a wrong worker again, and says that it cannot retract earlier results.

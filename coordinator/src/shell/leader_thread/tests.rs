@@ -87,6 +87,7 @@ impl Bench {
             job: JobId(1),
             key: "key".into(),
             value: number.to_string(),
+            request: evoring_protocol::RequestKey(u128::from(number).to_le_bytes()),
         };
         let message = Message::Write { command, reply };
         self.inbox.sender.try_send(message).unwrap();

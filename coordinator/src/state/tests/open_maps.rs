@@ -20,13 +20,11 @@ const MAP: DemandId = DemandId(1);
 fn begun() -> Log {
     let mut log = Log::default();
     let spec = evoring_jobs::job_file::parse("job.toml", SEARCH).unwrap();
-    log.one(Command::Submit(Box::new(Submission {
-        key: SubmissionKey([1; 16]),
-        name: spec.name,
-        kind: spec.kind,
-        min_ranks: spec.min_ranks,
-        driver: spec.driver,
-    })));
+    log.one(Command::Submit(Box::new(Submission::new(
+        SubmissionKey([1; 16]),
+        spec,
+        None,
+    ))));
     log
 }
 

@@ -45,7 +45,7 @@ impl Kind for PruneKind {
 
     fn slots(&self) -> u32 {
         match self {
-            Self::AsCut(driver) => driver.slots(),
+            Self::AsCut(driver) => driver.job().train.ranks[0].max(driver.job().finetune.ranks[0]),
             Self::Trained(driver) => driver.job().ranks[0],
         }
     }
@@ -55,27 +55,6 @@ impl Kind for PruneKind {
             Some(report) => Ok(report),
             None => report::report(title, files),
         }
-    }
-}
-
-/// Version 1 had this search alone.
-impl Kind for PruneDriver {
-    const NAME: &'static str = PruneKind::NAME;
-    const VERSION: u16 = 1;
-
-    fn read(file: &mut Section<'_>, name: &str) -> Option<Self> {
-        let full = job_file::full_net(file);
-        let search = file.section("search");
-        let (job, left_out) = job_file::read(file, search, full, name)?;
-        Some(Self::new(job, left_out))
-    }
-
-    fn slots(&self) -> u32 {
-        self.job().train.ranks[0].max(self.job().finetune.ranks[0])
-    }
-
-    fn report(title: &str, files: &dyn Files) -> Result<Report, ReportError> {
-        report::report(title, files)
     }
 }
 

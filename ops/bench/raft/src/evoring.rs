@@ -223,7 +223,7 @@ fn process_at(announced: &[Announcement], address: &str) -> Result<u32> {
 fn label(job: JobId, key: &str, value: &str) -> ClientRequest {
     static LABELLED: AtomicU64 = AtomicU64::new(0);
     let number = LABELLED.fetch_add(1, Ordering::Relaxed);
-    ClientRequest::LabelOnce {
+    ClientRequest::Label {
         job,
         key: key.to_owned(),
         value: value.to_owned(),

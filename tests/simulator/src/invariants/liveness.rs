@@ -108,7 +108,7 @@ pub(super) fn at_end(world: &World) -> Checked {
             ));
         }
     }
-    if world.plan.upgrade && state.version() < evoring_coordinator::state::NEWEST_RECORDS {
+    if state.version() < world.plan.final_records() {
         return fails(format!("the records stay at version {}", state.version()));
     }
     for client in &world.clients {

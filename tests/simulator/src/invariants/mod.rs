@@ -27,7 +27,7 @@ use super::trace::Trace;
 use super::world::World;
 use evoring_coordinator::consensus::{Consensus, Refusal, Rejection};
 use evoring_coordinator::leader;
-use evoring_coordinator::state::{Batch, NEWEST_RECORDS, State};
+use evoring_coordinator::state::{Batch, State, TEST_NEXT_RECORDS};
 use evoring_coordinator::storage::{LogWrite, Stored};
 use evoring_protocol::worker::WorkerCommand;
 use raft::eraftpb::{ConfState, Message};
@@ -220,7 +220,7 @@ impl Watch {
             if self.has_rogue {
                 identity::applied(index, &data)?;
             }
-            let batch = Batch::decode(&data, NEWEST_RECORDS).map_err(|error| {
+            let batch = Batch::decode(&data, TEST_NEXT_RECORDS).map_err(|error| {
                 Violation::new("log", format!("entry {index} does not decode: {error}"))
             })?;
             // The state is that after the last of them: what is asked of it is true from then on.

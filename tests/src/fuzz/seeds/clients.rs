@@ -51,16 +51,16 @@ pub fn client_requests() -> Vec<Seed> {
             },
         ),
         (
-            "label",
-            ClientRequest::Label {
+            "priority",
+            ClientRequest::SetPriority {
                 job: JobId(300),
-                key: "team".to_owned(),
-                value: "vision".to_owned(),
+                priority: -3,
+                request: RequestKey([0xee; 16]),
             },
         ),
         (
-            "label-once",
-            ClientRequest::LabelOnce {
+            "label",
+            ClientRequest::Label {
                 job: JobId(300),
                 key: "team".to_owned(),
                 value: "vision".to_owned(),
@@ -170,6 +170,9 @@ fn job_view() -> JobView {
         job: JobId(7),
         name: "small".to_owned(),
         kind: "evolve.prune".to_owned(),
+        owner: None,
+        resources: Default::default(),
+        policy: Default::default(),
         status: JobStatus::Running,
         stage: "search".to_owned(),
         stages: vec!["train".to_owned(), "search".to_owned()],

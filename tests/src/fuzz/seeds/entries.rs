@@ -22,15 +22,9 @@ fn commands() -> Vec<Command> {
     [job_begins(), work_is_done(), group_changes()].concat()
 }
 
-fn submission(key: u8) -> Box<Submission> {
+fn submission(key: u8, owner: Option<String>) -> Box<Submission> {
     let spec = job_file::parse("job.toml", JOB).expect("the job is valid");
-    Box::new(Submission {
-        key: SubmissionKey([key; 16]),
-        name: spec.name,
-        kind: spec.kind,
-        min_ranks: spec.min_ranks,
-        driver: spec.driver,
-    })
+    Box::new(Submission::new(SubmissionKey([key; 16]), spec, owner))
 }
 
 fn job_begins() -> Vec<Command> {
@@ -45,7 +39,7 @@ fn job_begins() -> Vec<Command> {
             worker: worker(),
             admission,
         },
-        Command::Submit(submission(0xee)),
+        Command::Submit(submission(0xee, None)),
         Command::AssignClass {
             job: JOB_ID,
             class: class(),
@@ -123,12 +117,12 @@ fn group_changes() -> Vec<Command> {
         Command::RaiseVersion {
             version: NEWEST_RECORDS,
         },
-        Command::Label {
+        Command::SetPriority {
             job,
-            key: "team".to_owned(),
-            value: "vision".to_owned(),
+            priority: -3,
+            request: RequestKey([0xed; 16]),
         },
-        Command::LabelOnce {
+        Command::Label {
             job,
             key: "team".to_owned(),
             value: "vision".to_owned(),
@@ -138,10 +132,7 @@ fn group_changes() -> Vec<Command> {
             owner: "alice".to_owned(),
             slots: Some(8),
         }),
-        Command::SubmitLabelled {
-            submission: submission(0xef),
-            labels: [("owner".to_owned(), "alice".to_owned())].into(),
-        },
+        Command::Submit(submission(0xef, Some("alice".to_owned()))),
         Command::Distrust {
             worker: worker(),
             answers: vec![(job, DemandId(1), vec![ItemIndex(0)])],
