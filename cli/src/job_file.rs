@@ -3,9 +3,10 @@
 use crate::exit::Failure;
 use crate::output::say;
 use crate::upload::{self, Upload};
-use evoring_jobs::job_file::{self, JobFileError, JobSpec, NamedPath};
+use evoring_jobs::job_file::{self, Input, InputKind, JobFileError, JobSpec};
 use evoring_protocol::limits::{FILES_FOLDER, JOB_FILE_BYTES};
 use evoring_protocol::named_files;
+use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::Path;
 
@@ -41,9 +42,14 @@ impl JobFile {
     /// Packs what the file names, and checks the rest.
     fn with_uploads(file: String, mut text: String, folder: &Path) -> Result<Self, Failure> {
         let mut uploads = Vec::new();
-        for place in job_file::uploads(&text) {
+        let mut seen = BTreeSet::new();
+        // A kind may stop reading at an input that is not uploaded yet, so parse again after each one.
+        while let Some(place) = job_file::inputs(&text).into_iter().find(|input| {
+            !matches!(input.kind, InputKind::Path | InputKind::Dataset)
+                && seen.insert((input.section.clone(), input.field))
+        }) {
             let path = folder.join(&place.path);
-            if place.field == "warm_start" {
+            if place.kind == InputKind::Inline {
                 let start = read_text(&path).map_err(|error| {
                     Failure::usage(format!(
                         "{file}:{}: {}: {error}",
@@ -54,17 +60,19 @@ impl JobFile {
                 text = job_file::with_text(&text, &place, start.trim_end());
                 continue;
             }
-            let packed = match place.field {
-                "each" => upload::lines(&path).map(|(lines, count)| (lines, format!(":{count}"))),
+            let packed = match place.kind {
+                InputKind::Lines => {
+                    upload::lines(&path).map(|(lines, count)| (lines, format!(":{count}")))
+                }
                 _ => upload::folder(&path, &[]).map(|folder| (folder, String::new())),
             };
             let (packed, more) = packed.map_err(|failure| {
-                let NamedPath {
+                let Input {
                     section,
                     field,
                     line,
                     ..
-                } = place;
+                } = &place;
                 Failure::new(
                     failure.exit,
                     format!("{file}:{line}: {section}.{field}: {failure}"),
@@ -86,13 +94,16 @@ impl JobFile {
     /// does not have is a path of theirs.
     pub fn with_files(&self) -> Result<(String, Vec<Upload>), Failure> {
         let (mut text, mut uploads) = (self.text.clone(), Vec::new());
-        let set = job_file::set(&self.text).map(|mut set| {
-            set.path = named_files::folder().join(set.path);
-            set
-        });
-        // Drawn sets have no files, and others may be where the workers are.
-        let set = set.filter(|set| set.path.is_dir());
-        for place in job_file::paths(&self.text).into_iter().chain(set) {
+        for mut place in job_file::inputs(&self.text) {
+            if place.kind == InputKind::Dataset {
+                place.path = named_files::folder().join(place.path);
+                // Drawn sets have no files, and others may be where the workers are.
+                if !place.path.is_dir() {
+                    continue;
+                }
+            } else if place.kind != InputKind::Path {
+                continue;
+            }
             let (file, line, path) = (&self.file, place.line, place.path.display());
             if !place.path.exists() {
                 say(format_args!(
@@ -116,15 +127,16 @@ impl JobFile {
 
     /// Refuses files and folders that are not on this machine, where the workers are on it too.
     pub fn check_paths(&self) -> Result<(), Failure> {
-        for named in job_file::paths(&self.text) {
+        let inputs = job_file::inputs(&self.text).into_iter();
+        for named in inputs.filter(|input| input.kind == InputKind::Path) {
             std::fs::metadata(&named.path).map_err(|error| {
                 let (file, path) = (&self.file, named.path.display());
-                let NamedPath {
+                let Input {
                     section,
                     field,
                     line,
                     ..
-                } = named;
+                } = &named;
                 Failure::usage(format!("{file}:{line}: {section}.{field}: {path}: {error}"))
             })?;
         }

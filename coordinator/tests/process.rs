@@ -167,6 +167,34 @@ async fn wrong_roles() {
     ));
 }
 
+/// The coordinator enforces this itself, so a client that skips its own checks gains nothing.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_operators_submit_torchscript_and_worker_paths() {
+    let cluster = Cluster::start();
+    let alice = Client(cluster.connect(Role::Submitter, "alice").await);
+    let operator = cluster.client().await;
+    let uploaded = format!("evoring-files/{}/x", "0".repeat(64));
+    let cases = [
+        (format!("folder = \"{uploaded}\""), true),
+        ("folder = \"/etc\"".to_owned(), false),
+        (
+            format!("set = \"shapes\"\n[network]\nscript = \"{uploaded}\""),
+            false,
+        ),
+    ];
+    for (number, (keys, is_allowed)) in (1..).zip(cases) {
+        let text = format!("name = \"x\"\nkind = \"train.classify\"\n[data]\n{keys}\n");
+        match alice.ask(submission(number, &text, false)).await {
+            ClientReply::Submitted { .. } if is_allowed => {}
+            ClientReply::Error(error)
+                if !is_allowed && error.message.contains("only operators") => {}
+            reply => panic!("{keys}: {reply:?}"),
+        }
+        let reply = operator.ask(submission(100 + number, &text, false)).await;
+        assert!(matches!(reply, ClientReply::Submitted { .. }), "{reply:?}");
+    }
+}
+
 /// Claim: a job is its submitter's: somebody else sees that it runs, and can neither change it nor read what it wrote or
 /// made; operators can.
 /// Method: a job of alice's that ends; bob and an operator try each request about it.

@@ -1,8 +1,9 @@
 //! Data sets and weights that a job file calls by a name: where set-up puts them on a machine, and where they are if
 //! they came with the job.
 
+use crate::Digest;
 use crate::limits::FILES_FOLDER;
-use std::path::PathBuf;
+use std::path::{Component, Path, PathBuf};
 
 /// Folder of those that set-up fetched: `EVORING_DATA`, or its cache.
 pub fn folder() -> PathBuf {
@@ -25,4 +26,18 @@ pub fn path(name: &str) -> PathBuf {
         true => PathBuf::from(name),
         false => folder().join(name),
     }
+}
+
+/// Returns whether `path` lies inside an uploaded archive: `evoring-files/DIGEST/…`, without `..`.
+pub fn is_uploaded(path: &str) -> bool {
+    let mut parts = path.split('/');
+    parts.next() == Some(FILES_FOLDER)
+        && parts.next().is_some_and(|it| it.parse::<Digest>().is_ok())
+        && stays_inside(Path::new(path))
+}
+
+/// Returns whether joining `path` to a directory stays inside it, provided that it has no symbolic links.
+pub fn stays_inside(path: &Path) -> bool {
+    let mut components = path.components();
+    components.all(|it| matches!(it, Component::Normal(_) | Component::CurDir))
 }

@@ -11,7 +11,7 @@ use crate::local::random;
 use crate::output::json::JobJson;
 use crate::output::{print, print_json, say};
 use evoring_protocol::client::{ClientReply, ClientRequest, JobStatus, JobView};
-use evoring_protocol::{JobId, SubmissionKey};
+use evoring_protocol::{JobId, Role, SubmissionKey};
 
 /// Hands the job over, and follows it if asked.
 pub(super) async fn submit(context: &Context, arguments: SubmitArgs) -> Result<Exit, Failure> {
@@ -83,7 +83,9 @@ pub(super) async fn send(
     file: &JobFile,
     refuse_unless_fits: bool,
 ) -> Result<JobId, Failure> {
-    let (text, more) = match client.is_on_this_machine() {
+    // Only operators may refer to paths on the workers.
+    let is_operator = client.identity().peer().role == Role::Operator;
+    let (text, more) = match is_operator && client.is_on_this_machine() {
         true => (file.text.clone(), Vec::new()),
         false => file.with_files()?,
     };

@@ -15,6 +15,7 @@ use super::request_limits::RequestLimits;
 use super::workers::is_kind;
 use crate::leader::{Answer, Denial, Question};
 use crate::state::{AccessCommand, Command, Outcome, OwnerCommand, Submission};
+use evoring_jobs::job_file::{Trust, parse_as};
 use evoring_protocol::client::{ClientReply, ClientRequest, LeaderHint, WorkerView, is_address};
 use evoring_protocol::codec::{CodecError, FrameKind};
 use evoring_protocol::transport::{Connection, Receiver, Role, Sender, TransportError};
@@ -456,8 +457,11 @@ impl Request {
             return Err(RemoteError::new(ErrorCode::Invalid, message).into());
         }
         let file = file[..file.floor_char_boundary(FILE_NAME_BYTES)].to_owned();
-        let parsed =
-            tokio::task::spawn_blocking(move || evoring_jobs::job_file::parse(&file, &text)).await;
+        let trust = match self.role() {
+            Role::Operator => Trust::Operator,
+            _ => Trust::Submitter,
+        };
+        let parsed = tokio::task::spawn_blocking(move || parse_as(&file, &text, trust)).await;
         let spec = parsed
             .map_err(|_| {
                 RemoteError::new(

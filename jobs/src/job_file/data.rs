@@ -1,6 +1,6 @@
 //! `[data]`.
 
-use super::MAX_PATH;
+use super::input::InputKind;
 use super::network::Expected;
 use super::reader::{Field, Section};
 use super::training::Images;
@@ -100,7 +100,7 @@ pub(crate) fn training_images(section: &Section<'_>, data: &DataSpec) -> Option<
 
 fn source(section: &mut Section<'_>) -> Option<DataSource> {
     let sources = ["set", "idx", "folder", "npz"];
-    let given: Vec<(&str, Field<'_>)> = sources
+    let given: Vec<(&'static str, Field<'_>)> = sources
         .into_iter()
         .filter_map(|name| section.field(name).map(|field| (name, field)))
         .collect();
@@ -120,17 +120,17 @@ fn source(section: &mut Section<'_>) -> Option<DataSource> {
     };
     if name == "set" {
         // The files came with the job.
-        if let Some(path) = field.value.as_str()
-            && path.starts_with(FILES_FOLDER)
-        {
-            return Some(DataSource::Named(path.to_owned()));
+        let value = field.value.as_str().unwrap_or_default();
+        if value.starts_with(FILES_FOLDER) {
+            return section.as_path(name, field).map(DataSource::Named);
         }
+        section.declare_input(name, field, InputKind::Dataset);
         let names = KNOWN_SETS.each_ref().map(|known| (known.name, known.name));
         return section
             .chosen("set", field, &names)
             .map(|name| DataSource::Named(name.to_owned()));
     }
-    let path = section.as_text(name, field, MAX_PATH)?.to_owned();
+    let path = section.as_path(name, field)?;
     Some(match name {
         "idx" => DataSource::Idx(path),
         "folder" => DataSource::Folder(path),

@@ -5,6 +5,7 @@
 //! are meant beside it: the client calls [`with_absolute_paths`] before it submits the text.
 
 pub(crate) mod data;
+mod input;
 pub(crate) mod network;
 mod paths;
 mod reader;
@@ -13,10 +14,11 @@ mod words;
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod trust_tests;
 
-pub use paths::{
-    NamedPath, blob_of, paths, refuse_tilde, set, uploads, with_absolute_paths, with_text,
-};
+pub use input::{Input, InputKind, TORCHSCRIPT_DENIED, Trust};
+pub use paths::{blob_of, refuse_tilde, with_text};
 
 use crate::kind::{JobDriver, KindEntry};
 use crate::kinds::newest;
@@ -29,8 +31,6 @@ use toml_parser::lexer::{Token, TokenKind};
 pub use reader::Section;
 pub use words::did_you_mean;
 
-/// Characters of a path.
-pub(crate) const MAX_PATH: usize = 1024;
 /// Tokens (words, texts, signs and line ends) of one job file. The parser takes up to 1,100
 /// bytes for each, far more than for a letter, so this bounds what a file can make a coordinator hold;
 /// 256 layers with every field have under 9,000.
@@ -65,16 +65,49 @@ pub struct JobSpec {
 }
 
 /// Parses and validates a job file of at most [`evoring_protocol::limits::JOB_FILE_BYTES`].
+///
+/// Accepts everything that an operator may submit; see [`parse_as`].
 pub fn parse(file: &str, text: &str) -> Result<JobSpec, JobFileError> {
-    parse_with_fields(file, text).0
+    parse_as(file, text, Trust::Operator)
 }
 
-/// [`parse`], and the name of every field that was looked for (`section.field`).
-fn parse_with_fields(file: &str, text: &str) -> (Result<JobSpec, JobFileError>, Vec<String>) {
+/// Like [`parse`], but also rejects the inputs that `trust` does not allow.
+pub fn parse_as(file: &str, text: &str, trust: Trust) -> Result<JobSpec, JobFileError> {
+    read(file, text, trust)?.job
+}
+
+/// Returns the keys that name files. In an invalid job file, keys after an error may be missing.
+pub fn inputs(text: &str) -> Vec<Input> {
+    read("", text, Trust::Operator).map_or(Vec::new(), |parsed| parsed.inputs)
+}
+
+/// The same job file with its relative paths looked up in `folder`, the absolute folder of the
+/// job file. Lines keep their numbers. Text that is not TOML is an error, as in [`parse`], and
+/// so is a path that only a shell can read (`~/images`); other defects are left for it.
+pub fn with_absolute_paths(file: &str, text: &str, folder: &str) -> Result<String, JobFileError> {
+    // Before the text is read a second time: never two documents in memory.
+    let inputs = read(file, text, Trust::Operator)?.inputs;
+    let resolved = paths::resolve(file, text, folder, inputs);
+    resolved.map_err(|message| JobFileError {
+        messages: vec![message],
+    })
+}
+
+/// Result of reading a syntactically valid job file.
+struct Parsed {
+    job: Result<JobSpec, JobFileError>,
+    inputs: Vec<Input>,
+    /// Every key that was looked up, as `section.field`.
+    #[cfg_attr(not(test), expect(dead_code))]
+    fields: Vec<String>,
+}
+
+/// Reads a job file. Fails only if the text is too large or not TOML.
+fn read(file: &str, text: &str, trust: Trust) -> Result<Parsed, JobFileError> {
     let file: String = file.chars().filter(|c| !c.is_control()).take(200).collect();
     if let Some(excess) = excess(text) {
         let messages = vec![format!("{file}:1: expected a job file of at most {excess}")];
-        return (Err(JobFileError { messages }), Vec::new());
+        return Err(JobFileError { messages });
     }
     let lines = Lines::new(text);
     let document = match toml_edit::Document::parse(text) {
@@ -85,24 +118,23 @@ fn parse_with_fields(file: &str, text: &str) -> (Result<JobSpec, JobFileError>, 
                 "{file}:{line}: not TOML: {}",
                 error.message().replace('\n', " ")
             );
-            return (
-                Err(JobFileError {
-                    messages: vec![message],
-                }),
-                Vec::new(),
-            );
+            let messages = vec![message];
+            return Err(JobFileError { messages });
         }
     };
-    let reader = Reader::new(&file, lines);
+    let reader = Reader::new(&file, lines, trust);
     let job = match reader.check_depth(document.as_item()) {
         true => job(&reader, document.as_table()),
         false => None,
     };
+    let inputs = reader.inputs.take();
     let (messages, fields) = reader.finish();
-    match job {
-        Some(job) if messages.is_empty() => (Ok(job), fields),
-        _ => (Err(JobFileError { messages }), fields),
-    }
+    let job = job.filter(|_| messages.is_empty());
+    Ok(Parsed {
+        job: job.ok_or(JobFileError { messages }),
+        inputs,
+        fields,
+    })
 }
 
 /// What a text has too much of: the limit, and what it has.

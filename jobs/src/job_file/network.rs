@@ -1,6 +1,5 @@
 //! `[network]`.
 
-use super::MAX_PATH;
 use super::reader::Section;
 use super::words::show;
 use crate::network::{Backbone, Layer, NetworkSpec, PRESET_NAMES};
@@ -92,13 +91,13 @@ pub(crate) fn weights(
     is_usual: bool,
 ) -> Option<String> {
     let field = section.field("weights");
-    let file = field.and_then(|field| section.as_text("weights", field, MAX_PATH));
+    let file = field.and_then(|field| section.as_path("weights", field));
     let is_trained = section.choice("start", is_usual, &[(without, false), ("imagenet", true)]);
     let name = Backbone::NAMES.iter().find(|(_, known)| *known == backbone);
     // Relative paths are looked up in the folder of the data sets that set-up fetches.
     let known = name.filter(|_| is_trained);
     let known = known.map(|(name, _)| format!("weights/{name}.safetensors"));
-    file.map(str::to_owned).or(known)
+    file.or(known)
 }
 
 fn check(

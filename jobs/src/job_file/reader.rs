@@ -1,6 +1,6 @@
 //! Reading fields out of TOML tables, collecting every defect with its line.
 
-use super::MAX_PATH;
+use super::input::{Input, Trust};
 use super::words::{did_you_mean, number, one_of, shorten, show, value_number};
 use std::cell::{Cell, RefCell};
 use std::ops::RangeInclusive;
@@ -39,16 +39,21 @@ pub(crate) struct Reader<'a> {
     left_off: Cell<usize>,
     /// Every field that was looked for.
     fields: RefCell<Vec<String>>,
+    /// Keys read so far that name files.
+    pub(super) inputs: RefCell<Vec<Input>>,
+    pub(super) trust: Trust,
 }
 
 impl<'a> Reader<'a> {
-    pub(crate) fn new(file: &'a str, lines: Lines) -> Self {
+    pub(crate) fn new(file: &'a str, lines: Lines, trust: Trust) -> Self {
         Self {
             file,
             lines,
             messages: RefCell::default(),
             left_off: Cell::default(),
             fields: RefCell::default(),
+            inputs: RefCell::default(),
+            trust,
         }
     }
 
@@ -145,7 +150,7 @@ pub(crate) struct Field<'r> {
 /// goes on with the default, so that later fields are checked too.
 pub struct Section<'r> {
     pub(crate) reader: &'r Reader<'r>,
-    path: String,
+    pub(super) path: String,
     /// `None` where the file has no such table: all fields have their defaults.
     table: Option<&'r dyn TableLike>,
     pub(crate) line: usize,
@@ -398,15 +403,6 @@ impl<'r> Section<'r> {
             self.wrong(name, field, &format!("text of 1 to {limit} characters"));
         }
         text
-    }
-
-    /// A path that must be there.
-    pub(crate) fn path(&mut self, name: &'static str) -> Option<String> {
-        let Some(field) = self.field(name) else {
-            self.missing(name, "a path", "nothing");
-            return None;
-        };
-        self.as_text(name, field, MAX_PATH).map(str::to_owned)
     }
 
     /// A name that must be there: 1 to 64 of `A-Z a-z 0-9 . _ -`, not starting with a dot or dash.

@@ -18,6 +18,11 @@ fn job(text: &str) -> PruneJob {
         .clone()
 }
 
+fn parse_with_fields(file: &str, text: &str) -> (Result<JobSpec, JobFileError>, Vec<String>) {
+    let parsed = read(file, text, Trust::Operator).unwrap();
+    (parsed.job, parsed.fields)
+}
+
 fn messages(text: &str) -> Vec<String> {
     parse("job.toml", text).unwrap_err().messages
 }

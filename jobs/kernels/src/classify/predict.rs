@@ -33,7 +33,7 @@ impl GangKernel for Predict {
     fn begin(&self, work: &Work<'_>, state: Option<State>) -> Result<Box<dyn Task>, KernelError> {
         let call: PredictCall = work.call()?;
         let folder = Path::new(&call.model);
-        let network = Trained::open(folder)?;
+        let network = Trained::open(folder, call.trust)?;
         network.check_takes_pictures()?;
         check_size(&folder.join("report.json"), 0, &network.job.data, 1, 4)?;
         let found = match state {

@@ -5,7 +5,8 @@ use crate::KernelError;
 use crate::data::class_names;
 use crate::training::Model;
 use crate::weights::read_bounded;
-use evoring_jobs::calls::TrainCall;
+use evoring_jobs::calls::{Classifier, TrainCall};
+use evoring_jobs::job_file::{TORCHSCRIPT_DENIED, Trust};
 use evoring_jobs::kinds::classify::ReportFile;
 use serde::de::DeserializeOwned;
 use std::path::Path;
@@ -27,10 +28,13 @@ impl Trained {
     /// From the folder with the results of its job.
     ///
     /// # Errors
-    /// If a file is not what such a job writes.
-    pub fn open(folder: &Path) -> Result<Self, KernelError> {
+    /// If a file is not what such a job writes, or the model is TorchScript and `trust` does not allow it.
+    pub fn open(folder: &Path, trust: Trust) -> Result<Self, KernelError> {
         let report: ReportFile = read(&folder.join("report.json"))?;
         let job = report.job();
+        if trust != Trust::Operator && matches!(job.network, Classifier::Script(_)) {
+            return Err(KernelError::Unfit(TORCHSCRIPT_DENIED.to_owned()));
+        }
         let path = folder.join("classes.json");
         let classes: Vec<String> = read(&path)?;
         if classes.len() != job.data.classes as usize {

@@ -4,7 +4,7 @@ use crate::calls::{Classifier, Recipe, TrainCall, Training};
 use crate::data::LeftOut;
 use crate::job_file::data::{self, Data};
 use crate::job_file::network::{self, Expected};
-use crate::job_file::{MAX_PATH, Section, training};
+use crate::job_file::{Section, training};
 use crate::network::{Backbone, PRESET_NAMES};
 
 /// Height and width that images are resized to for a backbone, unless the job says otherwise.
@@ -101,8 +101,8 @@ fn classifier(section: &mut Section<'_>, data: Option<&Data>) -> Option<(Classif
         section.wrong("script", field, "a script, or else name, weights and start");
         return None;
     }
-    let path = section.as_text("script", field, MAX_PATH)?;
-    Some((Classifier::Script(path.to_owned()), images))
+    let path = section.as_torchscript("script", field)?;
+    Some((Classifier::Script(path), images))
 }
 
 /// What has learned before is not to be forgotten at once.

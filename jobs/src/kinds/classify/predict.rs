@@ -2,7 +2,7 @@
 
 use crate::command::{JobCommand, JobOption};
 use crate::driver::{Driver, DriverAction, DriverError, DriverEvent};
-use crate::job_file::Section;
+use crate::job_file::{Section, Trust};
 use crate::kind::Kind;
 use crate::report::{Files, Report, ReportError, Table, read_json};
 use crate::step::{Gang, Sequence};
@@ -56,6 +56,8 @@ pub struct PredictCall {
     pub model: String,
     /// Folder of pictures.
     pub pictures: String,
+    /// Privileges of the submitter, which decide whether the model may be TorchScript.
+    pub trust: Trust,
 }
 
 /// Result of [`PREDICT`].
@@ -97,7 +99,11 @@ impl Kind for PredictDriver {
         section.finish();
         let (model, pictures) = (model?, pictures?);
         Some(Self {
-            call: PredictCall { model, pictures },
+            call: PredictCall {
+                model,
+                pictures,
+                trust: file.trust(),
+            },
             gang: Sequence::default(),
         })
     }

@@ -3,7 +3,7 @@
 use super::job::{Example, Found, Scenes, Scores, TRAIN, TrainCall, TrainResult};
 use super::painting::paint;
 use crate::driver::{Driver, DriverAction, DriverError, DriverEvent};
-use crate::job_file::{MAX_PATH, Section, training};
+use crate::job_file::{Section, training};
 use crate::kind::Kind;
 use crate::report::{Drawing, Files, Picture, Report, ReportError, Table, read_json};
 use crate::step::{Gang, Sequence};
@@ -75,10 +75,7 @@ fn scenes(section: &mut Section<'_>, seed: u64) -> Option<Scenes> {
             let set = section.chosen("set", field, &[("rooms", ())]);
             set.map(|()| Scenes::Rooms { seed })
         }
-        (None, Some(field)) => {
-            let path = section.as_text("file", field, MAX_PATH)?;
-            Some(Scenes::File(path.to_owned()))
-        }
+        (None, Some(field)) => section.as_path("file", field).map(Scenes::File),
         (set, _) => {
             let got = if set.is_some() { "both" } else { "nothing" };
             section.missing("set", "set = \"rooms\" or file = \"PATH\"", got);

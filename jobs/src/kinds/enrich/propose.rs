@@ -4,11 +4,14 @@ use super::job::{Enriched, PROPOSE, Proposal, ProposeCall, ProposeResult};
 use super::painting::paint;
 use crate::command::{JobCommand, JobOption};
 use crate::driver::{Driver, DriverAction, DriverError, DriverEvent};
-use crate::job_file::{MAX_PATH, Section};
+use crate::job_file::Section;
 use crate::kind::Kind;
 use crate::report::{Drawing, Files, Picture, Report, ReportError, Table, read_json};
 use crate::step::{Gang, Sequence};
 use serde::{Deserialize, Serialize};
+
+/// Maximum length of a scene description.
+const MAX_SCENE_CHARS: usize = 1024;
 
 const STAGE: &str = "propose";
 
@@ -61,7 +64,7 @@ impl Kind for ProposeDriver {
         let mut section = file.section("enrich");
         let model = section.path("model");
         let scene = match section.field("scene") {
-            Some(field) => section.as_text("scene", field, MAX_PATH),
+            Some(field) => section.as_text("scene", field, MAX_SCENE_CHARS),
             None => {
                 section.missing("scene", "objects, like \"bed, lamp on table\"", "nothing");
                 None

@@ -5,7 +5,7 @@ use super::report;
 use crate::calls::{TRAIN_CLASSIFY, TrainCall, TrainResult};
 use crate::command::{JobCommand, JobOption};
 use crate::driver::{Driver, DriverAction, DriverError, DriverEvent};
-use crate::job_file::{MAX_PATH, Section};
+use crate::job_file::Section;
 use crate::kind::Kind;
 use crate::kinds::classify;
 use crate::report::{Files, Report, ReportError};
@@ -69,14 +69,14 @@ impl Kind for ExplainDriver {
         let mut section = file.section("explain");
         let [model, pictures] = ["model", "pictures"].map(|name| {
             let field = section.field(name)?;
-            Some(section.as_text(name, field, MAX_PATH).map(str::to_owned))
+            Some(section.as_path(name, field))
         });
         let images = section.count("images", 100, 1..=10_000);
         let compared = section.count("compared", 20, 1..=1_000);
         let steps = section.count("steps", 40, 1..=10_000);
         section.finish();
         let (network, ranks) = match model {
-            Some(model) => (Explained::Folder(model?), None),
+            Some(model) => (Explained::Folder(model?, file.trust()), None),
             None => {
                 let (call, ranks) = classify::read_training(file)?;
                 (Explained::Trained(Box::new(call)), Some(ranks))
@@ -161,7 +161,7 @@ fn explained(
 impl Driver for ExplainDriver {
     fn stages(&self) -> Vec<String> {
         let stages: &[&str] = match self.call.network {
-            Explained::Folder(_) => &[MAPS],
+            Explained::Folder(..) => &[MAPS],
             Explained::Trained(_) => &[TRAIN, MAPS],
         };
         stages.iter().map(|stage| (*stage).to_owned()).collect()
@@ -189,7 +189,7 @@ impl Driver for ExplainDriver {
                     vec![weights]
                 }
                 (_, Some(answer)) => return Ok(Some(explained(call, *accuracy, answer, step)?)),
-                (Explained::Folder(_), None) => Vec::new(),
+                (Explained::Folder(..), None) => Vec::new(),
             };
             let maps = Gang {
                 stage: MAPS,

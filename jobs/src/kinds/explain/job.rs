@@ -1,6 +1,7 @@
 //! Argument, result and files of the kernel that makes attribution maps.
 
 use crate::calls::TrainCall;
+use crate::job_file::Trust;
 use evoring_protocol::Digest;
 use evoring_protocol::work::KernelName;
 use serde::{Deserialize, Serialize};
@@ -14,8 +15,9 @@ pub const EXPLAIN_SHARDS: u32 = 4;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Explained {
-    /// That of a folder with the results of a `train.classify` job.
-    Folder(String),
+    /// That of a folder with the results of a `train.classify` job, and the submitter's privileges, which
+    /// limit what that folder may refer to.
+    Folder(String, Trust),
     /// That of a training, whose weights are the only input.
     Trained(Box<TrainCall>),
 }

@@ -1,7 +1,7 @@
 //! The sections of a job file of `graph.lsp`.
 
 use super::job::{DistilCall, Distillation, NetworkSize, Source};
-use crate::job_file::{MAX_PATH, Section};
+use crate::job_file::Section;
 
 /// Most seeds of a job: the exact test looks at all patterns of signs.
 const MAX_SEEDS: u32 = 24;
@@ -135,7 +135,7 @@ fn source(section: &mut Section<'_>) -> Option<Source> {
             Source::Solids
         });
     }
-    let path = section.as_text(name, field, MAX_PATH).map(str::to_owned);
+    let path = section.as_path(name, field);
     match name {
         "npz" => Some(Source::Npz(path?)),
         "folder" => Some(Source::Folder(path?)),
@@ -149,9 +149,9 @@ fn source(section: &mut Section<'_>) -> Option<Source> {
         _ => {
             let labels = section.path("labels");
             let features = section.field("features");
-            let features = features.map(|field| section.as_text("features", field, MAX_PATH));
+            let features = features.map(|field| section.as_path("features", field));
             let features = match features {
-                Some(text) => Some(text?.to_owned()),
+                Some(text) => Some(text?),
                 None => None,
             };
             Some(Source::Tables {

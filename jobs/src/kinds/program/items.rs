@@ -2,7 +2,7 @@
 
 use super::call::Item;
 use crate::calls::encode;
-use crate::job_file::{Section, blob_of};
+use crate::job_file::{InputKind, Section, blob_of};
 use evoring_protocol::Digest;
 use evoring_protocol::limits::MAP_ITEMS;
 use serde::{Deserialize, Serialize};
@@ -34,6 +34,7 @@ impl Items {
             (None, Some(field)) => {
                 let found = field.value.as_str().and_then(lines);
                 if found.is_none() {
+                    section.declare_input("each", field, InputKind::Lines);
                     let expected = format!(
                         "a file with 1 to {MAP_ITEMS} lines, which `evoring` uploads as blob:DIGEST:LINES"
                     );

@@ -2,7 +2,7 @@
 
 use super::call::{Program, RUN, RunCall, Start};
 use crate::driver::{Demand, ItemRule};
-use crate::job_file::{MAX_PATH, Section, blob_of, bytes};
+use crate::job_file::{InputKind, Section, blob_of, bytes};
 use crate::step::call;
 use evoring_protocol::Digest;
 use serde::{Deserialize, Serialize};
@@ -145,9 +145,9 @@ fn folder(section: &mut Section<'_>) -> Option<Option<Digest>> {
     let Some(field) = section.field("workdir") else {
         return Some(None);
     };
-    let text = section.as_text("workdir", field, MAX_PATH)?;
-    let digest = blob_of(text);
+    let digest = field.value.as_str().and_then(blob_of);
     if digest.is_none() {
+        section.declare_input("workdir", field, InputKind::Workdir);
         let expected = "a folder, which `evoring` uploads as blob:DIGEST";
         section.wrong("workdir", field, expected);
     }

@@ -3,7 +3,7 @@
 use super::driver::{Stage, StageName};
 use super::job::{Changes, Clusters, Encoder, Labels, Objective, People, Recipe, TrainCall, World};
 use crate::calls::Rule;
-use crate::job_file::{MAX_PATH, Section, network, training};
+use crate::job_file::{Section, network, training};
 use crate::network::Backbone;
 
 /// Weight of the slow copy's answers where it confirms the labels, and where it does not.
@@ -145,10 +145,7 @@ fn people(section: &mut Section<'_>, world: World, seed: u64) -> Option<People> 
             let set = section.chosen("set", field, &[("drawn", ())]);
             set.map(|()| People::Drawn { world, seed })
         }
-        (None, Some(field)) => {
-            let path = section.as_text("folder", field, MAX_PATH)?;
-            Some(People::Folder(path.to_owned()))
-        }
+        (None, Some(field)) => section.as_path("folder", field).map(People::Folder),
         (set, _) => {
             let got = if set.is_some() { "both" } else { "nothing" };
             section.missing("set", "set = \"drawn\" or folder = \"PATH\"", got);

@@ -8,8 +8,9 @@
 use super::blobs::{BlobError, Blobs, file_error};
 use evoring_protocol::Digest;
 use evoring_protocol::limits::FILES_FOLDER;
+use evoring_protocol::named_files::stays_inside;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::BufReader;
+use std::io::{BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
@@ -86,7 +87,7 @@ impl Files {
             let unpack = || {
                 files.shrink(std::fs::metadata(packed.path())?.len());
                 let archive = BufReader::new(std::fs::File::open(packed.path())?);
-                tar::Archive::new(archive).unpack(&partial)?;
+                unpack_regular_files(archive, &partial)?;
                 // A folder of this name is taken to be whole, also after a power cut.
                 rustix::fs::syncfs(std::fs::File::open(&partial)?)?;
                 std::fs::rename(&partial, &place)
@@ -134,6 +135,22 @@ impl Files {
     }
 }
 
+/// Extracts an untrusted tar archive. Links are rejected, since kernels would follow them out of `folder`.
+fn unpack_regular_files(archive: impl Read, folder: &Path) -> std::io::Result<()> {
+    std::fs::create_dir_all(folder)?;
+    for entry in tar::Archive::new(archive).entries()? {
+        let mut entry = entry?;
+        let (path, kind) = (entry.path()?, entry.header().entry_type());
+        if !(kind.is_file() || kind.is_dir()) || !stays_inside(&path) {
+            return Err(std::io::Error::other(format!(
+                "uploaded archive: expected a regular file or directory with a relative path, got {path:?} ({kind:?})"
+            )));
+        }
+        entry.unpack_in(folder)?;
+    }
+    Ok(())
+}
+
 fn digest_of_name(path: &Path) -> Option<Digest> {
     path.file_name()?.to_str()?.parse().ok()
 }
@@ -151,6 +168,33 @@ fn size_of_files(folder: &Path) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn archives_cannot_reach_outside_their_folder() {
+        use tar::EntryType::{Fifo, Link, Regular, Symlink};
+        for (name, kind, is_accepted) in [
+            ("images/a.png", Regular, true),
+            ("images/a.png", Symlink, false),
+            ("images/a.png", Link, false),
+            ("images/a.png", Fifo, false),
+            ("../a.png", Regular, false),
+            ("/a.png", Regular, false),
+        ] {
+            let mut header = tar::Header::new_gnu();
+            header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
+            header.set_entry_type(kind);
+            header.set_link_name("/etc/passwd").unwrap();
+            header.set_size(0);
+            header.set_mode(0o644);
+            header.set_cksum();
+            let mut archive = tar::Builder::new(Vec::new());
+            archive.append(&header, std::io::empty()).unwrap();
+            let folder = tempfile::tempdir().unwrap();
+            let outcome = unpack_regular_files(&archive.into_inner().unwrap()[..], folder.path());
+            assert_eq!(outcome.is_ok(), is_accepted, "{name} {kind:?}: {outcome:?}");
+            assert_eq!(folder.path().join("images/a.png").exists(), is_accepted);
+        }
+    }
 
     /// Claim: the digests of all files that a call names are found, and nothing else.
     /// Method: bytes as a call has them, with a name that is cut off and digits that are no digest.

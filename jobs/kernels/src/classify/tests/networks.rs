@@ -239,6 +239,7 @@ fn results_classify_other_pictures() {
 
     let place = |path: &Path| path.display().to_string();
     let payload = encode(&PredictCall {
+        trust: evoring_jobs::job_file::Trust::Operator,
         model: place(&model),
         pictures: place(&pictures),
     });

@@ -14,6 +14,7 @@ use crate::gang::{Gang, check_equal, values_by_shard};
 use crate::kernel::{Exchange, GangKernel, Output, Task, Work};
 use crate::training::State;
 use evoring_jobs::calls::{decode, encode};
+use evoring_jobs::job_file::Trust;
 use evoring_jobs::kinds::explain::{
     Curves, EXPLAIN_SHARDS, ExplainCall, ExplainResult, Explained, MapKind, MapScores,
     PictureAnswer, Scores,
@@ -48,7 +49,17 @@ impl GangKernel for Explain {
     fn begin(&self, work: &Work<'_>, state: Option<State>) -> Result<Box<dyn Task>, KernelError> {
         let call: ExplainCall = work.call()?;
         let network = match &call.network {
-            Explained::Folder(folder) => Trained::open(Path::new(folder))?,
+            Explained::Folder(folder, trust) => {
+                let network = Trained::open(Path::new(folder), *trust)?;
+                // The dataset's path comes from the uploaded report, which the coordinator never saw.
+                let reads_worker_path =
+                    call.pictures.is_none() && !network.job.data.source.is_confined();
+                if reads_worker_path && *trust != Trust::Operator {
+                    let message = "the model's dataset is a path on the workers, which only operators may use; name a folder of images in the job, or ask an operator to submit it";
+                    return Err(KernelError::Unfit(message.to_owned()));
+                }
+                network
+            }
             Explained::Trained(job) => Trained::new((**job).clone(), work.input(0)?.0)?,
         };
         let pictures = match &call.pictures {

@@ -10,6 +10,7 @@ use crate::kernel::{GangKernel, Work};
 use crate::kinds::recorder::Recorder;
 use crate::training;
 use evoring_jobs::calls::{Classifier, TrainCall, decode, encode};
+use evoring_jobs::job_file::Trust;
 use evoring_jobs::kinds::explain::{
     EXPLAIN, ExplainCall, ExplainDriver, ExplainResult, Explained, MapKind, Scores,
 };
@@ -175,7 +176,7 @@ fn scripts_have_the_maps_of_input_gradients() {
     std::fs::write(model.join("report.json"), report.to_string()).unwrap();
     picture(&pictures.join("one.png"), 10, 10, [200, 90, 10]);
     let call = ExplainCall {
-        network: Explained::Folder(model.display().to_string()),
+        network: Explained::Folder(model.display().to_string(), Trust::Operator),
         pictures: Some(pictures.display().to_string()),
         images: 10,
         compared: 10,
@@ -194,4 +195,38 @@ fn scripts_have_the_maps_of_input_gradients() {
             MapKind::Gradient
         ]
     );
+}
+
+/// The coordinator cannot see into an uploaded model directory, so the kernels check what it refers to.
+#[test]
+fn uploaded_models_grant_submitters_no_scripts_or_worker_paths() {
+    use evoring_jobs::data::DataSource;
+    let folder = tempfile::tempdir().unwrap();
+    let (training, weights) = trained(folder.path());
+    let model = folder.path();
+    std::fs::copy(weights, model.join("model.safetensors")).unwrap();
+    std::fs::write(model.join("classes.json"), r#"["a","b","c","d"]"#).unwrap();
+    let error = |edit: &dyn Fn(&mut TrainCall)| {
+        let mut job = training.clone();
+        edit(&mut job);
+        let report = serde_json::json!({"result": {"format": "", "metrics": {}, "job": job}});
+        std::fs::write(model.join("report.json"), report.to_string()).unwrap();
+        let payload = encode(&ExplainCall {
+            network: Explained::Folder(model.display().to_string(), Trust::Submitter),
+            pictures: None,
+            images: 1,
+            compared: 1,
+            steps: 1,
+        });
+        let task = Explain.begin(&work(&payload, &[], &[], model), None);
+        task.err().map(|error| error.to_string())
+    };
+    assert_eq!(error(&|_| ()), None);
+    let script = error(&|job| job.network = Classifier::Script("net.pt".to_owned())).unwrap();
+    assert!(
+        script.contains("only operators may submit TorchScript"),
+        "{script}"
+    );
+    let path = error(&|job| job.data.source = DataSource::Folder("/home".to_owned())).unwrap();
+    assert!(path.contains("only operators may use"), "{path}");
 }

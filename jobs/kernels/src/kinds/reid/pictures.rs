@@ -12,6 +12,7 @@ use crate::data::picture::{decode, write_values};
 use evoring_jobs::kinds::reid::{Encoder, People};
 use evoring_protocol::Digest;
 use evoring_protocol::limits::JOB_FILE_BYTES;
+use evoring_protocol::named_files::stays_inside;
 use image::{Rgb, RgbImage};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -346,7 +347,11 @@ fn msmt17(folder: &Path) -> Result<[Vec<Named>; 3], KernelError> {
         let mut named = Vec::new();
         for line in text.lines().filter(|line| !line.trim().is_empty()) {
             let offset = line.as_ptr().addr() - text.as_ptr().addr();
-            let named_person = line.trim().rsplit_once(' ').and_then(|(name, id)| {
+            let entry = line.trim().rsplit_once(' ');
+            if entry.is_some_and(|(name, _)| !stays_inside(Path::new(name))) {
+                return Err(wrong(offset, "expected a relative path without `..`"));
+            }
+            let named_person = entry.and_then(|(name, id)| {
                 let file = name.rsplit('/').next()?;
                 let camera = file.split('_').nth(2)?.parse().ok()?;
                 // Here 0 is a person like all others.
@@ -441,6 +446,11 @@ mod tests {
                 .file(1)
                 .ends_with("mask_train_v2/0001/0001_004_14_0303noon_0025_1.jpg")
         );
+        for line in ["../../0_0_1_a.jpg 0\n", "/etc/0_0_1_a.jpg 0\n"] {
+            std::fs::write(root.join("msmt/list_val.txt"), line).unwrap();
+            let error = read("msmt").map(|_| ()).unwrap_err().to_string();
+            assert!(error.contains("a relative path without"), "{error}");
+        }
         std::fs::write(root.join("msmt/list_val.txt"), "0000 0\n").unwrap();
         let error = read("msmt").map(|_| ()).unwrap_err().to_string();
         assert!(

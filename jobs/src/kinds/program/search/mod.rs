@@ -11,7 +11,7 @@ use super::map::FIRST_FAILURES;
 use super::pieces::Pieces;
 use crate::calls::encode;
 use crate::driver::{Driver, DriverAction, DriverError, DriverEvent, UncheckedResult};
-use crate::job_file::Section;
+use crate::job_file::{InputKind, Section};
 use crate::kind::Kind;
 use crate::kinds::program::Item;
 use crate::random::{Purpose, Stream};
@@ -443,7 +443,11 @@ fn start(section: &mut Section<'_>, space: &Space, settings: &Settings) -> Optio
             crowding: 0.0,
         })
     };
-    let lines = field.value.as_str().unwrap_or_default().lines();
+    let text = field.value.as_str().unwrap_or_default();
+    if !text.starts_with('{') {
+        section.declare_input("warm_start", field, InputKind::Inline);
+    }
+    let lines = text.lines();
     let Some(members) = lines.map(member).collect::<Option<Vec<Member>>>() else {
         let expected = "a file with a genome of this job on each line, as in results.jsonl";
         section.wrong("warm_start", field, expected);
