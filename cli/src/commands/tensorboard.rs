@@ -7,8 +7,10 @@ use crate::client::{Client, LONG_TIMEOUT, unexpected};
 use crate::exit::{Exit, Failure};
 use crate::local::registry::now_ms;
 use crate::output::say;
+use crc32c::crc32c;
 use evoring_protocol::JobId;
 use evoring_protocol::client::{ClientReply, ClientRequest, JobView};
+use prost::Message;
 use std::collections::BTreeSet;
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::fs::File;
@@ -126,44 +128,59 @@ fn write(
     run.file.write_all(&bytes).map_err(failed)
 }
 
-/// The event that says which format follows, in protobuf (`tensorflow/core/util/event.proto`).
+/// The fields of `Event` in `tensorflow/core/util/event.proto` that are written here.
+#[derive(Message)]
+struct Event {
+    #[prost(double, tag = "1")]
+    wall_time: f64,
+    #[prost(uint64, tag = "2")]
+    step: u64,
+    #[prost(string, optional, tag = "3")]
+    file_version: Option<String>,
+    #[prost(message, optional, tag = "5")]
+    summary: Option<Summary>,
+}
+
+/// `Summary` in `tensorflow/core/framework/summary.proto`.
+#[derive(Message)]
+struct Summary {
+    #[prost(message, repeated, tag = "1")]
+    values: Vec<SummaryValue>,
+}
+
+/// `Summary.Value`, for scalars.
+#[derive(Message)]
+struct SummaryValue {
+    #[prost(string, tag = "1")]
+    tag: String,
+    /// Part of a `oneof`, so zero must be encoded too.
+    #[prost(float, optional, tag = "2")]
+    simple_value: Option<f32>,
+}
+
+/// Encodes the event that starts a file and declares its format version.
 fn first_event(wall_time: f64) -> Vec<u8> {
-    let mut event = vec![0x09];
-    event.extend(wall_time.to_le_bytes());
-    field(&mut event, 3, b"brain.Event:2");
-    event
+    let event = Event {
+        wall_time,
+        file_version: Some("brain.Event:2".to_owned()),
+        ..Event::default()
+    };
+    event.encode_to_vec()
 }
 
 /// An event with one value.
 fn scalar(wall_time: f64, step: u64, tag: &str, value: f32) -> Vec<u8> {
-    let mut inner = Vec::new();
-    field(&mut inner, 1, tag.as_bytes());
-    inner.push(0x15);
-    inner.extend(value.to_le_bytes());
-    let mut summary = Vec::new();
-    field(&mut summary, 1, &inner);
-    let mut event = vec![0x09];
-    event.extend(wall_time.to_le_bytes());
-    event.push(0x10);
-    number(&mut event, step);
-    field(&mut event, 5, &summary);
-    event
-}
-
-/// Appends a field of bytes.
-fn field(to: &mut Vec<u8>, tag: u8, bytes: &[u8]) {
-    to.push(tag << 3 | 2);
-    number(to, bytes.len() as u64);
-    to.extend(bytes);
-}
-
-/// Appends a number of variable length.
-fn number(to: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        to.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    to.push(value as u8);
+    let values = vec![SummaryValue {
+        tag: tag.to_owned(),
+        simple_value: Some(value),
+    }];
+    let event = Event {
+        wall_time,
+        step,
+        file_version: None,
+        summary: Some(Summary { values }),
+    };
+    event.encode_to_vec()
 }
 
 /// An event with its length and check sums, as TFRecord files have them.
@@ -175,15 +192,6 @@ fn record(event: &[u8]) -> Vec<u8> {
     record.extend(event);
     record.extend(masked(event).to_le_bytes());
     record
-}
-
-/// Castagnoli's check sum (RFC 3720, appendix B.4).
-fn crc32c(bytes: &[u8]) -> u32 {
-    !bytes.iter().fold(!0u32, |crc, byte| {
-        (0..8).fold(crc ^ u32::from(*byte), |crc, _| {
-            (crc >> 1) ^ (0x82f6_3b78 * (crc & 1))
-        })
-    })
 }
 
 #[cfg(test)]

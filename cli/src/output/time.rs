@@ -1,31 +1,15 @@
 //! Times and durations for people; all in UTC.
 
-/// Calendar fields of a moment, milliseconds since 1970 (Howard Hinnant's `civil_from_days`).
-fn civil(ms: u64) -> (u64, u64, u64, u64, u64, u64, u64) {
-    let (days, in_day) = (ms / 86_400_000, ms % 86_400_000);
-    let shifted = days + 719_468;
-    let era = shifted / 146_097;
-    let day_of_era = shifted % 146_097;
-    let year_of_era =
-        (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted_month = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * shifted_month + 2) / 5 + 1;
-    let month = if shifted_month < 10 {
-        shifted_month + 3
-    } else {
-        shifted_month - 9
-    };
-    let year = era * 400 + year_of_era + u64::from(month <= 2);
-    (
-        year,
-        month,
-        day,
-        in_day / 3_600_000,
-        in_day / 60_000 % 60,
-        in_day / 1_000 % 60,
-        in_day % 1_000,
-    )
+use time::{Duration, UtcDateTime};
+
+/// Splits a Unix time in milliseconds into year, month, day, hour, minute, second and millisecond.
+/// Saturates at the end of the year 9999.
+fn civil(ms: u64) -> (i32, u8, u8, u8, u8, u8, u16) {
+    let since_epoch = Duration::milliseconds(i64::try_from(ms).unwrap_or(i64::MAX));
+    let time = UtcDateTime::UNIX_EPOCH.saturating_add(since_epoch);
+    let (year, month, day) = time.to_calendar_date();
+    let (hour, minute, second, milli) = time.as_hms_milli();
+    (year, month.into(), day, hour, minute, second, milli)
 }
 
 /// `2026-11-23T21:24:33.120Z`.
@@ -68,6 +52,7 @@ mod tests {
         assert_eq!(rfc3339(951_782_400_000), "2000-02-29T00:00:00.000Z");
         assert_eq!(rfc3339(1_709_251_199_999), "2024-02-29T23:59:59.999Z");
         assert_eq!(rfc3339(4_107_542_400_000), "2100-03-01T00:00:00.000Z");
+        assert_eq!(rfc3339(u64::MAX), "9999-12-31T23:59:59.999Z");
         assert_eq!(compact(1_795_555_555_000), "20261124-212555");
     }
 

@@ -135,7 +135,7 @@ pub const TARGETS: &[Target] = &[
         48 << 20,
         8_000,
     ),
-    strict("npy", npy, SMALL, 6_000),
+    strict("npy", npy, 256 << 10, 6_000),
     loose("npz", npz, PER_PACKED_BYTE, 256 << 10, 8_000),
     loose("idx", idx, PER_PACKED_BYTE, 256 << 10, 8_000),
     // A small picture may be as empty as it likes.

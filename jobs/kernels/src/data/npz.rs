@@ -31,7 +31,7 @@ pub fn load(path: &Path, spec: &DataSpec, side: Side) -> Result<Images, KernelEr
         Side::Train => ("x_train.npy", "y_train.npy"),
         Side::Test => ("x_test.npy", "y_test.npy"),
     };
-    let mut archive = Archive::open(path)?;
+    let archive = Archive::open(path)?;
     let (bytes, place) = archive.read(x, MAX_PIXEL_BYTES + HEADER_BYTES)?;
     let array = parse(path, x, &bytes, place)?;
     let fail = |message: String| KernelError::corrupt(path, place, format!("{x}: {message}"));

@@ -434,7 +434,7 @@ fn broken_npz_files_are_refused() {
         .unwrap();
     wrong[at] = 8;
     assert!(
-        message(&wrong).contains("has checksum"),
+        message(&wrong).contains("Invalid checksum"),
         "{}",
         message(&wrong)
     );

@@ -377,7 +377,7 @@ impl Explaining {
             };
             let picture = png(&seen.over(Some(&found.map)))?;
             members.push((format!("{}.map.png", answer.file), picture));
-            let numbers = npy::write_floats(&shape[1..], &found.map);
+            let numbers = npy::write_floats(&shape[1..], &found.map)?;
             members.push((format!("{}.npy", answer.file), numbers));
             if self.shown.contains(&place) {
                 let maps = found

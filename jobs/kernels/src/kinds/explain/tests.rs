@@ -123,7 +123,7 @@ fn maps_follow_what_the_network_looks_at() {
     let [learned, gradient] = [learned, of(MapKind::Gradient)].map(|map| map.curves.faithfulness());
     assert!(learned > gradient, "{learned} {gradient}");
 
-    let mut archive = Archive::open(&scratch.join("maps.zip")).unwrap();
+    let archive = Archive::open(&scratch.join("maps.zip")).unwrap();
     let (bytes, _) = archive.read("00000.npy", 1 << 20).unwrap();
     assert_eq!(Array::parse(&bytes).unwrap().shape, [24, 24]);
 
