@@ -31,7 +31,7 @@ help:
 	@echo 'make verify       what CI runs: format, lints, docs, licences, dependency rules, simulations, injected bugs, tests'
 	@echo 'make images       images of a coordinator and of a worker, from programs built here'
 	@echo 'make wheel        one Python package with all programs, for pip and uv'
-	@echo 'make test-compose a cluster by compose.yaml, its dashboards and alerts (part of make verify)'
+	@echo 'make test-compose a cluster by docker-compose.yml, its dashboards and alerts (part of make verify)'
 	@echo 'make setup        only fetch what building needs (into $(CACHE))'
 	@echo 'make weights      also fetch weights trained on ImageNet (MobileNetV2, 14 MB)'
 	@echo 'make simulate     simulated groups under faults: SEEDS=10000 START=1 MINUTES=10'
@@ -80,7 +80,7 @@ test-compose:
 	@$(GATE) "dashboards" $(CACHE)/python/bin/python ops/deploy/dashboards.py check
 	@test ! -x "$$(command -v kubectl)" || $(GATE) "Kubernetes' files" sh -ec \
 	  'mkdir -p $(TARGET); kubectl kustomize ops/deploy/kubernetes > $(TARGET)/kubernetes.yaml; $(CACHE)/python/bin/kubernetes-validate --strict --quiet $(TARGET)/kubernetes.yaml'
-	@$(GATE) "compose.yaml" ops/deploy/test_compose.py $(PROMETHEUS)/prometheus
+	@$(GATE) "docker-compose.yml" ops/deploy/test_compose.py $(PROMETHEUS)/prometheus
 
 # One build for seeds and for injected bugs: unless one is asked for, none is injected. They are behind a
 # flag of the compiler that no other build has, hence the target folder of its own.

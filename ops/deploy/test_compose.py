@@ -118,7 +118,7 @@ def images(prometheus):
 
 
 class Stack:
-    """The services of compose.yaml, but for Grafana. `folder` is for what this machine keeps of it."""
+    """The services of docker-compose.yml, but for Grafana. `folder` is for what this machine keeps of it."""
 
     def __init__(self, folder):
         self.folder = folder
@@ -224,7 +224,7 @@ def stack():
         volume = {"driver": "local", "driver_opts": {"type": "none", "o": "bind", "device": str(disk)}}
         small = folder / "small-disk.json"
         small.write_text(json.dumps({"version": "3.9", "volumes": {SMALL: volume}}))
-        ENVIRONMENT["COMPOSE_FILE"] = f"{ROOT / 'compose.yaml'}:{small}"
+        ENVIRONMENT["COMPOSE_FILE"] = f"{ROOT / 'docker-compose.yml'}:{small}"
         cluster = Stack(folder)
         try:
             cluster.do("down", "-v")
@@ -371,15 +371,15 @@ def stays_quiet(cluster, seconds):
 
 def main():
     if subprocess.run(["docker", "info"], capture_output=True).returncode != 0:
-        print("not run: a cluster by compose.yaml (no Docker engine answers)")
+        print("not run: a cluster by docker-compose.yml (no Docker engine answers)")
         return
     prometheus = pathlib.Path(sys.argv[1])
     if not prometheus.is_file():
-        print(f"not run: a cluster by compose.yaml ({prometheus} is not there: ops/setup/setup.sh --deploy)")
+        print(f"not run: a cluster by docker-compose.yml ({prometheus} is not there: ops/setup/setup.sh --deploy)")
         return
     images(prometheus)
     if subprocess.run(["docker", "run", "--rm", BASE, "true"], capture_output=True).returncode != 0:
-        print("not run: a cluster by compose.yaml (the Docker engine here cannot run a container)")
+        print("not run: a cluster by docker-compose.yml (the Docker engine here cannot run a container)")
         return
     run("ops/deploy/images/programs.sh", "dev", stdout=subprocess.DEVNULL)
     with stack() as cluster:

@@ -7,7 +7,7 @@
 #   ops/setup/setup.sh --pytorch    also installs PyTorch, where it is a Debian package (for `make verify`)
 #   ops/setup/setup.sh --python     also makes an environment with the Python package and the libraries that it
 #                                   is tested with (for `make verify`)
-#   ops/setup/setup.sh --deploy     also gets what the test of compose.yaml needs, on Debian (for `make verify`)
+#   ops/setup/setup.sh --deploy     also gets what the test of docker-compose.yml needs, on Debian (for `make verify`)
 #
 # Safe to run again (does nothing), twice at once (one waits), and to interrupt
 # (everything is built beside its place, checked, and renamed into it).
@@ -194,7 +194,7 @@ if [ "$want_python" = yes ]; then
     fi
 fi
 
-# --- Prometheus, and what makes, looks at and describes containers, for the test of compose.yaml ---
+# --- Prometheus, and what makes, looks at and describes containers, for the test of docker-compose.yml ---
 
 if [ "$want_deploy" = yes ]; then
     if have apt-get && can_install; then
@@ -218,7 +218,7 @@ if [ "$want_deploy" = yes ]; then
             rm -rf "$cache/tmp"
         fi
     else
-        say "no apt-get, or not root: the test of compose.yaml will not run"
+        say "no apt-get, or not root: the test of docker-compose.yml will not run"
     fi
 fi
 
