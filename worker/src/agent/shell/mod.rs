@@ -13,4 +13,5 @@ mod links;
 pub mod metrics;
 pub mod run;
 pub mod session;
+mod spans;
 mod usage;

@@ -10,6 +10,7 @@ use super::handed::{HandedFile, HandedFiles};
 use super::links::Links;
 use super::metrics::Metrics;
 use super::session::{self, Addressed};
+use super::spans::Spans;
 use super::usage::Usage;
 use crate::agent::core::Core;
 use crate::agent::work::{Action, Counter, Event, Profile, Purpose, Work};
@@ -27,6 +28,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, watch};
+use tracing::Instrument as _;
 
 /// How often the core sees the time.
 const TICK: Duration = Duration::from_millis(50);
@@ -185,6 +187,7 @@ pub async fn run(settings: Settings, stop: impl Future<Output = ()>) -> anyhow::
         cache,
         handed,
         pins: Pins::default(),
+        spans: Spans::default(),
         usage,
         shown: Instant::now(),
         begin: Instant::now(),
@@ -213,6 +216,7 @@ struct Agent {
     cache: Cache,
     handed: HandedFiles,
     pins: Pins,
+    spans: Spans,
     usage: Usage,
     /// When the metrics were last brought up to date.
     shown: Instant,
@@ -246,6 +250,8 @@ impl Agent {
             let is_tick = event == Event::Tick;
             let mut events = VecDeque::from([event]);
             while let Some(event) = events.pop_front() {
+                let span = self.spans.of(&event, |task| self.core.has_task(task));
+                let _entered = span.enter();
                 for action in self.core.handle(event, self.begin.elapsed()) {
                     events.extend(self.act(action)?);
                 }
@@ -353,7 +359,9 @@ impl Agent {
     }
 
     /// Fetches inputs and checkpoint beside the event loop, then hands the work over.
-    fn prepare(&self, slot: SlotIndex, process: u32, task: u64, work: Work) {
+    fn prepare(&mut self, slot: SlotIndex, process: u32, task: u64, work: Work) {
+        let span = self.spans.start(slot, task, &work);
+        tracing::debug!(parent: &span, task, "task started");
         let (blobs, events, pins) = (
             self.blobs.as_ref().map(|(_, blobs)| Arc::clone(blobs)),
             self.events.clone(),
@@ -365,7 +373,7 @@ impl Agent {
             self.links.know(&roster.secret, hosts);
         }
         let (links, files) = (self.links.name(), self.files.clone());
-        tokio::spawn(async move {
+        let prepare = async move {
             let event = match fetch_and_build(blobs.as_deref(), &files, task, work, links).await {
                 Ok((command, inputs)) => {
                     let mut pins = pins.lock().unwrap_or_else(PoisonError::into_inner);
@@ -376,10 +384,14 @@ impl Agent {
                         command: Box::new(command),
                     }
                 }
-                Err(error) => Event::NotPrepared { task, error },
+                Err(error) => {
+                    tracing::warn!(error = %error.message, "failed to fetch the task's inputs");
+                    Event::NotPrepared { task, error }
+                }
             };
             let _ = events.send(event).await;
-        });
+        };
+        tokio::spawn(prepare.instrument(span));
     }
 
     fn store(&mut self, purpose: Purpose, files: &[PathBuf]) {

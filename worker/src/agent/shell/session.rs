@@ -9,6 +9,7 @@ use evoring_protocol::worker::{CONNECT_MS, RECONNECT_MS, WorkerCommand, WorkerRe
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot, watch};
+use tracing::Instrument as _;
 
 /// Pause before the second attempt.
 const FIRST_WAIT: Duration = Duration::from_millis(50);
@@ -65,12 +66,15 @@ pub async fn keep_connected(
                 if events.send(Event::Connected { session }).await.is_err() {
                     return;
                 }
+                let at = connection.remote_address();
+                let span =
+                    tracing::info_span!(parent: None, "session", id = session, coordinator = %at);
+                tracing::debug!(parent: &span, "connected");
                 let end = tokio::select! {
                     biased;
-                    end = talk(&connection, session, &mut reports, &events, &cluster, speaks) => end,
+                    end = talk(&connection, session, &mut reports, &events, &cluster, speaks).instrument(span.clone()) => end,
                     () = moved(&addresses, &found, connection.remote_address(), spoke) => End::Lost("the coordinator announced itself anew".to_owned()),
                 };
-                let at = connection.remote_address();
                 connection.close("the session ended");
                 if events.send(Event::Disconnected).await.is_err() {
                     return;
@@ -90,7 +94,7 @@ pub async fn keep_connected(
                     }
                     End::Lost(_) => Vec::new(),
                 };
-                tell(&end.to_string(), &mut last_failure);
+                span.in_scope(|| tell(&end.to_string(), &mut last_failure));
                 if search.elsewhere(at, hinted, addresses.len()) {
                     continue;
                 }
