@@ -604,7 +604,7 @@ async fn what_metrics_say_of_raft() {
             let is_current = metrics.value("applied_index") >= view.commit as f64
                 && metrics.value("raft_term") == view.term as f64
                 && metrics.value("is_leader") == f64::from(u8::from(leads(at)))
-                && metrics.value("log_bytes") == log.len() as f64;
+                && metrics.value("log_size_bytes") == log.len() as f64;
             if is_current {
                 break metrics;
             }
@@ -613,16 +613,17 @@ async fn what_metrics_say_of_raft() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         };
         let term = if leads(at) { view.term as f64 } else { 0.0 };
-        assert_eq!(metrics.value("term"), term);
+        assert_eq!(metrics.value("leader_term"), term);
         assert!(metrics.value("leader_changes_total") >= 2.0);
         assert_eq!(metrics.value("peer_messages_rejected_total"), 0.0);
-        assert!(metrics.value("log_bytes") > 0.0);
-        let writes = metrics.count("log_write_seconds") + metrics.count("snapshot_write_seconds");
-        let syncs = metrics.count("log_sync_seconds");
+        assert!(metrics.value("log_size_bytes") > 0.0);
+        let writes = metrics.count("log_write_duration_seconds")
+            + metrics.count("snapshot_write_duration_seconds");
+        let syncs = metrics.count("log_fsync_duration_seconds");
         assert!(syncs >= writes, "{syncs} syncs of {writes} writes");
-        commits += metrics.value("commit_seconds_count");
+        commits += metrics.value("commit_duration_seconds_count");
         if leads(at) || at == before {
-            metrics.count("commit_seconds");
+            metrics.count("commit_duration_seconds");
         }
         let documented = documented();
         for (name, kind) in &metrics.kinds {

@@ -67,7 +67,7 @@ async fn a_whole_job() {
         cluster
             .get("/metrics", &host)
             .1
-            .contains("evoring_coordinator_items_granted_total")
+            .contains("evoring_coordinator_items_dispatched_total")
     );
     assert!(cluster.stop().success());
 }

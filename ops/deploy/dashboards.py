@@ -25,9 +25,9 @@ def panel(title, description, unit, *queries, kind="timeseries", needs=None):
     return {"title": title, "description": description, "unit": unit, "queries": queries, "kind": kind, "needs": needs}
 
 
-def progress(values, legend="{{id}} {{title}}: {{value}}"):
+def progress(values, legend="{{job_id}} {{stage}}: {{metric}}"):
     """What jobs tell under these names (a regular expression)."""
-    query = f'max by (id, title, value) (evoring_coordinator_job_progress{{{C}, id=~"$id", value=~"{values}"}})'
+    query = f'max by (job_id, stage, metric) (evoring_coordinator_job_progress{{{C}, job_id=~"$id", metric=~"{values}"}})'
     return query, legend
 
 
@@ -50,67 +50,67 @@ def rate(name, by="instance", legend="{{instance}}"):
 
 DASHBOARDS = {
     "cluster": ("Evoring: cluster", False, [
-        panel("Leader", "The coordinator that decides. None for more than a few seconds: alert EvoringNoLeader.", "short", (f"{LEADER} == 1", "{{instance}}"), kind="name"),
-        panel("Coordinators and workers", "Processes that answer Prometheus.", "short", (f"sum(up{{{C}}})", "coordinators"), (f"sum(up{{{W}}})", "workers"), kind="stat"),
-        panel("Oldest job waits for", "Why the oldest job without slots has none; empty if no job waits. `evoring explain JOB` says it in full.", "short", (f"max by (reason) (evoring_coordinator_oldest_job_waits{{{C}}}) == 1", "{{reason}}"), kind="name"),
-        panel("Jobs", "Jobs that the cluster knows, by state.", "short", (f"max by (state) (evoring_coordinator_jobs{{{C}}})", "{{state}}")),
-        panel("Ended jobs", "How jobs ended in the time that is shown.", "short", (f"max by (how) (increase(evoring_coordinator_jobs_ended_total{{{C}}}[$__range]))", "{{how}}"), kind="stat"),
-        panel("Slots by use", "Slots of connected workers: with items of a map (lease), a rank of a training, or nothing.", "short", (f"sum by (state) (evoring_coordinator_slots{{{C}}})", "{{state}}"), kind="stacked"),
-        panel("Slots by owner", "Slots that compute for each owner of jobs; `evoring quota` says how many are whose.", "short", (f"sum by (owner) (evoring_coordinator_owner_slots{{{C}}})", "{{owner}}"), kind="stacked"),
-        panel("Evaluations", "Items of maps and searches that gave a result, by worker.", "ops", rate("evoring_worker_items_total")),
-        panel("Tried again", "Attempts that failed or were lost, and were made again.", "ops", (f"max(rate(evoring_coordinator_items_retried_total{{{C}}}[$__rate_interval]))", "items"), (f"max(rate(evoring_coordinator_rosters_broken_total{{{C}}}[$__rate_interval]))", "groups of ranks")),
-        panel("Certificates end in", "Time until a worker's certificate ends. It renews it after half its life, 15 days.", "s", (f"evoring_worker_certificate_ends_seconds{{{W}}} - time()", "{{instance}}")),
-        panel("Builds", "How many processes run each build.", "short", (f"count by (version) (evoring_coordinator_build{{{C}}} or evoring_worker_build{{{W}}})", "{{version}}"), kind="stat"),
+        panel("Leader", "The current Raft leader. EvoringNoLeader fires if there is none.", "short", (f"{LEADER} == 1", "{{instance}}"), kind="name"),
+        panel("Coordinators and workers", "Processes that Prometheus can scrape.", "short", (f"sum(up{{{C}}})", "coordinators"), (f"sum(up{{{W}}})", "workers"), kind="stat"),
+        panel("Pending reason", "Why the oldest pending job has no slots; empty if no job is pending. See `evoring explain JOB` for details.", "short", (f"max by (reason) (evoring_coordinator_oldest_pending_job_reason{{{C}}}) == 1", "{{reason}}"), kind="name"),
+        panel("Jobs", "Jobs by state.", "short", (f"max by (state) (evoring_coordinator_jobs{{{C}}})", "{{state}}")),
+        panel("Completed jobs", "Jobs that completed in the selected time range, by status.", "short", (f"max by (status) (increase(evoring_coordinator_jobs_completed_total{{{C}}}[$__range]))", "{{status}}"), kind="stat"),
+        panel("Slots by state", "Slots of connected workers that run map items, run a rank, or are idle.", "short", (f"sum by (state) (evoring_coordinator_slots{{{C}}})", "{{state}}"), kind="stacked"),
+        panel("Slots by owner", "Slots in use by each job owner. `evoring quota` shows their quotas.", "short", (f"sum by (owner) (evoring_coordinator_owner_slots{{{C}}})", "{{owner}}"), kind="stacked"),
+        panel("Evaluation throughput", "Successful items of maps and searches per second.", "ops", rate("evoring_worker_items_succeeded_total")),
+        panel("Retries", "Item retries and gang interruptions per second.", "ops", (f"max(rate(evoring_coordinator_item_retries_total{{{C}}}[$__rate_interval]))", "items"), (f"max(rate(evoring_coordinator_gang_interruptions_total{{{C}}}[$__rate_interval]))", "gangs")),
+        panel("Certificate expiration", "Time until each worker's certificate expires. Workers renew it when 15 days are left.", "s", (f"evoring_worker_certificate_expiration_timestamp_seconds{{{W}}} - time()", "{{instance}}")),
+        panel("Builds", "Number of processes by build version.", "short", (f"count by (version) (evoring_coordinator_build_info{{{C}}} or evoring_worker_build_info{{{W}}})", "{{version}}"), kind="stat"),
     ]),
     "coordinators": ("Evoring: coordinators", False, [
-        panel("Takes no new jobs", "1 while a coordinator only reads, as its disk is full or has failed.", "short", coordinator("is_read_only")),
-        panel("Changes of leader", "Elections in the last hour. A few after restarts are usual.", "short", (f"max(increase(evoring_coordinator_leader_changes_total{{{C}}}[1h]))", "changes"), kind="stat"),
-        panel("Rejected messages", "Messages of other coordinators that were not taken: another build, or another cluster.", "ops", rate("evoring_coordinator_peer_messages_rejected_total")),
-        panel("Commit, 99th percentile", "From a decision until a majority has it on disk. Users wait for it.", "s", (quantile("commit_seconds"), "{{instance}}")),
-        panel("Behind the leader", "Entries of the log that a coordinator has not applied yet.", "short", (f"scalar(max(evoring_coordinator_applied_index{{{C}}})) - evoring_coordinator_applied_index{{{C}}}", "{{instance}}")),
-        panel("Log writes, 99th percentile", "One durable write of the log, and each sync of its file. Above 0.2 s the disk is too slow.", "s", (quantile("log_write_seconds"), "{{instance}} write"), (quantile("log_sync_seconds"), "{{instance}} sync")),
-        panel("Log size", "Size of the log's file.", "bytes", coordinator("log_bytes")),
-        panel("Free disk", "What the log's file system has left.", "bytes", coordinator("free_bytes")),
-        panel("Memory", "Memory of each coordinator.", "bytes", (f"process_resident_memory_bytes{{{C}}}", "{{instance}}")),
-        panel("Processor", "Cores that each coordinator uses.", "short", (f"sum by (instance) (rate(process_cpu_seconds_total{{{C}}}[$__rate_interval]))", "{{instance}}")),
+        panel("Read-only", "1 while a coordinator rejects new jobs because its disk is full or has failed.", "short", coordinator("is_read_only")),
+        panel("Leader changes", "Leader changes in the last hour. A few are normal after restarts.", "short", (f"max(increase(evoring_coordinator_leader_changes_total{{{C}}}[1h]))", "changes"), kind="stat"),
+        panel("Rejected messages", "Rejected peer messages, usually from an incompatible build or another cluster.", "ops", rate("evoring_coordinator_peer_messages_rejected_total")),
+        panel("Commit latency (p99)", "Time from proposing a log entry until a quorum has persisted it and the leader has applied it.", "s", (quantile("commit_duration_seconds"), "{{instance}}")),
+        panel("Replication lag", "Log entries that a coordinator has not applied yet.", "short", (f"scalar(max(evoring_coordinator_applied_index{{{C}}})) - evoring_coordinator_applied_index{{{C}}}", "{{instance}}")),
+        panel("Log write latency (p99)", "Latency of a log transaction and of each fsync. Above 0.2 s the disk is too slow.", "s", (quantile("log_write_duration_seconds"), "{{instance}} write"), (quantile("log_fsync_duration_seconds"), "{{instance}} fsync")),
+        panel("Log size", "Size of the Raft log file.", "bytes", coordinator("log_size_bytes")),
+        panel("Available disk space", "Space available on the file system of the Raft log.", "bytes", coordinator("disk_available_bytes")),
+        panel("Memory", "Resident memory of each coordinator.", "bytes", (f"process_resident_memory_bytes{{{C}}}", "{{instance}}")),
+        panel("CPU usage", "CPU cores used by each coordinator.", "short", (f"sum by (instance) (rate(process_cpu_seconds_total{{{C}}}[$__rate_interval]))", "{{instance}}")),
     ]),
     "workers": ("Evoring: workers", False, [
-        panel("Busy slots", "Slots that compute, of those that a worker has.", "percentunit", (f"evoring_worker_slots_busy{{{W}}} / evoring_worker_slots{{{W}}}", "{{instance}}")),
-        panel("Slots not ready", "Slots whose executor is not there: it starts, or dies again and again.", "short", (f"evoring_worker_slots{{{W}}} - evoring_worker_slots_ready{{{W}}}", "{{instance}}")),
-        panel("Connected", "1 while a worker has a session with the leader. Without one it computes on, and delivers later.", "short", worker("connected")),
-        panel("Reports that wait", "What the leader has not confirmed yet; grows while nobody leads.", "short", worker("unacknowledged_reports")),
-        panel("Time of an item", "Mean time of a slot for an item of a map or search.", "s", (f"sum by (instance) (rate(evoring_worker_busy_seconds_total{{{W}, work=\"items\"}}[$__rate_interval])) / sum by (instance) (rate(evoring_worker_items_total{{{W}}}[$__rate_interval]))", "{{instance}}")),
-        panel("Failures", "Items and ranks that ended without a result.", "ops", (f"sum by (instance) (rate(evoring_worker_items_failed_total{{{W}}}[$__rate_interval]))", "{{instance}} items"), (f"sum by (instance) (rate(evoring_worker_ranks_failed_total{{{W}}}[$__rate_interval]))", "{{instance}} ranks")),
-        panel("Deaths of executors", "Processes that ended, for whatever reason: `evoring logs JOB` has their last lines.", "short", (f"sum by (instance) (increase(evoring_worker_executor_deaths_total{{{W}}}[$__rate_interval]))", "{{instance}}")),
-        panel("Memory of executors", "Memory of the process behind each slot.", "bytes", (f"evoring_worker_executor_memory_bytes{{{W}}}", "{{instance}} slot {{slot}}"), kind="stacked"),
-        panel("Processor of executors", "Cores that the process behind each slot uses.", "short", rate("evoring_worker_executor_cpu_seconds_total", "instance, slot", "{{instance}} slot {{slot}}"), kind="stacked"),
-        panel("GPU use", "Part of the time in which a GPU computed.", "percentunit", (f"evoring_worker_gpu_busy_ratio{{{W}}}", "{{instance}} GPU {{gpu}}"), needs="a GPU"),
-        panel("GPU memory", "Memory of a GPU that is in use.", "bytes", (f"evoring_worker_gpu_memory_bytes{{{W}}}", "{{instance}} GPU {{gpu}}"), needs="a GPU"),
+        panel("Slot utilization", "Fraction of slots that are busy.", "percentunit", (f"evoring_worker_slots_busy{{{W}}} / evoring_worker_slots{{{W}}}", "{{instance}}")),
+        panel("Slots not ready", "Slots whose executor is starting or crash-looping.", "short", (f"evoring_worker_slots{{{W}}} - evoring_worker_slots_ready{{{W}}}", "{{instance}}")),
+        panel("Connected", "1 while a worker is connected to the leader. A disconnected worker keeps running and reports its results later.", "short", worker("connected")),
+        panel("Unacknowledged reports", "Reports that the leader has not acknowledged. Grows while there is no leader.", "short", worker("unacknowledged_reports")),
+        panel("Item duration", "Mean slot time per item of a map or search.", "s", (f"sum by (instance) (rate(evoring_worker_busy_seconds_total{{{W}, work=\"items\"}}[$__rate_interval])) / sum by (instance) (rate(evoring_worker_items_succeeded_total{{{W}}}[$__rate_interval]))", "{{instance}}")),
+        panel("Failures", "Failed items and ranks per second.", "ops", (f"sum by (instance) (rate(evoring_worker_items_failed_total{{{W}}}[$__rate_interval]))", "{{instance}} items"), (f"sum by (instance) (rate(evoring_worker_ranks_failed_total{{{W}}}[$__rate_interval]))", "{{instance}} ranks")),
+        panel("Executor exits", "Executor processes that exited, for any reason. `evoring logs JOB` shows their last output.", "short", (f"sum by (instance) (increase(evoring_worker_executor_exits_total{{{W}}}[$__rate_interval]))", "{{instance}}")),
+        panel("Executor memory", "Resident memory of each slot's executor.", "bytes", (f"evoring_worker_executor_resident_memory_bytes{{{W}}}", "{{instance}} slot {{slot}}"), kind="stacked"),
+        panel("Executor CPU usage", "CPU cores used by each slot's executor.", "short", rate("evoring_worker_executor_cpu_seconds_total", "instance, slot", "{{instance}} slot {{slot}}"), kind="stacked"),
+        panel("GPU utilization", "Fraction of time in which the GPU was busy.", "percentunit", (f"evoring_worker_gpu_utilization_ratio{{{W}}}", "{{instance}} GPU {{gpu}}"), needs="a GPU"),
+        panel("GPU memory", "GPU memory in use.", "bytes", (f"evoring_worker_gpu_memory_used_bytes{{{W}}}", "{{instance}} GPU {{gpu}}"), needs="a GPU"),
     ]),
     "training": ("Evoring: training", True, [
         panel("Loss", "Mean loss since the last report.", "short", progress("loss")),
-        panel("Accuracy", "Part of the test images that are recognised, where a training measures it on the way.", "percent", progress("accuracy")),
-        panel("Images per second", "All ranks together see as many times this as there are.", "short", progress("images/s")),
-        panel("Time in exchanges", "Part of the time in which a rank exchanges gradients with others or waits for them; it computes in the rest. Data are in memory before the first step.", "percent", progress("exchanging %")),
-        panel("Steps", "Steps done, and how many there are.", "short", progress("done|total")),
-        panel("Groups of ranks", "Started, and ended early: a rank was lost, or more slots were free.", "short", (f"max(increase(evoring_coordinator_rosters_committed_total{{{C}}}[$__rate_interval]))", "started"), (f"max(increase(evoring_coordinator_rosters_broken_total{{{C}}}[$__rate_interval]))", "ended early")),
-        panel("Checkpoints", "Durable checkpoints.", "short", (f"max(increase(evoring_coordinator_checkpoints_total{{{C}}}[$__rate_interval]))", "checkpoints")),
-        panel("Results", "Numbers of jobs that ended in the last ten minutes.", "short", (f'max by (id, value) (evoring_coordinator_job_progress{{{C}, id=~"$id", title="result"}})', "{{id}} {{value}}"), kind="stat"),
+        panel("Accuracy", "Test accuracy, for jobs that evaluate during training.", "percent", progress("accuracy")),
+        panel("Throughput", "Images per second and rank. Multiply by the world size for the total.", "short", progress("images/s")),
+        panel("Communication time", "Fraction of time that a rank spends in all-reduce, including waiting for other ranks.", "percent", progress("exchanging %")),
+        panel("Steps", "Completed and total steps.", "short", progress("done|total")),
+        panel("Gang starts", "Gangs started, and gangs interrupted by a lost rank or resizing.", "short", (f"max(increase(evoring_coordinator_gang_starts_total{{{C}}}[$__rate_interval]))", "started"), (f"max(increase(evoring_coordinator_gang_interruptions_total{{{C}}}[$__rate_interval]))", "interrupted")),
+        panel("Checkpoints", "Committed checkpoints.", "short", (f"max(increase(evoring_coordinator_checkpoints_total{{{C}}}[$__rate_interval]))", "checkpoints")),
+        panel("Results", "Final metrics of jobs that finished in the last ten minutes.", "short", (f'max by (job_id, metric) (evoring_coordinator_job_progress{{{C}, job_id=~"$id", stage="result"}})', "{{job_id}} {{metric}}"), kind="stat"),
     ]),
     "evolution": ("Evoring: evolution", True, [
-        panel("Best and mean", "Fitness, or the first goal, of the population.", "short", progress("best|mean|best fitness|mean fitness")),
-        panel("Diversity", "How different the genomes of the population are: 0 = all equal, 1 = as different as they can be.", "short", progress("diversity")),
-        panel("Hypervolume", "For pruning: what the population dominates in size and errors together, from 0 to 1; more is better.", "short", progress("hypervolume")),
-        panel("Evaluations", "Items that gave a result, on all workers.", "ops", (f"sum(rate(evoring_worker_items_total{{{W}}}[$__rate_interval]))", "evaluations")),
-        panel("Where results came from", "Computed, known from the cache of results, or run again after a loss.", "short", progress("computed|from the cache|run again", "{{id}} {{value}}")),
-        panel("Busy slots", "Part of all slots that computes items.", "percentunit", (f'sum(evoring_coordinator_slots{{{C}, state="lease"}}) / sum(evoring_coordinator_slots{{{C}}})', "busy")),
+        panel("Fitness", "Best and mean fitness (or first objective) of the population.", "short", progress("best|mean|best fitness|mean fitness")),
+        panel("Diversity", "Genome diversity of the population, from 0 (identical) to 1 (maximally different).", "short", progress("diversity")),
+        panel("Hypervolume", "Pruning: hypervolume of the Pareto front of size and error, from 0 to 1. Higher is better.", "short", progress("hypervolume")),
+        panel("Evaluation throughput", "Successful items of maps and searches per second.", "ops", (f"sum(rate(evoring_worker_items_succeeded_total{{{W}}}[$__rate_interval]))", "evaluations")),
+        panel("Cache hits and retries", "Evaluations that were computed, served from the fitness cache, or retried.", "short", progress("computed|cache hits|retries", "{{job_id}} {{metric}}")),
+        panel("Slot utilization", "Fraction of slots that are busy.", "percentunit", (f'sum(evoring_coordinator_slots{{{C}, state="items"}}) / sum(evoring_coordinator_slots{{{C}}})', "busy")),
     ]),
     "reid": ("Evoring: re-identification", True, [
-        panel("mAP and rank-1", "How well people are found in other cameras' pictures, when a training has ended.", "percent", (f'max by (id, value) (evoring_coordinator_job_progress{{{C}, id=~"$id", title="result", value=~"mAP|rank-1"}})', "{{id}} {{value}}"), kind="stat"),
-        panel("Clusters", "Groups of pictures that count as one person, in a training without labels.", "short", progress("clusters")),
-        panel("Outliers", "Pictures that belong to no cluster, and are left out of the epoch.", "short", progress("outliers")),
+        panel("mAP and rank-1", "Cross-camera retrieval accuracy at the end of training.", "percent", (f'max by (job_id, metric) (evoring_coordinator_job_progress{{{C}, job_id=~"$id", stage="result", metric=~"mAP|rank-1"}})', "{{job_id}} {{metric}}"), kind="stat"),
+        panel("Clusters", "Pseudo-label clusters in unsupervised training.", "short", progress("clusters")),
+        panel("Outliers", "Images that belong to no cluster and are excluded from the epoch.", "short", progress("outliers")),
         panel("Loss", "Mean loss since the last report.", "short", progress("loss")),
-        panel("Images per second", "Images that a rank trains on.", "short", progress("images/s")),
+        panel("Throughput", "Images per second and rank. Multiply by the world size for the total.", "short", progress("images/s")),
     ]),
 }
 
@@ -152,18 +152,18 @@ def dashboard(name):
     title, is_of_jobs, panels = DASHBOARDS[name]
     variables = [
         {"type": "datasource", "name": "datasource", "label": "Data source", "query": "prometheus", "current": {"text": "Prometheus", "value": "prometheus"}},
-        variable("instance", "Process", 'label_values(up{job=~"evoring-coordinator|evoring-worker"}, instance)'),
+        variable("instance", "Instance", 'label_values(up{job=~"evoring-coordinator|evoring-worker"}, instance)'),
     ]
     if is_of_jobs:
-        variables.append(variable("id", "Job", f"label_values(evoring_coordinator_job_progress{{{C}}}, id)"))
+        variables.append(variable("id", "Job", f"label_values(evoring_coordinator_job_progress{{{C}}}, job_id)"))
     return {
         "uid": f"evoring-{name}", "title": title, "tags": ["evoring"], "schemaVersion": 39, "editable": False, "refresh": "10s",
         "time": {"from": "now-1h", "to": "now"}, "timezone": "browser",
         "links": [{"title": "Evoring", "type": "dashboards", "tags": ["evoring"], "asDropdown": False, "includeVars": True, "keepTime": True, "targetBlank": False, "icon": "", "tooltip": "", "url": ""}],
         "templating": {"list": variables},
         "annotations": {"list": [
-            annotation("Change of leader", "orange", f"max(changes(evoring_coordinator_leader_changes_total{{{C}}}[30s])) > 0"),
-            annotation("Job ended", "blue", f"max by (how) (increase(evoring_coordinator_jobs_ended_total{{{C}}}[30s])) > 0"),
+            annotation("Leader change", "orange", f"max(changes(evoring_coordinator_leader_changes_total{{{C}}}[30s])) > 0"),
+            annotation("Job completed", "blue", f"max by (status) (increase(evoring_coordinator_jobs_completed_total{{{C}}}[30s])) > 0"),
         ]},
         "panels": [shown(spec, at + 1, at % 3 * WIDTH, at // 3 * HEIGHT) for at, spec in enumerate(panels)],
     }

@@ -300,7 +300,7 @@ def loses_majority(cluster):
     leader = until("a leader", cluster.leader)
     containers = [cluster.containers(name)[0] for name in COORDINATORS if name != leader]
     run("docker", "kill", *containers, stdout=subprocess.DEVNULL)
-    alerts = {"EvoringNoLeader", "EvoringMajorityAtRisk", "EvoringCoordinatorDown", "EvoringWorkerCutOff"}
+    alerts = {"EvoringNoLeader", "EvoringMajorityAtRisk", "EvoringCoordinatorDown", "EvoringWorkerDisconnected"}
     until("alerts, as nobody can lead", lambda: firing() == alerts)
     run("docker", "start", *containers, stdout=subprocess.DEVNULL)
     until("no alert, as there is a leader", lambda: not firing())
@@ -319,7 +319,7 @@ def breaks_parts(cluster):
         run("kill", "-9", *processes)
         until("it is gone", lambda: processes[0] not in said("docker", "top", worker, "-eo", "pid").split())
     cluster.submit(FAILS)
-    until("their alerts", lambda: firing() == {"EvoringReadOnly", "EvoringExecutorsDie", "EvoringJobFailed"})
+    until("their alerts", lambda: firing() == {"EvoringReadOnly", "EvoringExecutorCrashLooping", "EvoringJobFailed"})
     fill.unlink()
     until("the disk is used again", lambda: "EvoringReadOnly" not in firing())
 

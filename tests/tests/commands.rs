@@ -328,16 +328,19 @@ fn metrics_are_those_documented() {
         let text = line.unwrap_or_else(|| panic!("{name} in {page}"));
         text.trim().parse().expect("a number")
     };
-    let ended = "evoring_coordinator_jobs_ended_total{how=\"finished\"}";
+    let ended = "evoring_coordinator_jobs_completed_total{status=\"finished\"}";
     assert_eq!(value(&pages[0], ended), 1.0);
     for name in [
-        "evoring_coordinator_items_granted_total",
-        "evoring_coordinator_rosters_committed_total",
+        "evoring_coordinator_items_dispatched_total",
+        "evoring_coordinator_gang_starts_total",
     ] {
         assert!(value(&pages[0], name) > 0.0, "{name}");
     }
     // Which worker got them is the scheduler's choice.
-    for name in ["evoring_worker_items_total", "evoring_worker_ranks_total"] {
+    for name in [
+        "evoring_worker_items_succeeded_total",
+        "evoring_worker_ranks_succeeded_total",
+    ] {
         let sum: f64 = pages[1..].iter().map(|page| value(page, name)).sum();
         assert!(sum > 0.0, "{name}");
     }

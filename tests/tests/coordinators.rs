@@ -259,7 +259,7 @@ impl WorkerPages {
     }
 
     fn items(&self) -> u64 {
-        self.sum("evoring_worker_items_total")
+        self.sum("evoring_worker_items_succeeded_total")
     }
 }
 

@@ -154,12 +154,12 @@ pub struct BlockedMap {
 
 /// What [`Reason::waits_for`] can say.
 pub const WAITS_FOR: [&str; 6] = [
-    "log not writable",
-    "known workers",
-    "no worker",
-    "no kernel",
-    "too few slots",
-    "slots in use",
+    "log_not_writable",
+    "workers_reconnecting",
+    "no_workers",
+    "kernel_unavailable",
+    "insufficient_slots",
+    "slots_busy",
 ];
 
 impl Reason {

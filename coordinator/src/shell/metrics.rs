@@ -94,12 +94,16 @@ impl Metrics {
     pub(super) fn new() -> prometheus::Result<Self> {
         let made = Registrar(Registry::new());
         made.0.register(Box::new(ProcessCollector::for_self()))?;
-        made.gauges("build", "1, with this process's build", "version")?
-            .with_label_values(&[build_id()])
-            .set(1);
+        made.gauges(
+            "build_info",
+            "Constant 1, labeled with the build version",
+            "version",
+        )?
+        .with_label_values(&[build_id()])
+        .set(1);
         let free_bytes = made.gauge(
-            "free_bytes",
-            "Bytes that the log's file system has for it, -1 before it was looked at",
+            "disk_available_bytes",
+            "Space available on the file system of the Raft log, or -1 until measured",
         )?;
         free_bytes.set(-1);
         Ok(Self {
@@ -110,64 +114,77 @@ impl Metrics {
             targets: Mutex::new((0, "[]".to_owned(), false)),
             curves: Curves::default(),
             not_ready: Mutex::new(Some("this coordinator is becoming the leader".to_owned())),
-            is_leader: made.gauge("is_leader", "1 while this coordinator leads")?,
-            is_read_only: made.gauge("is_read_only", "1 while no new jobs are taken")?,
-            term: made.gauge("term", "Raft term that this coordinator leads, 0 if none")?,
+            is_leader: made.gauge(
+                "is_leader",
+                "Whether this coordinator is the Raft leader (1 or 0)",
+            )?,
+            is_read_only: made.gauge(
+                "is_read_only",
+                "Whether new jobs are rejected because the disk is full or failed (1 or 0)",
+            )?,
+            term: made.gauge(
+                "leader_term",
+                "Raft term in which this coordinator is the leader, or 0",
+            )?,
             applied: made.gauge("applied_index", "Index of the last applied log entry")?,
             state_time: made.seconds(
                 "replicated_time_seconds",
-                "Replicated time, seconds since 1970",
+                "Clock of the replicated state machine, in Unix time",
             )?,
             jobs: made.gauges("jobs", "Jobs by state", "state")?,
             oldest_waits: made.gauges(
-                "oldest_job_waits",
-                "1 for what the oldest job without slots waits for",
+                "oldest_pending_job_reason",
+                "1 for the reason why the oldest pending job has no slots, otherwise 0",
                 "reason",
             )?,
             progress: made.register(GaugeVec::new(
-                made.options("job_progress", "Values of jobs, as `evoring show` has them"),
-                &["id", "title", "value"],
+                made.options(
+                    "job_progress",
+                    "Latest value of each metric that a job reports",
+                ),
+                &["job_id", "stage", "metric"],
             )?)?,
             shown: Mutex::default(),
-            workers: made.gauge("workers_connected", "Workers with a session")?,
+            workers: made.gauge("workers_connected", "Workers connected to this coordinator")?,
             slots: made.gauges("slots", "Slots of connected workers by state", "state")?,
             owner_slots: made.gauges(
                 "owner_slots",
-                "Slots that compute for an owner of jobs, of the 50 with most",
+                "Slots in use by job owner, for the 50 owners that use the most",
                 "owner",
             )?,
             owners: Mutex::default(),
             cache_entries: made.gauge("cache_entries", "Results in the fitness cache")?,
             blobs_pending: made.gauge(
                 "blobs_pending",
-                "Drivers' blobs that the blob store does not have yet",
+                "Blobs created by job drivers that are not yet in the blob store",
             )?,
             blob_bytes_deleted: made.counter(
-                "blob_bytes_deleted_total",
-                "Bytes of unused blobs that were deleted",
+                "blob_deleted_bytes_total",
+                "Bytes of unreferenced blobs deleted by garbage collection",
             )?,
-            log_write_seconds: made
-                .histogram("log_write_seconds", "Time of one synced log transaction")?,
-            log_sync_seconds: made
-                .histogram("log_sync_seconds", "Time of one sync of the log's file")?,
+            log_write_seconds: made.histogram(
+                "log_write_duration_seconds",
+                "Latency of a Raft log transaction, including fsync",
+            )?,
+            log_sync_seconds: made.histogram(
+                "log_fsync_duration_seconds",
+                "Latency of one fsync of the Raft log file; a transaction needs several",
+            )?,
             snapshot_write_seconds: made.histogram(
-                "snapshot_write_seconds",
-                "Time of one synced transaction with a snapshot",
+                "snapshot_write_duration_seconds",
+                "Latency of writing a snapshot, including fsync",
             )?,
             commit_seconds: made.histogram(
-                "commit_seconds",
-                "Time from the proposal of an entry to its application, on the leader",
+                "commit_duration_seconds",
+                "Latency from proposing a log entry to applying it, on the leader",
             )?,
-            log_bytes: made.gauge("log_bytes", "Size of the log's file")?,
+            log_bytes: made.gauge("log_size_bytes", "Size of the Raft log file")?,
             free_bytes,
-            raft_term: made.gauge("raft_term", "Raft's current term")?,
-            leader_changes: made.counter(
-                "leader_changes_total",
-                "Times that another leader became known",
-            )?,
+            raft_term: made.gauge("raft_term", "Current Raft term")?,
+            leader_changes: made.counter("leader_changes_total", "Leader changes observed")?,
             rejected: made.counter(
                 "peer_messages_rejected_total",
-                "Messages of other coordinators that were not taken",
+                "Messages from other coordinators that were rejected",
             )?,
             proposals: Mutex::default(),
             events: EventCounters::new(&made)?,
@@ -297,7 +314,11 @@ impl Metrics {
             }
         }
         let ended = state.jobs().len() as i64 - queued - running;
-        for (state, count) in [("queued", queued), ("running", running), ("ended", ended)] {
+        for (state, count) in [
+            ("queued", queued),
+            ("running", running),
+            ("completed", ended),
+        ] {
             self.jobs.with_label_values(&[state]).set(count);
         }
         self.show_progress(leader, now_ms);
@@ -313,7 +334,7 @@ impl Metrics {
             workers.filter(|(_, worker)| worker.connection.is_some())
         };
         self.workers.set(connected().count() as i64);
-        let mut counts = [("idle", 0), ("lease", 0), ("rank", 0), ("other", 0)];
+        let mut counts = [("idle", 0), ("items", 0), ("rank", 0), ("other", 0)];
         for slot in connected().flat_map(|(_, worker)| &worker.slots) {
             let position = match slot.state {
                 SlotState::Idle => 0,
@@ -400,8 +421,8 @@ impl Metrics {
             }
             for (value, count) in [
                 ("computed", job.evaluated),
-                ("from the cache", job.cache_hits),
-                ("run again", job.retries),
+                ("cache hits", job.cache_hits),
+                ("retries", job.retries),
             ] {
                 show(id, "evaluations", value, count as f64, ENDED_MS);
             }
@@ -481,34 +502,44 @@ struct EventCounters {
 impl EventCounters {
     fn new(made: &Registrar) -> prometheus::Result<Self> {
         let jobs_ended = made.counters(
-            "jobs_ended_total",
-            "Jobs that ended, since this process started",
-            "how",
+            "jobs_completed_total",
+            "Jobs that reached a final status",
+            "status",
         )?;
         // A series that begins with its first event hides it from `increase()`.
-        for how in ["finished", "failed", "cancelled"] {
-            jobs_ended.with_label_values(&[how]);
+        for status in ["finished", "failed", "cancelled"] {
+            jobs_ended.with_label_values(&[status]);
         }
         Ok(Self {
             jobs_ended,
-            leases_granted: made.counter("leases_granted_total", "Leases granted")?,
-            items_granted: made.counter("items_granted_total", "Items in granted leases")?,
+            leases_granted: made.counter("leases_granted_total", "Leases granted to workers")?,
+            items_granted: made
+                .counter("items_dispatched_total", "Map items dispatched to workers")?,
             items_copied: made.counter(
-                "items_copied_total",
-                "Items granted again because they were slow",
+                "items_speculated_total",
+                "Map items dispatched again for speculative execution",
             )?,
             items_retried: made.counter(
-                "items_retried_total",
-                "Attempts of items that failed or were lost",
+                "item_retries_total",
+                "Retries of map items that failed or were lost",
             )?,
-            rosters_committed: made.counter("rosters_committed_total", "Rosters of gangs")?,
+            rosters_committed: made.counter(
+                "gang_starts_total",
+                "Gang starts and restarts, one for each committed roster",
+            )?,
             rosters_broken: made.counter(
-                "rosters_broken_total",
-                "Rosters that lost a member, failed or grew",
+                "gang_interruptions_total",
+                "Gangs interrupted by a lost rank, a failure or resizing",
             )?,
-            checkpoints: made.counter("checkpoints_total", "Durable checkpoints of gangs")?,
-            workers_lost: made.counter("workers_lost_total", "Sessions of workers that ended")?,
-            executors_exited: made.counter("executors_exited_total", "Executors that ended")?,
+            checkpoints: made.counter("checkpoints_total", "Checkpoints committed by gangs")?,
+            workers_lost: made.counter(
+                "worker_disconnects_total",
+                "Worker sessions that were closed or lost",
+            )?,
+            executors_exited: made.counter(
+                "executor_exits_total",
+                "Executor process exits reported by workers",
+            )?,
         })
     }
 

@@ -13,15 +13,15 @@ use prometheus::{
 #[derive(Debug, Clone)]
 pub struct Metrics {
     registry: Registry,
-    /// `evoring_worker_items_total`
+    /// `evoring_worker_items_succeeded_total`
     pub items: IntCounter,
     /// `evoring_worker_items_failed_total`
     pub items_failed: IntCounter,
-    /// `evoring_worker_ranks_total`
+    /// `evoring_worker_ranks_succeeded_total`
     pub ranks: IntCounter,
     /// `evoring_worker_ranks_failed_total`
     pub ranks_failed: IntCounter,
-    /// `evoring_worker_executor_deaths_total`
+    /// `evoring_worker_executor_exits_total`
     pub executor_deaths: IntCounter,
     /// `evoring_worker_busy_seconds_total{work="items"}`
     pub seconds_of_items: Counter,
@@ -29,13 +29,13 @@ pub struct Metrics {
     pub seconds_of_ranks: Counter,
     /// `evoring_worker_executor_cpu_seconds_total`, by slot
     pub cpu_seconds: CounterVec,
-    /// `evoring_worker_executor_memory_bytes`, by slot
+    /// `evoring_worker_executor_resident_memory_bytes`, by slot
     pub memory: IntGaugeVec,
-    /// `evoring_worker_gpu_busy_ratio`, by GPU
+    /// `evoring_worker_gpu_utilization_ratio`, by GPU
     pub gpu_busy: GaugeVec,
-    /// `evoring_worker_gpu_memory_bytes`, by GPU
+    /// `evoring_worker_gpu_memory_used_bytes`, by GPU
     pub gpu_memory: IntGaugeVec,
-    /// `evoring_worker_certificate_ends_seconds`
+    /// `evoring_worker_certificate_expiration_timestamp_seconds`
     pub certificate_ends: Gauge,
     /// `evoring_worker_slots`
     pub slots: IntGauge,
@@ -72,57 +72,64 @@ impl Metrics {
         };
         let busy = seconds(
             "busy_seconds_total",
-            "Time of slots, summed up, by what they ran.",
+            "Total busy time of all slots, by type of work",
             "work",
         )?;
-        gauges("build", "1, with this process's build.", "version")?
-            .with_label_values(&[build_id()])
-            .set(1);
+        gauges(
+            "build_info",
+            "Constant 1, labeled with the build version",
+            "version",
+        )?
+        .with_label_values(&[build_id()])
+        .set(1);
         let gpu_busy = GaugeVec::new(
             Opts::new(
-                "evoring_worker_gpu_busy_ratio",
-                "Part of the last moment in which a GPU computed.",
+                "evoring_worker_gpu_utilization_ratio",
+                "GPU utilization over the last sample period, from 0 to 1",
             ),
             &["gpu"],
         )?;
         let certificate_ends = Gauge::new(
-            "evoring_worker_certificate_ends_seconds",
-            "End of this worker's certificate, seconds since 1970.",
+            "evoring_worker_certificate_expiration_timestamp_seconds",
+            "Expiration of this worker's certificate, in Unix time",
         )?;
         Ok(Self {
             seconds_of_items: busy.with_label_values(&["items"]),
             seconds_of_ranks: busy.with_label_values(&["rank"]),
             cpu_seconds: seconds(
                 "executor_cpu_seconds_total",
-                "Processor time of a slot's executor.",
+                "CPU time of a slot's executors and of their exited child processes",
                 "slot",
             )?,
             memory: gauges(
-                "executor_memory_bytes",
-                "Memory of a slot's executor.",
+                "executor_resident_memory_bytes",
+                "Resident memory of a slot's executor, excluding child processes",
                 "slot",
             )?,
             gpu_busy: registered(&registry, gpu_busy)?,
-            gpu_memory: gauges("gpu_memory_bytes", "Memory of a GPU that is in use.", "gpu")?,
+            gpu_memory: gauges("gpu_memory_used_bytes", "GPU memory in use", "gpu")?,
             certificate_ends: registered(&registry, certificate_ends)?,
-            items: counter("items_total", "Items that gave a result.")?,
-            items_failed: counter("items_failed_total", "Items that ended with an error.")?,
-            ranks: counter("ranks_total", "Ranks of gangs that gave a result.")?,
-            ranks_failed: counter(
-                "ranks_failed_total",
-                "Ranks of gangs that ended without a result.",
+            items: counter("items_succeeded_total", "Map items that succeeded")?,
+            items_failed: counter(
+                "items_failed_total",
+                "Map items that failed, including those lost with an executor",
             )?,
-            executor_deaths: counter("executor_deaths_total", "Executor processes that ended.")?,
-            slots: gauge("slots", "Slots of this worker.")?,
-            slots_ready: gauge("slots_ready", "Slots whose executor is ready.")?,
-            slots_busy: gauge("slots_busy", "Slots that run a lease or a rank.")?,
+            ranks: counter("ranks_succeeded_total", "Ranks that finished successfully")?,
+            ranks_failed: counter("ranks_failed_total", "Ranks that exited without a result")?,
+            executor_deaths: counter(
+                "executor_exits_total",
+                "Executor process exits, for any reason",
+            )?,
+            slots: gauge("slots", "Slots of this worker")?,
+            slots_ready: gauge("slots_ready", "Slots whose executor is ready")?,
+            slots_busy: gauge("slots_busy", "Slots that are running map items or a rank")?,
             connected: gauge(
                 "connected",
-                "1 while a session with the coordinator stands.",
+                "Whether this worker is connected to the leader (1 or 0)",
             )?,
             unacknowledged: gauge(
                 "unacknowledged_reports",
-                "Reports that wait for an acknowledgement.",
+                "Reports that the leader has not yet acknowledged as durable",
             )?,
             registry,
         })
