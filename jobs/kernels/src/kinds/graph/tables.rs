@@ -62,7 +62,7 @@ impl<'a> Source<'a> {
 /// If one is missing or wrong, with its place.
 pub fn archive(path: &Path, seed: u64, labelled: f64) -> Result<Sides, KernelError> {
     let archive = Archive::open(path)?;
-    let mut member = |what: &'static str| {
+    let member = |what: &'static str| {
         let (bytes, start) = archive.read(&format!("{what}.npy"), FILE_BYTES)?;
         Ok::<_, KernelError>(Source {
             path,
