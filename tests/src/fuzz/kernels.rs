@@ -1,7 +1,7 @@
 //! Files that kernels read: data sets in every format, weights, saved training states.
 
 use super::folder;
-use super::seeds::zip;
+use super::zip::zip;
 use evoring_jobs::data::{DataSource, DataSpec};
 use evoring_jobs::network::{Layer, NetworkSpec};
 use evoring_kernels::data::{self, Images, Pixels, Side};

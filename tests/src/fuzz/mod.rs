@@ -21,6 +21,7 @@ mod pieces;
 pub mod seeds;
 mod storage;
 mod texts;
+mod zip;
 
 pub use artifacts::{cluster_file, pictures_of_results, population, report_file};
 pub use consensus::raft_message;

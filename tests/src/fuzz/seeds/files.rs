@@ -4,11 +4,12 @@ use super::Seed;
 use crate::fuzz::driver::JOB;
 use crate::fuzz::kernels::{SHAPE, STEP, network};
 use crate::fuzz::texts::CUT;
+use crate::fuzz::zip::zip;
 use evoring_kernels::training::State;
 use evoring_kernels::weights::Weights;
 use evoring_protocol::Digest;
 use flate2::Compression;
-use flate2::write::{DeflateEncoder, GzEncoder};
+use flate2::write::GzEncoder;
 use image::{DynamicImage, ImageFormat, RgbImage};
 use std::io::{Cursor, Write};
 use tch::Tensor;
@@ -233,49 +234,6 @@ fn curve() -> String {
     ]
     .join(",");
     format!(r#"{{"steps":[40,600],"rows":[{rows}],"losses":[[[0.9,1.0],[0.8,0.9]]]}}"#)
-}
-
-/// An archive as `numpy.savez` writes it; members are stored, or deflated.
-pub fn zip(members: &[(&str, &[u8])], is_deflated: bool) -> Vec<u8> {
-    let (mut archive, mut directory) = (Vec::new(), Vec::new());
-    for (name, bytes) in members {
-        let mut checksum = flate2::Crc::new();
-        checksum.update(bytes);
-        let packed = match is_deflated {
-            true => {
-                let mut encoder = DeflateEncoder::new(Vec::new(), Compression::default());
-                encoder.write_all(bytes).expect("memory takes it");
-                encoder.finish().expect("memory takes it")
-            }
-            false => bytes.to_vec(),
-        };
-        // Version 2.0, no flags; the method; no time.
-        let mut common = vec![20, 0, 0, 0, if is_deflated { 8 } else { 0 }, 0, 0, 0, 0, 0];
-        common.extend(checksum.sum().to_le_bytes());
-        common.extend((packed.len() as u32).to_le_bytes());
-        common.extend((bytes.len() as u32).to_le_bytes());
-        common.extend((name.len() as u16).to_le_bytes());
-        common.extend([0; 2]);
-        let start = archive.len() as u32;
-        archive.extend(b"PK\x03\x04");
-        archive.extend(&common);
-        archive.extend(name.as_bytes());
-        archive.extend(packed);
-        directory.extend(b"PK\x01\x02\x14\x00");
-        directory.extend(&common);
-        directory.extend([0; 10]);
-        directory.extend(start.to_le_bytes());
-        directory.extend(name.as_bytes());
-    }
-    let count = (members.len() as u16).to_le_bytes();
-    let start = archive.len() as u32;
-    archive.extend(&directory);
-    archive.extend(b"PK\x05\x06\0\0\0\0");
-    archive.extend([count, count].concat());
-    archive.extend((directory.len() as u32).to_le_bytes());
-    archive.extend(start.to_le_bytes());
-    archive.extend([0; 2]);
-    archive
 }
 
 /// An array as numpy writes it, format 1.

@@ -15,8 +15,6 @@ mod peers;
 mod raft;
 mod workers;
 
-pub use files::zip;
-
 /// Beginning of the names of files that are made here.
 pub const PREFIX: &str = "seed-";
 
