@@ -1,7 +1,7 @@
 //! Claims about the simulator itself. That no seed violates an invariant is the business of
 //! `make simulate`, which runs many of them, optimized.
 
-use evoring_simulator::{Setup, complaint, run};
+use evoring_simulator::{Setup, Sometimes, complaint, run};
 
 const SETUP: Setup = Setup {
     minutes: 3,
@@ -26,6 +26,18 @@ fn a_few_seeds_hold() {
         faults += report.faults;
     }
     assert!(faults > 0);
+}
+
+/// A combined run upgrades the coordinators to the test-only next record version and violates no invariant.
+#[test]
+fn a_rolling_upgrade_completes() {
+    let setup = Setup {
+        combined: true,
+        ..SETUP
+    };
+    let report = run(1, setup);
+    assert_eq!(report.violation, None);
+    assert_eq!(report.counters.count(Sometimes::VersionRaised), 1);
 }
 
 /// Claim: a seed decides everything.
