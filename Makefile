@@ -128,7 +128,7 @@ gates: setup
 	@$(GATE) "words with a usual term" $(TIDY)/words.py
 	@$(GATE) "dependency rules between crates" $(TIDY)/dependencies.py
 	@$(GATE) "clippy" $(CARGO) clippy --workspace --all-targets --locked --quiet -- -D warnings
-	@$(GATE) "jobs and kernels without the transport" $(CARGO) check --locked --quiet -p evoring-jobs -p evoring-kernels
+	@$(GATE) "jobs and kernels without the transport" $(CARGO) check --locked --quiet -p evoring-jobs -p evoring-runtime -p evoring-torch
 	@RUSTDOCFLAGS="-D warnings" $(GATE) "rustdoc" $(CARGO) doc --workspace --no-deps --document-private-items --locked --quiet
 	@$(GATE) "what only tests need is there" ops/setup/setup.sh --deny --pytorch --python
 	@$(GATE) "lock file of the benchmarks" $(CARGO) fetch --locked --quiet --manifest-path ops/bench/raft/Cargo.toml
@@ -146,7 +146,7 @@ audit:
 	  { echo 'If the advisory database could not be fetched, there is no network here; nothing was found or ruled out.' >&2; exit 1; }
 
 bench-prune: setup
-	@$(GATE) "bench-prune" $(CARGO) bench --locked -p evoring-kernels --bench prune
+	@$(GATE) "bench-prune" $(CARGO) bench --locked -p evoring-torch --bench prune
 
 # Beside what other code does, in a virtual environment with its libraries.
 BENCH_REID := $(TARGET)/bench-reid
@@ -154,9 +154,9 @@ bench-reid: setup
 	@mkdir -p $(BENCH_REID)
 	@test -x $(BENCH_REID)/python/bin/python || python3 -m venv $(BENCH_REID)/python
 	@$(GATE) "usual libraries" $(BENCH_REID)/python/bin/pip install --quiet numpy faiss-cpu scikit-learn
-	@$(GATE) "bench-reid" $(CARGO) bench --locked -p evoring-kernels --bench reid --no-run
+	@$(GATE) "bench-reid" $(CARGO) bench --locked -p evoring-torch --bench reid --no-run
 	@$(BENCH_REID)/python/bin/python ops/bench/reid/usual.py $(BENCH_REID) 12936
-	@$(CARGO) bench --locked --quiet -p evoring-kernels --bench reid -- $(abspath $(BENCH_REID))
+	@$(CARGO) bench --locked --quiet -p evoring-torch --bench reid -- $(abspath $(BENCH_REID))
 
 # Beside Ray and Dask, in a virtual environment with them.
 BENCH_TASKS := $(TARGET)/bench-tasks

@@ -6,8 +6,9 @@ use crate::evolution::Chromosome;
 use crate::network::{Backbone, Layer, NetworkSpec};
 use evoring_protocol::Digest;
 use evoring_protocol::work::KernelName;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+
+pub use evoring_jobs_api::payload::{CallError, decode, encode};
 
 /// Trains a network on labelled images (gang): [`TrainCall`], [`TrainResult`].
 pub const TRAIN_CLASSIFY: KernelName = KernelName::new("train.classify/2");
@@ -264,37 +265,4 @@ pub struct EvaluateResult {
     pub data: Digest,
     /// Least processor time of a forward pass divided by its images, one thread; not reproducible.
     pub nanoseconds_per_image: u64,
-}
-
-/// Encodes an argument, item or result.
-pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    // Writing plain data into a growing vector cannot fail.
-    postcard::to_allocvec(value).unwrap_or_default()
-}
-
-/// Bytes that are not what was expected.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{what}: {reason} ({bytes} bytes)")]
-pub struct CallError {
-    /// Type that was expected.
-    pub what: &'static str,
-    /// What the decoder says.
-    pub reason: String,
-    /// Size.
-    pub bytes: usize,
-}
-
-/// Decodes an argument, item or result; bytes left over are an error.
-pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CallError> {
-    let error = |reason: String| CallError {
-        what: std::any::type_name::<T>(),
-        reason,
-        bytes: bytes.len(),
-    };
-    let (value, rest) = postcard::take_from_bytes(bytes).map_err(|e| error(e.to_string()))?;
-    if rest.is_empty() {
-        Ok(value)
-    } else {
-        Err(error(format!("{} bytes left over", rest.len())))
-    }
 }

@@ -7,10 +7,7 @@
 //! descriptions ([`network`], [`data`], [`calls`]) and compute.
 
 pub mod calls;
-pub mod command;
-pub mod conversation;
 pub mod data;
-pub mod driver;
 pub mod evolution;
 pub mod history;
 pub mod job_file;
@@ -20,6 +17,6 @@ pub mod kinds;
 pub mod made_up;
 pub mod network;
 pub mod random;
-pub mod report;
 mod step;
-pub mod tree;
+
+pub use evoring_jobs_api::{command, conversation, driver, report};

@@ -8,12 +8,16 @@ import sys
 
 # Who may depend on whom, tests of a package included. The tests package may depend on all.
 ALLOWED = {
-    "evoring-protocol": set(),
-    "evoring-jobs": {"evoring-protocol"},
-    "evoring-kernels": {"evoring-protocol", "evoring-jobs"},
+    "evoring-tree": set(),
+    "evoring-protocol": {"evoring-tree"},
+    "evoring-jobs-api": {"evoring-protocol"},
+    "evoring-jobs": {"evoring-protocol", "evoring-jobs-api"},
+    "evoring-runtime": {"evoring-protocol", "evoring-jobs-api", "evoring-jobs"},
+    "evoring-torch": {"evoring-protocol", "evoring-jobs", "evoring-runtime"},
     "evoring-coordinator": {"evoring-protocol", "evoring-jobs"},
-    "evoring-worker": {"evoring-protocol", "evoring-jobs"},
-    "evoring-executor": {"evoring-protocol", "evoring-jobs", "evoring-kernels", "evoring-worker"},
+    "evoring-worker": {"evoring-protocol"},
+    "evoring-executor": {"evoring-protocol", "evoring-runtime", "evoring-worker"},
+    "evoring-executor-torch": {"evoring-protocol", "evoring-jobs", "evoring-runtime", "evoring-torch", "evoring-executor"},
     "evoring-simulator": {"evoring-protocol", "evoring-jobs", "evoring-coordinator", "evoring-worker"},
     "evoring": {"evoring-protocol", "evoring-jobs"},
 }
@@ -25,13 +29,13 @@ GUARDED = {
     "rustls": {"evoring-protocol"},
     "raft": {"evoring-coordinator", "evoring-simulator"},
     "redb": {"evoring-coordinator"},
-    "tch": {"evoring-kernels", "evoring-executor"},
-    "cudarc": {"evoring-executor"},
-    "torch-sys": {"evoring-kernels", "evoring-executor"},
+    "tch": {"evoring-torch"},
+    "cudarc": {"evoring-executor-torch"},
+    "torch-sys": {"evoring-torch"},
 }
 
 # These stay pure: the transport and the HTTP server bring a runtime and sockets.
-PURE = {"evoring-jobs", "evoring-kernels"}
+PURE = {"evoring-jobs-api", "evoring-jobs", "evoring-runtime", "evoring-torch"}
 
 
 def problems(metadata):
@@ -63,18 +67,20 @@ def selftest():
         listed = [{"name": other, "features": features} for other, features in dependencies]
         return {"name": name, "dependencies": listed}
 
-    kept = package("evoring-kernels", ("evoring-jobs", []), ("tch", []))
+    kept = package("evoring-torch", ("evoring-jobs", []), ("tch", []))
     jobs = package("evoring-jobs", ("evoring-protocol", []))
-    assert not problems({"packages": [kept, jobs, package("evoring-tests", ("evoring-kernels", []), ("raft", []))]})
+    assert not problems({"packages": [kept, jobs, package("evoring-tests", ("evoring-torch", []), ("raft", []))]})
     for bad in (
-        package("evoring-jobs", ("evoring-kernels", [])),
+        package("evoring-jobs", ("evoring-torch", [])),
         package("evoring-protocol", ("evoring-tests", [])),
         package("evoring", ("tch", [])),
+        package("evoring-runtime", ("tch", [])),
+        package("evoring-executor", ("evoring-torch", [])),
         package("evoring-jobs", ("evoring-protocol", ["transport"])),
         package("evoring-jobs", ("evoring-protocol", ["http"])),
         package("evoring-attic"),
     ):
-        others = [package(name) for name in ("evoring-kernels", "evoring-protocol") if name != bad["name"]]
+        others = [package(name) for name in ("evoring-torch", "evoring-protocol") if name != bad["name"]]
         assert problems({"packages": [bad, *others]}), bad
 
 

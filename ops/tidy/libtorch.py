@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Fails if a program other than the executor links libtorch, read from its dynamic section.
+"""Fails if a program other than evoring-executor-torch links libtorch, read from its dynamic section.
 
 Looks into target/debug, or into the folder given; run it after a workspace build,
 since that is when Cargo unifies features.
@@ -12,9 +12,9 @@ import sys
 import tempfile
 from pathlib import Path
 
-WITHOUT = ["evoring", "evoring-coordinator", "evoring-worker"]
+WITHOUT = ["evoring", "evoring-coordinator", "evoring-worker", "evoring-executor"]
 # Shows that the check can see libtorch where it is.
-WITH = ["evoring-executor"]
+WITH = ["evoring-executor-torch"]
 LIBTORCH = re.compile(r"\(NEEDED\).*\[(lib(?:torch|c10)[^\]]*)\]")
 
 

@@ -10,6 +10,7 @@
 #[cfg(feature = "blobs")]
 pub mod blob_store;
 pub mod bounded;
+pub mod byte_size;
 pub mod client;
 pub mod codec;
 pub mod digest;
@@ -46,5 +47,6 @@ pub const EXIT_REMOVED: u8 = 79;
 
 pub use digest::Digest;
 pub use error::{ErrorCode, RemoteError};
+pub use evoring_tree as tree;
 pub use ids::*;
 pub use role::Role;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
-/// Folder with `evoring`, `evoring-coordinator`, `evoring-worker` and `evoring-executor`.
+/// Folder with `evoring`, `evoring-coordinator`, `evoring-worker` and both executors.
 ///
 /// # Panics
 /// If they cannot be built.

@@ -483,7 +483,11 @@ fn programs_apart(folder: &Path, network: &Network, coordinators: &[String]) -> 
     if std::fs::hard_link(&own, &evoring).is_err() {
         std::fs::copy(&own, &evoring).expect("a copy of evoring");
     }
-    for name in ["evoring-worker", "evoring-executor"] {
+    for name in [
+        "evoring-worker",
+        "evoring-executor",
+        "evoring-executor-torch",
+    ] {
         symlink(binaries::binary(name), programs.join(name)).expect("a symbolic link");
     }
     let program = binaries::binary("evoring-coordinator");

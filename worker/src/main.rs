@@ -3,7 +3,7 @@
 use anyhow::Context as _;
 use clap::error::ErrorKind;
 use clap::{ArgGroup, Parser};
-use evoring_jobs::job_file::{EXPECTED_BYTES, parse_bytes};
+use evoring_protocol::byte_size::{EXPECTED_BYTES, parse_bytes};
 use evoring_protocol::client::is_address;
 use evoring_protocol::limits::WORKER_SLOTS;
 use evoring_protocol::{EXIT_CONFIG, WorkerId};

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 pub struct Binaries {
     /// `evoring-coordinator`.
     pub coordinator: PathBuf,
-    /// `evoring-worker`, which finds `evoring-executor` beside itself.
+    /// `evoring-worker`, which finds `evoring-executor` and the optional `evoring-executor-torch` beside itself.
     pub worker: PathBuf,
 }
 
@@ -43,7 +43,7 @@ impl Binaries {
         Err(Failure::new(
             Exit::Local,
             format!(
-                "{} not found in {}: a local cluster starts programs that stand beside `evoring`, and `cargo run --bin evoring` builds that one alone; build all four with `cargo build --workspace{release}` (after `make setup`)",
+                "{} not found in {}: a local cluster starts programs that stand beside `evoring`, and `cargo run --bin evoring` builds that one alone; build all of them with `cargo build --workspace{release}` (after `make setup`)",
                 missing.join(", "),
                 folder.display()
             ),

@@ -5,12 +5,9 @@
 //! are meant beside it: the client calls [`with_absolute_paths`] before it submits the text.
 
 pub(crate) mod data;
-mod input;
 pub(crate) mod network;
 mod paths;
-mod reader;
 pub(crate) mod training;
-mod words;
 
 #[cfg(test)]
 mod tests;
@@ -22,6 +19,8 @@ pub use paths::{blob_of, refuse_tilde, with_text};
 
 use crate::kind::{JobDriver, KindEntry};
 use crate::kinds::newest;
+use evoring_jobs_api::job_file::{input, reader, words};
+use evoring_protocol::byte_size::{EXPECTED_BYTES, parse_bytes};
 use evoring_protocol::job::{PRIORITIES, Policy, Resources};
 use evoring_protocol::limits::JOB_FILE_BYTES;
 use evoring_protocol::numerics::GpuNeed;
@@ -35,9 +34,6 @@ pub use words::did_you_mean;
 /// bytes for each, far more than for a letter, so this bounds what a file can make a coordinator hold;
 /// 256 layers with every field have under 9,000.
 const MAX_PIECES: usize = 1 << 14;
-
-/// Units of memory, as people write them.
-const UNITS: [(&str, f64); 4] = [("kB", 1e3), ("MB", 1e6), ("GB", 1e9), ("TB", 1e12)];
 
 /// A job file that cannot be accepted, in one line for each defect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -221,17 +217,6 @@ fn gpu_need(top: &mut Section<'_>, kind: &KindEntry) -> Option<GpuNeed> {
     (gpus > 0).then(|| GpuNeed {
         memory_mib: memory.unwrap_or(0).div_ceil(1 << 20) as u32,
     })
-}
-
-/// What [`parse_bytes`] expects, for messages.
-pub const EXPECTED_BYTES: &str = "text as \"500 MB\" or \"2 GB\", at least 1 MB";
-
-/// An amount of memory, as "2 GB" or "500MB", in bytes.
-pub fn parse_bytes(text: &str) -> Option<u64> {
-    let (unit, factor) = UNITS.iter().find(|(unit, _)| text.ends_with(unit))?;
-    let number: f64 = text.strip_suffix(unit)?.trim().parse().ok()?;
-    let bytes = number * factor;
-    (1e6..=1e15).contains(&bytes).then_some(bytes as u64)
 }
 
 /// A field with an amount of memory.

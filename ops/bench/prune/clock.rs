@@ -1,6 +1,6 @@
 //! Processor time, and what the processor can do at most.
 
-use evoring_kernels::kinds::prune::engine::lanes::{LANES, Lanes, ROWS, Windows, accumulate};
+use evoring_torch::prune::engine::lanes::{LANES, Lanes, ROWS, Windows, accumulate};
 use std::time::Instant;
 
 /// Processor time of this thread, as the kernel counts it; of the wall where it does not.

@@ -6,7 +6,7 @@
 //! batches. The result is the sum of the second over the sum of the first.
 //!
 //! ```text
-//! cargo bench -p evoring-kernels --bench prune -- [JOB.toml] [--all]
+//! cargo bench -p evoring-torch --bench prune -- [JOB.toml] [--all]
 //! ```
 //! The masked net multiplies the same numbers whatever the chromosome is, so a few chromosomes of
 //! each map stand for the others; `--all` times every one (several minutes). Times are of the
@@ -21,11 +21,11 @@ use evoring_jobs::calls::{decode, encode};
 use evoring_jobs::driver::{Call, DriverAction};
 use evoring_jobs::evolution::Chromosome;
 use evoring_jobs::kinds::prune::calls::{EVALUATE, PruneEvaluateCall};
-use evoring_kernels::data::prepare;
-use evoring_kernels::kinds::prune::engine::Engine;
-use evoring_kernels::local::{Answers, Local, Runner, drive, enter_executor_environment};
-use evoring_kernels::weights::{Weights, float_values};
 use evoring_protocol::work::Progress;
+use evoring_torch::data::prepare;
+use evoring_torch::local::{Answers, Local, Runner, drive, enter_executor_environment};
+use evoring_torch::nn::weights::{Weights, float_values};
+use evoring_torch::prune::engine::Engine;
 use masked_net::MaskedNet;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

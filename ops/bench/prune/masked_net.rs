@@ -3,9 +3,9 @@
 use crate::clock::Clock;
 use evoring_jobs::evolution::Chromosome;
 use evoring_jobs::network::NetworkSpec;
-use evoring_kernels::data::Prepared;
-use evoring_kernels::kinds::prune::masked;
-use evoring_kernels::weights::Weights;
+use evoring_torch::data::Prepared;
+use evoring_torch::nn::weights::Weights;
+use evoring_torch::prune::masked;
 use tch::Tensor;
 
 /// Batches that are tried.

@@ -4,11 +4,11 @@
 //! given. Two threads compute, as two ranks would. The last line is a JSON object.
 
 use evoring_jobs::kinds::reid::Clusters;
-use evoring_kernels::KernelError;
-use evoring_kernels::gang::{Gang, threads};
-use evoring_kernels::kernel::Exchange;
-use evoring_kernels::kinds::reid::{Person, Ranking, agreement, cluster, score};
-use evoring_kernels::local::enter_executor_environment;
+use evoring_runtime::KernelError;
+use evoring_runtime::kernel::Exchange;
+use evoring_runtime::process_group::{ProcessGroup, threads};
+use evoring_torch::local::enter_executor_environment;
+use evoring_torch::reid::{Person, Ranking, agreement, cluster, score};
 use serde_json::{Value, json};
 use std::error::Error;
 use std::path::Path;
@@ -61,7 +61,7 @@ fn people(path: &Path) -> Result<Vec<Person>, Box<dyn Error>> {
 /// Runs `work` as two ranks with the same tensors; gives what the first gave and the least seconds.
 fn ranks<T: Send>(
     tensors: &[&Tensor],
-    work: impl Fn(&[Tensor], &mut dyn Gang) -> Result<T, KernelError> + Sync,
+    work: impl Fn(&[Tensor], &mut dyn ProcessGroup) -> Result<T, KernelError> + Sync,
 ) -> Result<(T, f64), Box<dyn Error>> {
     let mut best = None;
     for _ in 0..RUNS {
@@ -92,7 +92,7 @@ fn ranks<T: Send>(
 
 fn main() -> Result<(), Box<dyn Error>> {
     enter_executor_environment()?;
-    evoring_kernels::initialise();
+    evoring_torch::initialise();
     let folder = std::env::args()
         .nth(1)
         .ok_or("usage: reid FOLDER, which usual.py filled")?;

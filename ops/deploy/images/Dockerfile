@@ -28,7 +28,7 @@ COPY --from=programs /evoring/target/image/lib/ /usr/local/lib/evoring/
 RUN echo /usr/local/lib/evoring > /etc/ld.so.conf.d/evoring.conf && ldconfig
 COPY --from=programs /evoring/target/image/worker/ /
 RUN mkdir -p /data /tokens/worker && chown -R 10001:10001 /data /tokens \
- && evoring --version && evoring-worker --version && evoring-executor --version
+ && evoring --version && evoring-worker --version && evoring-executor --version && evoring-executor-torch --version
 ENV XDG_STATE_HOME=/data HOME=/data
 USER 10001:10001
 VOLUME /data

@@ -16,7 +16,7 @@ if [ "$1" = release ]; then
     export CXXFLAGS="-ffile-prefix-map=$here=/evoring -ffile-prefix-map=$crates=/cargo -ffile-prefix-map=$libtorch=/libtorch"
     export CFLAGS="$CXXFLAGS"
     export CARGO_TARGET_DIR=target/programs
-    cargo build --locked -p evoring -p evoring-coordinator -p evoring-worker -p evoring-executor --bins --release
+    cargo build --locked -p evoring -p evoring-coordinator -p evoring-worker -p evoring-executor -p evoring-executor-torch --bins --release
 else
     # As the tests do: fewer packages have fewer features, and would be built anew.
     cargo build --locked --workspace --bins
@@ -34,8 +34,8 @@ put() {
     for program; do strip --remove-section .note.gnu.build-id -o "$folder/$program" "$built/$program"; done
 }
 put coordinator evoring evoring-coordinator
-put worker evoring evoring-worker evoring-executor
+put worker evoring evoring-worker evoring-executor evoring-executor-torch
 mkdir target/image/lib
 # What the executor loads of it.
-LD_LIBRARY_PATH=$(readlink -f .libtorch)/lib ldd "$built/evoring-executor" | sed -n 's/.* => \(.*libtorch.*\/lib\/[^ ]*\) .*/\1/p' | xargs -I{} cp -L {} target/image/lib/
+LD_LIBRARY_PATH=$(readlink -f .libtorch)/lib ldd "$built/evoring-executor-torch" | sed -n 's/.* => \(.*libtorch.*\/lib\/[^ ]*\) .*/\1/p' | xargs -I{} cp -L {} target/image/lib/
 test -f target/image/lib/libtorch_cpu.so

@@ -4,9 +4,9 @@ use super::folder;
 use super::zip::zip;
 use evoring_jobs::data::{DataSource, DataSpec};
 use evoring_jobs::network::{Layer, NetworkSpec};
-use evoring_kernels::data::{self, Images, Pixels, Side};
-use evoring_kernels::training::State;
-use evoring_kernels::weights::Weights;
+use evoring_runtime::checkpoint::State;
+use evoring_torch::data::{self, Images, Pixels, Side};
+use evoring_torch::nn::weights::Weights;
 use std::fs;
 use std::path::Path;
 

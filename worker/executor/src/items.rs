@@ -3,12 +3,12 @@
 use crate::outbox::Outbox;
 use crate::panic;
 use crate::scratch::clean;
-use evoring_kernels::KernelError;
-use evoring_kernels::kernel::{Batch, BatchKernel, MapKernels, Output, Work};
 use evoring_protocol::executor::ExecutorReport;
 use evoring_protocol::limits::{INPUTS, RESULT_BYTES};
 use evoring_protocol::work::{FailureCause, ItemOutcome, WorkError};
 use evoring_protocol::{ItemIndex, JobId};
+use evoring_runtime::KernelError;
+use evoring_runtime::kernel::{Batch, BatchKernel, MapKernels, Output, Work};
 use evoring_worker::text::bounded;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -225,10 +225,10 @@ fn check(piece: Piece<'_>, index: ItemIndex, output: Output) -> Result<Output, W
 mod tests {
     use super::*;
     use crate::outbox;
-    use evoring_kernels::device::GpuUse;
-    use evoring_kernels::kernel::{Kernel, MapKernel, Run, Tables};
     use evoring_protocol::codec::read_frame;
     use evoring_protocol::work::KernelName;
+    use evoring_runtime::device::GpuUse;
+    use evoring_runtime::kernel::{Kernel, MapKernel, Run, Tables};
     use std::os::unix::net::UnixStream;
 
     static NAME: KernelName = KernelName::new("test.write/1");

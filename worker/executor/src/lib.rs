@@ -1,40 +1,30 @@
-//! The executor: computes for one slot, in a process of its own. The program `evoring-executor` serves
-//! the built-in kernels; one with others is the same two lines with another table, and takes its place
-//! beside `evoring-worker`:
-//!
-//! ```no_run
-//! use evoring_kernels::kernel::Kernel;
-//! use evoring_kernels::kinds::KERNELS;
-//!
-//! const MINE: &[Kernel] = &[];
-//!
-//! fn main() -> std::process::ExitCode {
-//!     evoring_executor::serve(&[KERNELS, MINE])
-//! }
-//! ```
+//! The executor: computes for one slot, in a process of its own. `evoring-executor` serves the kernels that
+//! need no libtorch; `evoring-executor-torch` calls [`serve`] with a [`Backend`] that adds the built-in methods.
 //!
 //! The agent starts it with a socket (file descriptor 3) and a lifeline (4), tells it what to run
 //! one piece after the other, and gets reports. It never uses the network and holds no key. A
 //! panic of a kernel is reported; the process then ends with `EXIT_PANIC` and the agent starts a
 //! fresh one.
 
+mod backend;
 mod inbox;
 mod inherited;
 mod items;
-mod nccl;
 mod outbox;
 mod own_time;
 mod panic;
 mod rank;
 mod scratch;
 
+pub use backend::{Backend, GpuAllReduce};
+
 use anyhow::Context as _;
 use clap::Parser;
-use evoring_kernels::kernel::{MapKernels, Tables, Work};
-use evoring_kernels::training::Kept;
 use evoring_protocol::executor::{ExecutorCommand, ExecutorReport};
 use evoring_protocol::work::Assignment;
 use evoring_protocol::{DemandId, JobId};
+use evoring_runtime::kernel::{MapKernels, Work};
+use evoring_runtime::step_loop::Kept;
 use inbox::Task;
 use outbox::Outbox;
 use rustix::process::{Signal, getpid, kill_process, set_parent_process_death_signal};
@@ -66,10 +56,10 @@ struct Arguments {
 }
 
 /// Serves the agent that started this process, with these kernels, until it closes the connection.
-pub fn serve(kernels: Tables) -> ExitCode {
+pub fn serve(backend: Backend) -> ExitCode {
     let arguments = Arguments::parse();
     let slot = arguments.slot;
-    match run(arguments, kernels) {
+    match run(arguments, backend) {
         Ok(End::Dismissed) => ExitCode::SUCCESS,
         Ok(End::Panicked) => ExitCode::from(EXIT_PANIC),
         Err(error) => {
@@ -87,7 +77,7 @@ enum End {
     Panicked,
 }
 
-fn run(arguments: Arguments, kernels: Tables) -> anyhow::Result<End> {
+fn run(arguments: Arguments, backend: Backend) -> anyhow::Result<End> {
     let (socket, lifeline) = inherited::take()?;
     hold_lifeline(lifeline)?;
     // In case the watching thread never runs. The agent starts executors from its main
@@ -97,22 +87,23 @@ fn run(arguments: Arguments, kernels: Tables) -> anyhow::Result<End> {
     let socket = UnixStream::from(socket);
     let (outbox, writer) = outbox::open(socket.try_clone().context("the socket to the agent")?)?;
     let tasks = inbox::open(socket)?;
-    evoring_kernels::initialise();
+    let has_cuda = (backend.initialize)();
     outbox.report(ExecutorReport::Ready {
-        numerics: evoring_kernels::numerics_class(),
-        kernels: kernels
+        numerics: evoring_runtime::numerics_class(),
+        kernels: backend
+            .kernels
             .iter()
             .copied()
             .flatten()
-            .filter(|kernel| kernel.gpu.is_offered())
+            .filter(|kernel| kernel.gpu.is_offered(has_cuda))
             .map(|kernel| kernel.name.clone())
             .collect(),
     });
     let mut executor = Executor {
         slot: arguments.slot,
         scratch: arguments.scratch,
-        kernels,
-        maps: MapKernels::new(kernels),
+        backend,
+        maps: MapKernels::new(backend.kernels),
         outbox,
         kept: None,
         last_job: None,
@@ -158,7 +149,7 @@ fn hold_lifeline(lifeline: OwnedFd) -> anyhow::Result<()> {
 struct Executor {
     slot: u32,
     scratch: PathBuf,
-    kernels: Tables,
+    backend: Backend,
     maps: MapKernels,
     outbox: Outbox,
     /// Where the last rank that was interrupted stood, whose it was, and since when it waits.
@@ -178,7 +169,7 @@ impl Executor {
     fn run(&mut self, task: &Task) -> bool {
         let Self {
             scratch,
-            kernels,
+            backend,
             maps,
             outbox,
             kept,
@@ -235,7 +226,7 @@ impl Executor {
                 let of_gang =
                     |(job, demand, ..): &(JobId, DemandId, Kept, Instant)| (*job, *demand) == gang;
                 let mut own = kept.take().filter(of_gang).map(|(_, _, kept, _)| kept);
-                let outcome = rank::run(piece, kernels, scratch, outbox, &mut own, &task.stop);
+                let outcome = rank::run(piece, *backend, scratch, outbox, &mut own, &task.stop);
                 *kept = own.map(|own| (gang.0, gang.1, own, Instant::now()));
                 outcome
             }

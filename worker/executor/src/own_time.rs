@@ -1,7 +1,7 @@
 //! How long a rank takes for its own part of a step: the time that is left without exchanges, as those are mostly
 //! waiting for other ranks.
 
-use evoring_kernels::gang::{Gang, Lost, Place};
+use evoring_runtime::process_group::{Lost, Place, ProcessGroup};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,7 +9,7 @@ use std::time::Instant;
 
 /// A gang whose exchanges are timed.
 pub struct TimedGang {
-    gang: Box<dyn Gang>,
+    gang: Box<dyn ProcessGroup>,
     exchanged_ns: Arc<AtomicU64>,
 }
 
@@ -24,7 +24,7 @@ pub struct OwnTime {
 
 impl TimedGang {
     /// The same gang, and what its rank takes.
-    pub fn new(gang: Box<dyn Gang>) -> (Self, OwnTime) {
+    pub fn new(gang: Box<dyn ProcessGroup>) -> (Self, OwnTime) {
         let exchanged_ns = Arc::new(AtomicU64::new(0));
         let own_time = OwnTime {
             exchanged_ns: exchanged_ns.clone(),
@@ -66,7 +66,7 @@ impl Drop for Exchange<'_> {
     }
 }
 
-impl Gang for TimedGang {
+impl ProcessGroup for TimedGang {
     fn rank(&self) -> u32 {
         self.gang.rank()
     }
@@ -87,9 +87,9 @@ impl Gang for TimedGang {
         self.gang.shard_buffer(shard)
     }
 
-    fn sum(&mut self) -> Result<&[f32], Lost> {
+    fn all_reduce(&mut self) -> Result<&[f32], Lost> {
         let _exchange = Exchange::begin(&self.exchanged_ns);
-        self.gang.sum()
+        self.gang.all_reduce()
     }
 
     fn gather(&mut self, own: &[Vec<f32>]) -> Result<Vec<Vec<f32>>, Lost> {

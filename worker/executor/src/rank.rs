@@ -1,21 +1,21 @@
 //! Runs one rank of a gang.
 
-use crate::nccl;
+use crate::backend::Backend;
 use crate::outbox::Outbox;
 use crate::own_time::{OwnTime, TimedGang};
 use crate::panic;
 use crate::scratch::clean;
-use evoring_jobs::tree::shards_of;
-use evoring_kernels::KernelError;
-use evoring_kernels::gang::{Gang, Lost, Place, SingleProcess};
-use evoring_kernels::kernel::{Exchange, Output, Tables, Work, gang_kernel};
-use evoring_kernels::training::{self, Kept, Observer};
 use evoring_protocol::Step;
 use evoring_protocol::executor::ExecutorReport;
 use evoring_protocol::limits::{INPUTS, PROGRESS_VALUES, RESULT_BYTES};
+use evoring_protocol::tree::shards_of;
 use evoring_protocol::work::{
     Assignment, EXCHANGING, FailureCause, GangHost, Progress, SHARD_MS, WorkError,
 };
+use evoring_runtime::KernelError;
+use evoring_runtime::kernel::{Exchange, Output, Work, gang_kernel};
+use evoring_runtime::process_group::{Lost, Place, ProcessGroup, SingleProcess};
+use evoring_runtime::step_loop::{self, Kept, Observer};
 use evoring_worker::collective::hosts::{GangHosts, Hosts};
 use evoring_worker::collective::shm::{Settings, Shm};
 use evoring_worker::collective::{Collective, CollectiveError};
@@ -67,7 +67,7 @@ pub struct Piece<'a> {
 /// Runs the rank and reports its end; the message of a panic. `kept` is what a rank of the same gang left here.
 pub fn run(
     piece: Piece<'_>,
-    kernels: Tables,
+    backend: Backend,
     scratch: &Path,
     outbox: &Outbox,
     kept: &mut Option<Kept>,
@@ -81,7 +81,7 @@ pub fn run(
         ..
     } = piece;
     let mut reporter = Reporter::new(task, outbox, stop);
-    let result = panic::catch(|| train(piece, kernels, kept, &mut reporter));
+    let result = panic::catch(|| train(piece, backend, kept, &mut reporter));
     let (result, panicked) = match result {
         Ok(result) => (result, Ok(())),
         Err(message) => {
@@ -129,28 +129,30 @@ pub fn run(
 
 fn train(
     piece: Piece<'_>,
-    kernels: Tables,
+    backend: Backend,
     kept: &mut Option<Kept>,
     reporter: &mut Reporter<'_>,
 ) -> Result<Output, WorkError> {
     let fail = |error: KernelError| WorkError::from(&error);
     let Piece { work, member, .. } = piece;
-    let kernel = gang_kernel(kernels, work.kernel).map_err(fail)?;
+    let kernel = gang_kernel(backend.kernels, work.kernel).map_err(fail)?;
     let exchange = kernel.exchange(&work).map_err(fail)?;
     reporter.outbox.report(ExecutorReport::Log {
         task: piece.task,
         line: starting(piece),
     });
     let mut gang = gang(exchange, member, reporter.stop)?;
-    if nccl::is_used(member.world_size, exchange.values) {
-        let joined = nccl::join(gang, member.world_size, exchange.values, reporter.stop);
+    if let Some(nccl) = backend.gpu_all_reduce
+        && nccl.is_used(member.world_size, exchange.values)
+    {
+        let joined = nccl.join(gang, member.world_size, exchange.values, reporter.stop);
         gang = joined.map_err(|lost| fail(KernelError::lost(0, lost)))?;
         reporter.log(format!("rank {} sums by NCCL", member.rank));
     }
     let (mut gang, own_time) = TimedGang::new(gang);
     reporter.own_time = (member.world_size > 1).then_some(own_time);
     let resume = piece.resume.map(|(step, path)| (step.0, path.as_path()));
-    let output = training::run(kernel, &work, resume, kept, &mut gang, reporter).map_err(fail)?;
+    let output = step_loop::run(kernel, &work, resume, kept, &mut gang, reporter).map_err(fail)?;
     reporter.last();
     let (bytes, files) = (output.value.len(), output.files.len());
     if bytes > RESULT_BYTES || files > INPUTS {
@@ -190,7 +192,7 @@ fn gang(
     Exchange { shards, values }: Exchange,
     member: Member<'_>,
     stop: &Arc<AtomicBool>,
-) -> Result<Box<dyn Gang>, WorkError> {
+) -> Result<Box<dyn ProcessGroup>, WorkError> {
     // A gang of one needs no shared memory.
     if member.world_size == 1 && member.rank == 0 && shards.is_power_of_two() {
         return Ok(Box::new(SingleProcess::new(shards, values)));
@@ -273,7 +275,7 @@ struct RankGang<C> {
     place: Place,
 }
 
-impl<C: Collective> Gang for RankGang<C> {
+impl<C: Collective> ProcessGroup for RankGang<C> {
     fn place(&self) -> Place {
         self.place
     }
@@ -294,7 +296,7 @@ impl<C: Collective> Gang for RankGang<C> {
         self.collective.shard_buffer(shard)
     }
 
-    fn sum(&mut self) -> Result<&[f32], Lost> {
+    fn all_reduce(&mut self) -> Result<&[f32], Lost> {
         self.collective.all_reduce().map_err(lost)
     }
 

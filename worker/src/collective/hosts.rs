@@ -9,7 +9,7 @@ use super::barrier::Barrier;
 use super::mapping::{as_bytes, as_bytes_mut};
 use super::shm::{Settings, Shm};
 use super::{Collective, CollectiveError, meeting};
-use evoring_jobs::tree::{blocks_of, shards_of};
+use evoring_protocol::tree::{blocks_of, shards_of};
 use std::io::{ErrorKind, Read, Write};
 use std::ops::Range;
 use std::os::linux::net::SocketAddrExt as _;

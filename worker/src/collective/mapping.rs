@@ -10,7 +10,7 @@
 
 use super::CollectiveError;
 use super::layout::Layout;
-use evoring_jobs::tree::{tree_sum, tree_sum_of_blocks};
+use evoring_protocol::tree::{tree_sum, tree_sum_of_blocks};
 use memmap2::{MmapOptions, MmapRaw};
 use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd};

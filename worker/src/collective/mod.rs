@@ -2,7 +2,7 @@
 //!
 //! A gang's arithmetic is fixed by its job: each of `shards` micro-batches has a buffer of its
 //! own, and [`Collective::all_reduce`] sums the buffers by the one fixed balanced tree over shards
-//! ([`evoring_jobs::tree`]). So every world size gives the same bits. [`shm`] is the backend
+//! ([`evoring_protocol::tree`]). So every world size gives the same bits. [`shm`] is the backend
 //! between the executors of one host, also of different agents; [`hosts`] puts several of these together.
 //!
 //! - `COLLECTIVE-1` The result of a sum depends on the shards' values alone.
@@ -35,7 +35,7 @@ pub trait Collective: Send {
     /// Number of members.
     fn world_size(&self) -> u32;
 
-    /// Shards that this rank writes, consecutive (see [`evoring_jobs::tree::shards_of`]).
+    /// Shards that this rank writes, consecutive (see [`evoring_protocol::tree::shards_of`]).
     fn shards(&self) -> Range<u32>;
 
     /// Where to write the values of `shard`, one of [`Collective::shards`]; they stay until they

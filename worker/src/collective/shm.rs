@@ -22,7 +22,7 @@ use super::layout::{Layout, WORD_OPERATIONS};
 use super::mapping::{Area, Header};
 use super::watch::Watch;
 use super::{Collective, CollectiveError};
-use evoring_jobs::tree::shards_of;
+use evoring_protocol::tree::shards_of;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -4,7 +4,7 @@
 use super::layout::Layout;
 use super::shm::{Settings, Shm};
 use super::{Collective, CollectiveError, hosts, meeting};
-use evoring_jobs::tree::tree_sum;
+use evoring_protocol::tree::tree_sum;
 use std::io::{Read as _, Write as _};
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::UnixStream;

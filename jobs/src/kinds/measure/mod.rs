@@ -2,11 +2,11 @@
 //! clusters use `all_reduce_perf` for, before a training and when one is slow.
 
 use crate::driver::{Driver, DriverAction, DriverError, DriverEvent};
-use crate::job_file::Section;
 use crate::job_file::training::{self, EXCHANGE_VALUES};
 use crate::kind::Kind;
 use crate::report::{Files, Report, ReportError, Table, json, read_json};
 use crate::step::{Gang, Sequence, only_result};
+use evoring_jobs_api::job_file::Section;
 use evoring_protocol::limits::GANG_RANKS;
 use evoring_protocol::work::KernelName;
 use serde::{Deserialize, Serialize};

@@ -5,14 +5,13 @@ use crate::fuzz::driver::JOB;
 use crate::fuzz::kernels::{SHAPE, STEP, network};
 use crate::fuzz::texts::CUT;
 use crate::fuzz::zip::zip;
-use evoring_kernels::training::State;
-use evoring_kernels::weights::Weights;
 use evoring_protocol::Digest;
+use evoring_runtime::checkpoint::State;
+use evoring_torch::nn::weights::Weights;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use image::{DynamicImage, ImageFormat, RgbImage};
 use std::io::{Cursor, Write};
-use tch::Tensor;
 
 pub fn job_files() -> Vec<Seed> {
     let layers = r#"name = "layers"
@@ -336,10 +335,10 @@ pub fn weights() -> Vec<Seed> {
 
 pub fn checkpoints() -> Vec<Seed> {
     let mut state = State::default();
-    state.insert("parameters", Tensor::from_slice(&[0.5f32, -0.5, 1.0]));
-    state.insert("epoch_loss", Tensor::from_slice(&[1.5f64]));
-    state.insert("epoch_steps", Tensor::from_slice(&[4i64]));
-    state.insert("data", Tensor::from_slice(&[3u8; 32]));
+    state.insert("parameters", &[0.5f32, -0.5, 1.0]);
+    state.insert("epoch_loss", &[1.5f64]);
+    state.insert("epoch_steps", &[4i64]);
+    state.insert("data", &[3u8; 32]);
     let folder = tempfile::tempdir().expect("a temporary folder");
     let path = folder.path().join("checkpoint");
     state.save(STEP, &path).expect("a state is written");

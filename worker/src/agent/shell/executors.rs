@@ -4,6 +4,7 @@
 //! write end of the pipe is close-on-exec and only this process has it: its end of file tells the
 //! executor that the agent is gone, however it went.
 
+use super::executor_binary::ExecutorBinary;
 use super::gpus::SlotGpu;
 use crate::agent::describe::{CLOSED, library_folders, missing_library};
 use crate::agent::work::Event;
@@ -43,7 +44,7 @@ const LAST_LINES_TIME: Duration = Duration::from_secs(1);
 /// What executors need to start.
 #[derive(Debug)]
 pub struct Executors {
-    program: PathBuf,
+    program: ExecutorBinary,
     folder: PathBuf,
     scratch: PathBuf,
     /// What executors are told about the sandbox of users' programs.
@@ -58,6 +59,7 @@ pub struct Executors {
 /// One executor; it may have ended by now.
 #[derive(Debug)]
 struct Handle {
+    program: PathBuf,
     process: u32,
     /// Knows whether the process was waited for: its number may be another one's afterwards.
     child: Arc<Mutex<Child>>,
@@ -73,7 +75,7 @@ fn scratch_folder(scratch: &Path, slot: SlotIndex) -> PathBuf {
 impl Executors {
     /// For `slots` slots, each with its GPU if there are any; `program` is the executor's binary, `folder` the agent's, in which executors run.
     pub fn new(
-        program: PathBuf,
+        program: ExecutorBinary,
         folder: PathBuf,
         (slots, gpus): (u32, Vec<SlotGpu>),
         sandbox: Vec<(&'static str, OsString)>,
@@ -106,7 +108,7 @@ impl Executors {
             return None;
         };
         let launch = Launch {
-            program: self.program.clone(),
+            program: self.program.path().to_owned(),
             folder: self.folder.clone(),
             sandbox: self.sandbox.clone(),
             scratch: scratch_folder(&self.scratch, slot),
@@ -124,6 +126,7 @@ impl Executors {
                     let attendant = launch.attend(process, Arc::clone(&child), socket, inbox);
                     if let Some(place) = self.slots.get_mut(slot.0 as usize) {
                         *place = Some(Handle {
+                            program: self.program.path().to_owned(),
                             process,
                             child,
                             commands,
@@ -133,7 +136,10 @@ impl Executors {
                     return Some(Event::ExecutorStarted { slot, process });
                 }
                 Err(error) => {
-                    let message = format!("{} cannot be started: {error}", self.program.display());
+                    let message = format!(
+                        "{} cannot be started: {error}",
+                        self.program.path().display()
+                    );
                     self.not_started(slot, &message);
                 }
             }
@@ -146,6 +152,32 @@ impl Executors {
             });
         }
         None
+    }
+
+    /// Turns the exit of an executor that could not load libtorch into a restart of its slot without libtorch.
+    /// Returns all other events unchanged.
+    pub fn intercept(&mut self, event: Event) -> Event {
+        match &event {
+            Event::Report {
+                report: ExecutorReport::Ready { .. },
+                ..
+            } => self.program.confirm(),
+            Event::ExecutorExited {
+                slot,
+                process,
+                status,
+                last_lines,
+            } => {
+                if let Some(Some(handle)) = self.slots.get(slot.0 as usize)
+                    && handle.process == *process
+                    && self.program.falls_back(&handle.program, status, last_lines)
+                {
+                    return Event::RestartDue { slot: *slot };
+                }
+            }
+            _ => {}
+        }
+        event
     }
 
     fn not_started(&self, slot: SlotIndex, message: &str) {
@@ -519,7 +551,7 @@ mod tests {
     #[test]
     fn a_death_is_told_despite_a_grandchild() {
         let folder = tempfile::tempdir().unwrap();
-        let program = folder.path().join("executor");
+        let program = folder.path().join("evoring-executor");
         let script = "#!/bin/sh\nsleep 600 3>&- 4>&- &\necho $! > \"$4/grandchild\"\necho last words >&2\nexit 3\n";
         std::fs::write(&program, script).unwrap();
         std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
@@ -527,6 +559,7 @@ mod tests {
         let (events, mut inbox) = mpsc::channel(16);
         let scratch = folder.path().join("scratch");
         let own = folder.path().to_owned();
+        let program = ExecutorBinary::next_to(&program);
         let mut executors =
             Executors::new(program, own, (1, Vec::new()), Vec::new(), lifeline, events);
         let started = executors.start(SlotIndex(0), Duration::ZERO);

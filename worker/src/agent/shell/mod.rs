@@ -5,7 +5,8 @@
 pub mod blobs;
 mod cache;
 pub mod cluster;
-pub mod executors;
+pub mod executor_binary;
+mod executors;
 mod files;
 pub mod gpus;
 mod handed;

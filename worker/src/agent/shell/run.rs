@@ -3,6 +3,7 @@
 use super::blobs::Blobs;
 use super::cache::{Bounds, Cache, Pin};
 use super::cluster::{Address, Cluster};
+use super::executor_binary::ExecutorBinary;
 use super::executors::Executors;
 use super::files::{Files, FilesPin, named_in};
 use super::gpus::SlotGpu;
@@ -152,7 +153,7 @@ pub async fn run(settings: Settings, stop: impl Future<Output = ()>) -> anyhow::
     let (reports, report_inbox) = mpsc::channel(REPORTS);
     let (may_connect, gate) = watch::channel(false);
     let (lifeline, keep_alive) = std::io::pipe()?;
-    let program = std::env::current_exe()?.with_file_name("evoring-executor");
+    let program = ExecutorBinary::next_to(&std::env::current_exe()?);
     let executors = Executors::new(
         program,
         settings.folder.clone(),
@@ -248,7 +249,7 @@ impl Agent {
                 },
             };
             let is_tick = event == Event::Tick;
-            let mut events = VecDeque::from([event]);
+            let mut events = VecDeque::from([self.executors.intercept(event)]);
             while let Some(event) = events.pop_front() {
                 let span = self.spans.of(&event, |task| self.core.has_task(task));
                 let _entered = span.enter();

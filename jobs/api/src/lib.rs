@@ -1,0 +1,14 @@
+//! The interface between Evoring and a job kind. It names no method.
+//!
+//! A kind ([`kind`]) reads its sections of a job file ([`job_file`]), requests work from a pure state machine
+//! ([`driver`]) and presents the results ([`report`]). Nothing here uses a clock, IO or any randomness other than
+//! the counter-based generator in [`random`], so every coordinator replica computes the same.
+
+pub mod command;
+pub mod conversation;
+pub mod driver;
+pub mod job_file;
+pub mod kind;
+pub mod payload;
+pub mod random;
+pub mod report;

@@ -1,0 +1,37 @@
+//! Serialization (postcard) of the arguments, items and results that drivers exchange with kernels.
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// Encodes an argument, item or result.
+pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
+    // Writing plain data into a growing vector cannot fail.
+    postcard::to_allocvec(value).unwrap_or_default()
+}
+
+/// Bytes that are not what was expected.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{what}: {reason} ({bytes} bytes)")]
+pub struct CallError {
+    /// Type that was expected.
+    pub what: &'static str,
+    /// What the decoder says.
+    pub reason: String,
+    /// Size.
+    pub bytes: usize,
+}
+
+/// Decodes an argument, item or result; bytes left over are an error.
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CallError> {
+    let error = |reason: String| CallError {
+        what: std::any::type_name::<T>(),
+        reason,
+        bytes: bytes.len(),
+    };
+    let (value, rest) = postcard::take_from_bytes(bytes).map_err(|e| error(e.to_string()))?;
+    if rest.is_empty() {
+        Ok(value)
+    } else {
+        Err(error(format!("{} bytes left over", rest.len())))
+    }
+}

@@ -1,0 +1,98 @@
+//! Kernel of `measure.sums`.
+
+use crate::KernelError;
+use crate::checkpoint::State;
+use crate::device::GpuUse;
+use crate::kernel::{Exchange, GangKernel, Kernel, Output, Run, Task, Work};
+use crate::process_group::ProcessGroup;
+use evoring_jobs::kinds::measure::{self, SumCall, Sums};
+use std::time::Instant;
+
+/// Times of sums.
+pub const SUM: Kernel = Kernel {
+    name: measure::SUM,
+    run: Run::Gang(&Sum),
+    gpu: GpuUse::Never,
+};
+
+struct Sum;
+
+struct SumTask {
+    call: SumCall,
+    sums: Sums,
+}
+
+impl GangKernel for Sum {
+    fn exchange(&self, work: &Work<'_>) -> Result<Exchange, KernelError> {
+        let SumCall { shards, values, .. } = work.call()?;
+        Ok(Exchange {
+            shards,
+            values: values as usize,
+        })
+    }
+
+    fn begin(&self, work: &Work<'_>, _: Option<State>) -> Result<Box<dyn Task>, KernelError> {
+        let sums = Sums {
+            ranks: 0,
+            hosts: 0,
+            seconds: Vec::new(),
+        };
+        Ok(Box::new(SumTask {
+            call: work.call()?,
+            sums,
+        }))
+    }
+}
+
+impl Task for SumTask {
+    fn steps(&self) -> u64 {
+        u64::from(self.call.repeats) + 1
+    }
+
+    fn checkpoint_steps(&self) -> u64 {
+        // Whoever begins anew measures anew.
+        u64::MAX
+    }
+
+    fn state(&self) -> Result<State, KernelError> {
+        Ok(State::default())
+    }
+
+    fn step(
+        &mut self,
+        number: u64,
+        gang: &mut dyn ProcessGroup,
+    ) -> Result<Vec<(&'static str, f64)>, KernelError> {
+        let lost = |lost| KernelError::lost(number, lost);
+        let own = gang.shards();
+        for shard in own.clone() {
+            gang.shard_buffer(shard).fill(shard as f32 + 1.0);
+        }
+        // All begin together.
+        let rank = gang.rank() as f32;
+        let ranks = gang.gather(&vec![vec![rank]; own.len()]).map_err(lost)?;
+        let began = Instant::now();
+        let sum = gang.all_reduce().map_err(lost)?;
+        let seconds = began.elapsed().as_secs_f32();
+        let (first, last) = (sum.first().copied(), sum.last().copied());
+        let shards = gang.shard_count() as f32;
+        let expected = Some(shards * (shards + 1.0) / 2.0);
+        if (first, last) != (expected, expected) {
+            let message = format!("a sum is {first:?} … {last:?}, expected {expected:?}");
+            return Err(KernelError::Unfit(message));
+        }
+        let times = gang.gather(&vec![vec![seconds]; own.len()]).map_err(lost)?;
+        let most = |values: &[Vec<f32>]| values.iter().flatten().copied().fold(0.0, f32::max);
+        let seconds = most(&times);
+        if number > 0 {
+            self.sums.seconds.push(seconds);
+        }
+        self.sums.ranks = most(&ranks) as u32 + 1;
+        self.sums.hosts = gang.place().hosts;
+        Ok(vec![("ms", f64::from(seconds) * 1e3)])
+    }
+
+    fn finish(self: Box<Self>, _: &Work<'_>) -> Result<Output, KernelError> {
+        Ok(Output::of(&self.sums))
+    }
+}

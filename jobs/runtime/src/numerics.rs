@@ -1,0 +1,35 @@
+//! The numerics class of an executor: equal calls give equal bits within one class.
+//!
+//! Executors with and without libtorch report the same class, so that their slots can share a gang or a map.
+
+use crate::device;
+use evoring_protocol::numerics::{EXECUTOR_ENVIRONMENT, NumericsClass};
+
+/// Version of libtorch that tch is built against; part of the numerics class.
+const LIBTORCH: &str = "2.13.0";
+
+/// Class of this process: version of Evoring (whose kernels may change with any), library, the slot's GPU,
+/// the maker of the processor (by which libtorch's matrix products choose their kernels), and the settings
+/// that choose kernels.
+pub fn numerics_class() -> NumericsClass {
+    let settings = EXECUTOR_ENVIRONMENT.map(|(name, _)| {
+        let value = std::env::var(name).unwrap_or_else(|_| "unset".to_owned());
+        format!("{name}={value}")
+    });
+    let gpu = device::slot_gpu().map_or_else(String::new, |gpu| format!("{gpu}/"));
+    NumericsClass(format!(
+        "evoring-{}/libtorch-{LIBTORCH}/{gpu}cpu-{}/{}",
+        env!("CARGO_PKG_VERSION"),
+        processor_maker(),
+        settings.join(",")
+    ))
+}
+
+/// As the system tells it ("AuthenticAMD").
+fn processor_maker() -> String {
+    let text = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    let line = text
+        .lines()
+        .find_map(|line| line.strip_prefix("vendor_id")?.split_once(':'));
+    line.map_or("unknown", |(_, maker)| maker.trim()).to_owned()
+}

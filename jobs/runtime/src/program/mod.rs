@@ -1,0 +1,199 @@
+//! Runs users' programs: started for each item, or kept running and fed one line for each.
+//!
+//! `process` talks to one process and ends it with all that it started, `folder` is where it runs,
+//! `sandbox` contains it, `memory` and `cgroup` bound it,
+//! `run` takes a batch of items through it, `intermediate` ends bad ones early, `answers` bundles what it says. A
+//! program that is kept has one line to answer at a time, so that a stray line is noticed; the Python package's
+//! own server marks its lines and is given several.
+
+mod answers;
+mod cgroup;
+mod command;
+mod folder;
+mod intermediate;
+mod memory;
+mod process;
+mod run;
+mod sandbox;
+#[cfg(test)]
+mod tests;
+mod train;
+
+pub use train::TRAIN;
+
+use crate::KernelError;
+use crate::device::GpuUse;
+use crate::kernel::{Batch, BatchKernel, Kernel, Run, Work};
+use evoring_jobs::kinds::program::{self, Item, RunCall, Start};
+use evoring_jobs_api::payload::{decode, encode};
+use evoring_protocol::{Digest, ItemIndex};
+use folder::Folder;
+use memory::MemoryLimit;
+use process::Process;
+use run::{BatchRun, Given};
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// A program's answers to lines of text.
+pub const RUN: Kernel = Kernel {
+    name: program::RUN,
+    run: Run::Batch(|| Box::new(Programs::new())),
+    gpu: GpuUse::ByProgram,
+};
+
+/// What a job's log says about protections that this worker lacks.
+fn notices(memory: Option<&MemoryLimit>) -> impl Iterator<Item = String> {
+    let of_memory = memory.and_then(MemoryLimit::notice);
+    sandbox::notice().into_iter().chain(of_memory)
+}
+
+/// What is kept from one batch to the next.
+struct Programs {
+    /// By the arguments and inputs that it is for.
+    site: Option<(Vec<u8>, Site)>,
+}
+
+/// A program's folder, its process if it is kept, and the file of its items.
+struct Site {
+    folder: Folder,
+    memory: Option<Arc<MemoryLimit>>,
+    process: Option<Process>,
+    /// When its memory and its folder were measured last.
+    measured: Instant,
+    /// Items that took next to no time, while none has taken longer.
+    brief: Option<u32>,
+    lines: Option<(Digest, Lines)>,
+}
+
+/// A program that takes less for an item is brief …
+const BRIEF: Duration = Duration::from_millis(50);
+/// … once so many have shown it.
+const BRIEF_ITEMS: u32 = 20;
+
+/// A file of items.
+struct Lines {
+    bytes: Vec<u8>,
+    lines: Vec<Range<usize>>,
+}
+
+impl Lines {
+    fn read(path: &Path) -> Result<Self, KernelError> {
+        let bytes = std::fs::read(path).map_err(KernelError::io(path))?;
+        let mut start = 0;
+        let mut lines = Vec::new();
+        for line in bytes.split_inclusive(|byte| *byte == b'\n') {
+            let end = start + line.len();
+            lines.push(start..end - usize::from(line.ends_with(b"\n")));
+            start = end;
+        }
+        Ok(Self { bytes, lines })
+    }
+
+    fn get(&self, line: u32) -> Option<&[u8]> {
+        self.bytes.get(self.lines.get(line as usize)?.clone())
+    }
+}
+
+impl Programs {
+    fn new() -> Self {
+        Self { site: None }
+    }
+}
+
+impl BatchKernel for Programs {
+    fn run(
+        &mut self,
+        work: &Work<'_>,
+        items: &[(ItemIndex, Vec<u8>)],
+        batch: &mut dyn Batch,
+    ) -> Result<(), KernelError> {
+        let call: RunCall = work.call()?;
+        let folder = work.digests.first().filter(|_| call.has_folder);
+        let key = encode(&(work.payload, folder));
+        if self.site.as_ref().is_none_or(|(known, _)| *known != key) {
+            // The other program ends before its folder is emptied.
+            self.site = None;
+            let site = Site::new(work, &call)?;
+            notices(site.memory.as_deref()).for_each(|notice| batch.log(notice));
+            self.site = Some((key, site));
+        }
+        let Some((_, site)) = &mut self.site else {
+            return Ok(());
+        };
+        site.read_lines(work, &call)?;
+        let lines = site.lines.take();
+        let read = |item: &[u8]| match decode::<Item>(item)? {
+            Item::Text(text) => Ok((text, None)),
+            Item::Watched { text, watch } => Ok((text, Some(watch))),
+            Item::Line(number) => {
+                let line = lines.as_ref().and_then(|(_, lines)| lines.get(number));
+                let missing = || KernelError::Unfit(format!("no line {number} in the items' file"));
+                let line = line.map(|line| (line.to_vec(), None));
+                line.ok_or_else(missing)
+            }
+        };
+        let given = items.iter().map(|(index, item)| {
+            let index = *index;
+            read(item).map(|(text, watch)| Given { index, text, watch })
+        });
+        let given = given.collect::<Result<Vec<Given>, KernelError>>();
+        site.lines = lines;
+        let mut run = BatchRun::new(work, &call.program, site, batch);
+        match call.program.start {
+            Start::Each => run.start_each(&given?),
+            Start::Once | Start::Ahead => run.converse(&given?),
+        }
+    }
+
+    fn rest(&mut self) {
+        self.site = None;
+    }
+}
+
+impl Site {
+    fn new(work: &Work<'_>, call: &RunCall) -> Result<Self, KernelError> {
+        let folder = match call.has_folder {
+            true => Some(work.input(0)?.0),
+            false => None,
+        };
+        Ok(Self {
+            // Beside the folders of pieces of work, which are emptied after each.
+            folder: Folder::new(&work.scratch.with_file_name("program"), folder)?,
+            memory: MemoryLimit::of(&call.program, 1),
+            process: None,
+            measured: Instant::now(),
+            brief: Some(0),
+            lines: None,
+        })
+    }
+
+    /// Reads the file of items, unless it is the last one.
+    fn read_lines(&mut self, work: &Work<'_>, call: &RunCall) -> Result<(), KernelError> {
+        let place = usize::from(call.has_folder);
+        if let (Some(path), Some(digest)) = (work.inputs.get(place), work.digests.get(place))
+            && self.lines.as_ref().is_none_or(|(known, _)| known != digest)
+        {
+            self.lines = Some((*digest, Lines::read(path)?));
+        }
+        Ok(())
+    }
+
+    fn note_time(&mut self, taken: Duration) {
+        let brief = self.brief.filter(|_| taken < BRIEF);
+        self.brief = brief.map(|items| items.saturating_add(1));
+    }
+
+    /// Whether an item takes next to no time.
+    fn is_brief(&self) -> bool {
+        self.brief.is_some_and(|items| items >= BRIEF_ITEMS)
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        // Before the folder goes.
+        drop(self.process.take().map(Process::end));
+    }
+}

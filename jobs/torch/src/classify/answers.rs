@@ -1,0 +1,131 @@
+//! What a network says about images, computed by all ranks.
+
+use crate::data::Images;
+use crate::error::torch_error;
+use crate::nn::weights::float_values;
+use crate::training::{Model, images_at_once};
+use evoring_jobs::calls::Score;
+use evoring_jobs::data::DataSpec;
+use evoring_jobs::kinds::classify::{Answers, Mistake};
+use evoring_runtime::KernelError;
+use evoring_runtime::process_group::{ProcessGroup, by_shard};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use tch::{Kind, Tensor};
+
+/// Wrong answers that are named.
+const MISTAKES: usize = 10;
+
+/// The answer for an image.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Answer {
+    /// Place of the image on its side of the data.
+    index: u32,
+    label: u32,
+    prediction: u32,
+    /// Probability that the network gives its prediction.
+    probability: f32,
+}
+
+/// Answers for some of the images.
+///
+/// # Errors
+/// If a script fails, or a member of the gang is gone.
+pub fn answers(
+    model: &Model,
+    data: &DataSpec,
+    images: &Images,
+    indices: &[u32],
+    gang: &mut dyn ProcessGroup,
+) -> Result<Vec<Answer>, KernelError> {
+    let at_once = images_at_once([data.shape[1], data.shape[2]]);
+    let each = crate::data::image_values(data);
+    let compute = |own: Range<usize>| {
+        let mut found = Vec::with_capacity(2 * own.len());
+        for indices in indices[own].chunks(at_once) {
+            let mut pixels = vec![0f32; indices.len() * each];
+            for (index, out) in indices.iter().zip(pixels.chunks_exact_mut(each)) {
+                images.write(*index as usize, out);
+            }
+            found.extend(classify(model, &pixels, data)?);
+        }
+        Ok(found)
+    };
+    let found = by_shard(indices.len(), gang, compute)?;
+    let answer = |(index, found): (&u32, &[f32])| Answer {
+        index: *index,
+        label: images.labels[*index as usize].into(),
+        prediction: found[0].to_bits(),
+        probability: found[1],
+    };
+    let found = indices.iter().zip(found.chunks_exact(2));
+    Ok(found.map(answer).collect())
+}
+
+/// Of each image the predicted class, as bits of a number, and its probability.
+///
+/// # Errors
+/// If a script fails.
+pub fn classify(model: &Model, pixels: &[f32], data: &DataSpec) -> Result<Vec<f32>, KernelError> {
+    let [channels, height, width] = data.shape.map(i64::from);
+    let images = Tensor::from_slice(pixels).view([-1, channels, height, width]);
+    let output = model.evaluate(&images)?;
+    check_output(&output, images.size()[0], data.classes)?;
+    let (probability, class) = output.softmax(-1, Kind::Float).max_dim(1, false);
+    let classes: Vec<i64> = Vec::try_from(class).map_err(torch_error)?;
+    let classes = classes.iter().map(|class| f32::from_bits(*class as u32));
+    let pairs = classes.zip(float_values(&probability));
+    let flat = pairs.flat_map(|(class, probability)| [class, probability]);
+    Ok(flat.collect())
+}
+
+/// Refuses what is no number for each image and class: a script may give anything.
+///
+/// # Errors
+/// With what it gives.
+pub fn check_output(output: &Tensor, images: i64, classes: u32) -> Result<(), KernelError> {
+    let expected = [images, i64::from(classes)];
+    if output.size() == expected {
+        return Ok(());
+    }
+    let got = output.size();
+    Err(KernelError::Unfit(format!(
+        "the network gives {got:?} for {images} images, expected [images, classes] = {expected:?}"
+    )))
+}
+
+/// How many answers are right.
+pub fn score(answers: &[Answer]) -> Score {
+    let right = answers.iter().filter(|each| each.prediction == each.label);
+    Score {
+        correct: right.count() as u32,
+        total: answers.len() as u32,
+    }
+}
+
+/// The answers for the test images, as `answers.json` has them. Images without a name have a number.
+pub fn summary(answers: &[Answer], names: &[String]) -> Answers {
+    let mut counts = BTreeMap::new();
+    for each in answers {
+        *counts.entry((each.label, each.prediction)).or_insert(0) += 1;
+    }
+    let wrong = answers.iter().filter(|each| each.prediction != each.label);
+    let mut wrong: Vec<&Answer> = wrong.collect();
+    wrong.sort_by(|a, b| b.probability.total_cmp(&a.probability));
+    let mistake = |each: &&Answer| Mistake {
+        image: match names.get(each.index as usize) {
+            Some(name) => name.clone(),
+            None => format!("number {}", each.index),
+        },
+        label: each.label,
+        prediction: each.prediction,
+        probability: each.probability.into(),
+    };
+    let counts = counts.into_iter();
+    Answers {
+        counts: counts
+            .map(|((label, prediction), images)| [label, prediction, images])
+            .collect(),
+        mistakes: wrong.iter().take(MISTAKES).map(mistake).collect(),
+    }
+}

@@ -1,0 +1,80 @@
+//! Kernels of networks that tell classes of images apart; every kind of job may use them.
+
+mod answers;
+mod batch;
+mod evaluate;
+mod network;
+mod predict;
+#[cfg(test)]
+mod tests;
+mod train;
+mod trained;
+
+pub(crate) use answers::check_output;
+pub(crate) use trained::Trained;
+
+pub(crate) use train::train_alone;
+
+use crate::no_grad::NoGrad;
+use evoring_jobs::calls;
+use evoring_jobs::data::DataSpec;
+use evoring_jobs::evolution::Chromosome;
+use evoring_jobs::network::NetworkSpec;
+use evoring_runtime::KernelError;
+use evoring_runtime::device::GpuUse;
+use evoring_runtime::kernel::{Kernel, Run};
+
+/// Supervised data-parallel training.
+pub const TRAIN: Kernel = Kernel {
+    name: calls::TRAIN_CLASSIFY,
+    run: Run::Gang(&train::Train),
+    gpu: GpuUse::ByLibtorch,
+};
+
+/// Correct answers and time per image on the test part.
+pub const EVALUATE: Kernel = Kernel {
+    name: calls::EVALUATE_CLASSIFY,
+    run: Run::Map(|| Box::new(NoGrad(evaluate::Evaluate))),
+    gpu: GpuUse::Never,
+};
+
+/// What a trained network says about any pictures.
+pub const PREDICT: Kernel = Kernel {
+    name: evoring_jobs::kinds::classify::PREDICT,
+    run: Run::Gang(&predict::Predict),
+    gpu: GpuUse::ByLibtorch,
+};
+
+/// Refuses a network that cannot run on its data.
+pub(crate) fn check_call(network: &NetworkSpec, data: &DataSpec) -> Result<(), KernelError> {
+    network
+        .validate()
+        .map_err(|error| KernelError::Unfit(error.to_string()))?;
+    if network.input != data.shape || network.classes() != data.classes {
+        return Err(KernelError::Unfit(format!(
+            "network {:?} takes {:?} and has {} classes, the data are {:?} with {} classes",
+            network.name,
+            network.input,
+            network.classes(),
+            data.shape,
+            data.classes
+        )));
+    }
+    Ok(())
+}
+
+/// Refuses a chromosome of another network, or one that empties a layer.
+pub(crate) fn check_fits(
+    network: &NetworkSpec,
+    chromosome: &Chromosome,
+) -> Result<(), KernelError> {
+    if network.fits(chromosome) {
+        return Ok(());
+    }
+    Err(KernelError::Unfit(format!(
+        "a chromosome of {} genes does not fit network {:?}: expected {} genes and at least one filter kept in each layer",
+        chromosome.len(),
+        network.name,
+        network.genes()
+    )))
+}

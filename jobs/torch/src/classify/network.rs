@@ -1,0 +1,151 @@
+//! The network that a call trains, with the weights that it begins with.
+
+use super::answers::check_output;
+use super::check_fits;
+use crate::nn::weights::{FIRST_WEIGHTS, Weights, float_values, given};
+use crate::nn::{Module, backbone, layers, tensors};
+use crate::training::Model;
+use evoring_jobs::calls::{Classifier, TrainCall};
+use evoring_jobs::data::DataSpec;
+use evoring_jobs::network::{Backbone, NetworkSpec};
+use evoring_runtime::KernelError;
+use std::path::{Path, PathBuf};
+use tch::{Device, Kind, Tensor};
+
+/// Values of gradients and batch statistics together. Weights that are missing are missed here, before any
+/// image is read.
+///
+/// # Errors
+/// If the network does not fit its images, or cannot be read.
+pub fn exchanged(call: &TrainCall) -> Result<usize, KernelError> {
+    let modules = match &call.network {
+        Classifier::Layers(network) => layers(&trained_layers(call, network)?),
+        Classifier::Backbone { name, weights } => {
+            if let Some(weights) = weights {
+                given(weights)?;
+            }
+            with_classes(*name, &call.data)?
+        }
+        Classifier::Script(path) => return Ok(Model::script(Path::new(path))?.exchanged()),
+    };
+    let values: u64 = tensors(&modules).iter().map(|t| t.values()).sum();
+    Ok(values as usize)
+}
+
+/// The network before the first step.
+///
+/// # Errors
+/// As for [`exchanged`], and if there are no such weights.
+pub fn model(call: &TrainCall, inputs: &[PathBuf]) -> Result<Model, KernelError> {
+    match &call.network {
+        Classifier::Layers(network) => {
+            let small = trained_layers(call, network)?;
+            let weights = match (inputs.first(), &call.chromosome) {
+                (None, None) => Weights::initial(network, call.seed),
+                (None, Some(_)) => {
+                    let message = "train.classify: a chromosome without weights to cut";
+                    return Err(KernelError::Unfit(message.to_owned()));
+                }
+                (Some(path), None) => Weights::load(path, network)?,
+                (Some(path), Some(chromosome)) => {
+                    Weights::load(path, network)?.cut(network, chromosome)
+                }
+            };
+            Ok(Model::new(layers(&small), &weights))
+        }
+        Classifier::Backbone { name, weights } => {
+            let modules = with_classes(*name, &call.data)?;
+            let start = weights.as_deref().map(given).transpose()?;
+            let weights = match start {
+                None => Weights::initial_of(tensors(&modules), call.seed, FIRST_WEIGHTS),
+                Some(path) => start_weights(&path, &modules, call.seed)?,
+            };
+            Ok(Model::new(modules, &weights))
+        }
+        Classifier::Script(path) => {
+            let model = Model::script(Path::new(path))?;
+            check_evaluates(&model, &call.data, Path::new(path))?;
+            Ok(model)
+        }
+    }
+}
+
+/// Refuses a script that was traced while training: its batch norm looks at all images of a batch, and
+/// changes in ways that no checkpoint has; its dropout draws numbers that no seed fixes.
+fn check_evaluates(model: &Model, data: &DataSpec, path: &Path) -> Result<(), KernelError> {
+    let size = [1, data.shape[0], data.shape[1], data.shape[2]].map(i64::from);
+    let image = |value: f64| Tensor::full(size, value, (Kind::Float, Device::Cpu));
+    let output = |other: f64| {
+        let batch = Tensor::cat(&[image(0.5), image(other)], 0);
+        let output = model.evaluate(&batch)?;
+        check_output(&output, 2, data.classes)?;
+        Ok::<Vec<f32>, KernelError>(float_values(&output.get(0)))
+    };
+    let (one, other) = (output(-0.5)?, output(0.9)?);
+    let largest = one.iter().fold(1f32, |most, value| most.max(value.abs()));
+    let is_equal = |(a, b): (&f32, &f32)| (a - b).abs() <= 1e-3 * largest;
+    if one.iter().zip(&other).all(is_equal) {
+        return Ok(());
+    }
+    let message = "the answer for an image depends on chance, or on the other images: call net.eval() before torch.jit.trace";
+    Err(KernelError::corrupt(path, 0, message))
+}
+
+/// The network of this call with the weights that its training left in this file.
+///
+/// # Errors
+/// As for [`exchanged`], and if its weights cannot be read.
+pub fn trained(call: &TrainCall, path: &Path) -> Result<Model, KernelError> {
+    let modules = match &call.network {
+        Classifier::Layers(network) => layers(&trained_layers(call, network)?),
+        Classifier::Backbone { name, .. } => with_classes(*name, &call.data)?,
+        Classifier::Script(_) => return Model::script(path),
+    };
+    let weights = Weights::load_some(path, tensors(&modules))?;
+    Ok(Model::new(modules, &weights))
+}
+
+/// The full network, or what a chromosome leaves of it.
+fn trained_layers(call: &TrainCall, network: &NetworkSpec) -> Result<NetworkSpec, KernelError> {
+    super::check_call(network, &call.data)?;
+    let Some(chromosome) = &call.chromosome else {
+        return Ok(network.clone());
+    };
+    check_fits(network, chromosome)?;
+    Ok(network.pruned(chromosome))
+}
+
+/// A backbone from images to a number for each class; the last layer has torchvision's name.
+pub fn with_classes(name: Backbone, data: &DataSpec) -> Result<Vec<Module>, KernelError> {
+    if ![1, 3].contains(&data.shape[0]) {
+        let message = format!(
+            "network {name:?} takes images of 1 channel or 3, the data have {}",
+            data.shape[0]
+        );
+        return Err(KernelError::Unfit(message));
+    }
+    let mut modules = vec![Module::ImageNet];
+    modules.extend(backbone(name, 2));
+    let last = match name {
+        Backbone::MobileNetV2 => "classifier.1",
+        Backbone::Small | Backbone::ResNet18 | Backbone::ResNet50 => "fc",
+    };
+    modules.push(Module::Dense {
+        name: last.to_owned(),
+        inputs: name.features(),
+        units: data.classes,
+    });
+    Ok(modules)
+}
+
+/// Weights of a file, but for the last layer: that is new unless the file's has as many classes.
+fn start_weights(path: &Path, modules: &[Module], seed: u64) -> Result<Weights, KernelError> {
+    let all = tensors(modules);
+    if let Ok(weights) = Weights::load_some(path, all.clone()) {
+        return Ok(weights);
+    }
+    let (others, last) = modules.split_at(modules.len().saturating_sub(1));
+    let mut weights = Weights::load_some(path, tensors(others))?.into_tensors();
+    weights.extend(Weights::initial_of(tensors(last), seed, FIRST_WEIGHTS).into_tensors());
+    Ok(Weights::new(weights))
+}

@@ -1,0 +1,151 @@
+//! Kernel `predict.classify`: what a trained network says about pictures of any folder.
+
+use super::answers::classify;
+use super::trained::Trained;
+use crate::data::folder::pictures_below;
+use crate::data::picture::{decode as decode_picture, write_values};
+use crate::data::{check_size, normalised};
+use crate::training::images_at_once;
+use evoring_jobs::calls::{decode, encode};
+use evoring_jobs::kinds::classify::{PREDICT_SHARDS, PredictCall, PredictResult, Prediction};
+use evoring_jobs::report::json;
+use evoring_protocol::Digest;
+use evoring_runtime::KernelError;
+use evoring_runtime::checkpoint::State;
+use evoring_runtime::kernel::{Exchange, GangKernel, Output, Task, Work};
+use evoring_runtime::process_group::{ProcessGroup, by_shard, check_equal};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+/// Steps between checkpoints.
+const CHECKPOINT_STEPS: u64 = 20;
+/// Pictures of a step.
+const STEP: usize = if cfg!(test) { 32 } else { 1 << 10 };
+
+pub(super) struct Predict;
+
+impl GangKernel for Predict {
+    fn exchange(&self, _: &Work<'_>) -> Result<Exchange, KernelError> {
+        // It gathers answers and sums nothing.
+        let (shards, values) = (PREDICT_SHARDS, 1);
+        Ok(Exchange { shards, values })
+    }
+
+    fn begin(&self, work: &Work<'_>, state: Option<State>) -> Result<Box<dyn Task>, KernelError> {
+        let call: PredictCall = work.call()?;
+        let folder = Path::new(&call.model);
+        let network = Trained::open(folder, call.trust)?;
+        network.check_takes_pictures()?;
+        check_size(&folder.join("report.json"), 0, &network.job.data, 1, 4)?;
+        let found = match state {
+            Some(mut state) => decode(&state.take_bytes("found")?)?,
+            None => Vec::new(),
+        };
+        Ok(Box::new(Predicting {
+            network,
+            pictures: pictures_below(Path::new(&call.pictures))?,
+            folder: call.pictures.into(),
+            found,
+        }))
+    }
+}
+
+struct Predicting {
+    network: Trained,
+    folder: PathBuf,
+    pictures: Vec<PathBuf>,
+    /// Class of each picture so far and its probability, below 0 where the picture cannot be read.
+    found: Vec<(u32, f32)>,
+}
+
+impl Predicting {
+    /// Answers for some pictures, as they are gathered.
+    fn answers(&self, own: Range<usize>) -> Result<Vec<f32>, KernelError> {
+        let [_, height, width] = self.network.job.data.shape;
+        let mut found = Vec::new();
+        for paths in self.pictures[own].chunks(images_at_once([height, width])) {
+            let (mut pixels, mut is_read) = (Vec::new(), Vec::new());
+            for path in paths {
+                let picture = decode_picture(path);
+                is_read.push(picture.is_ok());
+                if let Ok(picture) = picture {
+                    write_values(&picture, self.network.job.data.shape, &mut pixels);
+                }
+            }
+            let pixels: Vec<f32> = pixels
+                .iter()
+                .map(|value| normalised(f32::from(*value) / 255.0))
+                .collect();
+            let answers = match pixels.is_empty() {
+                true => Vec::new(),
+                false => classify(&self.network.model, &pixels, &self.network.job.data)?,
+            };
+            let mut answers = answers.chunks_exact(2);
+            for is_read in is_read {
+                let answer = if is_read { answers.next() } else { None };
+                found.extend(answer.unwrap_or(&[0.0, -1.0]));
+            }
+        }
+        Ok(found)
+    }
+}
+
+impl Task for Predicting {
+    fn steps(&self) -> u64 {
+        self.pictures.len().div_ceil(STEP) as u64
+    }
+
+    fn checkpoint_steps(&self) -> u64 {
+        CHECKPOINT_STEPS
+    }
+
+    fn state(&self) -> Result<State, KernelError> {
+        let mut state = State::default();
+        state.insert("found", &encode(&self.found));
+        Ok(state)
+    }
+
+    fn step(
+        &mut self,
+        number: u64,
+        gang: &mut dyn ProcessGroup,
+    ) -> Result<Vec<(&'static str, f64)>, KernelError> {
+        if number == 0 {
+            let names = self.pictures.iter().flat_map(|path| {
+                let name = path.strip_prefix(&self.folder).unwrap_or(path);
+                name.as_os_str().as_encoded_bytes().iter().chain(b"\n")
+            });
+            check_equal(Digest::of(&names.copied().collect::<Vec<u8>>()), gang)?;
+        }
+        let start = number as usize * STEP;
+        let length = STEP.min(self.pictures.len() - start);
+        let found = by_shard(length, gang, |own| {
+            self.answers(start + own.start..start + own.end)
+        })?;
+        let answers = found.chunks_exact(2);
+        self.found.truncate(start);
+        self.found
+            .extend(answers.map(|each| (each[0].to_bits(), each[1])));
+        Ok(vec![("pictures", self.found.len() as f64)])
+    }
+
+    fn finish(self: Box<Self>, work: &Work<'_>) -> Result<Output, KernelError> {
+        let prediction = |(path, (class, probability)): (&PathBuf, &(u32, f32))| {
+            let file = path.strip_prefix(&self.folder).unwrap_or(path);
+            let class = self.network.classes.get(*class as usize);
+            Prediction {
+                file: file.display().to_string(),
+                prediction: class.filter(|_| *probability >= 0.0).cloned(),
+                probability: probability.max(0.0).into(),
+            }
+        };
+        let all = self.pictures.iter().zip(&self.found).map(prediction);
+        let mut files = work.output();
+        let bytes = json(&all.collect::<Vec<_>>());
+        let result = PredictResult {
+            predictions: files.write("predictions.json", &bytes)?,
+            pictures: self.found.len() as u32,
+        };
+        Ok(files.finish(&result))
+    }
+}

@@ -1,0 +1,369 @@
+//! Kernel `train.classify`: supervised data-parallel training.
+//!
+//! The global batch is cut into `shards` micro-batches. A rank computes each of its shards by
+//! itself and writes gradients, batch-norm statistics and loss into the shard's buffer; the
+//! gang sums the buffers over all shards by one fixed tree; every rank then takes the same
+//! step. So the bits depend on the job alone: not on the number of ranks, nor on interruptions.
+
+use super::answers::{Answer, answers, check_output, score, summary};
+use super::batch::{BatchMaker, MicroBatch};
+use super::network;
+use crate::data::{self, Images, Side, image_names, load, part_indices};
+use crate::error::torch_error;
+use crate::optim::{Optimizer, learning_rate};
+use crate::training::{Forward, Model, Prefetch};
+use evoring_jobs::calls::{Rule, Scored, TrainCall, TrainResult, decode, encode};
+use evoring_jobs::data::{DataFacts, DataSpec, Part};
+use evoring_jobs::kinds::classify::Epoch;
+use evoring_jobs::report::json;
+use evoring_protocol::Digest;
+use evoring_runtime::KernelError;
+use evoring_runtime::checkpoint::State;
+use evoring_runtime::kernel::{Exchange, GangKernel, Output, Task, Work};
+use evoring_runtime::process_group::{ProcessGroup, SingleProcess};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Instant;
+use tch::Tensor;
+
+pub(super) struct Train;
+
+impl GangKernel for Train {
+    /// Of each shard gradients, batch statistics and the loss. The images are not read yet: that may take
+    /// longer than the ranks wait for each other.
+    fn exchange(&self, work: &Work<'_>) -> Result<Exchange, KernelError> {
+        let mut call: TrainCall = work.call()?;
+        if let Some(left_out) = &call.left_out {
+            call.data = data::complete(&call.data, left_out)?;
+            call.fit_network().map_err(KernelError::Unfit)?;
+        }
+        Ok(Exchange {
+            shards: call.shards,
+            values: network::exchanged(&call)? + 1,
+        })
+    }
+
+    fn begin(&self, work: &Work<'_>, state: Option<State>) -> Result<Box<dyn Task>, KernelError> {
+        let (call, found) = whole_call(work)?;
+        let mut training = Training::begin(call, found, work.inputs)?;
+        if let Some(state) = state {
+            training.restore(state)?;
+        }
+        Ok(Box::new(training))
+    }
+}
+
+/// What the images are, and the file with the names of their classes.
+type Found = (DataFacts, Vec<u8>);
+
+/// The call with what it left out, which the images say.
+fn whole_call(work: &Work<'_>) -> Result<(TrainCall, Option<Found>), KernelError> {
+    let mut call: TrainCall = work.call()?;
+    let Some(left_out) = &call.left_out else {
+        return Ok((call, None));
+    };
+    let found = data::find_out(&call.data, left_out)?;
+    call.enter(&found.0).map_err(KernelError::Unfit)?;
+    Ok((call, Some(found)))
+}
+
+/// Trains on this rank alone for `steps` steps, whatever the recipe's epochs are. A training that diverges
+/// ends as any other: its weights tell.
+///
+/// # Errors
+/// As for a gang.
+pub(crate) fn train_alone(
+    call: TrainCall,
+    steps: u64,
+    inputs: &[PathBuf],
+) -> Result<Model, KernelError> {
+    let mut training = Training::begin(call, None, inputs)?;
+    training.steps = steps;
+    let values = training.model.exchanged() + 1;
+    let mut gang = SingleProcess::new(training.call.shards, values);
+    for step in 0..steps {
+        training.train(step, &mut gang)?;
+    }
+    Ok(training.model)
+}
+
+/// What a step does.
+#[derive(Clone, Copy)]
+enum Step {
+    /// Takes this step of the training.
+    Train(u64),
+    /// Classifies the selection images, after an epoch.
+    Select,
+    /// Classifies the test images, at the end.
+    Test,
+}
+
+/// Images by which a training is scored.
+struct ScoredImages {
+    /// On the training side.
+    selection: Vec<u32>,
+    test: Arc<Images>,
+    /// Names of the test images, if they have any.
+    names: Vec<String>,
+}
+
+impl ScoredImages {
+    fn new(data: &DataSpec, maker: &BatchMaker) -> Result<Self, KernelError> {
+        let selection = part_indices(data, Part::Selection, maker.images().count())?;
+        let test = load(data, Side::Test)?.images;
+        let names = image_names(data, Side::Test)?;
+        Ok(Self {
+            selection,
+            test,
+            names,
+        })
+    }
+}
+
+struct Training {
+    call: Arc<TrainCall>,
+    found: Option<Found>,
+    model: Model,
+    optimizer: Optimizer,
+    maker: BatchMaker,
+    /// From the first step of this process on.
+    batches: Option<Prefetch<Vec<MicroBatch>>>,
+    steps: u64,
+    /// Sum of the mean losses of this epoch's steps, and their number.
+    epoch_loss: (f64, u64),
+    /// Where the training is scored.
+    scored_images: Option<ScoredImages>,
+    /// Epochs that were scored.
+    history: Vec<Epoch>,
+    /// For the test images, after the last step.
+    answers: Vec<Answer>,
+}
+
+impl Training {
+    fn begin(
+        call: TrainCall,
+        found: Option<Found>,
+        inputs: &[PathBuf],
+    ) -> Result<Self, KernelError> {
+        let model = network::model(&call, inputs)?;
+        let call = Arc::new(call);
+        let maker = BatchMaker::new(Arc::clone(&call))?;
+        let scored_images = call
+            .is_scored
+            .then(|| ScoredImages::new(&call.data, &maker));
+        let recipe = &call.recipe;
+        let rule = Rule::Sgd {
+            momentum: recipe.momentum,
+        };
+        Ok(Self {
+            optimizer: Optimizer::new(rule, recipe.weight_decay, model.parameters().len()),
+            model,
+            steps: maker.steps_per_epoch() * u64::from(recipe.epochs),
+            call,
+            found,
+            maker,
+            batches: None,
+            epoch_loss: (0.0, 0),
+            scored_images: scored_images.transpose()?,
+            history: Vec::new(),
+            answers: Vec::new(),
+        })
+    }
+
+    fn restore(&mut self, mut state: State) -> Result<(), KernelError> {
+        let mut data = Digest([0; 32]);
+        data.0.copy_from_slice(&state.take::<u8>("data", 32)?);
+        if data != self.maker.data() {
+            return Err(KernelError::OtherData {
+                path: state.path().to_owned(),
+                expected: data,
+                got: self.maker.data(),
+            });
+        }
+        self.model.restore("model", &mut state)?;
+        self.optimizer.restore("optimizer", &mut state)?;
+        let loss = state.take::<f64>("epoch_loss", 1)?[0];
+        let count = state.take::<i64>("epoch_steps", 1)?[0];
+        self.epoch_loss = (loss, count.cast_unsigned());
+        if self.call.is_scored {
+            self.history = decode(&state.take_bytes("history")?)?;
+        }
+        Ok(())
+    }
+
+    fn plan(&self, number: u64) -> Step {
+        let steps = self.maker.steps_per_epoch();
+        let each = steps + u64::from(self.call.is_scored);
+        match (number / each, number % each) {
+            (epoch, _) if epoch >= self.call.recipe.epochs.into() => Step::Test,
+            (epoch, place) if place < steps => Step::Train(epoch * steps + place),
+            _ => Step::Select,
+        }
+    }
+
+    /// Step `number` of the training, from 0.
+    fn train(
+        &mut self,
+        number: u64,
+        gang: &mut dyn ProcessGroup,
+    ) -> Result<Vec<(&'static str, f64)>, KernelError> {
+        let begin = Instant::now();
+        let (maker, shards) = (&self.maker, gang.shards());
+        let batches = self.batches.get_or_insert_with(|| {
+            let mut maker = maker.clone();
+            Prefetch::new(number..self.steps, move |step| {
+                let shards = shards.clone();
+                Ok(shards.map(|shard| maker.micro_batch(step, shard)).collect())
+            })
+        });
+        for (shard, micro_batch) in gang.shards().zip(batches.take()?) {
+            self.compute_shard(&micro_batch, number, gang.shard_buffer(shard))?;
+        }
+        let sum = gang
+            .all_reduce()
+            .map_err(|lost| KernelError::lost(number, lost))?;
+        let recipe = &self.call.recipe;
+        let warmup = recipe.warmup_steps.into();
+        let rate = learning_rate(recipe.learning_rate, warmup, number, self.steps);
+        let (gradients, statistics) = sum.split_at(self.model.parameters().len());
+        let each = 1.0 / recipe.batch as f32;
+        self.model.update(|values, stretches| {
+            self.optimizer
+                .step(values, gradients, each, rate, stretches);
+        });
+        self.model.move_statistics(statistics, self.call.shards);
+        let loss = f64::from(sum.last().copied().unwrap_or_default()) / f64::from(recipe.batch);
+        if number.is_multiple_of(self.maker.steps_per_epoch()) {
+            self.epoch_loss = (0.0, 0);
+        }
+        self.epoch_loss = (self.epoch_loss.0 + loss, self.epoch_loss.1 + 1);
+        let seconds = begin.elapsed().as_secs_f64();
+        let speed = f64::from(recipe.batch) / seconds.max(1e-9);
+        Ok(vec![("loss", loss), ("images/s", speed)])
+    }
+
+    /// Writes gradients of the summed loss, batch statistics and the summed loss into `buffer`.
+    fn compute_shard(
+        &self,
+        batch: &MicroBatch,
+        step: u64,
+        buffer: &mut [f32],
+    ) -> Result<(), KernelError> {
+        let [channels, height, width] = self.call.data.shape.map(i64::from);
+        let images = Tensor::from_slice(&batch.pixels).view([-1, channels, height, width]);
+        let labels = Tensor::from_slice(&batch.labels);
+        let streams = batch.streams(self.call.seed, step);
+        let Forward { output, statistics } = self.model.forward(&images, streams)?;
+        check_output(&output, batch.labels.len() as i64, self.call.data.classes)?;
+        let sum = tch::Reduction::Sum;
+        let loss = output
+            .f_cross_entropy_loss(&labels, None::<Tensor>, sum, -100, 0.0)
+            .map_err(torch_error)?;
+        let rest = self.model.write_gradients(&loss, &statistics, buffer)?;
+        rest[0] = loss.double_value(&[]) as f32;
+        Ok(())
+    }
+}
+
+impl Task for Training {
+    fn steps(&self) -> u64 {
+        match self.call.is_scored {
+            true => self.steps + u64::from(self.call.recipe.epochs) + 1,
+            false => self.steps,
+        }
+    }
+
+    fn checkpoint_steps(&self) -> u64 {
+        self.call.checkpoint_steps.max(1).into()
+    }
+
+    fn state(&self) -> Result<State, KernelError> {
+        let (loss, count) = self.epoch_loss;
+        let mut state = State::default();
+        self.model.save("model", &mut state);
+        self.optimizer.save("optimizer", &mut state);
+        state.insert("epoch_loss", &[loss]);
+        state.insert("epoch_steps", &[count.cast_signed()]);
+        state.insert("data", &self.maker.data().0);
+        if self.call.is_scored {
+            state.insert("history", &encode(&self.history));
+        }
+        Ok(state)
+    }
+
+    fn step(
+        &mut self,
+        number: u64,
+        gang: &mut dyn ProcessGroup,
+    ) -> Result<Vec<(&'static str, f64)>, KernelError> {
+        let (model, data) = (&self.model, &self.call.data);
+        let (step, scored_images) = (self.plan(number), &self.scored_images);
+        let answers = match (step, scored_images) {
+            (Step::Train(step), _) => {
+                let values = self.train(step, gang)?;
+                let loss = values.first().map_or(0.0, |(_, loss)| *loss);
+                if loss.is_finite() {
+                    return Ok(values);
+                }
+                let message =
+                    format!("step {step}: the loss is {loss}; a lower learning_rate may help");
+                return Err(KernelError::Unfit(message));
+            }
+            (Step::Select, Some(ScoredImages { selection, .. })) => {
+                answers(model, data, self.maker.images(), selection, gang)?
+            }
+            (Step::Test, Some(ScoredImages { test, .. })) => {
+                let all: Vec<u32> = (0..test.count() as u32).collect();
+                answers(model, data, test, &all, gang)?
+            }
+            (Step::Select | Step::Test, None) => return Ok(Vec::new()),
+        };
+        let score = score(&answers);
+        if matches!(step, Step::Test) {
+            self.answers = answers;
+        } else {
+            let loss = self.epoch_loss.0 / self.epoch_loss.1.max(1) as f64;
+            self.history.push(Epoch { loss, score });
+        }
+        Ok(vec![("accuracy", 100.0 * score.accuracy())])
+    }
+
+    fn finish(self: Box<Self>, work: &Work<'_>) -> Result<Output, KernelError> {
+        // A loss shows what the step before made of the weights; nothing shows what the last made.
+        if let Some((tensor, value)) = self.model.not_finite() {
+            let message = format!(
+                "step {}: tensor {tensor} holds {value}, expected finite numbers; a lower learning_rate may help",
+                self.steps
+            );
+            return Err(KernelError::Unfit(message));
+        }
+        let path = work.file("model")?;
+        self.model.write(&path)?;
+        let mut files = work.output();
+        let weights = files.add(path)?;
+        if let Some((_, names)) = &self.found {
+            files.write("classes.json", names)?;
+        }
+        let scored = match self.history.last().zip(self.scored_images.as_ref()) {
+            Some((last, scored_images)) => Some(Scored {
+                selection: last.score,
+                test: score(&self.answers),
+                history: files.write("history.json", &json(&self.history))?,
+                answers: files.write(
+                    "answers.json",
+                    &json(&summary(&self.answers, &scored_images.names)),
+                )?,
+            }),
+            None => None,
+        };
+        let result = TrainResult {
+            weights,
+            steps: self.steps,
+            final_loss: self.epoch_loss.0 / self.epoch_loss.1.max(1) as f64,
+            data: self.maker.data(),
+            found: self.found.map(|(facts, _)| facts),
+            scored,
+        };
+        Ok(files.finish(&result))
+    }
+}

@@ -1,0 +1,73 @@
+//! Finding out what a data set holds, before anything is computed with it.
+
+use super::{Side, folder, idx, load, npz, place};
+use evoring_jobs::data::{DataFacts, DataSource, DataSpec, LeftOut};
+use evoring_protocol::Digest;
+use evoring_runtime::KernelError;
+use std::collections::BTreeSet;
+
+/// The data with its classes and channels, where a job file leaves them out. No image is decoded: the ranks
+/// of a gang must know the size of their network before they meet.
+pub fn complete(data: &DataSpec, left_out: &LeftOut) -> Result<DataSpec, KernelError> {
+    let mut data = data.clone();
+    if left_out.channels && folder::has_colours(&data)? {
+        data.shape[0] = 3;
+    }
+    if left_out.classes {
+        data.classes = count_classes(&data)?;
+    }
+    Ok(data)
+}
+
+/// What the images are, and the file with the names of their classes. Both sides are read: a broken test
+/// image would otherwise end a job that has done all its work.
+pub fn find_out(data: &DataSpec, left_out: &LeftOut) -> Result<(DataFacts, Vec<u8>), KernelError> {
+    let data = complete(data, left_out)?;
+    let train = load(&data, Side::Train)?;
+    load(&data, Side::Test)?;
+    let names = class_names(&data)?;
+    let names = serde_json::to_vec(&names).map_err(|e| KernelError::Unfit(e.to_string()))?;
+    let facts = DataFacts {
+        classes: data.classes,
+        channels: data.shape[0],
+        images: train.images.count() as u32,
+        digest: train.digest,
+        class_names: Digest::of(&names),
+    };
+    Ok((facts, names))
+}
+
+/// As many as there are class folders, or as the training labels say.
+fn count_classes(data: &DataSpec) -> Result<u32, KernelError> {
+    let place = place(&data.source)?;
+    let labels = match &data.source {
+        DataSource::Folder(_) => return Ok(folder::class_names(&place)?.len() as u32),
+        DataSource::Npz(_) => npz::labels(&place, Side::Train)?,
+        DataSource::Named(_) | DataSource::Idx(_) => idx::labels(&place, Side::Train)?,
+    };
+    let labels: BTreeSet<i64> = labels.into_iter().collect();
+    // A gap is more likely a damaged file than a class without images.
+    let mut expected = (0i64..).zip(&labels);
+    if let Some((missing, label)) = expected.find(|(expected, label)| expected != *label) {
+        return Err(KernelError::Unfit(format!(
+            "{}: training images have label {label}, and none has label {missing}: if that is right, say how many classes there are with data.classes",
+            place.display()
+        )));
+    }
+    Ok(labels.len() as u32)
+}
+
+/// Names by label; numbers where the data set has no names.
+pub fn class_names(data: &DataSpec) -> Result<Vec<String>, KernelError> {
+    if let DataSource::Folder(folder) = &data.source {
+        return folder::class_names(folder.as_ref());
+    }
+    Ok(match data.source.known() {
+        Some(set) => set
+            .class_names
+            .iter()
+            .map(|name| (*name).to_owned())
+            .collect(),
+        None => (0..data.classes).map(|label| label.to_string()).collect(),
+    })
+}

@@ -1,0 +1,247 @@
+//! A folder of class folders with PNG or JPEG pictures.
+//!
+//! The sides lie in `train` and `test` (or `val`), or every fifth picture is for testing. Classes are
+//! numbered in the order of their folders' names, which must be the same on both sides. Pictures are
+//! turned to grey or RGB as the network has one channel or three, and resized to its input.
+
+use super::picture::{decode, write_values};
+use super::{Images, Pixels, Side, check_size};
+use evoring_jobs::data::{DataSource, DataSpec};
+use evoring_runtime::KernelError;
+use image::{ImageDecoder, ImageReader};
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+/// Without folders `train` and `test`, every fifth picture of a class is for testing.
+const TEST_EVERY: usize = 5;
+/// Folders of the pictures for testing, the first that there is.
+const TEST_FOLDERS: [&str; 4] = ["test", "val", "valid", "validation"];
+/// Pictures of each class that tell whether a set has colours.
+const LOOKED_AT: usize = 20;
+/// What desktops leave in folders, beside hidden files.
+const NO_PICTURES: [&str; 4] = ["thumbs.db", "ehthumbs.db", "desktop.ini", "__macosx"];
+/// Folders in folders that are looked into.
+const DEPTH: usize = 4;
+/// Class folders that a message names.
+const NAMED: usize = 5;
+
+/// The pictures of one side with their labels, not yet opened.
+pub fn pictures(
+    folder: &Path,
+    spec: &DataSpec,
+    side: Side,
+) -> Result<Vec<(PathBuf, u16)>, KernelError> {
+    if ![1, 3].contains(&spec.shape[0]) {
+        let message = format!(
+            "pictures have 1 channel (grey) or 3 (RGB), the network's input has {}",
+            spec.shape[0]
+        );
+        return Err(KernelError::Unfit(message));
+    }
+    let roots = [Side::Train, Side::Test].map(|side| root(folder, side));
+    let is_cut = roots[0] != roots[1];
+    if is_cut {
+        check_equal_classes(folder, &classes(&roots[0])?, &classes(&roots[1])?)?;
+    }
+    let root = root(folder, side);
+    let classes = classes(&root)?;
+    if classes.len() != spec.classes as usize {
+        let message = format!(
+            "{}: {} class folders, expected {} as data.classes or the units of the last layer say",
+            root.display(),
+            classes.len(),
+            spec.classes
+        );
+        return Err(KernelError::Unfit(message));
+    }
+    let mut pictures = Vec::new();
+    for (label, class) in classes.iter().enumerate() {
+        for (index, picture) in entries(class)?.into_iter().enumerate() {
+            if picture.is_dir() {
+                return Err(KernelError::Unfit(format!(
+                    "{}: a folder among the pictures of a class: expected {}/CLASS/*.png or .jpg, or the same below train/ and test/",
+                    picture.display(),
+                    folder.display()
+                )));
+            }
+            let is_for_test = index % TEST_EVERY == TEST_EVERY - 1;
+            if is_cut || is_for_test == (side == Side::Test) {
+                pictures.push((picture, label as u16));
+            }
+        }
+    }
+    if pictures.is_empty() {
+        let message = match is_cut {
+            true => "no pictures in the class folders".to_owned(),
+            false => format!(
+                "every {TEST_EVERY}th picture of a class is for testing, and no class has as many"
+            ),
+        };
+        return Err(KernelError::Unfit(format!("{}: {message}", root.display())));
+    }
+    check_size(&root, 0, spec, pictures.len() as u64, 1)?;
+    Ok(pictures)
+}
+
+/// Folder of the class folders of a side: one for both where a side has none of its own.
+fn root(folder: &Path, side: Side) -> PathBuf {
+    let train = folder.join("train");
+    let mut tests = TEST_FOLDERS.iter().map(|name| folder.join(name));
+    match (side, tests.find(|test| test.is_dir())) {
+        (Side::Train, Some(_)) if train.is_dir() => train,
+        (Side::Test, Some(test)) if train.is_dir() => test,
+        _ => folder.to_owned(),
+    }
+}
+
+/// Names of the classes, by label.
+pub fn class_names(folder: &Path) -> Result<Vec<String>, KernelError> {
+    let classes = classes(&root(folder, Side::Train))?;
+    let name = |path: &PathBuf| {
+        let name = path.file_name().unwrap_or_default();
+        name.to_string_lossy().into_owned()
+    };
+    Ok(classes.iter().map(name).collect())
+}
+
+/// Whether one of the first training pictures of a class has colours. One that cannot be read has
+/// none here: it is an error once all are decoded.
+pub fn has_colours(spec: &DataSpec) -> Result<bool, KernelError> {
+    let DataSource::Folder(folder) = &spec.source else {
+        return Ok(false);
+    };
+    let is_coloured = |path: &PathBuf| {
+        let reader = ImageReader::open(path).ok()?.with_guessed_format().ok()?;
+        Some(reader.into_decoder().ok()?.color_type().has_color())
+    };
+    let root = root(folder.as_ref(), Side::Train);
+    for class in classes(&root)? {
+        let pictures = entries(&class)?.into_iter().take(LOOKED_AT);
+        if pictures
+            .into_iter()
+            .any(|path| is_coloured(&path) == Some(true))
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Reads one side.
+pub fn load(folder: &Path, spec: &DataSpec, side: Side) -> Result<Images, KernelError> {
+    let mut images = Images {
+        pixels: Pixels::Bytes(Vec::new()),
+        labels: Vec::new(),
+    };
+    let mut pixels = Vec::new();
+    for (path, label) in pictures(folder, spec, side)? {
+        write_values(&decode(&path)?, spec.shape, &mut pixels);
+        images.labels.push(label);
+    }
+    images.pixels = Pixels::Bytes(pixels);
+    Ok(images)
+}
+
+/// Class folders by name.
+fn classes(root: &Path) -> Result<Vec<PathBuf>, KernelError> {
+    let mut classes = entries(root)?;
+    classes.retain(|path| path.is_dir());
+    if classes.len() < 2 {
+        return Err(KernelError::Unfit(format!(
+            "{}: expected a folder of PNG or JPEG pictures for each class, two at least, got {}",
+            root.display(),
+            classes.len()
+        )));
+    }
+    Ok(classes)
+}
+
+/// Each side numbers its own folders, so other names would give other classes the same label.
+fn check_equal_classes(
+    folder: &Path,
+    train: &[PathBuf],
+    test: &[PathBuf],
+) -> Result<(), KernelError> {
+    let names = |classes: &[PathBuf]| -> BTreeSet<OsString> {
+        let names = classes.iter().filter_map(|path| path.file_name());
+        names.map(OsString::from).collect()
+    };
+    let (train, test) = (names(train), names(test));
+    let only = |one: &BTreeSet<OsString>, other: &BTreeSet<OsString>| {
+        let missing: Vec<&OsString> = one.difference(other).collect();
+        let more = missing.len().saturating_sub(NAMED);
+        let named = &missing[..missing.len() - more];
+        match more {
+            0 => format!("{named:?}"),
+            _ => format!("{named:?} and {more} more"),
+        }
+    };
+    if train == test {
+        return Ok(());
+    }
+    Err(KernelError::Unfit(format!(
+        "{}: expected the same class folders in train/ and test/, got {} in train/ alone and {} in test/ alone",
+        folder.display(),
+        only(&train, &test),
+        only(&test, &train)
+    )))
+}
+
+/// PNG and JPEG files below a folder in the order of their names.
+///
+/// # Errors
+/// If a folder cannot be read, or there are none.
+pub fn pictures_below(folder: &Path) -> Result<Vec<PathBuf>, KernelError> {
+    files_below(folder, &["png", "jpg", "jpeg"])
+}
+
+/// Files with one of these endings (in small letters) below a folder, in the order of their names.
+///
+/// # Errors
+/// If a folder cannot be read, or there are none.
+pub fn files_below(folder: &Path, endings: &[&str]) -> Result<Vec<PathBuf>, KernelError> {
+    let mut found = Vec::new();
+    collect(folder, endings, DEPTH, &mut found)?;
+    if found.is_empty() {
+        let message = format!("{}: no .{} files", folder.display(), endings.join(" or ."));
+        return Err(KernelError::Unfit(message));
+    }
+    Ok(found)
+}
+
+fn collect(
+    folder: &Path,
+    endings: &[&str],
+    depth: usize,
+    found: &mut Vec<PathBuf>,
+) -> Result<(), KernelError> {
+    for path in entries(folder)? {
+        let ending = path.extension().unwrap_or_default().to_ascii_lowercase();
+        if path.is_dir() {
+            if depth > 0 {
+                collect(&path, endings, depth - 1, found)?;
+            }
+        } else if endings.iter().any(|known| ending == *known) {
+            found.push(path);
+        }
+    }
+    Ok(())
+}
+
+/// Entries of a folder by name, without hidden ones and what is no picture on any desktop.
+pub fn entries(folder: &Path) -> Result<Vec<PathBuf>, KernelError> {
+    let read = || -> std::io::Result<Vec<PathBuf>> {
+        std::fs::read_dir(folder)?
+            .map(|entry| entry.map(|entry| entry.path()))
+            .collect()
+    };
+    let mut entries = read().map_err(KernelError::io(folder))?;
+    entries.retain(|path| {
+        let name = path.file_name().unwrap_or_default();
+        let is_left = |left: &&str| name.eq_ignore_ascii_case(left);
+        !name.as_encoded_bytes().starts_with(b".") && !NO_PICTURES.iter().any(is_left)
+    });
+    entries.sort();
+    Ok(entries)
+}

@@ -1,0 +1,52 @@
+//! One picture: decoded within limits, and its values.
+
+use evoring_runtime::KernelError;
+use image::imageops::FilterType;
+use image::{DynamicImage, ImageReader, Limits};
+use std::path::Path;
+
+/// Longest side of a picture that is decoded.
+const MAX_PICTURE_SIDE: u32 = 1 << 14;
+/// Bytes that decoding one picture may take, …
+const MAX_PICTURE_BYTES: u64 = 1 << 30;
+/// … and for each byte of its file: PNG packs at most 1,032 bytes into one, JPEG some 500 of one colour.
+/// Both decoders take what the header says before they read on.
+const MAX_EXPANSION: u64 = 1_100;
+/// Bytes that any picture may take, however small its file is.
+const SMALL_PICTURE_BYTES: u64 = 4 << 20;
+
+/// Reads a PNG or JPEG file; one that would take much more memory than its size suggests is refused.
+pub fn decode(path: &Path) -> Result<DynamicImage, KernelError> {
+    let corrupt = |message: String| KernelError::corrupt(path, 0, message);
+    let reader = ImageReader::open(path).and_then(ImageReader::with_guessed_format);
+    let mut reader = reader.map_err(KernelError::io(path))?;
+    let file = std::fs::metadata(path).map_err(KernelError::io(path))?;
+    let expanded = file.len().saturating_mul(MAX_EXPANSION);
+    if reader.format().is_none() {
+        return Err(corrupt("neither PNG nor JPEG".to_owned()));
+    }
+    let mut limits = Limits::default();
+    limits.max_image_width = Some(MAX_PICTURE_SIDE);
+    limits.max_image_height = Some(MAX_PICTURE_SIDE);
+    limits.max_alloc = Some(expanded.clamp(SMALL_PICTURE_BYTES, MAX_PICTURE_BYTES));
+    reader.limits(limits);
+    reader.decode().map_err(|e| corrupt(e.to_string()))
+}
+
+/// Appends a picture's values, channels first, resized to `[channels, height, width]` with one channel
+/// (grey) or three.
+pub fn write_values(picture: &DynamicImage, shape: [u32; 3], pixels: &mut Vec<u8>) {
+    let [channels, height, width] = shape;
+    let fits = (picture.width(), picture.height()) == (width, height);
+    let resized = if fits {
+        picture.clone()
+    } else {
+        picture.resize_exact(width, height, FilterType::Triangle)
+    };
+    if channels == 1 {
+        pixels.extend_from_slice(resized.to_luma8().as_raw());
+        return;
+    }
+    let rgb = resized.to_rgb8();
+    (0..3).for_each(|channel| pixels.extend(rgb.as_raw().iter().skip(channel).step_by(3)));
+}

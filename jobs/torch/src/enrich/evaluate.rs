@@ -1,0 +1,264 @@
+//! Who finds removed objects: the network, simple counts, and the exact posterior where there is a grammar.
+
+use super::grammar::Grammar;
+use super::network::Network;
+use super::proposals::{best, chances, enrich};
+use super::rooms::Recogniser;
+use super::scenes::{Puzzle, Scene, SceneSet};
+use crate::nn::weights::float_values;
+use evoring_jobs::kinds::enrich::{Example, Found, Scores};
+use evoring_jobs::random::{Purpose, Stream};
+use evoring_runtime::KernelError;
+use evoring_runtime::process_group::{ProcessGroup, by_shard, values_by_shard};
+use std::ops::Range;
+use tch::Kind;
+
+/// Names of those who look for objects.
+pub const NETWORK: &str = "graph network";
+/// See [`NETWORK`].
+pub const COUNTS: &str = "co-occurrence";
+/// See [`NETWORK`].
+pub const EXACT: &str = "exact posterior (the best possible)";
+/// What is shown without proposals: what was left of a scene, and all of it.
+pub const GIVEN: &str = "none (given objects alone)";
+const COMPLETE: &str = "none (complete scene)";
+/// Proposals that count.
+const PROPOSALS: usize = 3;
+/// Scenes that go through the network at once.
+const AT_ONCE: usize = 64;
+/// Scenes that are shown.
+const EXAMPLES: usize = 6;
+
+/// Share of the removed objects among the best scores, mean over scenes.
+fn recall(puzzles: &[Puzzle], scores: &[Vec<f64>]) -> f64 {
+    let share = |(puzzle, scores): (&Puzzle, &Vec<f64>)| {
+        let best = best(scores, &puzzle.given, PROPOSALS);
+        let found = puzzle
+            .removed
+            .iter()
+            .filter(|class| best.contains(&(**class as usize)));
+        found.count() as f64 / puzzle.removed.len().max(1) as f64
+    };
+    let sum: f64 = puzzles.iter().zip(scores).map(share).sum();
+    sum / puzzles.len().max(1) as f64
+}
+
+/// How often classes are in scenes, alone and together.
+struct Counts {
+    /// Logarithm of the share of scenes with the class.
+    alone: Vec<f64>,
+    /// `[class][class]`: pointwise mutual information.
+    together: Vec<Vec<f64>>,
+}
+
+impl Counts {
+    fn new(scenes: &[Scene], classes: usize) -> Self {
+        let (mut alone, mut together) = (vec![1.0; classes], vec![vec![0.5; classes]; classes]);
+        for scene in scenes {
+            for one in &scene.objects {
+                alone[*one as usize] += 1.0;
+                scene
+                    .objects
+                    .iter()
+                    .for_each(|other| together[*one as usize][*other as usize] += 1.0);
+            }
+        }
+        let all = scenes.len() as f64 + 2.0;
+        let alone: Vec<f64> = alone.iter().map(|count| libm::log(count / all)).collect();
+        for (row, one) in together.iter_mut().zip(&alone) {
+            for (count, other) in row.iter_mut().zip(&alone) {
+                *count = libm::log(*count / all) - one - other;
+            }
+        }
+        Self { alone, together }
+    }
+
+    fn score(&self, given: &Scene) -> Vec<f64> {
+        let speaks = |class: usize| -> f64 {
+            let others = given
+                .objects
+                .iter()
+                .map(|other| self.together[class][*other as usize]);
+            self.alone[class] + others.sum::<f64>()
+        };
+        (0..self.alone.len()).map(speaks).collect()
+    }
+}
+
+/// Looks for what was removed from the test scenes, and says how well everybody does.
+///
+/// # Errors
+/// If a member of the gang is gone.
+pub fn evaluate(
+    network: &Network,
+    set: &SceneSet,
+    grammar: Option<&Grammar>,
+    seed: u64,
+    gang: &mut dyn ProcessGroup,
+) -> Result<Scores, KernelError> {
+    let scenes = set.test.iter().zip(0..);
+    let puzzle =
+        |(scene, number)| Puzzle::new(scene, &mut Stream::new(seed, Purpose::Removal, 0, number));
+    let puzzles: Vec<Puzzle> = scenes.map(puzzle).collect();
+    let classes = set.vocabulary.classes.len();
+    let compute = |own: Range<usize>| {
+        let (first, own) = (own.start, &puzzles[own]);
+        Ok(answers(network, own, first, grammar, seed))
+    };
+    let found = by_shard(puzzles.len(), gang, compute)?;
+    let rows: Vec<&[f32]> = found.chunks_exact(classes + 2).collect();
+
+    let counts = Counts::new(&set.train, classes);
+    let of_all = |score: &dyn Fn(&Puzzle) -> Vec<f64>| puzzles.iter().map(score).collect();
+    let own = rows.iter().map(|row| row[..classes].iter());
+    let own = own.map(|row| row.map(|chance| f64::from(*chance)).collect());
+    let mut ways: Vec<(&str, Vec<Vec<f64>>)> = vec![
+        ("frequency", of_all(&|_| counts.alone.clone())),
+        (COUNTS, of_all(&|puzzle| counts.score(&puzzle.given))),
+        (NETWORK, own.collect()),
+    ];
+    if let Some(grammar) = grammar {
+        let exact = |puzzle: &Puzzle| grammar.posterior(&puzzle.given, puzzle.removed.len());
+        ways.push((EXACT, of_all(&exact)));
+    }
+    let mut found: Vec<Found> = ways
+        .iter()
+        .map(|(name, scores)| Found {
+            name: (*name).to_owned(),
+            recall: Some(recall(&puzzles, scores)),
+            room: None,
+        })
+        .collect();
+    if let Some(rooms) = &set.rooms {
+        let recognised = recognise(set, rooms, &puzzles, &ways, seed, gang)?;
+        for (found, share) in found.iter_mut().zip(&recognised) {
+            found.room = Some(*share);
+        }
+        let more = [GIVEN, COMPLETE].into_iter().zip(&recognised[ways.len()..]);
+        found.extend(more.map(|(name, share)| Found {
+            name: name.to_owned(),
+            recall: None,
+            room: Some(*share),
+        }));
+    }
+    let sum = |place: usize| {
+        rows.iter()
+            .map(|row| f64::from(row[classes + place]))
+            .sum::<f64>()
+    };
+    let example = |(puzzle, scores): (&Puzzle, &Vec<f64>)| {
+        let proposed = best(scores, &puzzle.given, puzzle.removed.len());
+        let name = |class: &u32| set.vocabulary.classes[*class as usize].clone();
+        Example {
+            scene: enrich(network, &set.vocabulary, &puzzle.given, &proposed),
+            removed: puzzle.removed.iter().map(name).collect(),
+        }
+    };
+    let own = puzzles.iter().zip(&ways[2].1);
+    Ok(Scores {
+        found,
+        legal: grammar.map(|_| sum(0) / sum(1).max(1.0)),
+        examples: own.take(EXAMPLES).map(example).collect(),
+    })
+}
+
+/// Share of test scenes whose room is recognised from the given objects and as many proposals of each way as were
+/// removed; from the given objects alone; from all objects. One member of the gang trains the network for that.
+fn recognise(
+    set: &SceneSet,
+    rooms: &[Vec<u64>; 2],
+    puzzles: &[Puzzle],
+    ways: &[(&str, Vec<Vec<f64>>)],
+    seed: u64,
+    gang: &mut dyn ProcessGroup,
+) -> Result<Vec<f64>, KernelError> {
+    let enriched = |(puzzle, scores): (&Puzzle, &Vec<f64>)| {
+        let proposed = best(scores, &puzzle.given, puzzle.removed.len());
+        let proposed = proposed.iter().map(|class| *class as u32);
+        puzzle
+            .given
+            .objects
+            .iter()
+            .copied()
+            .chain(proposed)
+            .collect::<Vec<u32>>()
+    };
+    let shown = |scores: &Vec<Vec<f64>>| puzzles.iter().zip(scores).map(enriched).collect();
+    let mut pictures: Vec<Vec<Vec<u32>>> = ways.iter().map(|(_, scores)| shown(scores)).collect();
+    pictures.push(
+        puzzles
+            .iter()
+            .map(|puzzle| puzzle.given.objects.clone())
+            .collect(),
+    );
+    pictures.push(set.test.iter().map(|scene| scene.objects.clone()).collect());
+    values_by_shard(1, gang, |own| {
+        if own.is_empty() {
+            return Ok(Vec::new());
+        }
+        let sizes = [set.vocabulary.classes.len(), Grammar::ROOMS];
+        let recogniser = Recogniser::new(&set.train, &rooms[0], sizes, seed)?;
+        let share = |scenes: &Vec<Vec<u32>>| recogniser.accuracy(scenes, &rooms[1], seed);
+        pictures.iter().map(share).collect()
+    })
+}
+
+/// Of each scene the chances of all classes, then how many of its sampled relations are legal, and how many
+/// there are. `first` is the number of the first scene.
+fn answers(
+    network: &Network,
+    puzzles: &[Puzzle],
+    first: usize,
+    grammar: Option<&Grammar>,
+    seed: u64,
+) -> Vec<f32> {
+    let mut all = Vec::new();
+    for (part, puzzles) in puzzles.chunks(AT_ONCE).enumerate() {
+        let asked = tch::no_grad(|| network.ask(puzzles));
+        let probabilities = float_values(&asked.scores.softmax(-1, Kind::Float));
+        let classes = asked.scores.size()[1] as usize;
+        let chances = chances(&probabilities, classes, puzzles);
+        let stream = |number: usize| {
+            let scene = first + part * AT_ONCE + number;
+            Stream::new(seed, Purpose::Removal, 1, scene as u64)
+        };
+        let mut streams: Vec<Stream> = (0..puzzles.len()).map(stream).collect();
+        let mut rows = probabilities.chunks_exact(classes);
+        let mut sampled = Vec::new();
+        for (puzzle, stream) in puzzles.iter().zip(&mut streams) {
+            let rows = rows.by_ref().take(puzzle.removed.len());
+            sampled.extend(rows.map(|row| sample(row, stream)));
+        }
+        let relations = tch::no_grad(|| asked.relate(&sampled).softmax(-1, Kind::Float));
+        let width = relations.size()[1] as usize;
+        let relations = float_values(&relations);
+        let (mut relations, mut sampled) = (relations.chunks_exact(width), sampled.into_iter());
+        for ((puzzle, chances), stream) in puzzles.iter().zip(chances).zip(&mut streams) {
+            let (mut legal, mut told) = (0f32, 0f32);
+            for class in sampled.by_ref().take(puzzle.removed.len()) {
+                for (other, row) in puzzle.given.objects.iter().zip(relations.by_ref()) {
+                    let predicate = sample(row, stream);
+                    if predicate as usize + 1 < width {
+                        told += 1.0;
+                        let is_legal = grammar
+                            .is_some_and(|grammar| grammar.is_legal(class, *other, predicate));
+                        legal += f32::from(u8::from(is_legal));
+                    }
+                }
+            }
+            all.extend(chances.iter().map(|chance| *chance as f32));
+            all.extend([legal, told]);
+        }
+    }
+    all
+}
+
+/// Draws a place of a row of probabilities.
+fn sample(row: &[f32], stream: &mut Stream) -> u32 {
+    let mut rest = stream.uniform();
+    let place = row.iter().position(|chance| {
+        rest -= f64::from(*chance);
+        rest < 0.0
+    });
+    place.unwrap_or(row.len() - 1) as u32
+}

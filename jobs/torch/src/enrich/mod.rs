@@ -1,0 +1,30 @@
+//! Kernels of scene enrichment, after *Generated Contents Enrichment* (methods in `docs/methods/enrich.md`).
+
+mod evaluate;
+mod grammar;
+mod network;
+mod proposals;
+mod propose;
+mod rooms;
+mod scenes;
+#[cfg(test)]
+mod tests;
+mod train;
+
+use evoring_jobs::kinds::enrich;
+use evoring_runtime::device::GpuUse;
+use evoring_runtime::kernel::{Kernel, Run};
+
+/// Trains the graph network.
+pub const TRAIN: Kernel = Kernel {
+    name: enrich::TRAIN,
+    run: Run::Gang(&train::Train),
+    gpu: GpuUse::Never,
+};
+
+/// Proposes objects for a described scene.
+pub const PROPOSE: Kernel = Kernel {
+    name: enrich::PROPOSE,
+    run: Run::Gang(&propose::Propose),
+    gpu: GpuUse::Never,
+};

@@ -1,0 +1,310 @@
+//! The graph network: given objects and query nodes exchange messages in layers; then each query says what
+//! class it is, and, told a class, how it stands to each given object.
+//!
+//! Messages are relu(A receiver + B relation + C sender), averaged over all other nodes ("no relation" is a
+//! relation), so that no matrix product runs over pairs.
+
+use super::scenes::Puzzle;
+use crate::nn::weights::{FIRST_WEIGHTS, Weights, float_values};
+use crate::nn::{Module, Pass, tensors};
+use crate::training::{Forward, Model};
+use evoring_jobs::kinds::enrich::Vocabulary;
+use evoring_jobs::network::Tensor as Described;
+use evoring_runtime::KernelError;
+use tch::{Kind, Tensor};
+
+/// Width of a node's state, of the layers behind it, and the number of rounds of messages.
+const WIDTH: u32 = 32;
+const HIDDEN: u32 = 64;
+const LAYERS: usize = 3;
+/// Tokens of query nodes: the first, second and third missing object.
+const QUERIES: u32 = super::scenes::REMOVED as u32;
+/// Added to the scores of classes that the scene has already.
+const TAKEN: f32 = -20.0;
+
+/// The modules, each part run by itself.
+struct Parts {
+    token: Vec<Module>,
+    /// Receiver, relation, sender, node.
+    layers: Vec<[Vec<Module>; 4]>,
+    classify: Vec<Module>,
+    relate: Vec<Module>,
+}
+
+fn dense(name: &str, sizes: &[u32]) -> Vec<Module> {
+    let mut modules = Vec::new();
+    for (index, pair) in sizes.windows(2).enumerate() {
+        if index > 0 {
+            modules.push(Module::Relu);
+        }
+        modules.push(Module::Dense {
+            name: format!("{name}.{}", 2 * index),
+            inputs: pair[0],
+            units: pair[1],
+        });
+    }
+    modules
+}
+
+impl Parts {
+    fn new(classes: u32, predicates: u32) -> Self {
+        let layer = |number: usize| {
+            let name = |part: &str| format!("layers.{number}.{part}");
+            [
+                dense(&name("receiver"), &[WIDTH, WIDTH]),
+                dense(&name("relation"), &[predicates + 2, WIDTH]),
+                dense(&name("sender"), &[WIDTH, WIDTH]),
+                dense(&name("node"), &[2 * WIDTH, HIDDEN, WIDTH]),
+            ]
+        };
+        Self {
+            token: dense("token", &[classes + QUERIES, WIDTH]),
+            layers: (0..LAYERS).map(layer).collect(),
+            classify: dense("classify", &[WIDTH, HIDDEN, classes]),
+            relate: dense("relate", &[2 * WIDTH + classes, HIDDEN, predicates + 1]),
+        }
+    }
+
+    /// All modules in the order in which a pass runs them.
+    fn all(&self) -> Vec<Module> {
+        let layers = self.layers.iter().flatten();
+        let parts = [&self.token].into_iter().chain(layers);
+        parts
+            .chain([&self.classify, &self.relate])
+            .flatten()
+            .cloned()
+            .collect()
+    }
+}
+
+/// The network with its parameters.
+pub struct Network {
+    parts: Parts,
+    /// The parameters; its modules do not run in a row.
+    pub model: Model,
+    classes: usize,
+    predicates: usize,
+}
+
+/// Scenes with query nodes, as tensors.
+struct Graphs {
+    /// `[scenes, nodes, tokens]`.
+    tokens: Tensor,
+    /// `[scenes, nodes, nodes, relations]`.
+    relations: Tensor,
+    /// `[scenes, nodes, nodes, 1]`: weight of each sender for each receiver.
+    shares: Tensor,
+    /// Rows of the query nodes among all nodes.
+    queries: Vec<i64>,
+    /// `[queries, classes]`: [`TAKEN`] for classes that the scene has.
+    taken: Tensor,
+    /// Query, its row and the row of the given object, of each pair.
+    pairs: Vec<[i64; 3]>,
+}
+
+/// A pass whose queries have their scores, and still wait for their classes.
+pub struct Asked<'a> {
+    pass: Pass<'a>,
+    relate: &'a [Module],
+    classes: usize,
+    /// `[queries, classes]`: scores of the classes, before the softmax.
+    pub scores: Tensor,
+    states: Tensor,
+    pairs: Vec<[i64; 3]>,
+}
+
+impl Network {
+    /// Tensors of a network for these words.
+    pub fn tensors(vocabulary: &Vocabulary) -> Vec<Described> {
+        let [classes, predicates] = [&vocabulary.classes, &vocabulary.predicates].map(Vec::len);
+        tensors(&Parts::new(classes as u32, predicates as u32).all())
+    }
+
+    /// With new weights, or given ones.
+    pub fn new(vocabulary: &Vocabulary, weights: Option<&Weights>, seed: u64) -> Self {
+        let [classes, predicates] = [&vocabulary.classes, &vocabulary.predicates].map(Vec::len);
+        let parts = Parts::new(classes as u32, predicates as u32);
+        let modules = parts.all();
+        let first = Weights::initial_of(tensors(&modules), seed, FIRST_WEIGHTS);
+        Self {
+            model: Model::new(modules, weights.unwrap_or(&first)),
+            parts,
+            classes,
+            predicates,
+        }
+    }
+
+    /// Runs scenes up to the scores of the queries' classes; there must be one query at least.
+    pub fn ask(&self, puzzles: &[Puzzle]) -> Asked<'_> {
+        let graphs = self.graphs(puzzles);
+        let mut pass = self.model.pass();
+        let mut nodes = pass.run(&self.parts.token, &graphs.tokens);
+        for [receiver, relation, sender, node] in &self.parts.layers {
+            let heard = pass.run(receiver, &nodes).unsqueeze(2)
+                + pass.run(relation, &graphs.relations)
+                + pass.run(sender, &nodes).unsqueeze(1);
+            let message =
+                (heard.relu() * &graphs.shares).sum_dim_intlist(&[2i64][..], false, Kind::Float);
+            nodes = &nodes + pass.run(node, &Tensor::cat(&[&nodes, &message], -1));
+        }
+        let states = nodes.reshape([-1, i64::from(WIDTH)]);
+        let queries = states.index_select(0, &Tensor::from_slice(&graphs.queries));
+        let scores = pass.run(&self.parts.classify, &queries) + graphs.taken;
+        Asked {
+            pass,
+            relate: &self.parts.relate,
+            classes: self.classes,
+            scores,
+            states,
+            pairs: graphs.pairs,
+        }
+    }
+
+    fn graphs(&self, puzzles: &[Puzzle]) -> Graphs {
+        let nodes_of = |puzzle: &Puzzle| puzzle.given.objects.len() + puzzle.removed.len();
+        let nodes = puzzles.iter().map(nodes_of).max().unwrap_or_default();
+        let (tokens_each, relations_each) = (self.classes + QUERIES as usize, self.predicates + 2);
+        let mut tokens = vec![0f32; puzzles.len() * nodes * tokens_each];
+        let mut relations = vec![0f32; puzzles.len() * nodes * nodes * relations_each];
+        let mut shares = vec![0f32; puzzles.len() * nodes * nodes];
+        let (mut queries, mut taken, mut pairs) = (Vec::new(), Vec::new(), Vec::new());
+        for (number, puzzle) in puzzles.iter().enumerate() {
+            let (given, first) = (&puzzle.given, number * nodes);
+            let (count, own) = (given.objects.len(), nodes_of(puzzle));
+            for node in 0..own {
+                let token = match given.objects.get(node) {
+                    Some(class) => *class as usize,
+                    None => self.classes + node - count,
+                };
+                tokens[(first + node) * tokens_each + token] = 1.0;
+                for other in (0..own).filter(|other| *other != node) {
+                    let pair = (first + node) * nodes + other;
+                    let relation = match node.max(other) < count {
+                        true => given.relation(node, other) as usize,
+                        false => self.predicates + 1,
+                    };
+                    relations[pair * relations_each + relation] = 1.0;
+                    shares[pair] = 1.0 / (own - 1) as f32;
+                }
+            }
+            for node in count..own {
+                let (query, row) = (queries.len() as i64, (first + node) as i64);
+                queries.push(row);
+                let mut masked = vec![0f32; self.classes];
+                given
+                    .objects
+                    .iter()
+                    .for_each(|class| masked[*class as usize] = TAKEN);
+                taken.extend(masked);
+                pairs.extend((0..count).map(|other| [query, row, (first + other) as i64]));
+            }
+        }
+        let size = |sizes: &[usize]| sizes.iter().map(|size| *size as i64).collect::<Vec<i64>>();
+        let shaped = |values: &[f32], sizes: &[usize]| {
+            Tensor::from_slice(values).view(size(sizes).as_slice())
+        };
+        Graphs {
+            tokens: shaped(&tokens, &[puzzles.len(), nodes, tokens_each]),
+            relations: shaped(&relations, &[puzzles.len(), nodes, nodes, relations_each]),
+            shares: shaped(&shares, &[puzzles.len(), nodes, nodes, 1]),
+            taken: shaped(&taken, &[queries.len(), self.classes]),
+            queries,
+            pairs,
+        }
+    }
+}
+
+impl Asked<'_> {
+    /// Scores of the relations, `[pairs, predicates + 1]`, if each query is of this class: of its first query
+    /// with each given object, of its second, and so on; the last column is "none".
+    pub fn relate(mut self, classes: &[u32]) -> Tensor {
+        let rows = |place: usize| {
+            let rows: Vec<i64> = self.pairs.iter().map(|pair| pair[place]).collect();
+            self.states.index_select(0, &Tensor::from_slice(&rows))
+        };
+        let mut told = vec![0f32; self.pairs.len() * self.classes];
+        for (pair, row) in self.pairs.iter().zip(told.chunks_exact_mut(self.classes)) {
+            row[classes[pair[0] as usize] as usize] = 1.0;
+        }
+        let told = Tensor::from_slice(&told).view([-1, self.classes as i64]);
+        let pairs = Tensor::cat(&[rows(1), rows(2), told], -1);
+        self.pass.run(self.relate, &pairs)
+    }
+}
+
+/// Loss of a part of a step, summed: of the removed classes over `queries`, the number in the whole step, and
+/// of their relations over `pairs`.
+///
+/// # Errors
+/// If libtorch refuses.
+pub fn loss(
+    network: &Network,
+    puzzles: &[Puzzle],
+    queries: usize,
+    pairs: usize,
+) -> Result<Forward, KernelError> {
+    let asked = network.ask(puzzles);
+    let logs = asked.scores.log_softmax(-1, Kind::Float);
+    let known = float_values(&logs.detach());
+    let (mut classes, mut relations, mut first) = (Vec::new(), Vec::new(), 0);
+    for puzzle in puzzles {
+        let rows = known[first * network.classes..].chunks_exact(network.classes);
+        let rows: Vec<&[f32]> = rows.take(puzzle.removed.len()).collect();
+        let given = puzzle.given.objects.len();
+        for object in likeliest(&rows, &puzzle.removed) {
+            classes.push(puzzle.removed[object]);
+            let own = &puzzle.relations[object * given..][..given];
+            relations.extend(own.iter().map(|predicate| i64::from(*predicate)));
+        }
+        first += puzzle.removed.len();
+    }
+    let wanted: Vec<i64> = classes.iter().map(|class| i64::from(*class)).collect();
+    let sum = |logs: &Tensor, wanted: &[i64]| {
+        let wanted = Tensor::from_slice(wanted).unsqueeze(1);
+        -logs.gather(1, &wanted, false).sum(Kind::Float)
+    };
+    let objects = sum(&logs, &wanted) / queries.max(1) as f64;
+    let said = asked.relate(&classes).log_softmax(-1, Kind::Float);
+    Ok(Forward {
+        output: objects + sum(&said, &relations) / pairs.max(1) as f64,
+        statistics: Vec::new(),
+    })
+}
+
+/// The removed object that each query stands for, so that the whole is likeliest. `logs` has a row for each
+/// query.
+fn likeliest(logs: &[&[f32]], removed: &[u32]) -> Vec<usize> {
+    let orders: &[&[usize]] = match removed.len() {
+        0 | 1 => &[&[0]],
+        2 => &[&[0, 1], &[1, 0]],
+        _ => &[
+            &[0, 1, 2],
+            &[0, 2, 1],
+            &[1, 0, 2],
+            &[1, 2, 0],
+            &[2, 0, 1],
+            &[2, 1, 0],
+        ],
+    };
+    let value = |order: &&&[usize]| {
+        let pairs = logs.iter().zip(order.iter());
+        pairs
+            .map(|(logs, object)| logs[removed[*object] as usize])
+            .sum::<f32>()
+    };
+    let best = orders.iter().max_by(|a, b| value(a).total_cmp(&value(b)));
+    best.map_or_else(Vec::new, |order| order[..removed.len()].to_vec())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Claim: queries stand for the objects that make them likeliest together, not each for its own favourite.
+    #[test]
+    fn queries_are_matched_together() {
+        let logs: [&[f32]; 2] = [&[-1.0, -1.1], &[-0.1, -9.0]];
+        assert_eq!(likeliest(&logs, &[0, 1]), [1, 0]);
+        assert_eq!(likeliest(&logs[..1], &[1]), [0]);
+    }
+}

@@ -1,0 +1,107 @@
+//! What a network proposes for a scene: objects, and how they stand to the given ones.
+
+use super::network::Network;
+use super::scenes::{Puzzle, REMOVED, Scene};
+use crate::nn::weights::float_values;
+use evoring_jobs::kinds::enrich::{Enriched, Vocabulary};
+use tch::Kind;
+
+/// Relations of each proposed object that are told.
+const RELATIONS: usize = 2;
+
+/// Chance of each class that one of a scene's queries is it, by scene; from rows of scores.
+pub fn chances(probabilities: &[f32], classes: usize, puzzles: &[Puzzle]) -> Vec<Vec<f64>> {
+    let mut rows = probabilities.chunks_exact(classes);
+    let chance = |puzzle: &Puzzle| {
+        let mut none = vec![1.0; classes];
+        for row in rows.by_ref().take(puzzle.removed.len()) {
+            none.iter_mut()
+                .zip(row)
+                .for_each(|(none, chance)| *none *= 1.0 - f64::from(*chance));
+        }
+        none.iter().map(|none| 1.0 - none).collect()
+    };
+    puzzles.iter().map(chance).collect()
+}
+
+/// The classes with the highest scores that the scene does not have, best first.
+pub fn best(scores: &[f64], given: &Scene, count: usize) -> Vec<usize> {
+    let is_new = |class: &usize| !given.objects.contains(&(*class as u32));
+    let mut classes: Vec<usize> = (0..scores.len()).filter(is_new).collect();
+    classes.sort_by(|a, b| scores[*b].total_cmp(&scores[*a]));
+    classes.truncate(count);
+    classes
+}
+
+/// A scene that lacks as many objects as the network has queries.
+pub fn question(given: Scene) -> Puzzle {
+    Puzzle {
+        given,
+        removed: vec![0; REMOVED],
+        relations: Vec::new(),
+    }
+}
+
+/// The likeliest relations of a new object of this class to the given ones: the predicate, and the place of the
+/// given object.
+pub fn relations(network: &Network, given: &Scene, class: usize) -> Vec<(usize, usize)> {
+    let question = [question(given.clone())];
+    let asked = network.ask(&question);
+    let classes = asked.scores.size()[1] as usize;
+    // Of the query that is most likely this class.
+    let chances = float_values(&asked.scores.softmax(-1, Kind::Float));
+    let chances = chances.iter().skip(class).step_by(classes);
+    let query = chances.enumerate().max_by(|a, b| a.1.total_cmp(b.1));
+    let first = query.map_or(0, |(query, _)| query * given.objects.len());
+    let scores = asked
+        .relate(&[class as u32; REMOVED])
+        .softmax(-1, Kind::Float);
+    let width = scores.size()[1] as usize;
+    let rows = float_values(&scores);
+    let likeliest = |(object, row): (usize, &[f32])| {
+        let chances = row[..width - 1].iter().enumerate();
+        let (predicate, chance) = chances.max_by(|a, b| a.1.total_cmp(b.1))?;
+        Some((*chance, (predicate, object)))
+    };
+    let rows = rows.chunks_exact(width).skip(first);
+    let rows = rows.take(given.objects.len()).enumerate();
+    let mut all: Vec<(f32, (usize, usize))> = rows.filter_map(likeliest).collect();
+    all.sort_by(|a, b| b.0.total_cmp(&a.0));
+    all.truncate(RELATIONS);
+    all.into_iter().map(|(_, relation)| relation).collect()
+}
+
+/// A scene together with proposed classes and their relations, in words.
+pub fn enrich(network: &Network, words: &Vocabulary, given: &Scene, classes: &[usize]) -> Enriched {
+    let count = given.objects.len();
+    let mut relations_told = Vec::new();
+    for one in 0..count {
+        for other in one + 1..count {
+            relations_told.push((one, given.relation(one, other) as usize, other));
+        }
+    }
+    for (number, class) in classes.iter().enumerate() {
+        // Only the likeliest one: the next is often another place for the same object.
+        let own = relations(network, given, *class).into_iter().take(1);
+        relations_told.extend(own.map(|(predicate, object)| (count + number, predicate, object)));
+    }
+    let told = |(one, predicate, other): (usize, usize, usize)| {
+        // Of a pair of predicates, the first: "on" and not "carries".
+        let name = words.predicates.get(predicate & !1)?.clone();
+        let [one, other] = [one, other].map(|place| place as u32);
+        Some(match predicate % 2 {
+            0 => (one, name, other),
+            _ => (other, name, one),
+        })
+    };
+    let name = |class: usize| words.classes[class].clone();
+    Enriched {
+        given: given
+            .objects
+            .iter()
+            .map(|class| name(*class as usize))
+            .collect(),
+        proposed: classes.iter().map(|class| name(*class)).collect(),
+        relations: relations_told.into_iter().filter_map(told).collect(),
+    }
+}

@@ -1,0 +1,226 @@
+//! Kernel `enrich.propose`: what a described scene lacks, and which of its objects says so.
+
+use super::network::Network;
+use super::proposals::{best, chances, enrich, question, relations};
+use super::scenes::{INVERSE, OBJECTS, Scene};
+use crate::nn::weights::{Weights, float_values};
+use evoring_jobs::job_file::did_you_mean;
+use evoring_jobs::kinds::enrich::{
+    Enriched, ModelFile, Proposal, ProposeCall, ProposeResult, Vocabulary,
+};
+use evoring_jobs::report::json;
+use evoring_protocol::limits::JOB_FILE_BYTES;
+use evoring_runtime::KernelError;
+use evoring_runtime::checkpoint::State;
+use evoring_runtime::files::read_bounded;
+use evoring_runtime::kernel::{Exchange, GangKernel, Output, Task, Work};
+use evoring_runtime::process_group::ProcessGroup;
+use std::path::Path;
+use tch::Kind;
+
+pub(super) struct Propose;
+
+impl GangKernel for Propose {
+    fn exchange(&self, _: &Work<'_>) -> Result<Exchange, KernelError> {
+        let (shards, values) = (1, 1);
+        Ok(Exchange { shards, values })
+    }
+
+    fn begin(&self, work: &Work<'_>, _: Option<State>) -> Result<Box<dyn Task>, KernelError> {
+        let call: ProposeCall = work.call()?;
+        let folder = Path::new(&call.model);
+        let path = folder.join("model.json");
+        let text = read_bounded(&path, JOB_FILE_BYTES as u64)?;
+        let file: ModelFile = serde_json::from_slice(&text).map_err(|error| {
+            let message = format!("expected the model of an `enrich.gce` job: {error}");
+            KernelError::corrupt(&path, 0, message)
+        })?;
+        let words = file.vocabulary;
+        let scene = parse(&call.scene, &words).map_err(KernelError::Unfit)?;
+        let weights =
+            Weights::load_some(&folder.join("model.safetensors"), Network::tensors(&words))?;
+        Ok(Box::new(Proposing {
+            network: Network::new(&words, Some(&weights), 0),
+            words,
+            scene,
+            count: call.results as usize,
+            found: Vec::new(),
+            enriched: Enriched::default(),
+        }))
+    }
+}
+
+/// Reads `bed, lamp on table`: objects, and relations between two of them.
+fn parse(text: &str, words: &Vocabulary) -> Result<Scene, String> {
+    let class = |name: &str| {
+        let name = name.trim().to_lowercase();
+        let found = words.classes.iter().position(|class| *class == name);
+        found.map(|class| class as u32).ok_or_else(|| {
+            let hint = did_you_mean(&name, words.classes.iter().map(String::as_str));
+            format!("scene: {name:?} is no object that the network knows{hint}")
+        })
+    };
+    let (mut objects, mut relations): (Vec<u32>, Vec<(u32, u32, u32)>) = (Vec::new(), Vec::new());
+    let mut predicates: Vec<(&String, u32)> = words.predicates.iter().zip(0..).collect();
+    predicates.sort_by_key(|(predicate, _)| std::cmp::Reverse(predicate.len()));
+    let mut enter = |object: u32| {
+        if !objects.contains(&object) {
+            objects.push(object);
+        }
+    };
+    for part in text.split(',').filter(|part| !part.trim().is_empty()) {
+        let part = part.to_lowercase();
+        let split = |(predicate, number): &(&String, u32)| {
+            let (one, other) = part.split_once(&format!(" {predicate} "))?;
+            Some((one, *number, other))
+        };
+        // Between two known objects; else the longest predicate, whose sides are then found wrong.
+        let is_known =
+            |(one, _, other): &(&str, u32, &str)| class(one).is_ok() && class(other).is_ok();
+        let mut splits = predicates.iter().filter_map(split);
+        let related = splits.clone().find(is_known).or_else(|| splits.next());
+        match related {
+            Some((one, predicate, other)) => {
+                let (one, other) = (class(one)?, class(other)?);
+                if one == other {
+                    return Err(format!(
+                        "scene: {:?} relates an object to itself",
+                        part.trim()
+                    ));
+                }
+                enter(one);
+                enter(other);
+                relations.push((one, predicate, other));
+            }
+            None => enter(class(&part)?),
+        }
+    }
+    let most = OBJECTS.min(words.classes.len().saturating_sub(1));
+    if objects.is_empty() || objects.len() > most {
+        let got = objects.len();
+        return Err(format!(
+            "scene: expected one to {most} objects, like \"bed, lamp on table\", got {got}"
+        ));
+    }
+    let mut scene = Scene::new(objects, words.predicates.len() as u32);
+    for (one, predicate, other) in relations {
+        let place = |class| scene.objects.iter().position(|object| *object == class);
+        if let (Some(one), Some(other)) = (place(one), place(other)) {
+            scene.relate(one, other, predicate);
+        }
+    }
+    Ok(scene)
+}
+
+struct Proposing {
+    words: Vocabulary,
+    network: Network,
+    scene: Scene,
+    count: usize,
+    /// After the only step.
+    found: Vec<Proposal>,
+    enriched: Enriched,
+}
+
+impl Proposing {
+    fn chances(&self, scene: &Scene) -> Vec<f64> {
+        let question = [question(scene.clone())];
+        let asked = self.network.ask(&question);
+        let rows = float_values(&asked.scores.softmax(-1, Kind::Float));
+        chances(&rows, self.words.classes.len(), &question).remove(0)
+    }
+
+    fn name(&self, place: usize) -> &str {
+        &self.words.classes[self.scene.objects[place] as usize]
+    }
+}
+
+impl Task for Proposing {
+    fn steps(&self) -> u64 {
+        1
+    }
+
+    fn checkpoint_steps(&self) -> u64 {
+        1
+    }
+
+    fn state(&self) -> Result<State, KernelError> {
+        Ok(State::default())
+    }
+
+    fn step(
+        &mut self,
+        _: u64,
+        _: &mut dyn ProcessGroup,
+    ) -> Result<Vec<(&'static str, f64)>, KernelError> {
+        let all = self.chances(&self.scene);
+        // The same scene without each of its objects.
+        let count = self.scene.objects.len();
+        let without = |object: usize| {
+            let kept: Vec<usize> = (0..count).filter(|other| *other != object).collect();
+            self.chances(&self.scene.keep(&kept))
+        };
+        let without: Vec<Vec<f64>> = match count {
+            1 => Vec::new(),
+            _ => (0..count).map(without).collect(),
+        };
+        let proposal = |class: usize| {
+            let gains = without.iter().map(|chances| all[class] - chances[class]);
+            let most = gains.enumerate().max_by(|a, b| a.1.total_cmp(&b.1));
+            let relations = relations(&self.network, &self.scene, class).into_iter();
+            let relation = |(predicate, object): (usize, usize)| {
+                let (name, object) = (&self.words.predicates[predicate], self.name(object));
+                match name.strip_suffix(INVERSE) {
+                    Some(name) => format!("{object} {name} it"),
+                    None => format!("{name} {object}"),
+                }
+            };
+            Proposal {
+                object: self.words.classes[class].clone(),
+                probability: all[class],
+                relations: relations.map(relation).collect(),
+                because: most
+                    .filter(|(_, gain)| *gain > 0.0)
+                    .map(|(object, gain)| (self.name(object).to_owned(), gain)),
+            }
+        };
+        let best = best(&all, &self.scene, self.count);
+        let enriched = enrich(&self.network, &self.words, &self.scene, &best);
+        self.found = best.into_iter().map(proposal).collect();
+        self.enriched = enriched;
+        Ok(Vec::new())
+    }
+
+    fn finish(self: Box<Self>, work: &Work<'_>) -> Result<Output, KernelError> {
+        let mut files = work.output();
+        let proposals = files.write("proposals.json", &json(&self.found))?;
+        let scene = files.write("scene.json", &json(&self.enriched))?;
+        Ok(files.finish(&ProposeResult { proposals, scene }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::enrich::grammar::Grammar;
+
+    /// Claim: a scene is read with its relations from either side; an unknown word is named with the nearest
+    /// known one.
+    #[test]
+    fn scenes_are_read() {
+        let words = Grammar::vocabulary();
+        let scene = parse("Bed, lamp on table, sofa left of bed", &words).unwrap();
+        assert_eq!(scene.objects, [0, 8, 6, 2]);
+        assert_eq!([scene.relation(1, 2), scene.relation(2, 1)], [0, 1]);
+        assert_eq!([scene.relation(3, 0), scene.relation(0, 3)], [4, 5]);
+        for (text, expected) in [
+            ("lamb", "did you mean \"lamp\""),
+            ("lamb on table", "\"lamb\" is no object"),
+            ("", "expected one to 23 objects"),
+            ("bed on bed", "to itself"),
+        ] {
+            let error = parse(text, &words).unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! Whether an enriched scene says more: a small network recognises the room from a picture of the objects.
+//!
+//! Pictures are 16 pixels wide. Each class has a colour, a size and a usual place, which never change; where exactly
+//! an object stands is drawn for each picture. Relations are not painted.
+
+use super::scenes::Scene;
+use crate::nn::weights::{FIRST_WEIGHTS, Weights};
+use crate::nn::{Module, tensors};
+use crate::optim::{Optimizer, learning_rate};
+use crate::training::Model;
+use evoring_jobs::calls::Rule;
+use evoring_jobs::random::{Purpose, Stream};
+use evoring_runtime::KernelError;
+use tch::{Kind, Reduction, Tensor};
+
+/// Width and height of a picture, and its channels.
+const SIDE: usize = 16;
+const CHANNELS: usize = 4;
+/// Standard deviation of an object's place, in pixels.
+const SPREAD: f64 = 1.5;
+/// How the network is trained.
+const EPOCHS: usize = 12;
+const BATCH: usize = 64;
+const LEARNING_RATE: f64 = 0.002;
+
+/// How a class looks.
+struct Look {
+    colour: [f32; CHANNELS],
+    /// Centre, and half of its size, in pixels across and down.
+    centre: [f64; 2],
+    reach: [f64; 2],
+}
+
+impl Look {
+    fn new(class: u64) -> Self {
+        let mut stream = Stream::new(0, Purpose::Painting, 0, class);
+        Self {
+            colour: [(); CHANNELS].map(|()| stream.normal() as f32),
+            centre: [(); 2].map(|()| stream.between(3.0, 13.0)),
+            reach: [(); 2].map(|()| stream.between(1.0, 2.5)),
+        }
+    }
+
+    /// How much of each pixel of a row or a column the object covers, with soft edges.
+    fn cover(&self, axis: usize, shift: f64) -> [f32; SIDE] {
+        std::array::from_fn(|pixel| {
+            let distance = (self.centre[axis] + shift - pixel as f64 - 0.5).abs();
+            (1.0 / (1.0 + libm::exp(-3.0 * (self.reach[axis] - distance)))) as f32
+        })
+    }
+}
+
+/// A network that names the room of a picture.
+pub struct Recogniser {
+    looks: Vec<Look>,
+    model: Model,
+}
+
+impl Recogniser {
+    /// Trains it on complete scenes and their rooms.
+    ///
+    /// # Errors
+    /// If libtorch refuses.
+    pub fn new(
+        scenes: &[Scene],
+        rooms: &[u64],
+        [classes, kinds]: [usize; 2],
+        seed: u64,
+    ) -> Result<Self, KernelError> {
+        let conv = |name: &str, inputs: u32, filters: u32| Module::Conv {
+            name: name.to_owned(),
+            inputs,
+            filters,
+            kernel: 3,
+            stride: 1,
+            padding: 1,
+            groups: 1,
+            has_bias: true,
+        };
+        let pool = Module::MaxPool {
+            size: 2,
+            stride: 2,
+            padding: 0,
+        };
+        let modules = vec![
+            conv("0", CHANNELS as u32, 24),
+            Module::Relu,
+            pool.clone(),
+            conv("3", 24, 32),
+            Module::Relu,
+            pool,
+            Module::Flatten,
+            Module::Dense {
+                name: "7".to_owned(),
+                inputs: 32 * (SIDE * SIDE / 16) as u32,
+                units: kinds as u32,
+            },
+        ];
+        let first = Weights::initial_of(tensors(&modules), seed, FIRST_WEIGHTS);
+        let mut recogniser = Self {
+            looks: (0..classes as u64).map(Look::new).collect(),
+            model: Model::new(modules, &first),
+        };
+        recogniser.train(scenes, rooms, seed)?;
+        Ok(recogniser)
+    }
+
+    fn train(&mut self, scenes: &[Scene], rooms: &[u64], seed: u64) -> Result<(), KernelError> {
+        let mut stream = Stream::new(seed, Purpose::Painting, 1, 0);
+        let mut order: Vec<usize> = (0..scenes.len()).collect();
+        let mut optimizer = Optimizer::new(Rule::Adam, 0.0, self.model.parameters().len());
+        let mut gradients = vec![0f32; self.model.exchanged()];
+        let steps = (EPOCHS * scenes.len().div_ceil(BATCH)) as u64;
+        let mut step = 0;
+        for _ in 0..EPOCHS {
+            stream.shuffle(&mut order);
+            for batch in order.chunks(BATCH) {
+                let objects = batch.iter().map(|scene| scenes[*scene].objects.as_slice());
+                let pictures = self.paint(objects, &mut stream);
+                let labels: Vec<i64> = batch.iter().map(|scene| rooms[*scene] as i64).collect();
+                let labels = Tensor::from_slice(&labels);
+                let output = self.model.forward(&pictures, Vec::new())?.output;
+                let mean = Reduction::Mean;
+                let loss = output.cross_entropy_loss(&labels, None::<Tensor>, mean, -100, 0.0);
+                self.model.write_gradients(&loss, &[], &mut gradients)?;
+                let rate = learning_rate(LEARNING_RATE, 0, step, steps);
+                self.model.update(|values, stretches| {
+                    optimizer.step(values, &gradients, 1.0, rate, stretches);
+                });
+                step += 1;
+            }
+        }
+        Ok(())
+    }
+
+    /// Pictures of lists of objects, `[pictures, channels, height, width]`.
+    fn paint<'a>(&self, scenes: impl Iterator<Item = &'a [u32]>, stream: &mut Stream) -> Tensor {
+        let mut pixels = Vec::new();
+        for objects in scenes {
+            let start = pixels.len();
+            pixels.resize(start + CHANNELS * SIDE * SIDE, 0f32);
+            let picture = &mut pixels[start..];
+            for class in objects {
+                let look = &self.looks[*class as usize];
+                let [across, down] = [0, 1].map(|axis| look.cover(axis, SPREAD * stream.normal()));
+                for (place, value) in picture.iter_mut().enumerate() {
+                    let (channel, row) = (place / (SIDE * SIDE), place / SIDE % SIDE);
+                    *value += look.colour[channel] * down[row] * across[place % SIDE];
+                }
+            }
+        }
+        let [channels, side] = [CHANNELS, SIDE].map(|size| size as i64);
+        Tensor::from_slice(&pixels).view([-1, channels, side, side])
+    }
+
+    /// Share of lists of objects whose room it names. Equal numbers of objects stand in equal places whoever asks.
+    ///
+    /// # Errors
+    /// If libtorch refuses.
+    pub fn accuracy(
+        &self,
+        scenes: &[Vec<u32>],
+        rooms: &[u64],
+        seed: u64,
+    ) -> Result<f64, KernelError> {
+        let mut right = 0.0;
+        for (number, (scenes, rooms)) in (0..).zip(scenes.chunks(BATCH).zip(rooms.chunks(BATCH))) {
+            let mut stream = Stream::new(seed, Purpose::Painting, 2, number);
+            let pictures = self.paint(scenes.iter().map(Vec::as_slice), &mut stream);
+            let said = self.model.evaluate(&pictures)?.argmax(1, false);
+            let rooms: Vec<i64> = rooms.iter().map(|room| *room as i64).collect();
+            let is_right = said.eq_tensor(&Tensor::from_slice(&rooms));
+            right += is_right.sum(Kind::Double).double_value(&[]);
+        }
+        Ok(right / scenes.len().max(1) as f64)
+    }
+}

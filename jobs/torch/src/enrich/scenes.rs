@@ -1,0 +1,325 @@
+//! Scenes: objects of distinct classes, and relations between them.
+
+use super::grammar::Grammar;
+use evoring_jobs::kinds::enrich::{Scenes, Vocabulary};
+use evoring_jobs::random::Stream;
+use evoring_protocol::Digest;
+use evoring_runtime::KernelError;
+use evoring_runtime::files::read_bounded;
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// Objects that are removed from a scene, at most.
+pub const REMOVED: usize = 3;
+/// Objects of a scene, at most; those with the fewest relations are left out.
+pub const OBJECTS: usize = 30;
+/// Of a file, every fifth scene is for testing.
+const TEST_EVERY: usize = 5;
+/// Bytes of a file of scenes; Visual Genome's has 700 MB.
+const FILE_BYTES: u64 = 1 << 30;
+/// Ends the names of a file's predicates where they are read from the object to the subject.
+pub const INVERSE: &str = " (from the other side)";
+/// Scenes that the grammar draws, to train on and to test.
+const DRAWN: [u64; 2] = [3_000, 1_000];
+
+/// A scene.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Scene {
+    /// Class of each object, none twice.
+    pub objects: Vec<u32>,
+    /// Predicate from the first to the second object of each pair, by row; the number of predicates where
+    /// there is none.
+    pub relations: Vec<u32>,
+}
+
+impl Scene {
+    /// Objects without relations.
+    pub fn new(objects: Vec<u32>, none: u32) -> Self {
+        let relations = vec![none; objects.len() * objects.len()];
+        Self { objects, relations }
+    }
+
+    /// Enters a relation, and its inverse on the other side.
+    pub fn relate(&mut self, one: usize, other: usize, predicate: u32) {
+        let count = self.objects.len();
+        self.relations[one * count + other] = predicate;
+        self.relations[other * count + one] = predicate ^ 1;
+    }
+
+    /// Predicate from one object to another.
+    pub fn relation(&self, one: usize, other: usize) -> u32 {
+        self.relations[one * self.objects.len() + other]
+    }
+
+    /// The same scene with these objects alone.
+    pub fn keep(&self, kept: &[usize]) -> Self {
+        let pairs = kept
+            .iter()
+            .flat_map(|one| kept.iter().map(move |other| (*one, *other)));
+        Self {
+            objects: kept.iter().map(|index| self.objects[*index]).collect(),
+            relations: pairs
+                .map(|(one, other)| self.relation(one, other))
+                .collect(),
+        }
+    }
+}
+
+/// What is left of a scene, and what was removed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Puzzle {
+    /// The rest.
+    pub given: Scene,
+    /// Classes of the removed objects.
+    pub removed: Vec<u32>,
+    /// Predicate from each removed to each given object, by row.
+    pub relations: Vec<u32>,
+}
+
+impl Puzzle {
+    /// Removes one to three objects; at least one stays.
+    pub fn new(scene: &Scene, stream: &mut Stream) -> Self {
+        let count = scene.objects.len();
+        let most = REMOVED.min(count.saturating_sub(1)) as u64;
+        let removed = 1 + stream.below(most) as usize;
+        let mut order: Vec<usize> = (0..count).collect();
+        stream.shuffle(&mut order);
+        let (removed, kept) = order.split_at(removed.min(count));
+        let pairs = removed
+            .iter()
+            .flat_map(|one| kept.iter().map(move |other| (*one, *other)));
+        Self {
+            given: scene.keep(kept),
+            removed: removed.iter().map(|index| scene.objects[*index]).collect(),
+            relations: pairs
+                .map(|(one, other)| scene.relation(one, other))
+                .collect(),
+        }
+    }
+}
+
+/// Scenes to train on and to test, and their words.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct SceneSet {
+    /// Words.
+    pub vocabulary: Vocabulary,
+    /// To train on.
+    pub train: Vec<Scene>,
+    /// To test.
+    pub test: Vec<Scene>,
+    /// Rooms of both, where they are known.
+    pub rooms: Option<[Vec<u64>; 2]>,
+}
+
+/// Reads or draws scenes.
+///
+/// # Errors
+/// If a file cannot be read, or has too few scenes with two objects.
+pub fn read(scenes: &Scenes, words: [u32; 2]) -> Result<SceneSet, KernelError> {
+    let path = match scenes {
+        Scenes::Rooms { seed } => {
+            let grammar = Grammar::new();
+            let draw = |first: u64, count: u64| {
+                let scenes = first..first + count;
+                scenes.map(|number| grammar.scene(*seed, number)).collect()
+            };
+            let rooms = |first: u64, count: u64| {
+                let scenes = first..first + count;
+                scenes.map(|number| Grammar::room(*seed, number)).collect()
+            };
+            return Ok(SceneSet {
+                vocabulary: Grammar::vocabulary(),
+                train: draw(0, DRAWN[0]),
+                test: draw(DRAWN[0], DRAWN[1]),
+                rooms: Some([rooms(0, DRAWN[0]), rooms(DRAWN[0], DRAWN[1])]),
+            });
+        }
+        Scenes::File(path) => Path::new(path),
+    };
+    let bytes = read_bounded(path, FILE_BYTES)?;
+    let images: Vec<Image> = serde_json::from_slice(&bytes).map_err(|error| {
+        let message = format!("expected Visual Genome's relationships.json: {error}");
+        KernelError::corrupt(path, 0, message)
+    })?;
+    drop(bytes);
+    let set = of_images(&images, words);
+    if set.train.is_empty() || set.test.is_empty() {
+        let message = format!(
+            "{} scenes with two objects or more among {} images, expected {TEST_EVERY} at least",
+            set.train.len() + set.test.len(),
+            images.len()
+        );
+        return Err(KernelError::corrupt(path, 0, message));
+    }
+    Ok(set)
+}
+
+/// An image in Visual Genome's format.
+#[derive(Deserialize)]
+struct Image {
+    relationships: Vec<Relationship>,
+}
+
+#[derive(Deserialize)]
+struct Relationship {
+    predicate: String,
+    subject: Named,
+    object: Named,
+}
+
+#[derive(Deserialize)]
+struct Named {
+    name: Option<String>,
+    #[serde(default)]
+    names: Vec<String>,
+}
+
+impl Named {
+    fn word(&self) -> String {
+        let name = self.name.as_ref().or(self.names.first());
+        tidy(name.map_or("", String::as_str))
+    }
+}
+
+fn tidy(word: &str) -> String {
+    word.trim().to_lowercase()
+}
+
+/// The most frequent words, with their numbers.
+fn frequent(words: impl Iterator<Item = String>, most: u32) -> BTreeMap<String, u32> {
+    let mut counts: BTreeMap<String, u64> = BTreeMap::new();
+    for word in words.filter(|word| !word.is_empty()) {
+        *counts.entry(word).or_default() += 1;
+    }
+    let mut counts: Vec<(String, u64)> = counts.into_iter().collect();
+    counts.sort_by(|a, b| b.1.cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
+    counts.truncate(most as usize);
+    (0..)
+        .zip(counts)
+        .map(|(number, (word, _))| (word, number))
+        .collect()
+}
+
+fn of_images(images: &[Image], [classes, predicates]: [u32; 2]) -> SceneSet {
+    let all = || images.iter().flat_map(|image| &image.relationships);
+    let objects = all().flat_map(|each| [each.subject.word(), each.object.word()]);
+    let classes = frequent(objects, classes);
+    let predicates = frequent(all().map(|each| tidy(&each.predicate)), predicates);
+    let none = 2 * predicates.len() as u32;
+    let scene = |image: &Image| {
+        let known = image.relationships.iter().filter_map(|each| {
+            let [subject, object] =
+                [&each.subject, &each.object].map(|named| classes.get(&named.word()));
+            let predicate = predicates.get(&tidy(&each.predicate))?;
+            Some((*subject?, 2 * predicate, *object?))
+                .filter(|(subject, _, object)| subject != object)
+        });
+        let known: Vec<(u32, u32, u32)> = known.collect();
+        let mut degrees: BTreeMap<u32, u32> = BTreeMap::new();
+        for (subject, _, object) in &known {
+            *degrees.entry(*subject).or_default() += 1;
+            *degrees.entry(*object).or_default() += 1;
+        }
+        let mut objects: Vec<(u32, u32)> = degrees.into_iter().collect();
+        objects.sort_by_key(|(class, degree)| (std::cmp::Reverse(*degree), *class));
+        objects.truncate(OBJECTS);
+        let mut scene = Scene::new(objects.into_iter().map(|(class, _)| class).collect(), none);
+        for (subject, predicate, object) in known {
+            let place = |class| scene.objects.iter().position(|other| *other == class);
+            if let (Some(one), Some(other)) = (place(subject), place(object)) {
+                scene.relate(one, other, predicate);
+            }
+        }
+        scene
+    };
+    let scenes = images
+        .iter()
+        .map(scene)
+        .filter(|scene| scene.objects.len() > 1);
+    let (test, train) = scenes
+        .enumerate()
+        .partition::<Vec<_>, _>(|(index, _)| index % TEST_EVERY == TEST_EVERY - 1);
+    let plain = |scenes: Vec<(usize, Scene)>| scenes.into_iter().map(|(_, scene)| scene).collect();
+    let mut names: Vec<(String, u32)> = classes.into_iter().collect();
+    names.sort_by_key(|(_, number)| *number);
+    let mut both: Vec<(String, u32)> = predicates.into_iter().collect();
+    both.sort_by_key(|(_, number)| *number);
+    SceneSet {
+        vocabulary: Vocabulary {
+            classes: names.into_iter().map(|(name, _)| name).collect(),
+            predicates: both
+                .into_iter()
+                .flat_map(|(name, _)| [name.clone(), format!("{name}{INVERSE}")])
+                .collect(),
+        },
+        train: plain(train),
+        test: plain(test),
+        rooms: None,
+    }
+}
+
+impl SceneSet {
+    /// What tells this set from another.
+    pub fn digest(&self) -> Digest {
+        let words = [&self.vocabulary.classes, &self.vocabulary.predicates];
+        let mut bytes: Vec<u8> = words
+            .into_iter()
+            .flatten()
+            .flat_map(|word| word.bytes().chain([b'\n']))
+            .collect();
+        for scene in self.train.iter().chain(&self.test) {
+            let numbers = scene
+                .objects
+                .iter()
+                .chain(&scene.relations)
+                .chain(&[u32::MAX]);
+            bytes.extend(numbers.flat_map(|number| number.to_le_bytes()));
+        }
+        Digest::of(&bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Claim: a file in Visual Genome's format gives scenes with the most frequent words; relations between
+    /// equal classes, rare words and scenes of one object are left out; a file that is none is named. Method:
+    /// six images, of which the fifth is for testing.
+    #[test]
+    fn scenes_of_a_file() {
+        let triple = |subject: &str, predicate: &str, object: &str| {
+            serde_json::json!({
+                "predicate": predicate,
+                "subject": {"name": subject, "x": 1},
+                "object": {"names": [object]},
+            })
+        };
+        let common = [triple("Man", "ON", "horse "), triple("man", "near", "man")];
+        let image = |more: &[serde_json::Value]| {
+            let relationships = [&common[..], more].concat();
+            serde_json::json!({"image_id": 1, "relationships": relationships})
+        };
+        let mut images = vec![image(&[]); 5];
+        images.push(image(&[triple("zebra", "on", "grass")]));
+        // One object, to which nothing else is related.
+        images.push(serde_json::json!({"relationships": [&common[1]]}));
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("relationships.json");
+        std::fs::write(&path, serde_json::to_vec(&images).unwrap()).unwrap();
+        let source = Scenes::File(path.display().to_string());
+        let set = read(&source, [2, 2]).unwrap();
+        assert_eq!(set.vocabulary.classes, ["man", "horse"]);
+        let predicates = set.vocabulary.predicates.iter().step_by(2);
+        assert_eq!(predicates.collect::<Vec<_>>(), ["near", "on"]);
+        assert_eq!((set.train.len(), set.test.len()), (5, 1));
+        let scene = &set.train[0];
+        assert_eq!(scene.objects, [0, 1]);
+        let relations = [(0, 1), (1, 0), (0, 0)].map(|(one, other)| scene.relation(one, other));
+        assert_eq!(relations, [2, 3, 4]);
+        std::fs::write(&path, "[{}]").unwrap();
+        let error = read(&source, [2, 1]).unwrap_err().to_string();
+        assert!(error.contains("relationships.json"), "{error}");
+    }
+}

@@ -1,0 +1,116 @@
+//! Training on a part of the rooms.
+
+use super::propose::Propose;
+use super::train::Train;
+use evoring_jobs::calls::{decode, encode};
+use evoring_jobs::kinds::enrich::{Proposal, ProposeCall, Scenes, TRAIN, TrainCall, TrainResult};
+use evoring_protocol::work::KernelName;
+use evoring_runtime::kernel::{GangKernel, Work};
+use evoring_runtime::process_group::threads;
+use evoring_runtime::recorder::Recorder;
+use evoring_runtime::step_loop;
+use std::path::{Path, PathBuf};
+
+static NAME: KernelName = TRAIN;
+
+fn work<'a>(payload: &'a [u8], scratch: &'a Path) -> Work<'a> {
+    Work {
+        kernel: &NAME,
+        payload,
+        inputs: &[],
+        digests: &[],
+        scratch,
+    }
+}
+
+/// Claim: in twelve epochs the network finds more than the frequencies of classes do (22 %), and is on the way
+/// to co-occurrence; any number of ranks, and a
+/// training that goes on from a checkpoint, give the same result. Method: 276 steps, threads as ranks.
+#[test]
+fn any_number_of_ranks_finds_missing_objects() {
+    crate::initialise();
+    let folder = tempfile::tempdir().unwrap();
+    let payload = encode(&TrainCall {
+        scenes: Scenes::Rooms { seed: 5 },
+        words: [0; 2],
+        epochs: 12,
+        batch: 128,
+        learning_rate: 0.01,
+        seed: 5,
+        shards: 4,
+        checkpoint_steps: 100,
+    });
+    let run = |ranks: u32, resume: Option<&(u64, PathBuf)>| {
+        let exchange = Train.exchange(&work(&payload, Path::new(""))).unwrap();
+        let results = threads::run(ranks, exchange, |gang| {
+            let scratch = folder.path().join(format!("{ranks}-{}", gang.rank()));
+            let mut recorder = Recorder::default();
+            let resume = resume.map(|(step, path)| (*step, path.as_path()));
+            let output = step_loop::run(
+                &Train,
+                &work(&payload, &scratch),
+                resume,
+                &mut None,
+                gang,
+                &mut recorder,
+            );
+            let result: TrainResult = decode(&output.unwrap().value).unwrap();
+            (result, recorder.0)
+        });
+        results.into_iter().next().unwrap()
+    };
+    let (one, checkpoints) = run(1, None);
+    assert!(one.recall > 0.27, "{one:?}");
+    assert!(
+        one.possible.unwrap() > one.counted && one.legal.unwrap() > 0.8,
+        "{one:?}"
+    );
+    assert_eq!(run(4, None).0, one);
+    assert_eq!(checkpoints[0].0, 100);
+    assert_eq!(run(2, Some(&checkpoints[0])).0, one);
+
+    proposals_say_what_they_rest_on(&folder.path().join("1-0"));
+}
+
+/// Claim: a trained network proposes what a scene lacks, with its relations to given objects and the object that
+/// speaks most for it, likeliest first. Method: a bed with a lamp; the folder is that of a training.
+fn proposals_say_what_they_rest_on(model: &Path) {
+    let payload = encode(&ProposeCall {
+        model: model.display().to_string(),
+        scene: "bed, lamp on table".to_owned(),
+        results: 4,
+    });
+    let scratch = model.join("proposals");
+    let work = work(&payload, &scratch);
+    let exchange = Propose.exchange(&work).unwrap();
+    threads::run(1, exchange, |gang| {
+        step_loop::run(
+            &Propose,
+            &work,
+            None,
+            &mut None,
+            gang,
+            &mut Recorder::default(),
+        )
+        .unwrap();
+    });
+    let proposals = std::fs::read(scratch.join("proposals.json")).unwrap();
+    let proposals: Vec<Proposal> = serde_json::from_slice(&proposals).unwrap();
+    assert_eq!(proposals.len(), 4);
+    assert!(proposals.is_sorted_by(|one, next| one.probability >= next.probability));
+    let given = ["bed", "lamp", "table"];
+    for proposal in &proposals {
+        assert!(!given.contains(&&*proposal.object), "{proposal:?}");
+        let names_given = |text: &String| given.iter().any(|name| text.ends_with(name));
+        assert!(proposal.relations.iter().all(names_given), "{proposal:?}");
+    }
+    let because = proposals.iter().filter_map(|one| one.because.as_ref());
+    let because: Vec<_> = because.collect();
+    assert!(!because.is_empty(), "{proposals:?}");
+    assert!(
+        because
+            .iter()
+            .all(|(object, gain)| given.contains(&&**object) && *gain > 0.0)
+    );
+    assert!(scratch.join("scene.json").exists());
+}

@@ -1,0 +1,206 @@
+//! Kernel `enrich.gce`: a graph network that learns what is missing from scenes with objects removed. The last
+//! step looks for what was removed from test scenes.
+
+use super::evaluate::{COUNTS, EXACT, GIVEN, NETWORK, evaluate};
+use super::grammar::Grammar;
+use super::network::{Network, loss};
+use super::scenes::{Puzzle, SceneSet, read};
+use crate::optim::{Optimizer, learning_rate};
+use evoring_jobs::calls::Rule;
+use evoring_jobs::kinds::enrich::{
+    ModelFile, Rooms, Scenes, Scores, TrainCall, TrainResult, Vocabulary,
+};
+use evoring_jobs::random::{Purpose, Stream};
+use evoring_jobs::report::json;
+use evoring_runtime::KernelError;
+use evoring_runtime::checkpoint::State;
+use evoring_runtime::kernel::{Exchange, GangKernel, Output, Task, Work};
+use evoring_runtime::process_group::{ProcessGroup, check_equal, rows_of};
+
+/// Of the removed objects of a step, those of its samples are drawn from streams behind those for tests.
+const FIRST_STEP: u64 = 2;
+
+pub(super) struct Train;
+
+/// At least as many words as the scenes have: a large file takes longer to read than ranks wait for each other.
+fn most_words(call: &TrainCall) -> Vocabulary {
+    let names = |count: u32| (0..count).map(|name| name.to_string()).collect();
+    let [classes, predicates] = call.words;
+    match call.scenes {
+        Scenes::Rooms { .. } => Grammar::vocabulary(),
+        Scenes::File(_) => Vocabulary {
+            classes: names(classes),
+            // Each from either side.
+            predicates: names(2 * predicates),
+        },
+    }
+}
+
+impl GangKernel for Train {
+    fn exchange(&self, work: &Work<'_>) -> Result<Exchange, KernelError> {
+        let call: TrainCall = work.call()?;
+        let tensors = Network::tensors(&most_words(&call));
+        let values: u64 = tensors.iter().map(|tensor| tensor.values()).sum();
+        Ok(Exchange {
+            shards: call.shards,
+            values: values as usize + 1,
+        })
+    }
+
+    fn begin(&self, work: &Work<'_>, state: Option<State>) -> Result<Box<dyn Task>, KernelError> {
+        let call: TrainCall = work.call()?;
+        let set = read(&call.scenes, call.words)?;
+        if call.batch as usize > set.train.len() || call.batch < call.shards {
+            let message = format!(
+                "train.batch: expected from {} (shards) to {} (scenes to train on), got {}",
+                call.shards,
+                set.train.len(),
+                call.batch
+            );
+            return Err(KernelError::Unfit(message));
+        }
+        let network = Network::new(&set.vocabulary, None, call.seed);
+        let mut training = Training {
+            optimizer: Optimizer::new(Rule::Adam, 0.0, network.model.parameters().len()),
+            network,
+            grammar: matches!(call.scenes, Scenes::Rooms { .. }).then(Grammar::new),
+            scores: Scores::default(),
+            set,
+            call,
+        };
+        if let Some(mut state) = state {
+            training.network.model.restore("model", &mut state)?;
+            training.optimizer.restore("optimizer", &mut state)?;
+            let (expected, got) = (state.take_bytes("scenes")?, training.set.digest());
+            if expected != got.0 {
+                let message =
+                    "the scenes are not those that the training began with: submit the job again";
+                return Err(KernelError::Unfit(message.to_owned()));
+            }
+        }
+        Ok(Box::new(training))
+    }
+}
+
+struct Training {
+    call: TrainCall,
+    set: SceneSet,
+    grammar: Option<Grammar>,
+    network: Network,
+    optimizer: Optimizer,
+    /// After the last step.
+    scores: Scores,
+}
+
+impl Training {
+    fn steps_per_epoch(&self) -> u64 {
+        self.set.train.len() as u64 / u64::from(self.call.batch)
+    }
+
+    /// Steps before the last one, which looks for objects.
+    fn training_steps(&self) -> u64 {
+        self.steps_per_epoch() * u64::from(self.call.epochs)
+    }
+
+    /// Scenes of a step, with objects removed.
+    fn batch(&self, step: u64) -> Vec<Puzzle> {
+        let (epoch, place) = (step / self.steps_per_epoch(), step % self.steps_per_epoch());
+        let mut order: Vec<usize> = (0..self.set.train.len()).collect();
+        Stream::new(self.call.seed, Purpose::Order, epoch, 0).shuffle(&mut order);
+        let batch = self.call.batch as usize;
+        let chosen = order[place as usize * batch..].iter().take(batch).zip(0..);
+        let puzzle = |(scene, sample): (&usize, u64)| {
+            let mut stream =
+                Stream::new(self.call.seed, Purpose::Removal, FIRST_STEP + step, sample);
+            Puzzle::new(&self.set.train[*scene], &mut stream)
+        };
+        chosen.map(puzzle).collect()
+    }
+}
+
+impl Task for Training {
+    fn steps(&self) -> u64 {
+        self.training_steps() + 1
+    }
+
+    fn checkpoint_steps(&self) -> u64 {
+        self.call.checkpoint_steps.max(1).into()
+    }
+
+    fn state(&self) -> Result<State, KernelError> {
+        let mut state = State::default();
+        self.network.model.save("model", &mut state);
+        self.optimizer.save("optimizer", &mut state);
+        state.insert("scenes", &self.set.digest().0);
+        Ok(state)
+    }
+
+    fn step(
+        &mut self,
+        number: u64,
+        gang: &mut dyn ProcessGroup,
+    ) -> Result<Vec<(&'static str, f64)>, KernelError> {
+        if number == 0 {
+            check_equal(self.set.digest(), gang)?;
+        }
+        if number == self.training_steps() {
+            let (set, grammar) = (&self.set, self.grammar.as_ref());
+            self.scores = evaluate(&self.network, set, grammar, self.call.seed, gang)?;
+            return Ok(Vec::new());
+        }
+        let batch = self.batch(number);
+        let queries = batch.iter().map(|puzzle| puzzle.removed.len()).sum();
+        let pairs = batch.iter().map(|puzzle| puzzle.relations.len()).sum();
+        for shard in gang.shards() {
+            let own = rows_of(shard, gang.shard_count(), batch.len());
+            let forward = loss(&self.network, &batch[own], queries, pairs)?;
+            let buffer = gang.shard_buffer(shard);
+            let model = &self.network.model;
+            let rest = model.write_gradients(&forward.output, &forward.statistics, buffer)?;
+            rest[0] = forward.output.double_value(&[]) as f32;
+        }
+        let sum = gang
+            .all_reduce()
+            .map_err(|lost| KernelError::lost(number, lost))?;
+        let (gradients, rest) = sum.split_at(self.network.model.parameters().len());
+        let loss = f64::from(rest[0]);
+        if !loss.is_finite() {
+            let message =
+                format!("step {number}: the loss is {loss}; a lower train.learning_rate may help");
+            return Err(KernelError::Unfit(message));
+        }
+        let rate = learning_rate(self.call.learning_rate, 0, number, self.training_steps());
+        let optimizer = &mut self.optimizer;
+        self.network.model.update(|values, stretches| {
+            optimizer.step(values, gradients, 1.0, rate, stretches);
+        });
+        Ok(vec![("loss", loss)])
+    }
+
+    fn finish(self: Box<Self>, work: &Work<'_>) -> Result<Output, KernelError> {
+        let model = ModelFile {
+            format: "enrich.gce/1".to_owned(),
+            vocabulary: self.set.vocabulary.clone(),
+        };
+        let mut files = work.output();
+        let find = |name: &str| self.scores.found.iter().find(|found| found.name == name);
+        let recall = |name: &str| find(name).and_then(|found| found.recall);
+        let room = |name: &str| find(name).and_then(|found| found.room);
+        let result = TrainResult {
+            weights: files.write(
+                "model.safetensors",
+                &self.network.model.weights().to_bytes()?,
+            )?,
+            model: files.write("model.json", &json(&model))?,
+            scores: files.write("scores.json", &json(&self.scores))?,
+            recall: recall(NETWORK).unwrap_or_default(),
+            counted: recall(COUNTS).unwrap_or_default(),
+            possible: recall(EXACT),
+            legal: self.scores.legal,
+            rooms: room(GIVEN)
+                .zip(room(NETWORK))
+                .map(|(given, enriched)| Rooms { given, enriched }),
+        };
+        Ok(files.finish(&result))
+    }
+}

@@ -1,0 +1,120 @@
+//! Maps as pictures.
+
+use evoring_jobs::data::{PIXEL_DEVIATION, PIXEL_MEAN};
+use evoring_runtime::KernelError;
+use font8x8::UnicodeFonts;
+use image::{ImageFormat, Rgb, RgbImage, imageops};
+use std::io::Cursor;
+
+/// Colour of the pixels that matter most: vermilion of Okabe and Ito, on dimmed grey.
+const HOT: [f32; 3] = [255.0, 120.0, 20.0];
+const DIMMED: f32 = 0.6;
+/// Share of the pixels that a map's scale leaves out: a few very high ones would hide all others.
+const CLIPPED: f64 = 0.01;
+/// Shortest side of a picture for people, in pixels.
+const LEAST_SIDE: u32 = 192;
+/// Side of a tile on the sheet, the gap between two, and the height of a line of text.
+const TILE: u32 = 128;
+const GAP: u32 = 8;
+const LINE: u32 = 12;
+
+/// A picture as the network sees it, `[channels, height, width]`.
+pub struct Seen<'a> {
+    pub pixels: &'a [f32],
+    pub shape: [u32; 3],
+}
+
+impl Seen<'_> {
+    fn picture(&self, colour: impl Fn(usize, [f32; 3]) -> [f32; 3]) -> RgbImage {
+        let [channels, height, width] = self.shape;
+        let plane = (height * width) as usize;
+        RgbImage::from_fn(width, height, |x, y| {
+            let place = (y * width + x) as usize;
+            let value = |channel: usize| {
+                let channel = channel.min(channels as usize - 1);
+                255.0 * (self.pixels[channel * plane + place] * PIXEL_DEVIATION + PIXEL_MEAN)
+            };
+            Rgb(colour(place, [0, 1, 2].map(value)).map(|value| value as u8))
+        })
+    }
+
+    /// The picture, or a map over it, large enough for people.
+    pub fn over(&self, map: Option<&[f32]>) -> RgbImage {
+        let picture = match map {
+            None => self.picture(|_, colour| colour),
+            Some(map) => {
+                let highest = highest(map);
+                self.picture(|place, colour| {
+                    let grey = DIMMED * colour.iter().sum::<f32>() / 3.0;
+                    let heat = (map[place] / highest).clamp(0.0, 1.0);
+                    HOT.map(|hot| grey + heat * (hot - grey))
+                })
+            }
+        };
+        let [_, height, width] = self.shape;
+        let times = LEAST_SIDE.div_ceil(height.min(width).max(1)).max(1);
+        imageops::resize(
+            &picture,
+            times * width,
+            times * height,
+            imageops::FilterType::Nearest,
+        )
+    }
+}
+
+/// The value that is drawn as the highest.
+fn highest(map: &[f32]) -> f32 {
+    let mut sorted = map.to_vec();
+    sorted.sort_by(f32::total_cmp);
+    let last = sorted.len().saturating_sub(1);
+    let place = last - (CLIPPED * last as f64) as usize;
+    sorted
+        .get(place)
+        .copied()
+        .unwrap_or_default()
+        .max(f32::MIN_POSITIVE)
+}
+
+/// Rows of pictures under headings, with a line of text below each row.
+pub fn sheet(headings: &[&str], rows: &[(String, Vec<RgbImage>)]) -> Result<Vec<u8>, KernelError> {
+    let [column, row] = [TILE + GAP, TILE + LINE + GAP];
+    let size = [
+        GAP + column * headings.len() as u32,
+        GAP + LINE + row * rows.len() as u32,
+    ];
+    let mut sheet = RgbImage::from_pixel(size[0], size[1], Rgb([255; 3]));
+    for (left, heading) in (GAP..).step_by(column as usize).zip(headings) {
+        write(&mut sheet, [left, GAP / 2], heading);
+    }
+    for (top, (text, pictures)) in (GAP + LINE..).step_by(row as usize).zip(rows) {
+        for (left, picture) in (GAP..).step_by(column as usize).zip(pictures) {
+            let tile = imageops::resize(picture, TILE, TILE, imageops::FilterType::Triangle);
+            imageops::replace(&mut sheet, &tile, left.into(), top.into());
+        }
+        write(&mut sheet, [GAP, top + TILE + 2], text);
+    }
+    png(&sheet)
+}
+
+/// Writes black text, 8 pixels high.
+fn write(sheet: &mut RgbImage, [left, top]: [u32; 2], text: &str) {
+    for (left, character) in (left..).step_by(8).zip(text.chars()) {
+        let rows = font8x8::BASIC_FONTS.get(character).unwrap_or_default();
+        for (y, row) in (top..).zip(rows) {
+            let marked = (0..8).filter(|bit| row >> bit & 1 == 1);
+            for x in marked.map(|bit| left + bit) {
+                if let Some(pixel) = sheet.get_pixel_mut_checked(x, y) {
+                    *pixel = Rgb([0; 3]);
+                }
+            }
+        }
+    }
+}
+
+/// A picture as a file.
+pub fn png(picture: &RgbImage) -> Result<Vec<u8>, KernelError> {
+    let mut png = Cursor::new(Vec::new());
+    let written = picture.write_to(&mut png, ImageFormat::Png);
+    written.map_err(|error| KernelError::Unfit(format!("a picture cannot be written: {error}")))?;
+    Ok(png.into_inner())
+}

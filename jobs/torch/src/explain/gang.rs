@@ -1,0 +1,475 @@
+//! Kernel `explain.rules`: the maps of all pictures, compared on some of them.
+
+use super::draw::{Seen, png, sheet};
+use super::maps::{ExplainedBatch, values};
+use super::score::curves;
+use crate::classify::{Trained, check_output};
+use crate::data::folder::pictures_below;
+use crate::data::picture::{decode as decode_picture, write_values};
+use crate::data::shapes::{self, Drawn};
+use crate::data::{Images, Loaded, Side, drawn, image_names, image_values, load, normalised};
+use crate::data::{npy, zip};
+use evoring_jobs::calls::{decode, encode};
+use evoring_jobs::job_file::Trust;
+use evoring_jobs::kinds::explain::{
+    Curves, EXPLAIN_SHARDS, ExplainCall, ExplainResult, Explained, MapKind, MapScores,
+    PictureAnswer, Scores,
+};
+use evoring_jobs::report::json;
+use evoring_protocol::Digest;
+use evoring_runtime::KernelError;
+use evoring_runtime::checkpoint::State;
+use evoring_runtime::kernel::{Exchange, GangKernel, Output, Task, Work};
+use evoring_runtime::process_group::{ProcessGroup, check_equal, values_by_shard};
+use serde::{Deserialize, Serialize};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use tch::Tensor;
+
+/// Pixels that are explained at once, and pictures: four versions of each go through the network.
+const PIXELS_AT_ONCE: usize = 1 << 16;
+const AT_ONCE: usize = 64;
+/// Pixels of all maps of a job: they stay in memory until its end.
+const MOST_PIXELS: usize = 1 << 28;
+/// Steps between checkpoints, each of which has all maps so far.
+const CHECKPOINT_STEPS: u64 = if cfg!(test) { 1 } else { 25 };
+/// Pictures on the sheet.
+const SHOWN: usize = 8;
+
+pub(super) struct Explain;
+
+impl GangKernel for Explain {
+    fn exchange(&self, _: &Work<'_>) -> Result<Exchange, KernelError> {
+        // It gathers maps, in parts of this size, and sums nothing.
+        let (shards, values) = (EXPLAIN_SHARDS, 1 << 16);
+        Ok(Exchange { shards, values })
+    }
+
+    fn begin(&self, work: &Work<'_>, state: Option<State>) -> Result<Box<dyn Task>, KernelError> {
+        let call: ExplainCall = work.call()?;
+        let network = match &call.network {
+            Explained::Folder(folder, trust) => {
+                let network = Trained::open(Path::new(folder), *trust)?;
+                // The dataset's path comes from the uploaded report, which the coordinator never saw.
+                let reads_worker_path =
+                    call.pictures.is_none() && !network.job.data.source.is_confined();
+                if reads_worker_path && *trust != Trust::Operator {
+                    let message = "the model's dataset is a path on the workers, which only operators may use; name a folder of images in the job, or ask an operator to submit it";
+                    return Err(KernelError::Unfit(message.to_owned()));
+                }
+                network
+            }
+            Explained::Trained(job) => Trained::new((**job).clone(), work.input(0)?.0)?,
+        };
+        let pictures = match &call.pictures {
+            Some(folder) => {
+                network.check_takes_pictures()?;
+                let paths = pictures_below(Path::new(folder))?;
+                Pictures::Files(folder.into(), paths)
+            }
+            None => {
+                let data = &network.job.data;
+                let names = image_names(data, Side::Test)?;
+                let Loaded { images, digest } = load(data, Side::Test)?;
+                Pictures::Test {
+                    images,
+                    names,
+                    digest,
+                }
+            }
+        };
+        let found = match state {
+            Some(mut state) => decode(&state.take_bytes("found")?)?,
+            None => Vec::new(),
+        };
+        let numbers = spread(pictures.count(), call.images as usize);
+        let [_, height, width] = network.job.data.shape.map(|side| side as usize);
+        let most = MOST_PIXELS / (height * width).max(1);
+        if numbers.len() > most {
+            return Err(KernelError::Unfit(format!(
+                "explain.images: {} pictures of {height} × {width} pixels, expected at most {most} of this size",
+                numbers.len()
+            )));
+        }
+        let compared = spread(numbers.len(), call.compared as usize);
+        let shown = spread(compared.len(), SHOWN);
+        Ok(Box::new(Explaining {
+            shown: shown.into_iter().map(|place| compared[place]).collect(),
+            compared,
+            numbers,
+            network,
+            pictures,
+            call,
+            found,
+        }))
+    }
+}
+
+/// So many numbers below `count` at equal distances, or all: pictures are often ordered by class.
+fn spread(count: usize, most: usize) -> Vec<usize> {
+    let chosen = count.min(most);
+    (0..chosen).map(|place| place * count / chosen).collect()
+}
+
+/// Where pictures come from.
+enum Pictures {
+    /// Files below a folder.
+    Files(PathBuf, Vec<PathBuf>),
+    /// The test images of the training, and their names, if they have any.
+    Test {
+        images: Arc<Images>,
+        names: Vec<String>,
+        digest: Digest,
+    },
+}
+
+impl Pictures {
+    fn count(&self) -> usize {
+        match self {
+            Self::Files(_, paths) => paths.len(),
+            Self::Test { images, .. } => images.count(),
+        }
+    }
+
+    fn name(&self, number: usize) -> String {
+        match self {
+            Self::Files(folder, paths) => {
+                let path = paths[number].strip_prefix(folder);
+                path.unwrap_or(&paths[number]).display().to_string()
+            }
+            Self::Test { names, .. } => match names.get(number) {
+                Some(name) => name.clone(),
+                None => format!("{number:05}"),
+            },
+        }
+    }
+
+    /// What tells whether all ranks have the same.
+    fn digest(&self) -> Digest {
+        match self {
+            Self::Test { digest, .. } => *digest,
+            Self::Files(_, paths) => {
+                let names = (0..paths.len()).map(|number| self.name(number));
+                Digest::of(names.collect::<Vec<_>>().join("\n").as_bytes())
+            }
+        }
+    }
+
+    /// A picture as the network sees it; `None` if its file cannot be read.
+    fn pixels(&self, number: usize, shape: [u32; 3], values: usize) -> Option<Vec<f32>> {
+        match self {
+            Self::Test { images, .. } => {
+                let mut pixels = vec![0.0; values];
+                images.write(number, &mut pixels);
+                Some(pixels)
+            }
+            Self::Files(_, paths) => {
+                let mut bytes = Vec::new();
+                write_values(&decode_picture(&paths[number]).ok()?, shape, &mut bytes);
+                let seen = bytes
+                    .iter()
+                    .map(|value| normalised(f32::from(*value) / 255.0));
+                Some(seen.collect())
+            }
+        }
+    }
+}
+
+/// What is known about a picture.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+struct Found {
+    /// Class and probability; `None` if the picture cannot be read.
+    answer: Option<(u32, f32)>,
+    /// The first map.
+    map: Vec<f32>,
+    /// Of each kind of map, where they are compared.
+    compared: Vec<Compared>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+struct Compared {
+    kind: MapKind,
+    curves: Curves,
+    /// See [`MapScores::places`].
+    places: Option<[f64; 2]>,
+    /// The map, where it is shown.
+    map: Vec<f32>,
+}
+
+struct Explaining {
+    call: ExplainCall,
+    network: Trained,
+    pictures: Pictures,
+    /// Those that are explained.
+    numbers: Vec<usize>,
+    /// Places of these on which all maps are compared, and of those on the sheet.
+    compared: Vec<usize>,
+    shown: Vec<usize>,
+    found: Vec<Found>,
+}
+
+impl Explaining {
+    fn at_once(&self) -> usize {
+        let [_, height, width] = self.network.job.data.shape.map(|side| side as usize);
+        (PIXELS_AT_ONCE / (height * width).max(1)).clamp(1, AT_ONCE)
+    }
+
+    /// Pictures of a step.
+    fn step_size(&self) -> usize {
+        self.at_once() * EXPLAIN_SHARDS as usize
+    }
+
+    fn pixels(&self, place: usize) -> Option<Vec<f32>> {
+        let data = &self.network.job.data;
+        self.pictures
+            .pixels(self.numbers[place], data.shape, image_values(data))
+    }
+
+    /// Explains pictures at these places in the list.
+    fn explain(&self, places: Range<usize>) -> Result<Vec<Found>, KernelError> {
+        let (mut read, mut pixels) = (Vec::new(), Vec::new());
+        for place in places.clone() {
+            if let Some(own) = self.pixels(place) {
+                read.push(place);
+                pixels.extend(own);
+            }
+        }
+        let unread = Found {
+            answer: None,
+            map: Vec::new(),
+            compared: Vec::new(),
+        };
+        let mut all = vec![unread; places.len()];
+        if read.is_empty() {
+            return Ok(all);
+        }
+        let data = &self.network.job.data;
+        let [channels, height, width] = data.shape.map(i64::from);
+        let images = Tensor::from_slice(&pixels).view([-1, channels, height, width]);
+        let batch = self.batch(&read, images)?;
+        check_output(&batch.answer, read.len() as i64, data.classes)?;
+        let maps = batch.map(batch.kinds()[0], self.call.steps)?;
+        for ((place, map), row) in read.iter().zip(values(&maps)).zip(0..) {
+            let (probability, class) = batch.answer.get(row).exp().max_dim(0, false);
+            let class = class.int64_value(&[]) as u32;
+            let found = &mut all[place - places.start];
+            found.answer = Some((class, probability.double_value(&[]) as f32));
+            found.map = map;
+        }
+        let is_compared = |row: &i64| self.compared.binary_search(&read[*row as usize]).is_ok();
+        let rows: Vec<i64> = (0..read.len() as i64).filter(is_compared).collect();
+        let compared: Vec<usize> = rows.iter().map(|row| read[*row as usize]).collect();
+        if !rows.is_empty() {
+            let rows = Tensor::from_slice(&rows);
+            let batch = self.batch(&compared, batch.images.index_select(0, &rows))?;
+            let found = self.compare(&compared, &batch, &maps.index_select(0, &rows))?;
+            for (place, found) in compared.iter().zip(found) {
+                all[place - places.start].compared = found;
+            }
+        }
+        Ok(all)
+    }
+
+    fn batch(&self, places: &[usize], images: Tensor) -> Result<ExplainedBatch<'_>, KernelError> {
+        let numbers = places.iter().map(|place| self.numbers[*place] as u64);
+        ExplainedBatch::new(&self.network.model, images, numbers.collect())
+    }
+
+    /// All kinds of maps of some pictures, of which `first` has the first kind.
+    fn compare(
+        &self,
+        places: &[usize],
+        batch: &ExplainedBatch<'_>,
+        first: &Tensor,
+    ) -> Result<Vec<Vec<Compared>>, KernelError> {
+        let mut all = vec![Vec::new(); places.len()];
+        for (number, kind) in batch.kinds().into_iter().enumerate() {
+            let map = match number {
+                0 => first.shallow_clone(),
+                _ => batch.map(kind, self.call.steps)?,
+            };
+            let scored = curves(batch, &map)?.into_iter().zip(values(&map));
+            for ((found, (curves, map)), place) in all.iter_mut().zip(scored).zip(places) {
+                found.push(Compared {
+                    kind,
+                    curves,
+                    places: self.shares(*place, &map),
+                    map: match self.shown.contains(place) {
+                        true => map,
+                        false => Vec::new(),
+                    },
+                });
+            }
+        }
+        Ok(all)
+    }
+
+    /// Of drawn pictures, the shares of a map that lie on the shape and on the stripes.
+    fn shares(&self, place: usize, map: &[f32]) -> Option<[f64; 2]> {
+        let data = &self.network.job.data;
+        let is_drawn = self.call.pictures.is_none()
+            && drawn(&data.source).is_some()
+            && data.shape[1] as usize == shapes::SIDE;
+        let drawn = is_drawn.then(|| Drawn::new(Side::Test, self.numbers[place] as u64))?;
+        let (mut sum, mut shares) = (f64::MIN_POSITIVE, [0.0; 2]);
+        for (pixel, value) in map.iter().enumerate() {
+            sum += f64::from(*value);
+            for (share, is_on) in shares.iter_mut().zip(drawn.places(pixel)) {
+                *share += if is_on { f64::from(*value) } else { 0.0 };
+            }
+        }
+        Some(shares.map(|share| share / sum))
+    }
+
+    fn scores(&self) -> Scores {
+        let compared: Vec<&Vec<Compared>> = self
+            .found
+            .iter()
+            .map(|found| &found.compared)
+            .filter(|all| !all.is_empty())
+            .collect();
+        let kinds = compared.first().map_or(0, |all| all.len());
+        let map = |kind: usize| {
+            let all: Vec<&Compared> = compared.iter().map(|all| &all[kind]).collect();
+            let curve =
+                |of: fn(&Curves) -> &Vec<f64>| mean(all.iter().map(|each| &of(&each.curves)[..]));
+            let places = all.iter().filter_map(|each| each.places.as_ref());
+            let places = mean(places.map(|places| &places[..]));
+            MapScores {
+                kind: all[0].kind,
+                curves: Curves {
+                    insertion: curve(|curves| &curves.insertion),
+                    deletion: curve(|curves| &curves.deletion),
+                },
+                places: places.try_into().ok(),
+            }
+        };
+        let pictures = self.found.iter().zip(&self.numbers).map(|(found, number)| {
+            let class = found
+                .answer
+                .and_then(|(class, _)| self.network.classes.get(class as usize));
+            PictureAnswer {
+                file: self.pictures.name(*number),
+                prediction: class.cloned(),
+                probability: found
+                    .answer
+                    .map_or(0.0, |(_, probability)| probability.into()),
+            }
+        });
+        Scores {
+            maps: (0..kinds).map(map).collect(),
+            pictures: pictures.collect(),
+        }
+    }
+
+    /// Each map over its picture and as numbers, and the sheet.
+    fn draw(&self, scores: &Scores) -> Result<(Vec<u8>, Vec<u8>), KernelError> {
+        let shape = self.network.job.data.shape;
+        let (mut members, mut rows) = (Vec::new(), Vec::new());
+        for (place, (found, answer)) in self.found.iter().zip(&scores.pictures).enumerate() {
+            let Some(pixels) = found.answer.and_then(|_| self.pixels(place)) else {
+                continue;
+            };
+            let seen = Seen {
+                pixels: &pixels,
+                shape,
+            };
+            let picture = png(&seen.over(Some(&found.map)))?;
+            members.push((format!("{}.map.png", answer.file), picture));
+            let numbers = npy::write_floats(&shape[1..], &found.map)?;
+            members.push((format!("{}.npy", answer.file), numbers));
+            if self.shown.contains(&place) {
+                let maps = found
+                    .compared
+                    .iter()
+                    .map(|compared| seen.over(Some(&compared.map)));
+                let pictures = std::iter::once(seen.over(None)).chain(maps).collect();
+                let class = answer.prediction.as_deref().unwrap_or_default();
+                let text = format!(
+                    "{}: {class}, {:.0} %",
+                    answer.file,
+                    100.0 * answer.probability
+                );
+                rows.push((text, pictures));
+            }
+        }
+        let kinds = scores.maps.iter().map(|map| map.kind.name());
+        let headings: Vec<&str> = std::iter::once("picture").chain(kinds).collect();
+        Ok((zip::write(&members)?, sheet(&headings, &rows)?))
+    }
+}
+
+/// Mean of each place of equally long rows; nothing without rows.
+fn mean<'a>(rows: impl Iterator<Item = &'a [f64]>) -> Vec<f64> {
+    let (mut sums, mut count) = (Vec::new(), 0.0);
+    for row in rows {
+        sums.resize(row.len(), 0.0);
+        sums.iter_mut()
+            .zip(row)
+            .for_each(|(sum, value)| *sum += value);
+        count += 1.0;
+    }
+    sums.into_iter().map(|sum| sum / count).collect()
+}
+
+impl Task for Explaining {
+    fn steps(&self) -> u64 {
+        self.numbers.len().div_ceil(self.step_size()) as u64
+    }
+
+    fn checkpoint_steps(&self) -> u64 {
+        CHECKPOINT_STEPS
+    }
+
+    fn state(&self) -> Result<State, KernelError> {
+        let mut state = State::default();
+        state.insert("found", &encode(&self.found));
+        Ok(state)
+    }
+
+    fn step(
+        &mut self,
+        number: u64,
+        gang: &mut dyn ProcessGroup,
+    ) -> Result<Vec<(&'static str, f64)>, KernelError> {
+        if number == 0 {
+            check_equal(self.pictures.digest(), gang)?;
+        }
+        let start = number as usize * self.step_size();
+        let length = self.step_size().min(self.numbers.len() - start);
+        let found = values_by_shard(length, gang, |own| {
+            self.explain(start + own.start..start + own.end)
+        })?;
+        self.found.truncate(start);
+        self.found.extend(found);
+        Ok(vec![("pictures", self.found.len() as f64)])
+    }
+
+    fn finish(self: Box<Self>, work: &Work<'_>) -> Result<Output, KernelError> {
+        let scores = self.scores();
+        let Some(first) = scores.maps.first() else {
+            let message = "none of the pictures that were to be compared can be read";
+            return Err(KernelError::Unfit(message.to_owned()));
+        };
+        let others = scores
+            .maps
+            .iter()
+            .skip(1)
+            .map(|map| map.curves.faithfulness());
+        let (maps, sheet) = self.draw(&scores)?;
+        let mut files = work.output();
+        let result = ExplainResult {
+            maps: files.write("maps.zip", &maps)?,
+            sheet: files.write("sheet.png", &sheet)?,
+            scores: files.write("scores.json", &json(&scores))?,
+            faithfulness: [first.curves.faithfulness(), others.fold(-1.0, f64::max)],
+            pictures: self
+                .found
+                .iter()
+                .filter(|found| found.answer.is_some())
+                .count() as u32,
+        };
+        Ok(files.finish(&result))
+    }
+}

@@ -1,0 +1,122 @@
+//! The learned map: gates at the activations, for each picture its own, that let the signal pass which the answer
+//! rests on.
+//!
+//! After *Learning Propagation Rules for Attribution Map Generation* (Yang et al. 2020), which learns how a signal
+//! passes an activation backwards, by what becomes of the answer when the map masks the picture. The gates'
+//! shape, the loss and its constants are ours: the paper's could not be recovered.
+
+use super::maps::{ExplainedBatch, feature_maps, flat};
+use crate::error::torch_error;
+use crate::nn::Trace;
+use crate::nn::weights::float_values;
+use crate::optim::Optimizer;
+use evoring_jobs::calls::Rule;
+use evoring_runtime::KernelError;
+use tch::{Kind, Tensor};
+
+/// Learning rate of Adam.
+const RATE: f64 = 0.2;
+/// Price of the share of the picture that the mask keeps: without it everything would be kept.
+const AREA: f64 = 3.0;
+/// The mask keeps half of a pixel whose value is so many times the map's mean.
+const HALF: f64 = 3.0;
+
+/// Learns the gates of each picture and gives its map.
+///
+/// A gate θ belongs to a place of an activation and all its channels, and lets `2 σ(θ)` of the gradient's signal
+/// pass; θ = 0 is gradient × input.
+pub fn learned(
+    batch: &ExplainedBatch<'_>,
+    trace: &Trace,
+    steps: u32,
+) -> Result<Tensor, KernelError> {
+    let places = places(trace);
+    let pictures = batch.images.size()[0];
+    let gates = places
+        .iter()
+        .flatten()
+        .map(|[_, height, width]| height * width);
+    let each = gates.sum::<i64>();
+    let mut values = vec![0f32; (pictures * each) as usize];
+    let mut optimizer = Optimizer::new(Rule::Adam, 0.0, values.len());
+    let gates = |values: &[f32]| Tensor::from_slice(values).view([pictures, each]);
+    let everything = [(0..values.len(), false)];
+    for _ in 0..steps {
+        let gates = gates(&values).set_requires_grad(true);
+        let loss = loss(batch, &map(batch, trace, &places, &gates))?;
+        let gradient = Tensor::f_run_backward(&[loss], &[&gates], false, false)
+            .map_err(torch_error)?
+            .remove(0);
+        optimizer.step(
+            &mut values,
+            &float_values(&gradient),
+            1.0,
+            RATE,
+            &everything,
+        );
+    }
+    let gates = gates(&values);
+    Ok(tch::no_grad(|| map(batch, trace, &places, &gates)))
+}
+
+/// For each activation its first gate, height and width; `None` without places.
+fn places(trace: &Trace) -> Vec<Option<[i64; 3]>> {
+    let mut places = vec![None; trace.activations.len()];
+    let mut start = 0;
+    for number in feature_maps(trace) {
+        let size = trace.activations[number].output.size();
+        places[number] = Some([start, size[2], size[3]]);
+        start += size[2] * size[3];
+    }
+    places
+}
+
+fn map(
+    batch: &ExplainedBatch<'_>,
+    trace: &Trace,
+    places: &[Option<[i64; 3]>],
+    gates: &Tensor,
+) -> Tensor {
+    let gates = gates.sigmoid() * 2.0;
+    let signal = trace.backward(&batch.class, &mut |number, r| {
+        let r = r * &trace.activations[number].is_open;
+        match places[number] {
+            Some([start, height, width]) => {
+                let own = gates.narrow(1, start, height * width);
+                r * own.view([-1, 1, height, width])
+            }
+            None => r,
+        }
+    });
+    flat(&(signal * batch.inputs()))
+}
+
+/// Sum over pictures, so that none influences another. What the mask keeps is to give the same answer, what it
+/// leaves is not to show the class, and it is to keep little; for either filling of what is masked.
+fn loss(batch: &ExplainedBatch<'_>, map: &Tensor) -> Result<Tensor, KernelError> {
+    let mean = map.mean_dim(&[2i64, 3][..], true, Kind::Float);
+    let mask = map / (map + mean * HALF + 1e-12);
+    let changes = batch
+        .fillings
+        .each_ref()
+        .map(|filling| &mask * (&batch.images - filling));
+    let [first, second] = [0, 1].map(|one| &batch.fillings[one] + &changes[one]);
+    let [third, fourth] = changes.map(|change| &batch.images - change);
+    let masked = Tensor::cat(&[first, second, third, fourth], 0);
+    let answers = batch.model.respond(&masked)?.log_softmax(-1, Kind::Float);
+    let pictures = batch.images.size()[0];
+    let (kept, left) = (
+        answers.narrow(0, 0, 2 * pictures).view([2, pictures, -1]),
+        answers
+            .narrow(0, 2 * pictures, 2 * pictures)
+            .view([2, pictures, -1]),
+    );
+    let divergence = (batch.answer.exp() * (&batch.answer - kept)).sum(Kind::Float);
+    let shown = (left.exp() * &batch.class).sum_dim_intlist(&[2i64][..], false, Kind::Float);
+    // Away from the logarithm of zero.
+    let showing = -(-shown + (1.0 + 1e-4)).log().sum(Kind::Float);
+    let area = mask
+        .mean_dim(&[1i64, 2, 3][..], false, Kind::Float)
+        .sum(Kind::Float);
+    Ok((divergence + showing) * 0.5 + area * AREA)
+}

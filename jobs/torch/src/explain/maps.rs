@@ -1,0 +1,218 @@
+//! Maps `[pictures, 1, height, width]` by fixed rules; all but Grad-CAM, which is smooth, are smoothed alike, without which they name the
+//! important pixels less well.
+
+use super::learned::learned;
+use crate::error::torch_error;
+use crate::nn::Trace;
+use crate::nn::weights::float_values;
+use crate::training::Model;
+use evoring_jobs::kinds::explain::MapKind;
+use evoring_jobs::random::{Purpose, Stream};
+use evoring_runtime::KernelError;
+use tch::{Kind, Tensor};
+
+/// Points on the way from the mean colour to the picture, and pictures with noise.
+const SAMPLES: u32 = 32;
+/// Deviation of the noise, where pixels go from −1 to 1.
+const NOISE: f64 = 0.2;
+/// Share of an activation's signals that RectGrad lets pass.
+const STRONGEST: f64 = 0.05;
+/// Deviations of the Gaussians that smooth a map and that blur a picture, in parts of its shorter side.
+const SMOOTH: f64 = 0.027;
+const BLUR: f64 = 0.125;
+
+/// Pictures, and the answers that are to be explained.
+pub struct ExplainedBatch<'a> {
+    pub model: &'a Model,
+    /// `[pictures, channels, height, width]`, as the network sees them.
+    pub images: Tensor,
+    /// Number of each picture; fixes its noise.
+    pub numbers: Vec<u64>,
+    /// Logarithms of the probabilities, `[pictures, classes]`.
+    pub answer: Tensor,
+    /// 1 at the predicted class, else 0.
+    pub class: Tensor,
+    /// What replaces pixels: each picture's mean colour, and the picture without its details.
+    pub fillings: [Tensor; 2],
+    /// `None` if the layers cannot be reached, or there are no feature maps.
+    trace: Option<Trace>,
+}
+
+impl<'a> ExplainedBatch<'a> {
+    /// Runs the network on them.
+    ///
+    /// # Errors
+    /// If a script fails.
+    pub fn new(model: &'a Model, images: Tensor, numbers: Vec<u64>) -> Result<Self, KernelError> {
+        let trace = model.trace(&images);
+        let output = match &trace {
+            Some(trace) => trace.output.shallow_clone(),
+            None => model.evaluate(&images)?,
+        };
+        let class = output.argmax(1, false).one_hot(output.size()[1]);
+        let mean = images.mean_dim(&[2i64, 3][..], true, Kind::Float);
+        Ok(Self {
+            fillings: [mean.expand_as(&images), blur(&images, BLUR)],
+            answer: output.log_softmax(-1, Kind::Float),
+            class: class.to_kind(Kind::Float),
+            trace: trace.filter(|trace| feature_maps(trace).next().is_some()),
+            model,
+            images,
+            numbers,
+        })
+    }
+
+    /// Maps that this network allows, that by learned rules first.
+    pub fn kinds(&self) -> Vec<MapKind> {
+        let inputs_alone = [MapKind::Integrated, MapKind::SmoothGrad];
+        let gradients = [MapKind::GradientInput, MapKind::Gradient];
+        let kinds: &[&[MapKind]] = match self.trace {
+            Some(_) => &[
+                &[MapKind::LearnedRules],
+                &gradients,
+                &[MapKind::Guided, MapKind::RectGrad],
+                &inputs_alone,
+                &[MapKind::GradCam],
+            ],
+            None => &[&inputs_alone, &gradients],
+        };
+        kinds.concat()
+    }
+
+    /// A map of this kind, one of [`ExplainedBatch::kinds`]; `steps` are those of learning.
+    ///
+    /// # Errors
+    /// If libtorch refuses.
+    pub fn map(&self, kind: MapKind, steps: u32) -> Result<Tensor, KernelError> {
+        let values = match (kind, &self.trace) {
+            (MapKind::LearnedRules, Some(trace)) => return learned(self, trace, steps),
+            (MapKind::GradCam, Some(trace)) => return Ok(self.grad_cam(trace)),
+            (MapKind::Guided, Some(trace)) => self.inputs() * self.by_rule(trace, &|_, r| r.relu()),
+            (MapKind::RectGrad, Some(trace)) => {
+                self.inputs() * self.by_rule(trace, &|output, r| strongest(output, r))
+            }
+            (MapKind::Integrated, _) => {
+                let point = |sample: u32| {
+                    let share = (f64::from(sample) + 0.5) / f64::from(SAMPLES);
+                    &self.fillings[0] + self.inputs() * share
+                };
+                self.inputs() * self.mean_gradient(&point)?
+            }
+            (MapKind::SmoothGrad, _) => self.mean_gradient(&|sample| self.noisy(sample))?,
+            (MapKind::Gradient, _) => self.gradient(&self.images)?,
+            _ => self.inputs() * self.gradient(&self.images)?,
+        };
+        Ok(flat(&values))
+    }
+
+    /// The pictures without their mean colours: by what they differ from the filling.
+    pub fn inputs(&self) -> Tensor {
+        &self.images - &self.fillings[0]
+    }
+
+    /// Gradient of the predicted class by pictures of the same number and size.
+    fn gradient(&self, images: &Tensor) -> Result<Tensor, KernelError> {
+        let images = images.detach().set_requires_grad(true);
+        let score = (self.model.respond(&images)? * &self.class).sum(Kind::Float);
+        Ok(Tensor::f_run_backward(&[score], &[&images], false, false)
+            .map_err(torch_error)?
+            .remove(0))
+    }
+
+    fn mean_gradient(&self, sample: &dyn Fn(u32) -> Tensor) -> Result<Tensor, KernelError> {
+        let mut sum = self.images.zeros_like();
+        for number in 0..SAMPLES {
+            sum += self.gradient(&sample(number))?;
+        }
+        Ok(sum / f64::from(SAMPLES))
+    }
+
+    /// The pictures with other noise for each sample.
+    fn noisy(&self, sample: u32) -> Tensor {
+        let each = self.images.numel() / self.numbers.len().max(1);
+        let noise = self.numbers.iter().flat_map(|number| {
+            let mut stream = Stream::new(0, Purpose::Noise, *number, sample.into());
+            (0..each).map(move |_| (NOISE * stream.normal()) as f32)
+        });
+        let noise = Tensor::from_slice(&noise.collect::<Vec<f32>>());
+        &self.images + noise.view_as(&self.images)
+    }
+
+    /// What reaches the pixels if `rule` changes the signal above each activation, of whose output it knows.
+    fn by_rule(&self, trace: &Trace, rule: &dyn Fn(&Tensor, &Tensor) -> Tensor) -> Tensor {
+        trace.backward(&self.class, &mut |number, r| {
+            let activation = &trace.activations[number];
+            rule(&activation.output, r) * &activation.is_open
+        })
+    }
+
+    fn grad_cam(&self, trace: &Trace) -> Tensor {
+        let last = feature_maps(trace).last().unwrap_or_default();
+        let features = &trace.activations[last].output;
+        let mut above = features.zeros_like();
+        // What reaches the pixels is not asked for.
+        let _ = trace.backward(&self.class, &mut |number, r| {
+            if number == last {
+                above = r.shallow_clone();
+            }
+            r * &trace.activations[number].is_open
+        });
+        let weights = above.mean_dim(&[2i64, 3][..], true, Kind::Float);
+        let map = (features * weights).sum_dim_intlist(&[1i64][..], true, Kind::Float);
+        let size = &self.images.size()[2..];
+        map.relu().upsample_bilinear2d(size, false, None, None)
+    }
+}
+
+/// Numbers of the activations that have places.
+pub fn feature_maps(trace: &Trace) -> impl Iterator<Item = usize> {
+    let all = trace.activations.iter().enumerate();
+    all.filter(|(_, activation)| activation.output.dim() == 4)
+        .map(|(number, _)| number)
+}
+
+/// Signals whose product with the activation is among the largest of their picture.
+fn strongest(output: &Tensor, r: &Tensor) -> Tensor {
+    let strength = output * r;
+    let all = strength.flatten(1, -1);
+    let weaker = ((1.0 - STRONGEST) * (all.size()[1] - 1) as f64) as i64;
+    let least = all.kthvalue(weaker + 1, 1, false).0.clamp_min(0.0);
+    let size: Vec<i64> = (0..r.dim())
+        .map(|axis| if axis == 0 { -1 } else { 1 })
+        .collect();
+    r * strength
+        .gt_tensor(&least.view(size.as_slice()))
+        .to_kind(Kind::Float)
+}
+
+/// One number for each pixel, smoothed.
+pub fn flat(values: &Tensor) -> Tensor {
+    let sum = values.abs().sum_dim_intlist(&[1i64][..], true, Kind::Float);
+    blur(&sum, SMOOTH)
+}
+
+/// Blurs each channel by a Gaussian whose deviation is this part of the shorter side.
+fn blur(images: &Tensor, part: f64) -> Tensor {
+    let size = images.size();
+    let [height, width] = [size[2], size[3]];
+    let deviation = part * height.min(width) as f64;
+    let radius = ((3.0 * deviation).round() as i64).min(height.min(width) - 1);
+    let weight = |place: i64| (-((place * place) as f64) / (2.0 * deviation * deviation)).exp();
+    let weights: Vec<f64> = (-radius..=radius).map(weight).collect();
+    let sum: f64 = weights.iter().sum();
+    let weights: Vec<f32> = weights.iter().map(|weight| (weight / sum) as f32).collect();
+    let weights = Tensor::from_slice(&weights);
+    let planes = images.reshape([-1, 1, height, width]);
+    let padded = planes.reflection_pad2d([radius; 4]);
+    let blurred = padded
+        .conv2d(&weights.view([1, 1, -1, 1]), None::<Tensor>, 1, 0, 1, 1)
+        .conv2d(&weights.view([1, 1, 1, -1]), None::<Tensor>, 1, 0, 1, 1);
+    blurred.view(size.as_slice())
+}
+
+/// The map of each picture.
+pub fn values(maps: &Tensor) -> Vec<Vec<f32>> {
+    let each = maps.numel() / maps.size()[0].max(1) as usize;
+    let all = float_values(&maps.detach());
+    all.chunks_exact(each.max(1)).map(<[f32]>::to_vec).collect()
+}

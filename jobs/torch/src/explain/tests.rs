@@ -1,0 +1,232 @@
+//! Maps of a network that was trained for a few seconds.
+
+use super::gang::Explain;
+use crate::classify::train_alone;
+use crate::data::npy::Array;
+use crate::data::tests::picture;
+use crate::data::zip::Archive;
+use evoring_jobs::calls::{Classifier, TrainCall, decode, encode};
+use evoring_jobs::job_file::Trust;
+use evoring_jobs::kinds::explain::{
+    EXPLAIN, ExplainCall, ExplainDriver, ExplainResult, Explained, MapKind, Scores,
+};
+use evoring_protocol::Digest;
+use evoring_protocol::work::KernelName;
+use evoring_runtime::kernel::{GangKernel, Work};
+use evoring_runtime::process_group::threads;
+use evoring_runtime::recorder::Recorder;
+use evoring_runtime::step_loop;
+use std::path::{Path, PathBuf};
+
+/// Tells drawn images apart by their stripes.
+const JOB: &str = r#"
+name = "stripes"
+kind = "explain.rules"
+[data]
+set = "stripes"
+[network]
+input = [1, 24, 24]
+layers = [
+  { type = "conv", filters = 8, kernel = 3, padding = 1 },
+  { type = "relu" },
+  { type = "max-pool", size = 2 },
+  { type = "conv", filters = 16, kernel = 3, padding = 1 },
+  { type = "relu" },
+  { type = "average-pool", size = 12 },
+  { type = "flatten" },
+  { type = "dense", units = 4 },
+]
+[train]
+batch = 64
+warmup_steps = 10
+"#;
+
+static NAME: KernelName = EXPLAIN;
+
+fn work<'a>(
+    payload: &'a [u8],
+    inputs: &'a [PathBuf],
+    digests: &'a [Digest],
+    scratch: &'a Path,
+) -> Work<'a> {
+    Work {
+        kernel: &NAME,
+        payload,
+        inputs,
+        digests,
+        scratch,
+    }
+}
+
+/// The training of the job, and a file with the weights that it leaves.
+fn trained(folder: &Path) -> (TrainCall, PathBuf) {
+    crate::initialise();
+    let job = evoring_jobs::job_file::parse("stripes.toml", JOB).unwrap();
+    let call = job.driver.downcast::<ExplainDriver>().unwrap().call();
+    let Explained::Trained(call) = &call.network else {
+        panic!("{call:?}");
+    };
+    assert!(matches!(call.network, Classifier::Layers(_)));
+    let model = train_alone((**call).clone(), 250, &[]).unwrap();
+    let path = folder.join("trained.safetensors");
+    std::fs::write(&path, model.weights().to_bytes().unwrap()).unwrap();
+    ((**call).clone(), path)
+}
+
+/// Result of the first rank, its scratch folder, and its checkpoints.
+fn run(
+    folder: &Path,
+    call: &ExplainCall,
+    weights: &Path,
+    ranks: u32,
+    resume: Option<&(u64, PathBuf)>,
+) -> (ExplainResult, PathBuf, Vec<(u64, PathBuf)>) {
+    let payload = encode(call);
+    let (inputs, digests) = ([weights.to_owned()], [Digest::of(b"")]);
+    let exchange = Explain.exchange(&work(&payload, &inputs, &digests, folder));
+    let results = threads::run(ranks, exchange.unwrap(), |gang| {
+        let name = format!("{ranks}-{}-{}", gang.rank(), resume.is_some());
+        let scratch = folder.join(name);
+        let mut recorder = Recorder::default();
+        let resume = resume.map(|(step, path)| (*step, path.as_path()));
+        let work = work(&payload, &inputs, &digests, &scratch);
+        let output =
+            step_loop::run(&Explain, &work, resume, &mut None, gang, &mut recorder).unwrap();
+        (decode(&output.value).unwrap(), scratch, recorder.0)
+    });
+    results.into_iter().next().unwrap()
+}
+
+/// Claim: the map of a network that looks at the stripes lies on the stripes and not on the shape, more so than
+/// gradient × input, and names the pixels better than the gradient; any number of ranks, and one that goes on from
+/// a checkpoint, give the same files. Method: 300 test images on one, three and two threads as ranks.
+#[test]
+fn maps_follow_what_the_network_looks_at() {
+    let folder = tempfile::tempdir().unwrap();
+    let (training, weights) = trained(folder.path());
+    let call = ExplainCall {
+        network: Explained::Trained(Box::new(training)),
+        pictures: None,
+        images: 300,
+        compared: 40,
+        steps: 20,
+    };
+    let (one, scratch, checkpoints) = run(folder.path(), &call, &weights, 1, None);
+    let scores = std::fs::read(scratch.join("scores.json")).unwrap();
+    let scores: Scores = serde_json::from_slice(&scores).unwrap();
+    let of = |kind: MapKind| scores.maps.iter().find(|map| map.kind == kind).unwrap();
+    let learned = of(MapKind::LearnedRules);
+    let [shape, stripes] = learned.places.unwrap();
+    let [_, unlearned] = of(MapKind::GradientInput).places.unwrap();
+    assert!(stripes > 0.7 && shape < 0.15, "{shape} {stripes}");
+    assert!(stripes > unlearned, "{stripes} {unlearned}");
+    let [learned, gradient] = [learned, of(MapKind::Gradient)].map(|map| map.curves.faithfulness());
+    assert!(learned > gradient, "{learned} {gradient}");
+
+    let archive = Archive::open(&scratch.join("maps.zip")).unwrap();
+    let (bytes, _) = archive.read("00000.npy", 1 << 20).unwrap();
+    assert_eq!(Array::parse(&bytes).unwrap().shape, [24, 24]);
+
+    assert_eq!(run(folder.path(), &call, &weights, 3, None).0, one);
+    let resumed = run(folder.path(), &call, &weights, 2, Some(&checkpoints[0]));
+    assert_eq!(resumed.0, one);
+}
+
+/// Claim: pictures of any size are explained, and one that cannot be read costs only itself. Method: a folder with
+/// a wide picture and a broken one.
+#[test]
+fn a_broken_picture_costs_only_itself() {
+    let folder = tempfile::tempdir().unwrap();
+    let (training, weights) = trained(folder.path());
+    let pictures = folder.path().join("pictures");
+    std::fs::create_dir(&pictures).unwrap();
+    std::fs::write(pictures.join("broken.png"), b"no picture").unwrap();
+    picture(&pictures.join("wide.png"), 60, 40, [200, 90, 10]);
+    let call = ExplainCall {
+        network: Explained::Trained(Box::new(training)),
+        pictures: Some(pictures.display().to_string()),
+        images: 10,
+        compared: 10,
+        steps: 2,
+    };
+    let (result, scratch, _) = run(folder.path(), &call, &weights, 1, None);
+    assert_eq!(result.pictures, 1);
+    let scores = std::fs::read(scratch.join("scores.json")).unwrap();
+    let scores: Scores = serde_json::from_slice(&scores).unwrap();
+    let is_read = scores.pictures.iter().map(|one| one.prediction.is_some());
+    assert_eq!(is_read.collect::<Vec<_>>(), [false, true]);
+    assert_eq!(scores.maps[0].places, None);
+}
+
+/// Claim: of a TorchScript file, whose layers cannot be reached, the maps that need input gradients alone are
+/// made. Method: the results of a `train.classify` job with a traced network, as a user has them.
+#[test]
+fn scripts_have_the_maps_of_input_gradients() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut training, weights) = trained(folder.path());
+    let [model, pictures] = ["model", "pictures"].map(|name| folder.path().join(name));
+    std::fs::create_dir(&model).unwrap();
+    std::fs::create_dir(&pictures).unwrap();
+    let script = include_bytes!("../classify/tests/net.pt");
+    std::fs::write(model.join("model.pt"), script).unwrap();
+    std::fs::write(model.join("classes.json"), r#"["a","b","c"]"#).unwrap();
+    training.network = Classifier::Script("net.pt".to_owned());
+    (training.data.shape, training.data.classes) = ([1, 10, 10], 3);
+    let report = serde_json::json!({"result": {"format": "", "metrics": {}, "job": training}});
+    std::fs::write(model.join("report.json"), report.to_string()).unwrap();
+    picture(&pictures.join("one.png"), 10, 10, [200, 90, 10]);
+    let call = ExplainCall {
+        network: Explained::Folder(model.display().to_string(), Trust::Operator),
+        pictures: Some(pictures.display().to_string()),
+        images: 10,
+        compared: 10,
+        steps: 2,
+    };
+    let (_, scratch, _) = run(folder.path(), &call, &weights, 1, None);
+    let scores = std::fs::read(scratch.join("scores.json")).unwrap();
+    let scores: Scores = serde_json::from_slice(&scores).unwrap();
+    let kinds: Vec<MapKind> = scores.maps.iter().map(|map| map.kind).collect();
+    assert_eq!(
+        kinds,
+        [
+            MapKind::Integrated,
+            MapKind::SmoothGrad,
+            MapKind::GradientInput,
+            MapKind::Gradient
+        ]
+    );
+}
+
+/// The coordinator cannot see into an uploaded model directory, so the kernels check what it refers to.
+#[test]
+fn uploaded_models_grant_submitters_no_scripts_or_worker_paths() {
+    use evoring_jobs::data::DataSource;
+    let folder = tempfile::tempdir().unwrap();
+    let (training, weights) = trained(folder.path());
+    let model = folder.path();
+    std::fs::copy(weights, model.join("model.safetensors")).unwrap();
+    std::fs::write(model.join("classes.json"), r#"["a","b","c","d"]"#).unwrap();
+    let error = |edit: &dyn Fn(&mut TrainCall)| {
+        let mut job = training.clone();
+        edit(&mut job);
+        let report = serde_json::json!({"result": {"format": "", "metrics": {}, "job": job}});
+        std::fs::write(model.join("report.json"), report.to_string()).unwrap();
+        let payload = encode(&ExplainCall {
+            network: Explained::Folder(model.display().to_string(), Trust::Submitter),
+            pictures: None,
+            images: 1,
+            compared: 1,
+            steps: 1,
+        });
+        let task = Explain.begin(&work(&payload, &[], &[], model), None);
+        task.err().map(|error| error.to_string())
+    };
+    assert_eq!(error(&|_| ()), None);
+    let script = error(&|job| job.network = Classifier::Script("net.pt".to_owned())).unwrap();
+    assert!(
+        script.contains("only operators may submit TorchScript"),
+        "{script}"
+    );
+    let path = error(&|job| job.data.source = DataSource::Folder("/home".to_owned())).unwrap();
+    assert!(path.contains("only operators may use"), "{path}");
+}

@@ -1,0 +1,145 @@
+//! Graph attention (Veličković et al. 2018) with a dense path around each layer, and its gradient.
+//!
+//! The scores of both ends of an edge are functions of the layer's input, not of what it sends: the same functions
+//! of it, and one matrix product for all parts of a layer. libtorch does the products; the rest is loops, as in
+//! [`super::links`].
+
+use super::links::Links;
+use crate::nn::weights::float_values;
+use tch::{Kind, Tensor};
+
+/// Slope of the leaky ReLU below 0 (ibid., §2.1).
+const SLOPE: f32 = 0.2;
+
+/// Size of a layer.
+#[derive(Debug, Clone, Copy)]
+pub struct Attention {
+    /// Heads.
+    pub heads: usize,
+    /// Features of a head.
+    pub width: usize,
+}
+
+/// A layer's pass, as its gradient needs it.
+#[derive(Debug)]
+pub struct Trace {
+    /// `[nodes, inputs]`.
+    input: Tensor,
+    /// `[nodes, units]`: see [`Attention::units`].
+    parts: Vec<f32>,
+    /// Share of each edge in its node, by head.
+    shares: Vec<f32>,
+}
+
+impl Attention {
+    /// Features that it gives.
+    pub fn outputs(self) -> usize {
+        self.heads * self.width
+    }
+
+    /// Units of its dense layer: what each head sends, the path around it, and the scores of either end.
+    pub fn units(self) -> usize {
+        2 * self.outputs() + 2 * self.heads
+    }
+
+    /// From `[nodes, inputs]` to `[nodes, outputs]`; `dense` has weight and bias.
+    pub fn forward(self, links: &Links, input: &Tensor, dense: &[Tensor]) -> (Tensor, Trace) {
+        let parts = float_values(&input.linear(&dense[0], Some(&dense[1])));
+        let (units, all, width) = (self.units(), self.outputs(), self.width);
+        let mut shares = Vec::with_capacity(self.heads * links.edges());
+        let mut output = Vec::with_capacity(links.nodes() * all);
+        for node in 0..links.nodes() {
+            let own = &parts[node * units..][..units];
+            output.extend_from_slice(&own[all..2 * all]);
+            let sources = links.sources(links.incoming(node));
+            for head in 0..self.heads {
+                let start = shares.len();
+                let score = |source: &u32| {
+                    let other = parts[*source as usize * units + 2 * all + head];
+                    leaky(other + own[2 * all + self.heads + head])
+                };
+                shares.extend(sources.iter().map(score));
+                softmax(&mut shares[start..]);
+                let heard = &mut output[node * all + head * width..][..width];
+                for (source, share) in sources.iter().zip(&shares[start..]) {
+                    let sent = &parts[*source as usize * units + head * width..][..width];
+                    for (heard, sent) in heard.iter_mut().zip(sent) {
+                        *heard += share * sent;
+                    }
+                }
+            }
+        }
+        let trace = Trace {
+            input: input.shallow_clone(),
+            parts,
+            shares,
+        };
+        (Tensor::from_slice(&output).view([-1, all as i64]), trace)
+    }
+
+    /// Writes the gradients of weight and bias to the front of `buffer`; gives that of the input. `slopes` are those
+    /// of the output.
+    pub fn backward(
+        self,
+        links: &Links,
+        trace: &Trace,
+        slopes: &[f32],
+        weight: &Tensor,
+        buffer: &mut [f32],
+    ) -> Tensor {
+        let (units, all, width) = (self.units(), self.outputs(), self.width);
+        let mut changes = vec![0f32; trace.parts.len()];
+        let mut first = 0;
+        let mut products = Vec::new();
+        for node in 0..links.nodes() {
+            let above = &slopes[node * all..][..all];
+            changes[node * units + all..][..all].copy_from_slice(above);
+            let sources = links.sources(links.incoming(node));
+            for head in 0..self.heads {
+                let above = &above[head * width..][..width];
+                let shares = &trace.shares[first..][..sources.len()];
+                first += sources.len();
+                products.clear();
+                for (source, share) in sources.iter().zip(shares) {
+                    let place = *source as usize * units + head * width;
+                    let (sent, change) = (&trace.parts[place..], &mut changes[place..][..width]);
+                    let mut product = 0.0;
+                    for ((above, sent), change) in above.iter().zip(sent).zip(change) {
+                        product += above * sent;
+                        *change += share * above;
+                    }
+                    products.push(product);
+                }
+                let mean: f32 = products.iter().zip(shares).map(|(a, b)| a * b).sum();
+                let own = node * units + 2 * all + self.heads + head;
+                for ((source, share), product) in sources.iter().zip(shares).zip(&products) {
+                    let other = *source as usize * units + 2 * all + head;
+                    let is_low = trace.parts[other] + trace.parts[own] < 0.0;
+                    let slope = share * (product - mean) * if is_low { SLOPE } else { 1.0 };
+                    changes[other] += slope;
+                    changes[own] += slope;
+                }
+            }
+        }
+        let changes = Tensor::from_slice(&changes).view([-1, units as i64]);
+        let weights = changes.tr().matmul(&trace.input);
+        let biases = changes.sum_dim_intlist(&[0i64][..], false, Kind::Float);
+        let (front, rest) = buffer.split_at_mut(weights.numel());
+        weights.copy_data(front, weights.numel());
+        biases.copy_data(&mut rest[..units], units);
+        changes.matmul(weight)
+    }
+}
+
+fn leaky(value: f32) -> f32 {
+    if value < 0.0 { SLOPE * value } else { value }
+}
+
+fn softmax(values: &mut [f32]) {
+    let most = values.iter().copied().fold(f32::NEG_INFINITY, f32::max);
+    values
+        .iter_mut()
+        .for_each(|value| *value = libm::expf(*value - most));
+    let sum: f32 = values.iter().sum();
+    values.iter_mut().for_each(|value| *value /= sum);
+}

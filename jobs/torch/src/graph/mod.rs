@@ -1,0 +1,169 @@
+//! Kernel of `graph.lsp`: for one seed, a teacher and its students.
+//!
+//! [`batch`] says how networks see graphs; [`drawn`] makes them, [`tables`] and [`meshes`]
+//! read a user's, which [`clouds`] puts together. [`links`] has edges and the local
+//! structure, [`network`] the networks, [`train`] what students learn.
+
+pub mod attention;
+pub mod batch;
+pub mod clouds;
+pub mod drawn;
+#[cfg(test)]
+mod file_tests;
+pub mod links;
+pub mod meshes;
+pub mod network;
+pub mod picture;
+pub mod tables;
+#[cfg(test)]
+mod tests;
+pub mod train;
+
+use crate::nn::weights::{Weights, float_values};
+use crate::no_grad::NoGrad;
+use batch::{Neighbours, Sides};
+use evoring_jobs::calls;
+use evoring_jobs::kinds::graph::{
+    self, DistilCall, DistilItem, DistilResult, Kept, METHODS, Method, Source,
+};
+use evoring_protocol::Digest;
+use evoring_runtime::KernelError;
+use evoring_runtime::device::GpuUse;
+use evoring_runtime::kernel::{Kernel, MapKernel, Output, OutputFiles, Run, Work};
+use network::{ADAPTER, Network};
+use std::collections::{BTreeMap, BTreeSet};
+use train::Study;
+
+/// A teacher and its students.
+pub const DISTIL: Kernel = Kernel {
+    name: graph::DISTIL,
+    run: Run::Map(|| Box::new(NoGrad(Distil))),
+    gpu: GpuUse::Never,
+};
+
+struct Distil;
+
+impl MapKernel for Distil {
+    fn item(&mut self, work: &Work<'_>, item: &[u8]) -> Result<Output, KernelError> {
+        let call: DistilCall = work.call()?;
+        let item: DistilItem = calls::decode(item)?;
+        let sides = sides(&call, item.seed)?;
+        let (study, teacher) = Study::new(&call, &sides, item.seed)?;
+        let mut networks = vec![teacher];
+        for (method, _) in &METHODS[1..] {
+            networks.push(study.trained(*method)?);
+        }
+        let scores: Vec<[f64; 2]> = networks
+            .iter()
+            .map(|network| study.score(network))
+            .collect();
+        let mut files = work.output();
+        let kept = match item.is_kept {
+            true => Some(keep(&call, &sides, &study, &networks, &mut files)?),
+            false => None,
+        };
+        let of = |place: usize| scores.iter().map(|score| score[place] as f32).collect();
+        let result = DistilResult {
+            data: digest(&sides),
+            scores: of(0),
+            divergences: of(1),
+            kept,
+        };
+        Ok(files.finish(&result))
+    }
+}
+
+/// Graphs of a job, with the labels that students see.
+fn sides(call: &DistilCall, seed: u64) -> Result<Sides, KernelError> {
+    let labelled = call.labelled;
+    match &call.source {
+        Source::Blocks => Ok(drawn::blocks(seed, labelled)),
+        Source::Solids => Ok(drawn::solids(seed, labelled)),
+        Source::Npz(path) => tables::archive(path.as_ref(), seed, labelled),
+        Source::Tables {
+            edges,
+            labels,
+            features,
+        } => {
+            let features = features.as_ref().map(AsRef::as_ref);
+            tables::files([edges.as_ref(), labels.as_ref()], features, seed, labelled)
+        }
+        Source::Points { points, labels } => {
+            meshes::arrays([points.as_ref(), labels.as_ref()], seed, labelled)
+        }
+        Source::Folder(path) => meshes::folder(path.as_ref(), seed, labelled),
+    }
+}
+
+/// Content of all graphs and clouds, in whatever order and on whichever side a seed has them.
+fn digest(sides: &Sides) -> Digest {
+    let bytes = |values: &[f32]| -> Vec<u8> {
+        let values = values.iter();
+        values.flat_map(|value| value.to_le_bytes()).collect()
+    };
+    let mut parts = BTreeSet::new();
+    for batch in sides.train.iter().chain(&sides.test) {
+        let [features, labels] = [&batch.features, &batch.labels].map(float_values);
+        match &batch.neighbours {
+            Neighbours::Given(links) => {
+                let mut whole = bytes(&[features, labels].concat());
+                for node in 0..links.nodes() {
+                    let sources = links.sources(links.incoming(node));
+                    let numbers = [sources.len() as u32].into_iter();
+                    let numbers = numbers.chain(sources.iter().copied());
+                    whole.extend(numbers.flat_map(u32::to_le_bytes));
+                }
+                parts.insert(Digest::of(&whole));
+            }
+            Neighbours::Near { points } => {
+                let classes = batch.labels.size()[1] as usize;
+                let clouds = features.chunks_exact(3 * *points as usize);
+                let clouds = clouds.zip(labels.chunks_exact(classes));
+                parts.extend(clouds.map(|(own, class)| Digest::of(&bytes(&[own, class].concat()))));
+            }
+        }
+    }
+    let parts: Vec<String> = parts.iter().map(ToString::to_string).collect();
+    Digest::of(parts.concat().as_bytes())
+}
+
+/// Writes the networks and the picture.
+fn keep(
+    call: &DistilCall,
+    sides: &Sides,
+    study: &Study<'_>,
+    networks: &[Network],
+    files: &mut OutputFiles<'_>,
+) -> Result<Kept, KernelError> {
+    let mut tensors = BTreeMap::new();
+    for ((_, method), network) in METHODS.iter().zip(networks) {
+        let all = network.model.weights().into_tensors().into_iter();
+        let own = all.filter(|(name, _)| !name.starts_with(ADAPTER));
+        tensors.extend(own.map(|(name, tensor)| (format!("{method}/{name}"), tensor)));
+    }
+    let first = &sides.train[0];
+    let model = serde_json::json!({
+        "format": "graph.lsp/1",
+        "network": if call.source.is_clouds() { "edgeconv" } else { "gat" },
+        "features": first.features.size()[1],
+        "labels": first.labels.size()[1],
+        "has_classes": sides.has_classes,
+        "feature_scaling": sides.scaling,
+        "teacher": call.teacher,
+        "student": call.student,
+        "weights": "models.safetensors",
+        "methods": METHODS.map(|(_, name)| name),
+    });
+    let text = |value: &serde_json::Value| format!("{value:#}\n").into_bytes();
+    let shown = [Method::Labels, Method::Lsp].map(|method| {
+        let index = method as usize;
+        (METHODS[index].1, &networks[index])
+    });
+    let picture = picture::picture(study, &networks[0], &shown, &sides.test[0]);
+    let picture = serde_json::to_value(picture).map_err(|e| KernelError::Unfit(e.to_string()))?;
+    Ok(Kept {
+        weights: files.write("models.safetensors", &Weights::new(tensors).to_bytes()?)?,
+        model: files.write("model.json", &text(&model))?,
+        picture: files.write("graph.json", &text(&picture))?,
+    })
+}

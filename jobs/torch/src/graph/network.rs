@@ -1,0 +1,308 @@
+//! Teachers and students: graph attention where edges are given, EdgeConv where nodes are points.
+
+use super::attention::{Attention, Trace};
+use super::batch::{Batch, Neighbours};
+use super::links::Links;
+use crate::error::torch_error;
+use crate::nn::weights::{Weights, float_values};
+use crate::nn::{Module, Pass, tensors};
+use crate::training::Model;
+use evoring_jobs::kinds::graph::NetworkSize;
+use evoring_runtime::KernelError;
+use tch::{Device, Kind, Tensor};
+
+/// Slope of EdgeConv's leaky ReLU below 0.
+const SLOPE: f32 = 0.2;
+/// Neighbours of a point.
+const NEIGHBOURS: i64 = 8;
+/// Gain of the first weights.
+const GAIN: f64 = 2.0;
+
+/// A network with its parameters.
+#[derive(Debug)]
+pub struct Network {
+    /// The parameters; its modules do not run in a row.
+    pub model: Model,
+    body: Body,
+    /// Learned beside the network to compare its features with the teacher's.
+    adapter: Vec<Module>,
+}
+
+#[derive(Debug)]
+enum Body {
+    /// Layers of graph attention; the mean over the last one's heads are the logits.
+    Attention(Vec<Attention>),
+    /// Layers of EdgeConv with their widths, and a dense layer behind them.
+    EdgeConv(Vec<([Module; 2], i64)>, [Module; 1]),
+}
+
+/// What a pass gives.
+#[derive(Debug)]
+pub struct NetworkOutput {
+    /// `[rows, labels]`, a row for each node or each cloud.
+    pub logits: Tensor,
+    /// Features of the last hidden layer, `[nodes, features]`; with graph attention before the activation.
+    pub hidden: Tensor,
+    /// The same through the adapter.
+    pub adapted: Tensor,
+    /// Of point clouds the edges of the last layer.
+    pub links: Option<Links>,
+    statistics: Vec<Tensor>,
+    /// Of graph attention, with the output of each layer.
+    traces: Vec<(Trace, Tensor)>,
+}
+
+/// Tensors of an adapter have this name; they are no part of the network.
+pub const ADAPTER: &str = "adapter";
+
+fn dense(name: String, inputs: usize, units: usize) -> Module {
+    Module::Dense {
+        name,
+        inputs: inputs as u32,
+        units: units as u32,
+    }
+}
+
+impl Network {
+    /// With new weights, for nodes of so many features. `adapted`: features that an adapter gives, if there is to
+    /// be one.
+    pub fn new(
+        size: &NetworkSize,
+        [features, labels]: [usize; 2],
+        is_clouds: bool,
+        adapted: Option<usize>,
+        seed: u64,
+    ) -> Self {
+        let (mut modules, mut inputs) = (Vec::new(), features);
+        let widths = size.widths.iter().map(|width| *width as usize);
+        let (body, hidden) = if is_clouds {
+            let mut layers = Vec::new();
+            for (number, width) in widths.clone().enumerate() {
+                let name = format!("layers.{number}");
+                let norm = Module::BatchNorm {
+                    name: format!("{name}.norm"),
+                    channels: width as u32,
+                };
+                let layer = [dense(name, inputs, 2 * width), norm];
+                modules.extend(layer.clone());
+                layers.push((layer, width as i64));
+                inputs = width;
+            }
+            let last = [dense("last".to_owned(), 2 * widths.sum::<usize>(), labels)];
+            modules.extend(last.clone());
+            (Body::EdgeConv(layers, last), inputs)
+        } else {
+            let heads = size.heads as usize;
+            let mut layers: Vec<Attention> =
+                widths.map(|width| Attention { heads, width }).collect();
+            let hidden = layers.last().map_or(features, |layer| layer.outputs());
+            layers.push(Attention {
+                heads,
+                width: labels,
+            });
+            for (number, layer) in layers.iter().enumerate() {
+                modules.push(dense(format!("layers.{number}"), inputs, layer.units()));
+                inputs = layer.outputs();
+            }
+            (Body::Attention(layers), hidden)
+        };
+        let adapter = adapted.map(|units| dense(ADAPTER.to_owned(), hidden, units));
+        let adapter = Vec::from_iter(adapter);
+        modules.extend(adapter.clone());
+        let first = Weights::initial_of(tensors(&modules), seed, GAIN);
+        Self {
+            model: Model::new(modules, &first),
+            body,
+            adapter,
+        }
+    }
+
+    /// Runs a batch, of which `links` has the given edges with loops, in training or in evaluation.
+    pub fn run(&self, batch: &Batch, links: &Links, is_training: bool) -> NetworkOutput {
+        match &self.body {
+            Body::Attention(layers) => {
+                let output = self.attend(layers, batch, links);
+                match is_training {
+                    true => output,
+                    // Gradients alone need them, and they are large.
+                    false => NetworkOutput {
+                        traces: Vec::new(),
+                        ..output
+                    },
+                }
+            }
+            Body::EdgeConv(layers, last) => {
+                let pass = match is_training {
+                    true => self.model.pass(),
+                    false => self.model.evaluation(),
+                };
+                self.convolve(pass, layers, last, batch)
+            }
+        }
+    }
+
+    /// Logits and hidden features are leaves for libtorch; [`Network::write_gradients`] knows the way on from them.
+    fn attend(&self, layers: &[Attention], batch: &Batch, links: &Links) -> NetworkOutput {
+        let parameters = self.model.learned();
+        let mut traces: Vec<(Trace, Tensor)> = Vec::new();
+        let [logits, hidden] = tch::no_grad(|| {
+            let mut x = batch.features.shallow_clone();
+            for (layer, dense) in layers.iter().zip(parameters.chunks_exact(2)) {
+                let (output, trace) = layer.forward(links, &x, dense);
+                x = output.elu();
+                traces.push((trace, output));
+            }
+            let [.., (_, hidden), (_, last)] = &traces[..] else {
+                return [batch.features.shallow_clone(), x];
+            };
+            let heads = layers[0].heads as i64;
+            let last = last.view([last.size()[0], heads, -1]);
+            let logits = last.mean_dim(&[1i64][..], false, Kind::Float);
+            [logits, hidden.shallow_clone()]
+        })
+        .map(|values| values.detach().set_requires_grad(true));
+        let adapted = match parameters.get(2 * layers.len()..) {
+            Some([weight, bias]) => hidden.linear(weight, Some(bias)),
+            _ => hidden.shallow_clone(),
+        };
+        NetworkOutput {
+            logits,
+            hidden,
+            adapted,
+            links: None,
+            statistics: Vec::new(),
+            traces,
+        }
+    }
+
+    /// EdgeConv (Wang et al., *Dynamic Graph CNN*, 2019, §3) with one dense layer: the largest of A x + B y over the
+    /// neighbours y of x is A x plus the largest of B y. Neighbours are found anew in the features of each layer.
+    fn convolve(
+        &self,
+        mut pass: Pass<'_>,
+        layers: &[([Module; 2], i64)],
+        last: &[Module],
+        batch: &Batch,
+    ) -> NetworkOutput {
+        let Neighbours::Near { points } = batch.neighbours else {
+            panic!("EdgeConv takes point clouds, and got a graph with edges");
+        };
+        let slope = Tensor::from_slice(&[SLOPE]);
+        let (mut x, mut near, mut kept) = (batch.features.shallow_clone(), None, Vec::new());
+        for ([dense, norm], width) in layers {
+            let rows = tch::no_grad(|| nearest(&x, points));
+            let parts = pass.run(std::slice::from_ref(dense), &x).split(*width, 1);
+            let sum = &parts[0] + largest(&parts[1], &rows);
+            x = pass.run(std::slice::from_ref(norm), &sum).prelu(&slope);
+            kept.push(x.shallow_clone());
+            near = Some(rows);
+        }
+        let kept = Tensor::cat(&kept, 1);
+        let kept = kept.view([-1, points, kept.size()[1]]);
+        let mean = kept.mean_dim(&[1i64][..], false, Kind::Float);
+        let logits = pass.run(last, &Tensor::cat(&[kept.amax(1, false), mean], 1));
+        let links = near.map(|rows| {
+            let count = rows.size()[1] as usize;
+            let rows = Vec::<i64>::try_from(rows.flatten(0, -1)).unwrap_or_default();
+            let own = rows.chunks_exact(count);
+            Links::of(own.map(|own| own.iter().map(|row| *row as u32)))
+        });
+        NetworkOutput {
+            adapted: pass.run(&self.adapter, &x),
+            logits,
+            hidden: x,
+            links,
+            statistics: pass.into_statistics(),
+            traces: Vec::new(),
+        }
+    }
+
+    /// Writes the gradients of `loss`, a function of what `seen` has, and then the statistics of the batch.
+    ///
+    /// # Errors
+    /// If libtorch refuses.
+    pub fn write_gradients(
+        &self,
+        loss: &Tensor,
+        seen: &NetworkOutput,
+        links: &Links,
+        buffer: &mut [f32],
+    ) -> Result<(), KernelError> {
+        let Body::Attention(layers) = &self.body else {
+            self.model.write_gradients(loss, &seen.statistics, buffer)?;
+            return Ok(());
+        };
+        let (own, adapter) = self.model.learned().split_at(2 * layers.len());
+        let leaves: Vec<&Tensor> = [&seen.logits, &seen.hidden]
+            .into_iter()
+            .chain(adapter)
+            .collect();
+        let found = Tensor::f_run_backward(&[loss], &leaves, false, false).map_err(torch_error)?;
+        let slopes = |index: usize| match found[index].defined() {
+            true => float_values(&found[index]),
+            false => vec![0.0; leaves[index].numel()],
+        };
+        // Each head has its part in the mean.
+        let (labels, heads) = (seen.logits.size()[1] as usize, layers[0].heads);
+        let rows = slopes(0);
+        let rows = rows.chunks_exact(labels).flat_map(|row| row.repeat(heads));
+        let mut above: Vec<f32> = rows.map(|slope| slope / heads as f32).collect();
+        let mut end: usize = own.iter().map(Tensor::numel).sum();
+        let mut place = end;
+        for index in 2..leaves.len() {
+            let values = slopes(index);
+            buffer[place..][..values.len()].copy_from_slice(&values);
+            place += values.len();
+        }
+        for (number, layer) in layers.iter().enumerate().rev() {
+            let dense = &own[2 * number..][..2];
+            let start = end - dense[0].numel() - dense[1].numel();
+            let trace = &seen.traces[number].0;
+            let input = layer.backward(links, trace, &above, &dense[0], &mut buffer[start..end]);
+            end = start;
+            if number == 0 {
+                break;
+            }
+            above = float_values(&input);
+            for (slope, value) in above
+                .iter_mut()
+                .zip(float_values(&seen.traces[number - 1].1))
+            {
+                // The exponential linear unit's own.
+                *slope *= if value < 0.0 { libm::expf(value) } else { 1.0 };
+            }
+            if number + 1 == layers.len() {
+                let hidden = slopes(1);
+                above
+                    .iter_mut()
+                    .zip(hidden)
+                    .for_each(|(slope, more)| *slope += more);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Rows of the nearest points of the same cloud, `[nodes, neighbours]`.
+fn nearest(x: &Tensor, points: i64) -> Tensor {
+    let clouds = x.view([-1, points, x.size()[1]]);
+    let count = NEIGHBOURS.min(points - 1);
+    let (_, near) = Tensor::cdist(&clouds, &clouds, 2.0, None).topk(count + 1, 2, false, true);
+    // The first one is the point itself.
+    let near = near.narrow(2, 1, count);
+    let first = Tensor::arange(clouds.size()[0], (Kind::Int64, Device::Cpu)) * points;
+    (near + first.view([-1, 1, 1])).view([-1, count])
+}
+
+/// Largest value of each feature among these rows. Only the rows that have it get a gradient, so that there is none
+/// of `[nodes, neighbours, features]`.
+fn largest(x: &Tensor, rows: &Tensor) -> Tensor {
+    let best = tch::no_grad(|| {
+        let all = x.index_select(0, &rows.flatten(0, -1));
+        let (_, places) = all
+            .view([rows.size()[0], rows.size()[1], -1])
+            .max_dim(1, false);
+        rows.gather(1, &places, false)
+    });
+    x.gather(0, &best, false)
+}

@@ -1,0 +1,361 @@
+//! One graph from a user's arrays: edges, labels, and features if its nodes have some.
+
+use super::batch::{Batch, Chance, Neighbours, Sides, share_of, table, weights};
+use super::links::Links;
+use crate::data::npy::{Array, Kind};
+use crate::data::zip::Archive;
+use crate::nn::weights::floats;
+use evoring_runtime::KernelError;
+use evoring_runtime::files::read_bounded;
+use std::path::Path;
+use tch::Tensor;
+
+/// Bytes of one array or text.
+const FILE_BYTES: u64 = 4 << 30;
+/// Numbers that an array may have, and all labels or all features of a graph.
+const MOST_NUMBERS: usize = 1 << 29;
+/// Most classes or labels.
+const MOST_LABELS: usize = 10_000;
+/// Features made from the edges, beside the logarithm of the degree, and rounds of their iteration.
+const SPECTRAL: usize = 64;
+const ROUNDS: usize = 20;
+
+/// A file, or a member of an archive.
+struct Source<'a> {
+    path: &'a Path,
+    /// `edges`, `labels` or `features`.
+    what: &'static str,
+    bytes: Vec<u8>,
+    /// Where the bytes begin in the file.
+    start: u64,
+}
+
+impl<'a> Source<'a> {
+    fn open(path: &'a Path, what: &'static str) -> Result<Self, KernelError> {
+        Ok(Self {
+            path,
+            what,
+            bytes: read_bounded(path, FILE_BYTES)?,
+            start: 0,
+        })
+    }
+
+    fn wrong(&self, offset: u64, message: impl std::fmt::Display) -> KernelError {
+        let message = format!("{}: {message}", self.what);
+        KernelError::corrupt(self.path, self.start + offset, message)
+    }
+
+    fn array(&self) -> Result<Array<'_>, KernelError> {
+        let array = Array::parse(&self.bytes);
+        let array = array.map_err(|(offset, message)| self.wrong(offset, message))?;
+        let numbers = array.shape.iter().product::<u64>();
+        if numbers > MOST_NUMBERS as u64 {
+            let message = format!("{numbers} numbers, expected at most {MOST_NUMBERS}");
+            return Err(self.wrong(array.start, message));
+        }
+        Ok(array)
+    }
+}
+
+/// Graph of an archive with `edges`, `labels` and perhaps `features`.
+///
+/// # Errors
+/// If one is missing or wrong, with its place.
+pub fn archive(path: &Path, seed: u64, labelled: f64) -> Result<Sides, KernelError> {
+    let archive = Archive::open(path)?;
+    let member = |what: &'static str| {
+        let (bytes, start) = archive.read(&format!("{what}.npy"), FILE_BYTES)?;
+        Ok::<_, KernelError>(Source {
+            path,
+            what,
+            bytes,
+            start,
+        })
+    };
+    let (edges, labels) = (member("edges")?, member("labels")?);
+    let features = match archive.has("features.npy") {
+        true => {
+            let (bytes, start) = archive.read("features.npy", FILE_BYTES)?;
+            Some(Source {
+                path,
+                what: "features",
+                bytes,
+                start,
+            })
+        }
+        false => None,
+    };
+    sides(&edges, &labels, features.as_ref(), seed, labelled)
+}
+
+/// The same from files of their own.
+///
+/// # Errors
+/// As for [`archive`].
+pub fn files(
+    [edges, labels]: [&Path; 2],
+    features: Option<&Path>,
+    seed: u64,
+    labelled: f64,
+) -> Result<Sides, KernelError> {
+    let features = features.map(|path| Source::open(path, "features"));
+    sides(
+        &Source::open(edges, "edges")?,
+        &Source::open(labels, "labels")?,
+        features.transpose()?.as_ref(),
+        seed,
+        labelled,
+    )
+}
+
+/// Half of the nodes are for testing, by chance; networks see the features and edges of all, as is usual for one
+/// graph (Kipf and Welling 2017, §3).
+fn sides(
+    edges: &Source<'_>,
+    labels: &Source<'_>,
+    features: Option<&Source<'_>>,
+    seed: u64,
+    labelled: f64,
+) -> Result<Sides, KernelError> {
+    let (labels, width, has_classes) = read_labels(labels)?;
+    let nodes = labels.len() / width;
+    let links = read_edges(edges, nodes)?;
+    let (mut values, columns) = match features {
+        Some(features) => read_features(features, nodes)?,
+        None if nodes > MOST_NUMBERS / (SPECTRAL + 1) => {
+            let most = MOST_NUMBERS / (SPECTRAL + 1);
+            let message = format!(
+                "{nodes} nodes, expected at most {most} where features are made from the edges: give features"
+            );
+            return Err(edges.wrong(0, message));
+        }
+        None => made_features(&links),
+    };
+    let scaling = standardise(&mut values, columns);
+    let mut order: Vec<usize> = (0..nodes).collect();
+    Chance::Test.stream(seed, 0).shuffle(&mut order);
+    let (test, train) = order.split_at(nodes / 2);
+    let seen = share_of(train, labelled, Chance::Labelled.stream(seed, 0));
+    let batch = |taught: &[usize], labelled: &[usize]| Batch {
+        features: table(&values, columns),
+        neighbours: Neighbours::Given(links.clone()),
+        labels: table(&labels, width),
+        teacher_weights: weights(taught, nodes),
+        student_weights: weights(labelled, nodes),
+    };
+    Ok(Sides {
+        train: vec![batch(train, &seen)],
+        test: vec![batch(test, test)],
+        has_classes,
+        scaling,
+    })
+}
+
+/// Rows of 0 and 1, their width, and whether each node has exactly one class.
+fn read_labels(source: &Source<'_>) -> Result<(Vec<f32>, usize, bool), KernelError> {
+    let array = source.array()?;
+    let wrong = |message: String| source.wrong(array.start, message);
+    let Some(numbers) = array.integers() else {
+        return Err(wrong("expected integers, got floats".to_owned()));
+    };
+    let (nodes, width) = match array.shape[..] {
+        [nodes] | [nodes, 1] => (nodes as usize, None),
+        [nodes, width] => (nodes as usize, Some(width as usize)),
+        _ => {
+            let shape = &array.shape;
+            return Err(wrong(format!(
+                "shape {shape:?}, expected [nodes] with classes, or [nodes, labels] with 0 and 1"
+            )));
+        }
+    };
+    let most = if width.is_some() {
+        1
+    } else {
+        MOST_LABELS as i64 - 1
+    };
+    if let Some(place) = numbers
+        .iter()
+        .position(|number| !(0..=most).contains(number))
+    {
+        let node = place / width.unwrap_or(1);
+        let number = numbers[place];
+        return Err(wrong(format!(
+            "node {node} has {number}, expected 0 to {most}"
+        )));
+    }
+    let columns = match width {
+        Some(width) => width,
+        None => numbers.iter().max().map_or(0, |most| *most as usize + 1),
+    };
+    if nodes < 4 || !(1..=MOST_LABELS).contains(&columns) || nodes * columns > MOST_NUMBERS {
+        return Err(wrong(format!(
+            "{nodes} nodes and {columns} labels, expected 4 nodes or more, 1 to {MOST_LABELS} labels, and a product of at most {MOST_NUMBERS}"
+        )));
+    }
+    if numbers.iter().all(|number| *number == numbers[0]) {
+        let only = numbers[0];
+        return Err(wrong(format!(
+            "every node has {only}, expected nodes that differ"
+        )));
+    }
+    if width.is_some() {
+        let values = numbers.into_iter().map(|number| number as f32).collect();
+        return Ok((values, columns, false));
+    }
+    let mut values = vec![0f32; nodes * columns];
+    for (row, class) in values.chunks_exact_mut(columns).zip(numbers) {
+        row[class as usize] = 1.0;
+    }
+    Ok((values, columns, true))
+}
+
+/// Edges in both directions, each once, without loops.
+fn read_edges(source: &Source<'_>, nodes: usize) -> Result<Links, KernelError> {
+    let mut neighbours = vec![Vec::new(); nodes];
+    let mut add = |[one, other]: [i64; 2], place: &dyn Fn() -> String| {
+        for end in [one, other] {
+            if !(0..nodes as i64).contains(&end) {
+                let last = nodes - 1;
+                let message = format!(
+                    "{}: node {end}, expected 0 to {last}: there are labels for {nodes} nodes",
+                    place()
+                );
+                return Err(source.wrong(0, message));
+            }
+        }
+        if one != other {
+            neighbours[one as usize].push(other as u32);
+            neighbours[other as usize].push(one as u32);
+        }
+        Ok(())
+    };
+    if source.bytes.starts_with(b"\x93NUMPY") {
+        let array = source.array()?;
+        let pairs = match (array.integers(), &array.shape[..]) {
+            (Some(ends), [2, count]) => {
+                let (from, to) = ends.split_at(*count as usize);
+                let pairs = from.iter().zip(to);
+                pairs.map(|(one, other)| [*one, *other]).collect()
+            }
+            (Some(ends), [_, 2]) => ends.as_chunks().0.to_vec(),
+            _ => {
+                let shape = &array.shape;
+                let message =
+                    format!("shape {shape:?}, expected integers, [2, edges] or [edges, 2]");
+                return Err(source.wrong(array.start, message));
+            }
+        };
+        for (number, pair) in pairs.into_iter().enumerate() {
+            add(pair, &|| format!("edge {number}"))?;
+        }
+    } else {
+        for (number, line) in (1..).zip(source.bytes.split(|byte| *byte == b'\n')) {
+            let line = String::from_utf8_lossy(line);
+            let line = line.split('#').next().unwrap_or_default();
+            let is_gap = |character: char| character.is_whitespace() || character == ',';
+            let mut ends = line
+                .split(is_gap)
+                .filter(|text| !text.is_empty())
+                .peekable();
+            if ends.peek().is_none() {
+                continue;
+            }
+            // What follows, such as weights and times, has no part in it.
+            let mut end = || ends.next()?.parse::<i64>().ok();
+            let (Some(one), Some(other)) = (end(), end()) else {
+                let message = format!("line {number}: expected two numbers of nodes, got {line:?}");
+                return Err(source.wrong(0, message));
+            };
+            add([one, other], &|| format!("line {number}"))?;
+        }
+    }
+    for own in &mut neighbours {
+        own.sort_unstable();
+        own.dedup();
+    }
+    Ok(Links::of(neighbours))
+}
+
+/// Features and how many a node has.
+fn read_features(source: &Source<'_>, nodes: usize) -> Result<(Vec<f32>, usize), KernelError> {
+    let array = source.array()?;
+    let columns = match array.shape[..] {
+        [rows, columns] if rows == nodes as u64 && columns > 0 => columns as usize,
+        _ => {
+            let shape = &array.shape;
+            let message = format!(
+                "shape {shape:?}, expected [{nodes}, features]: there are labels for {nodes} nodes"
+            );
+            return Err(source.wrong(array.start, message));
+        }
+    };
+    let values: Vec<f32> = match (array.kind, array.integers()) {
+        (Kind::Float, _) => floats(array.data),
+        (_, numbers) => {
+            let numbers = numbers.unwrap_or_default().into_iter();
+            numbers.map(|number| number as f32).collect()
+        }
+    };
+    if let Some(place) = values.iter().position(|value| !value.is_finite()) {
+        let (node, feature, value) = (place / columns, place % columns, values[place]);
+        let message = format!("node {node}, feature {feature}: {value}, expected a finite number");
+        return Err(source.wrong(array.start + 4 * place as u64, message));
+    }
+    Ok((values, columns))
+}
+
+/// Where a node lies in the graph: the logarithm of its degree, and the leading eigenvectors of the adjacency
+/// divided by the roots of the degrees, by subspace iteration.
+fn made_features(links: &Links) -> (Vec<f32>, usize) {
+    let nodes = links.nodes();
+    let columns = SPECTRAL.min(nodes / 2);
+    let links = links.with_loops();
+    let scale: Vec<f32> = (0..nodes)
+        .map(|node| 1.0 / (links.incoming(node).len() as f32).sqrt())
+        .collect();
+    // The same for every seed: these are features of the data.
+    let mut stream = Chance::Features.stream(0, 0);
+    let mut values: Vec<f32> = (0..nodes * columns)
+        .map(|_| stream.normal() as f32)
+        .collect();
+    for _ in 0..ROUNDS {
+        let mut next = vec![0f32; values.len()];
+        for (node, row) in next.chunks_exact_mut(columns).enumerate() {
+            for source in links.sources(links.incoming(node)) {
+                let source = *source as usize;
+                let weight = scale[node] * scale[source];
+                let other = &values[source * columns..][..columns];
+                for (value, other) in row.iter_mut().zip(other) {
+                    *value += weight * other;
+                }
+            }
+        }
+        let (basis, _) = Tensor::linalg_qr(&table(&next, columns), "reduced");
+        values = crate::nn::weights::float_values(&basis);
+    }
+    let degree = |node: usize| (links.incoming(node).len() as f32).ln();
+    let rows = values.chunks_exact(columns).enumerate();
+    let rows = rows.flat_map(|(node, row)| row.iter().copied().chain([degree(node)]));
+    (rows.collect(), columns + 1)
+}
+
+/// Brings each column to mean 0 and deviation 1, one without differences to 0; gives what they were.
+fn standardise(values: &mut [f32], columns: usize) -> Vec<[f64; 2]> {
+    let rows = values.len() / columns;
+    let column = |column: usize| {
+        let own = || values.iter().skip(column).step_by(columns);
+        let mean = own().map(|value| f64::from(*value)).sum::<f64>() / rows as f64;
+        let squares = own().map(|value| (f64::from(*value) - mean).powi(2));
+        let deviation = (squares.sum::<f64>() / rows as f64).sqrt();
+        for value in values.iter_mut().skip(column).step_by(columns) {
+            let distance = f64::from(*value) - mean;
+            *value = if deviation > 1e-12 {
+                (distance / deviation) as f32
+            } else {
+                0.0
+            };
+        }
+        [mean, deviation]
+    };
+    (0..columns).map(column).collect()
+}

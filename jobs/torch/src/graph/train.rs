@@ -1,0 +1,290 @@
+//! One seed: a teacher, its students, and their scores.
+
+use super::batch::{Batch, Chance, Neighbours, Sides};
+use super::links::Links;
+use super::network::{Network, NetworkOutput};
+use crate::nn::weights::float_values;
+use crate::optim::{Optimizer, learning_rate};
+use evoring_jobs::calls::Rule;
+use evoring_jobs::kinds::graph::{DistilCall, Method};
+use evoring_jobs::random::{Purpose, Stream};
+use evoring_runtime::KernelError;
+use tch::{Kind, Reduction, Tensor};
+
+/// Classes are compared at this temperature (Hinton et al. 2015, §2).
+const TEMPERATURE: f64 = 2.0;
+
+/// What the students of one seed have in common.
+pub struct Study<'a> {
+    call: &'a DistilCall,
+    sides: &'a Sides,
+    seed: u64,
+    /// The teacher's output for each training batch, once it is trained.
+    train_outputs: Vec<TeacherOutput>,
+    /// And for each test batch.
+    test_outputs: Vec<TeacherOutput>,
+}
+
+/// The teacher's output for a batch. It is computed once, as batches stay the same.
+struct TeacherOutput {
+    seen: NetworkOutput,
+    /// Its features in one row, and how many a node has.
+    hidden: (Vec<f32>, usize),
+    /// Its local structure on given edges; point clouds have new edges in each step.
+    structure: Option<Vec<f32>>,
+}
+
+/// Runs a network as in evaluation.
+pub fn evaluate(network: &Network, batch: &Batch) -> NetworkOutput {
+    tch::no_grad(|| network.run(batch, &batch.with_loops(), false))
+}
+
+fn rows(hidden: &Tensor) -> (Vec<f32>, usize) {
+    (float_values(&hidden.detach()), hidden.size()[1] as usize)
+}
+
+/// Loss of a row's answers, weighted by `weights`.
+fn label_loss(sides: &Sides, logits: &Tensor, batch: &Batch, weights: &Tensor) -> Tensor {
+    let labels = batch.labels.size()[1] as f64;
+    match sides.has_classes {
+        true => -(logits.log_softmax(1, Kind::Float) * &batch.labels * weights).sum(Kind::Float),
+        false => {
+            let weights = weights / labels;
+            let none = None::<&Tensor>;
+            logits.binary_cross_entropy_with_logits(
+                &batch.labels,
+                Some(&weights),
+                none,
+                Reduction::Sum,
+            )
+        }
+    }
+}
+
+impl<'a> Study<'a> {
+    /// Trains the teacher, and asks it about all graphs.
+    ///
+    /// # Errors
+    /// If the weights become no numbers, or libtorch refuses.
+    pub fn new(
+        call: &'a DistilCall,
+        sides: &'a Sides,
+        seed: u64,
+    ) -> Result<(Self, Network), KernelError> {
+        let mut study = Self {
+            call,
+            sides,
+            seed,
+            train_outputs: Vec::new(),
+            test_outputs: Vec::new(),
+        };
+        let teacher = study.trained(Method::Teacher)?;
+        let output = |batch: &Batch| {
+            let seen = evaluate(&teacher, batch);
+            let hidden = rows(&seen.hidden);
+            let structure = match &batch.neighbours {
+                Neighbours::Given(links) => {
+                    Some(links.structure(&hidden.0, hidden.1, &call.distillation))
+                }
+                Neighbours::Near { .. } => None,
+            };
+            TeacherOutput {
+                seen,
+                hidden,
+                structure,
+            }
+        };
+        let [train, test] =
+            [&sides.train, &sides.test].map(|side| side.iter().map(output).collect());
+        (study.train_outputs, study.test_outputs) = (train, test);
+        Ok((study, teacher))
+    }
+
+    /// Trains a network. All students begin with the same weights and see batches in the same order.
+    ///
+    /// # Errors
+    /// As for [`Study::new`].
+    pub fn trained(&self, method: Method) -> Result<Network, KernelError> {
+        let mut seeds = Chance::Seeds.stream(self.seed, 0);
+        let [teacher, student] = [(); 2].map(|()| seeds.bits());
+        let (size, seed) = match method {
+            Method::Teacher => (&self.call.teacher, teacher),
+            _ => (&self.call.student, student),
+        };
+        let first = &self.sides.train[0];
+        let shape = [&first.features, &first.labels].map(|values| values.size()[1] as usize);
+        let adapted = (method == Method::FitNet).then(|| self.train_outputs[0].hidden.1);
+        let is_clouds = self.call.source.is_clouds();
+        let mut network = Network::new(size, shape, is_clouds, adapted, seed);
+        self.train(&mut network, method)?;
+        Ok(network)
+    }
+
+    fn train(&self, network: &mut Network, method: Method) -> Result<(), KernelError> {
+        let batches = &self.sides.train;
+        let links: Vec<Links> = batches.iter().map(Batch::with_loops).collect();
+        let is_teacher = method == Method::Teacher;
+        let decay = if is_teacher {
+            0.0
+        } else {
+            self.call.weight_decay
+        };
+        let mut optimizer = Optimizer::new(Rule::Adam, decay, network.model.parameters().len());
+        let mut sums = vec![0f32; network.model.exchanged()];
+        let mut order: Vec<usize> = (0..batches.len()).collect();
+        let epochs = u64::from(self.call.epochs) * batches.len() as u64;
+        let steps = epochs.max(self.call.steps.into());
+        for step in 0..steps {
+            let place = (step % batches.len() as u64) as usize;
+            if place == 0 {
+                Stream::new(self.seed, Purpose::Order, step, 0).shuffle(&mut order);
+            }
+            let number = order[place];
+            let batch = &batches[number];
+            let weights = if is_teacher {
+                &batch.teacher_weights
+            } else {
+                &batch.student_weights
+            };
+            tch::with_grad(|| {
+                let seen = network.run(batch, &links[number], true);
+                let mut loss = label_loss(self.sides, &seen.logits, batch, weights);
+                if let Some(teacher) = self.train_outputs.get(number) {
+                    loss += self.distillation_loss(method, batch, teacher, &seen, step);
+                }
+                network.write_gradients(&loss, &seen, &links[number], &mut sums)
+            })?;
+            let rate = learning_rate(self.call.learning_rate, 0, step, steps);
+            let parameters = network.model.parameters().len();
+            network.model.update(|values, stretches| {
+                optimizer.step(values, &sums[..parameters], 1.0, rate, stretches);
+            });
+            network.model.move_statistics(&sums[parameters..], 1);
+        }
+        if let Some((name, value)) = network.model.not_finite() {
+            return Err(KernelError::Unfit(format!(
+                "seed {}, {method:?}: after {steps} steps {name} has a value of {value}; lower train.learning_rate or the weights in [distillation]",
+                self.seed
+            )));
+        }
+        Ok(())
+    }
+
+    /// What a method adds to the loss of the labels.
+    fn distillation_loss(
+        &self,
+        method: Method,
+        batch: &Batch,
+        output: &TeacherOutput,
+        seen: &NetworkOutput,
+        step: u64,
+    ) -> Tensor {
+        let weights = &self.call.distillation;
+        let teacher = &output.seen;
+        let logits = || weights.logits * self.answer_loss(&seen.logits, &teacher.logits);
+        let lsp = |is_shuffled: bool| {
+            let (_, gradient) = self.divergence(batch, output, seen, is_shuffled.then_some(step));
+            // A function with this gradient.
+            let gradient = Tensor::from_slice(&gradient).view_as(&seen.hidden);
+            weights.lsp * (&seen.hidden * gradient).sum(Kind::Float)
+        };
+        match method {
+            Method::Teacher | Method::Labels => Tensor::from(0f32),
+            Method::Logits => logits(),
+            Method::FitNet => {
+                weights.fitnet * seen.adapted.mse_loss(&teacher.hidden, Reduction::Mean)
+            }
+            Method::Attention => {
+                let difference = energy(&seen.hidden) - energy(&teacher.hidden);
+                weights.attention * difference.square().sum(Kind::Float)
+            }
+            Method::Lsp => lsp(false),
+            Method::Shuffled => lsp(true),
+            Method::Both => logits() + lsp(false),
+        }
+    }
+
+    fn answer_loss(&self, student: &Tensor, teacher: &Tensor) -> Tensor {
+        if self.sides.has_classes {
+            let wanted = (teacher / TEMPERATURE).softmax(1, Kind::Float);
+            let logs = (student / TEMPERATURE).log_softmax(1, Kind::Float);
+            let rows = student.size()[0] as f64;
+            return (wanted * logs).sum(Kind::Float) * (-TEMPERATURE * TEMPERATURE / rows);
+        }
+        let none = None::<&Tensor>;
+        student.binary_cross_entropy_with_logits(&teacher.sigmoid(), none, none, Reduction::Mean)
+    }
+
+    /// How far a student's local structure is from the teacher's, and the gradient by its features. `shuffled`:
+    /// step for which the teacher's values go to the wrong neighbours.
+    fn divergence(
+        &self,
+        batch: &Batch,
+        output: &TeacherOutput,
+        seen: &NetworkOutput,
+        shuffled: Option<u64>,
+    ) -> (f32, Vec<f32>) {
+        let settings = &self.call.distillation;
+        let union;
+        let (links, mut teacher) = match (&batch.neighbours, &output.structure) {
+            (Neighbours::Given(links), Some(structure)) => (links, structure.clone()),
+            _ => {
+                // Neighbours differ between teacher and student: both are compared on all of them.
+                let found = [&output.seen, seen].map(|seen| seen.links.as_ref());
+                let [Some(one), Some(other)] = found else {
+                    panic!("a pass over point clouds finds edges");
+                };
+                union = one.union(other);
+                let (hidden, width) = &output.hidden;
+                (&union, union.structure(hidden, *width, settings))
+            }
+        };
+        if let Some(step) = shuffled {
+            // Given edges keep one order.
+            let step = if output.structure.is_some() { 0 } else { step };
+            links.shuffle(&mut teacher, Chance::Shuffled.stream(self.seed, step));
+        }
+        let (hidden, width) = rows(&seen.hidden);
+        links.divergence(&hidden, width, settings, &teacher)
+    }
+
+    /// Score in percent and divergence from the teacher's local structure, on the test side.
+    pub fn score(&self, network: &Network) -> [f64; 2] {
+        let (mut hits, mut answers, mut divergence) = (0.0, 0.0, 0.0);
+        for (batch, teacher) in self.sides.test.iter().zip(&self.test_outputs) {
+            let seen = evaluate(network, batch);
+            let said = self.answers(&seen.logits);
+            let is_scored = batch.teacher_weights.gt(0.0);
+            let count = |tensor: &Tensor| (tensor * &is_scored).sum(Kind::Double).double_value(&[]);
+            hits += 2.0 * count(&(&said * &batch.labels));
+            answers += count(&said) + count(&batch.labels);
+            divergence += f64::from(self.divergence(batch, teacher, &seen, None).0);
+        }
+        let batches = self.sides.test.len().max(1) as f64;
+        [100.0 * hits / f64::max(answers, 1.0), divergence / batches]
+    }
+
+    /// Share of the labels of each row on which two networks agree, `[rows]`; where a row has one class, 0 or 1.
+    pub fn agreement(&self, one: &Tensor, other: &Tensor) -> Tensor {
+        let [one, other] = [one, other].map(|logits| self.answers(logits));
+        let is_same = one.eq_tensor(&other);
+        match self.sides.has_classes {
+            true => is_same.all_dim(1, false).to_kind(Kind::Float),
+            false => is_same.mean_dim(&[1i64][..], false, Kind::Float),
+        }
+    }
+
+    /// 1 for each label that a row is given, `[rows, labels]`.
+    fn answers(&self, logits: &Tensor) -> Tensor {
+        match self.sides.has_classes {
+            true => logits.ge_tensor(&logits.amax(1, true)).to_kind(Kind::Float),
+            false => logits.gt(0.0).to_kind(Kind::Float),
+        }
+    }
+}
+
+/// Mean square of each node's features, the whole brought to length 1 (Zagoruyko and Komodakis 2017, §3.1).
+fn energy(hidden: &Tensor) -> Tensor {
+    let energy = hidden.square().mean_dim(&[1i64][..], false, Kind::Float);
+    &energy / energy.norm().clamp_min(1e-12)
+}

@@ -1,0 +1,36 @@
+//! The built-in methods, computed with libtorch on one thread of an executor.
+//!
+//! [`KERNELS`] lists the kernels; each method has one directory. They share [`nn`] (networks and weights),
+//! [`optim`], [`data`] (datasets) and [`training`]. [`local`] runs a whole job without a cluster, unless it has
+//! open maps.
+//!
+//! Equal calls give equal bits on machines of one numerics class ([`evoring_runtime::numerics_class`]).
+
+pub mod classify;
+pub mod data;
+pub mod device;
+pub mod enrich;
+mod error;
+pub mod explain;
+pub mod graph;
+pub mod local;
+pub mod nn;
+mod no_grad;
+pub mod optim;
+pub mod prune;
+mod registry;
+pub mod reid;
+pub mod training;
+
+pub use registry::KERNELS;
+
+/// Fixes what this process computes with: one thread. To be called before anything is computed;
+/// later calls do nothing.
+pub fn initialise() {
+    // libtorch takes the second number once and before its first work.
+    static ONCE: std::sync::Once = std::sync::Once::new();
+    ONCE.call_once(|| {
+        tch::set_num_threads(1);
+        tch::set_num_interop_threads(1);
+    });
+}

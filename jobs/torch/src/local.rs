@@ -1,0 +1,259 @@
+//! Jobs without a cluster: the driver and the kernels in one process, on one thread.
+//!
+//! For measurements, for choosing hyper-parameters and for tests. [`drive`] hands a driver's
+//! demands to a [`Runner`]; [`Local`] answers them with the real kernels. In the environment of
+//! executors ([`enter_executor_environment`]) the driver then stores the same bytes as in a cluster
+//! of this numerics class, but for the times in `measured.json`.
+
+#[cfg(test)]
+mod tests;
+
+use crate::KERNELS;
+use crate::data::{Side, find_out, load};
+use evoring_jobs::calls::{TRAIN_CLASSIFY, TrainCall, decode, encode};
+use evoring_jobs::driver::{
+    Call, Demand, Driver, DriverAction, DriverError, DriverEvent, ItemRule,
+};
+use evoring_protocol::Digest;
+use evoring_protocol::numerics::{EXECUTOR_ENVIRONMENT, MEMORY_ENVIRONMENT};
+use evoring_protocol::work::Progress;
+use evoring_runtime::KernelError;
+use evoring_runtime::kernel::{MapKernels, Tables, Work, gang_kernel};
+use evoring_runtime::process_group::SingleProcess;
+use evoring_runtime::step_loop::{self, Observer};
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::ControlFlow;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+
+/// All kernels, with and without libtorch.
+const TABLES: Tables = &[evoring_runtime::KERNELS, KERNELS];
+
+/// Results of a map.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Answers {
+    /// In the order of the items.
+    pub results: Vec<Vec<u8>>,
+    /// How many of them were known.
+    pub cache_hits: u32,
+}
+
+/// Answers a driver's demands and hears the rest of what it says.
+pub trait Runner {
+    /// What ends the job early.
+    type Error: From<DriverError>;
+    /// The result of a gang; `title` is for people.
+    fn gang(&mut self, title: &str, call: &Call) -> Result<Vec<u8>, Self::Error>;
+    /// The results of a map, whose equal items may be computed once if `reuse` says so.
+    fn map(
+        &mut self,
+        title: &str,
+        call: &Call,
+        items: &[Vec<u8>],
+        reuse: bool,
+    ) -> Result<Answers, Self::Error>;
+    /// An action other than [`DriverAction::Run`]; a break stops the job here.
+    fn hear(&mut self, action: DriverAction) -> Result<ControlFlow<()>, Self::Error>;
+}
+
+/// Runs a job from its start; a break if `runner` stopped it.
+pub fn drive<R: Runner>(
+    driver: &mut impl Driver,
+    runner: &mut R,
+) -> Result<ControlFlow<()>, R::Error> {
+    let mut events = VecDeque::from([DriverEvent::Start]);
+    while let Some(event) = events.pop_front() {
+        for action in driver.on(&event)? {
+            let DriverAction::Run {
+                demand,
+                title,
+                what,
+                ..
+            } = action
+            else {
+                if runner.hear(action)?.is_break() {
+                    return Ok(ControlFlow::Break(()));
+                }
+                continue;
+            };
+            events.push_back(match &what {
+                Demand::Gang { call, .. } => DriverEvent::GangFinished {
+                    demand,
+                    result: runner.gang(&title, call)?,
+                },
+                Demand::Map { open: true, .. } => {
+                    let message = format!("{title}: open maps need a cluster");
+                    return Err(DriverError(message).into());
+                }
+                Demand::Map {
+                    items, call, rule, ..
+                } => {
+                    let Answers {
+                        results,
+                        cache_hits,
+                    } = runner.map(&title, call, items, *rule == ItemRule::Reuse)?;
+                    DriverEvent::MapFinished {
+                        demand,
+                        evaluated: (results.len() as u32).saturating_sub(cache_hits),
+                        results,
+                        cache_hits,
+                    }
+                }
+            });
+        }
+    }
+    Ok(ControlFlow::Continue(()))
+}
+
+/// The kernels, with a folder for weights.
+pub struct Local {
+    folder: PathBuf,
+    maps: MapKernels,
+    /// Results of items whose kernel allows that; as many as the jobs of this process have.
+    known: BTreeMap<Vec<u8>, Vec<u8>>,
+    observer: Printer,
+}
+
+/// Where a training's progress goes; checkpoints are thrown away, for nobody goes on from them.
+struct Printer(Box<dyn FnMut(&Progress)>);
+
+impl Observer for Printer {
+    fn progress(&mut self, progress: Progress) {
+        (self.0)(&progress);
+    }
+    fn checkpoint(&mut self, _: u64, path: &Path) -> Result<(), KernelError> {
+        std::fs::remove_file(path).map_err(KernelError::io(path))
+    }
+    fn wait_for_space(&mut self, _: &Path, _: u64) -> bool {
+        true
+    }
+    fn should_stop(&self) -> bool {
+        false
+    }
+}
+
+impl Local {
+    /// Keeps weights and results of trainings in `folder`, which is made; another process that is
+    /// given the same folder does not train again.
+    pub fn new(
+        folder: &Path,
+        progress: impl FnMut(&Progress) + 'static,
+    ) -> Result<Self, KernelError> {
+        crate::initialise();
+        std::fs::create_dir_all(folder).map_err(KernelError::io(folder))?;
+        Ok(Self {
+            folder: folder.to_owned(),
+            maps: MapKernels::new(TABLES),
+            known: BTreeMap::new(),
+            observer: Printer(Box::new(progress)),
+        })
+    }
+
+    /// File of a blob that a training made.
+    pub fn blob(&self, digest: &Digest) -> PathBuf {
+        self.folder.join(format!("{digest}.safetensors"))
+    }
+
+    /// Trains, or takes the result of an equal training on equal images.
+    pub fn gang(&mut self, call: &Call) -> Result<Vec<u8>, KernelError> {
+        let data = match call.kernel == TRAIN_CLASSIFY {
+            true => {
+                let call: TrainCall = decode(&call.payload)?;
+                Some(match &call.left_out {
+                    Some(left_out) => find_out(&call.data, left_out)?.0.digest,
+                    None => load(&call.data, Side::Train)?.digest,
+                })
+            }
+            false => None,
+        };
+        let class = evoring_runtime::numerics_class().0;
+        let key = encode(&(class, &call.kernel, &call.payload, &call.inputs, data));
+        let file = self.folder.join(format!("{}.result", Digest::of(&key)));
+        if let Ok(earlier) = std::fs::read(&file) {
+            return Ok(earlier);
+        }
+        let (inputs, folder) = (self.blobs(&call.inputs), self.folder.clone());
+        let work = work(call, &inputs, &folder);
+        let kernel = gang_kernel(TABLES, &call.kernel)?;
+        let exchange = kernel.exchange(&work)?;
+        let mut gang = SingleProcess::new(exchange.shards, exchange.values);
+        let output = step_loop::run(
+            kernel,
+            &work,
+            None,
+            &mut None,
+            &mut gang,
+            &mut self.observer,
+        )?;
+        self.keep(&output.files)?;
+        // Last, so that the files of a known result are there.
+        std::fs::write(&file, &output.value).map_err(KernelError::io(&file))?;
+        Ok(output.value)
+    }
+
+    /// Runs the items that are not known yet.
+    pub fn map(
+        &mut self,
+        call: &Call,
+        items: &[Vec<u8>],
+        reuse: bool,
+    ) -> Result<Answers, KernelError> {
+        let (inputs, folder) = (self.blobs(&call.inputs), self.folder.clone());
+        let work = work(call, &inputs, &folder);
+        let mut answers = Answers {
+            results: Vec::new(),
+            cache_hits: 0,
+        };
+        for item in items {
+            let key = encode(&(&call.kernel, &call.payload, &call.inputs, item));
+            if let Some(known) = self.known.get(&key).filter(|_| reuse) {
+                answers.cache_hits += 1;
+                answers.results.push(known.clone());
+                continue;
+            }
+            let output = self.maps.item(&work, item)?;
+            self.keep(&output.files)?;
+            let result = output.value;
+            self.known.insert(key, result.clone());
+            answers.results.push(result);
+        }
+        Ok(answers)
+    }
+
+    /// Makes blobs of files.
+    fn keep(&self, files: &[PathBuf]) -> Result<(), KernelError> {
+        for path in files {
+            let bytes = std::fs::read(path).map_err(KernelError::io(path))?;
+            std::fs::rename(path, self.blob(&Digest::of(&bytes))).map_err(KernelError::io(path))?;
+        }
+        Ok(())
+    }
+
+    fn blobs(&self, digests: &[Digest]) -> Vec<PathBuf> {
+        digests.iter().map(|digest| self.blob(digest)).collect()
+    }
+}
+
+fn work<'a>(call: &'a Call, inputs: &'a [PathBuf], scratch: &'a Path) -> Work<'a> {
+    Work {
+        kernel: &call.kernel,
+        payload: &call.payload,
+        inputs,
+        digests: &call.inputs,
+        scratch,
+    }
+}
+
+/// Starts this program again in the environment of executors, unless it is in it: bits depend on
+/// it, and libtorch reads it when it starts. Returns only in that environment, or with the reason
+/// why it cannot be had.
+pub fn enter_executor_environment() -> std::io::Result<()> {
+    let is_set = |(name, value): &(&str, &str)| std::env::var(name).as_deref() == Ok(*value);
+    if EXECUTOR_ENVIRONMENT.iter().all(is_set) {
+        return Ok(());
+    }
+    let mut command = std::process::Command::new(std::env::current_exe()?);
+    let arguments = std::env::args_os().skip(1);
+    let variables = EXECUTOR_ENVIRONMENT.into_iter().chain(MEMORY_ENVIRONMENT);
+    Err(command.args(arguments).envs(variables).exec())
+}

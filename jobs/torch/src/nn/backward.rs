@@ -1,0 +1,288 @@
+//! A network's backward pass written as forward operations, with a rule of one's own at each activation. What
+//! reaches the pixels can then be differentiated by what the rules do.
+
+use super::{BATCH_NORM_EPSILON, Module, Pass};
+use evoring_jobs::data::PIXEL_DEVIATION;
+use evoring_jobs::network::IMAGENET_DEVIATION;
+use tch::{Kind, Tensor};
+
+/// What a backward pass needs of a forward pass in evaluation.
+pub struct Trace {
+    /// What the last module gave.
+    pub output: Tensor,
+    /// In the order of the forward pass.
+    pub activations: Vec<Activation>,
+    steps: Vec<Step>,
+}
+
+/// Values at an activation function.
+pub struct Activation {
+    /// What it gave, `[images, channels, height, width]` or `[images, features]`.
+    pub output: Tensor,
+    /// 1 where its derivative is 1, else 0.
+    pub is_open: Tensor,
+}
+
+/// The transpose of a module.
+enum Step {
+    Conv {
+        weight: Tensor,
+        /// Stride, padding, groups.
+        geometry: [i64; 3],
+        /// Height and width of what went in.
+        size: [i64; 2],
+    },
+    Dense(Tensor),
+    /// Each channel times a number.
+    Scale(Tensor),
+    ImageNet {
+        channels: i64,
+    },
+    Activation(usize),
+    MaxPool {
+        input: Tensor,
+        indices: Tensor,
+        /// Side, stride, padding.
+        window: [i64; 3],
+    },
+    /// Means over windows of this side.
+    AverageWindows {
+        input: Tensor,
+        size: i64,
+    },
+    /// Mean over so many places.
+    AveragePool([i64; 2]),
+    Flatten(Vec<i64>),
+    Sum(Vec<Step>, Vec<Step>),
+}
+
+impl Trace {
+    /// Runs images through modules, in the order of `pass`, which is one in evaluation.
+    pub fn new(mut pass: Pass<'_>, modules: &[Module], images: &Tensor) -> Self {
+        let mut activations = Vec::new();
+        let (output, steps) = forward(&mut pass, modules, images, &mut activations);
+        Self {
+            output,
+            activations,
+            steps,
+        }
+    }
+
+    /// What reaches the images of a signal at the output. `rule` gets the number of an activation and the signal
+    /// above it, and gives that below; [`Activation::is_open`] times the signal is the gradient.
+    pub fn backward(
+        &self,
+        signal: &Tensor,
+        rule: &mut dyn FnMut(usize, &Tensor) -> Tensor,
+    ) -> Tensor {
+        backward(&self.steps, signal, rule)
+    }
+}
+
+fn forward(
+    pass: &mut Pass<'_>,
+    modules: &[Module],
+    images: &Tensor,
+    activations: &mut Vec<Activation>,
+) -> (Tensor, Vec<Step>) {
+    let (mut x, mut steps) = (images.shallow_clone(), Vec::new());
+    for module in modules {
+        let step = match module {
+            Module::Sum(one, other) => {
+                let (first, one) = forward(pass, one, &x, activations);
+                let (second, other) = forward(pass, other, &x, activations);
+                x = first + second;
+                Some(Step::Sum(one, other))
+            }
+            Module::MaxPool {
+                size,
+                stride,
+                padding,
+            } => {
+                let window = [*size, *stride, *padding].map(i64::from);
+                let [size, stride, padding] = window;
+                let (output, indices) = x.max_pool2d_with_indices(size, stride, padding, 1, false);
+                let input = std::mem::replace(&mut x, output);
+                Some(Step::MaxPool {
+                    input,
+                    indices,
+                    window,
+                })
+            }
+            Module::Relu | Module::Relu6 => {
+                x = pass.run(std::slice::from_ref(module), &x);
+                let is_below = match module {
+                    Module::Relu6 => x.lt(6.0),
+                    _ => x.ones_like().to_kind(Kind::Bool),
+                };
+                activations.push(Activation {
+                    output: x.shallow_clone(),
+                    is_open: x.gt(0.0).logical_and(&is_below).to_kind(Kind::Float),
+                });
+                Some(Step::Activation(activations.len() - 1))
+            }
+            _ => {
+                let step = transpose(pass, module, &x);
+                x = pass.run(std::slice::from_ref(module), &x);
+                step
+            }
+        };
+        steps.extend(step);
+    }
+    (x, steps)
+}
+
+/// The transpose of a module that is linear in evaluation, before it runs on `x`.
+fn transpose(pass: &Pass<'_>, module: &Module, x: &Tensor) -> Option<Step> {
+    let size = x.size();
+    let weight = || match pass.next_parameter() {
+        Some(weight) => weight.detach(),
+        None => panic!("a pass with fewer parameters than its modules have"),
+    };
+    Some(match module {
+        Module::Conv {
+            stride,
+            padding,
+            groups,
+            ..
+        } => Step::Conv {
+            weight: weight(),
+            geometry: [*stride, *padding, *groups].map(i64::from),
+            size: [size[2], size[3]],
+        },
+        Module::Dense { .. } => Step::Dense(weight()),
+        Module::BatchNorm { .. } => {
+            let [_, variance] = pass.next_statistics()? else {
+                return None;
+            };
+            let scale = weight() / (variance + BATCH_NORM_EPSILON).sqrt();
+            Step::Scale(match size.len() {
+                4 => scale.view([1, -1, 1, 1]),
+                _ => scale,
+            })
+        }
+        Module::ImageNet => Step::ImageNet { channels: size[1] },
+        Module::AverageWindows { size } => Step::AverageWindows {
+            input: x.shallow_clone(),
+            size: i64::from(*size),
+        },
+        Module::AveragePool => Step::AveragePool([size[2], size[3]]),
+        Module::Flatten => Step::Flatten(size),
+        // It does nothing in evaluation.
+        Module::Dropout { .. } => return None,
+        Module::Sum(..) | Module::MaxPool { .. } | Module::Relu | Module::Relu6 => {
+            unreachable!("not linear, or made of others")
+        }
+    })
+}
+
+fn backward(
+    steps: &[Step],
+    signal: &Tensor,
+    rule: &mut dyn FnMut(usize, &Tensor) -> Tensor,
+) -> Tensor {
+    let mut r = signal.shallow_clone();
+    for step in steps.iter().rev() {
+        r = match step {
+            Step::Conv {
+                weight,
+                geometry,
+                size,
+            } => convolve_back(&r, weight, *geometry, *size),
+            Step::Dense(weight) => r.matmul(weight),
+            Step::Scale(scale) => r * scale,
+            Step::ImageNet { channels } => {
+                let scale = IMAGENET_DEVIATION.map(|deviation| PIXEL_DEVIATION / deviation);
+                let r = r * Tensor::from_slice(&scale).view([1, 3, 1, 1]);
+                match channels {
+                    1 => r.sum_dim_intlist(&[1i64][..], true, Kind::Float),
+                    _ => r,
+                }
+            }
+            Step::Activation(number) => rule(*number, &r),
+            Step::MaxPool {
+                input,
+                indices,
+                window,
+            } => {
+                let [size, stride, padding] = *window;
+                input.max_pool2d_with_indices_backward(&r, size, stride, padding, 1, false, indices)
+            }
+            Step::AverageWindows { input, size } => {
+                input.avg_pool2d_backward(&r, *size, *size, 0, false, true, None)
+            }
+            Step::AveragePool([height, width]) => {
+                let each = r / (height * width) as f64;
+                let size = [each.size()[0], each.size()[1], *height, *width];
+                each.unsqueeze(2).unsqueeze(3).expand(size, false)
+            }
+            Step::Flatten(size) => r.reshape(size.as_slice()),
+            Step::Sum(one, other) => backward(one, &r, rule) + backward(other, &r, rule),
+        };
+    }
+    r
+}
+
+/// The transpose of a convolution.
+fn convolve_back(
+    r: &Tensor,
+    weight: &Tensor,
+    [stride, padding, groups]: [i64; 3],
+    size: [i64; 2],
+) -> Tensor {
+    let kernel = weight.size()[2];
+    let above = [r.size()[2], r.size()[3]];
+    // Pixels at the border that no window reached.
+    let rest = [0, 1].map(|axis| size[axis] - (above[axis] - 1) * stride - kernel + 2 * padding);
+    r.conv_transpose2d(weight, None::<Tensor>, stride, padding, rest, groups, 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::nn::weights::{FIRST_WEIGHTS, Weights};
+    use crate::nn::{backbone, layers, tensors};
+    use crate::training::Model;
+    use evoring_jobs::network::{Backbone, NetworkSpec};
+    use tch::Device;
+
+    /// Claim: with the rule of gradients, the pass gives what autograd gives. Method: residual blocks, grouped
+    /// convolutions, pooling with overlap, batch norm, dense layers; images whose size no stride divides.
+    #[test]
+    fn backward_is_the_gradient() {
+        crate::initialise();
+        tch::manual_seed(5);
+        let networks = [
+            (layers(&NetworkSpec::lenet(10)), [1, 28, 28]),
+            (layers(&NetworkSpec::vgg_small(10)), [3, 32, 32]),
+            (backbone(Backbone::ResNet18, 2), [3, 45, 39]),
+            (backbone(Backbone::MobileNetV2, 2), [3, 45, 39]),
+        ];
+        for (mut modules, [channels, height, width]) in networks {
+            if channels == 3 && height == 45 {
+                modules.insert(0, Module::ImageNet);
+            }
+            let weights = Weights::initial_of(tensors(&modules), 3, FIRST_WEIGHTS);
+            let model = Model::new(modules, &weights);
+            let images = Tensor::randn([2, channels, height, width], (Kind::Float, Device::Cpu));
+            let trace = model.trace(&images).unwrap();
+            let signal = trace.output.randn_like();
+            let found = tch::no_grad(|| {
+                trace.backward(&signal, &mut |number, r| {
+                    r * &trace.activations[number].is_open
+                })
+            });
+
+            let images = images.set_requires_grad(true);
+            let output = model.respond(&images).unwrap();
+            let loss = (&output * &signal).sum(Kind::Float);
+            let expected = Tensor::run_backward(&[loss], &[&images], false, false).remove(0);
+            let difference = (&found - &expected).abs().max().double_value(&[]);
+            let largest = expected.abs().max().double_value(&[]);
+            assert!(
+                largest > 0.0 && difference < 1e-4 * largest,
+                "{difference} of {largest}"
+            );
+        }
+    }
+}

@@ -1,0 +1,221 @@
+//! A network at work: one forward pass, in training or in evaluation.
+
+use super::Module;
+use crate::nn::forward::average;
+use evoring_jobs::data::{PIXEL_DEVIATION, PIXEL_MEAN};
+use evoring_jobs::network::{IMAGENET_DEVIATION, IMAGENET_MEAN};
+use evoring_jobs::random::Stream;
+use std::slice::Iter;
+use tch::Tensor;
+
+/// Added to the variance by batch norm.
+pub const BATCH_NORM_EPSILON: f64 = 1e-5;
+/// Up to this many input channels, the windows of a convolution of the input are laid out as rows
+/// and multiplied: libtorch's convolution wastes most of its vectors on so few channels (on one
+/// thread, 1 channel: 16 ms against 7 ms for gradients of 128 images).
+const FEW_CHANNELS: u32 = 4;
+
+/// One forward pass. Modules take their tensors in the order of [`super::tensors`].
+pub struct Pass<'a> {
+    parameters: Iter<'a, Tensor>,
+    mode: Mode<'a>,
+}
+
+enum Mode<'a> {
+    /// Batch norm takes the mean and variance of the batch, and notes them.
+    Training {
+        statistics: Vec<Tensor>,
+        /// Random numbers for dropout, one stream for each image.
+        streams: Vec<Stream>,
+    },
+    /// Batch norm takes running means and variances.
+    Evaluation { running: Iter<'a, Tensor> },
+}
+
+impl<'a> Pass<'a> {
+    /// In training, with a stream of random numbers for each image where there is dropout.
+    pub fn training(parameters: &'a [Tensor], streams: Vec<Stream>) -> Self {
+        Self {
+            parameters: parameters.iter(),
+            mode: Mode::Training {
+                statistics: Vec::new(),
+                streams,
+            },
+        }
+    }
+
+    /// In evaluation.
+    pub fn evaluation(parameters: &'a [Tensor], running: &'a [Tensor]) -> Self {
+        Self {
+            parameters: parameters.iter(),
+            mode: Mode::Evaluation {
+                running: running.iter(),
+            },
+        }
+    }
+
+    /// Means and (unbiased) variances of the batch, in the order of running statistics; none in
+    /// evaluation.
+    pub fn into_statistics(self) -> Vec<Tensor> {
+        match self.mode {
+            Mode::Training { statistics, .. } => statistics,
+            Mode::Evaluation { .. } => Vec::new(),
+        }
+    }
+
+    /// Runs modules one after the other.
+    ///
+    /// # Panics
+    /// If there are fewer tensors than the modules have.
+    pub fn run(&mut self, modules: &[Module], x: &Tensor) -> Tensor {
+        let mut x = x.shallow_clone();
+        for module in modules {
+            x = self.apply(module, &x);
+        }
+        x
+    }
+
+    /// The parameter that the next module takes first, if there is one.
+    pub(super) fn next_parameter(&self) -> Option<&'a Tensor> {
+        self.parameters.as_slice().first()
+    }
+
+    /// The mean and variance that the next batch norm takes in evaluation.
+    pub(super) fn next_statistics(&self) -> Option<&'a [Tensor]> {
+        match &self.mode {
+            Mode::Evaluation { running } => running.as_slice().get(..2),
+            Mode::Training { .. } => None,
+        }
+    }
+
+    fn parameter(&mut self) -> &'a Tensor {
+        let next = self.parameters.next();
+        next.unwrap_or_else(|| panic!("a pass with fewer parameters than its modules have"))
+    }
+
+    fn apply(&mut self, module: &Module, x: &Tensor) -> Tensor {
+        match module {
+            Module::Conv { .. } => self.convolve(module, x),
+            Module::BatchNorm { .. } => self.normalise(x),
+            Module::ImageNet => imagenet(x),
+            Module::Relu => x.relu(),
+            Module::Relu6 => x.clamp(0.0, 6.0),
+            Module::MaxPool {
+                size,
+                stride,
+                padding,
+            } => {
+                let [size, stride, padding] = [*size, *stride, *padding].map(i64::from);
+                x.max_pool2d(size, stride, padding, 1, false)
+            }
+            Module::AverageWindows { size } => average(x, *size),
+            Module::AveragePool => x.mean_dim(&[2i64, 3][..], false, tch::Kind::Float),
+            Module::Flatten => x.flatten(1, -1),
+            Module::Dense { .. } => {
+                let (weight, bias) = (self.parameter(), self.parameter());
+                x.linear(weight, Some(bias))
+            }
+            Module::Dropout { percent } => self.drop_out(x, *percent),
+            Module::Sum(one, other) => {
+                let one = self.run(one, x);
+                one + self.run(other, x)
+            }
+        }
+    }
+
+    /// A convolution with channels last in memory, which pooling and convolutions take fastest.
+    fn convolve(&mut self, module: &Module, x: &Tensor) -> Tensor {
+        let Module::Conv {
+            inputs,
+            kernel,
+            stride,
+            padding,
+            groups,
+            has_bias,
+            ..
+        } = module
+        else {
+            return x.shallow_clone();
+        };
+        let weight = self.parameter();
+        let bias = has_bias.then(|| self.parameter());
+        let [kernel, stride, padding, groups] =
+            [*kernel, *stride, *padding, *groups].map(i64::from);
+        if x.requires_grad() || *inputs > FEW_CHANNELS {
+            let x = x.permute([0, 2, 3, 1]).contiguous().permute([0, 3, 1, 2]);
+            return x.conv2d(weight, bias, stride, padding, 1, groups);
+        }
+        let x = if padding > 0 {
+            x.constant_pad_nd([padding; 4])
+        } else {
+            x.shallow_clone()
+        };
+        let windows = x.unfold(2, kernel, stride).unfold(3, kernel, stride);
+        let windows = windows.permute([0, 2, 3, 1, 4, 5]);
+        let size = windows.size();
+        let rows = windows.reshape([-1, i64::from(*inputs) * kernel * kernel]);
+        let sums = rows.linear(&weight.flatten(1, -1), bias);
+        sums.view([size[0], size[1], size[2], -1])
+            .permute([0, 3, 1, 2])
+    }
+
+    fn normalise(&mut self, x: &Tensor) -> Tensor {
+        let (scale, shift) = (self.parameter(), self.parameter());
+        let norm = |mean: &Tensor, variance: &Tensor, is_training| {
+            x.batch_norm(
+                Some(scale),
+                Some(shift),
+                Some(mean),
+                Some(variance),
+                is_training,
+                // The running values become the batch's own.
+                1.0,
+                BATCH_NORM_EPSILON,
+                false,
+            )
+        };
+        match &mut self.mode {
+            Mode::Training { statistics, .. } => {
+                let (mean, variance) = tch::no_grad(|| (scale.zeros_like(), scale.ones_like()));
+                let y = norm(&mean, &variance, true);
+                statistics.extend([mean, variance]);
+                y
+            }
+            Mode::Evaluation { running } => match (running.next(), running.next()) {
+                (Some(mean), Some(variance)) => norm(mean, variance, false),
+                _ => panic!("a pass with fewer running statistics than its modules have"),
+            },
+        }
+    }
+
+    /// Zeroes values with the job's own random numbers and scales the rest.
+    fn drop_out(&mut self, x: &Tensor, percent: u32) -> Tensor {
+        let Mode::Training { streams, .. } = &mut self.mode else {
+            return x.shallow_clone();
+        };
+        let keep = 1.0 - f64::from(percent) / 100.0;
+        let each = x.numel() / streams.len().max(1);
+        let mut factors = Vec::with_capacity(x.numel());
+        for stream in streams {
+            factors.extend((0..each).map(|_| {
+                if stream.uniform() < keep {
+                    (1.0 / keep) as f32
+                } else {
+                    0.0
+                }
+            }));
+        }
+        let factors = Tensor::from_slice(&factors).to_device(x.device());
+        x * factors.view(x.size().as_slice())
+    }
+}
+
+/// See [`Module::ImageNet`].
+fn imagenet(x: &Tensor) -> Tensor {
+    let channels = |values: [f32; 3]| {
+        let values = Tensor::from_slice(&values).to_device(x.device());
+        values.view([1, 3, 1, 1])
+    };
+    let pixels = x * f64::from(PIXEL_DEVIATION) + f64::from(PIXEL_MEAN);
+    (pixels - channels(IMAGENET_MEAN)) / channels(IMAGENET_DEVIATION)
+}

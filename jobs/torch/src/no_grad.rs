@@ -1,0 +1,14 @@
+//! Runs map kernels with autograd disabled.
+
+use evoring_runtime::KernelError;
+use evoring_runtime::kernel::{MapKernel, Output, Work};
+
+/// A map kernel whose items run under [`tch::no_grad`], with libtorch initialized.
+pub(crate) struct NoGrad<K>(pub K);
+
+impl<K: MapKernel> MapKernel for NoGrad<K> {
+    fn item(&mut self, work: &Work<'_>, item: &[u8]) -> Result<Output, KernelError> {
+        crate::initialise();
+        tch::no_grad(|| self.0.item(work, item))
+    }
+}

@@ -1,0 +1,427 @@
+//! Items of maps as an executor runs them.
+
+use super::masked;
+use crate::KERNELS;
+use crate::data;
+use crate::data::tests::{Shapes, write_shapes};
+use crate::nn::weights::{Weights, float_values};
+use evoring_jobs::calls::{
+    Classifier, EVALUATE_CLASSIFY, EvaluateCall, EvaluateItem, EvaluateResult, Recipe, Score,
+    TRAIN_CLASSIFY, TrainCall, decode, encode,
+};
+use evoring_jobs::data::{DataSpec, Part};
+use evoring_jobs::evolution::Chromosome;
+use evoring_jobs::kinds::prune::calls::{
+    EVALUATE, PruneEvaluateCall, RANK, RankCall, RankItem, TUNE, TuneItem, TuneResult,
+};
+use evoring_jobs::network::{Layer, NetworkSpec};
+use evoring_jobs::random::{Purpose, Stream};
+use evoring_protocol::Digest;
+use evoring_protocol::work::{KernelName, WorkError};
+use evoring_runtime::kernel::{MapKernels, Work};
+use std::path::PathBuf;
+use tch::Tensor;
+use tempfile::TempDir;
+
+struct Fixture {
+    folder: TempDir,
+    network: NetworkSpec,
+    data: DataSpec,
+    weights: Weights,
+    input: PathBuf,
+}
+
+fn fixture() -> Fixture {
+    crate::initialise();
+    let folder = tempfile::tempdir().unwrap();
+    let layers = vec![
+        Layer::Conv {
+            filters: 9,
+            kernel: 3,
+            padding: 1,
+        },
+        Layer::BatchNorm,
+        Layer::Relu,
+        Layer::MaxPool { size: 2 },
+        Layer::Conv {
+            filters: 120,
+            kernel: 3,
+            padding: 0,
+        },
+        Layer::Relu,
+        Layer::Flatten,
+        Layer::Dense { units: 14 },
+        Layer::Relu,
+        Layer::Dense { units: 3 },
+    ];
+    let network = NetworkSpec {
+        name: "small".to_owned(),
+        input: [1, 10, 10],
+        layers,
+    };
+    let data = DataSpec {
+        source: write_shapes(
+            folder.path(),
+            Shapes {
+                train: 120,
+                test: 70,
+                side: 10,
+            },
+        ),
+        shape: [1, 10, 10],
+        classes: 3,
+        split_seed: 2,
+        fitness_images: 50,
+        selection_images: 30,
+        train_images: None,
+        digest: None,
+    };
+    let weights = Weights::initial(&network, 4);
+    let input = folder.path().join("full.safetensors");
+    std::fs::write(&input, weights.to_bytes().unwrap()).unwrap();
+    Fixture {
+        folder,
+        network,
+        data,
+        weights,
+        input,
+    }
+}
+
+impl Fixture {
+    fn chromosome(&self, number: u64) -> Chromosome {
+        let mut stream = Stream::new(number, Purpose::Breeding, 0, 0);
+        let mut chromosome = Chromosome::zeros(self.network.genes());
+        (0..self.network.genes()).for_each(|gene| chromosome.set(gene, stream.uniform() < 0.6));
+        self.network
+            .prunable()
+            .iter()
+            .for_each(|layer| chromosome.set(layer.first_gene, true));
+        chromosome
+    }
+
+    fn evaluate_call(&self, part: Part) -> Vec<u8> {
+        encode(&PruneEvaluateCall {
+            network: self.network.clone(),
+            data: self.data.clone(),
+            part,
+        })
+    }
+}
+
+/// Outcomes of some items, by the kernels of one executor.
+fn run(
+    kernels: &mut MapKernels,
+    kernel: KernelName,
+    payload: &[u8],
+    inputs: &[PathBuf],
+    items: &[Vec<u8>],
+) -> Vec<Result<Vec<u8>, WorkError>> {
+    let digests: Vec<Digest> = inputs
+        .iter()
+        .map(|input| Digest::of(input.as_os_str().as_encoded_bytes()))
+        .collect();
+    let work = Work {
+        kernel: &kernel,
+        payload,
+        inputs,
+        digests: &digests,
+        scratch: "unused".as_ref(),
+    };
+    let outcome = |item: &Vec<u8>| match kernels.item(&work, item) {
+        Ok(output) => Ok(output.value),
+        Err(error) => Err(WorkError::from(&error)),
+    };
+    items.iter().map(outcome).collect()
+}
+
+fn map_kernels() -> MapKernels {
+    MapKernels::new(&[KERNELS])
+}
+
+/// Claim: scores are those of the masked full net, whatever was evaluated before and on which part.
+/// Method: the same chromosomes forwards and backwards, both parts in turn, against libtorch.
+#[test]
+fn scores_are_those_of_the_masked_net() {
+    let fixture = fixture();
+    let items: Vec<Vec<u8>> = (0..6)
+        .map(|number| encode(&fixture.chromosome(number)))
+        .collect();
+    let backwards: Vec<Vec<u8>> = items.iter().rev().cloned().collect();
+    let inputs = std::slice::from_ref(&fixture.input);
+    let mut kernels = map_kernels();
+    for part in [Part::Fitness, Part::Selection, Part::Fitness] {
+        let payload = fixture.evaluate_call(part);
+        let results = run(&mut kernels, EVALUATE, &payload, inputs, &items);
+        let mut other = run(&mut kernels, EVALUATE, &payload, inputs, &backwards);
+        other.reverse();
+        assert_eq!(results, other);
+        let prepared = data::prepare(&fixture.data, part).unwrap();
+        let images = Tensor::from_slice(&prepared.images).view([-1, 1, 10, 10]);
+        let labels: Vec<i64> = prepared
+            .labels
+            .iter()
+            .map(|label| i64::from(*label))
+            .collect();
+        for (number, result) in results.into_iter().enumerate() {
+            let chromosome = fixture.chromosome(number as u64);
+            let labels = Tensor::from_slice(&labels);
+            let expected = tch::no_grad(|| {
+                masked::score(
+                    &fixture.network,
+                    &fixture.weights,
+                    &chromosome,
+                    &images,
+                    &labels,
+                    7,
+                )
+            });
+            assert_eq!(decode::<Score>(&result.unwrap()).unwrap(), expected);
+        }
+    }
+}
+
+/// Claim: an evaluator that lives on answers for the files as they are now, where the call names no
+/// content. Method: all labels are wrong after the first call; the scores add up to all images
+/// whose answer is one of both.
+#[test]
+fn a_living_evaluator_sees_corrected_files() {
+    let fixture = fixture();
+    let inputs = std::slice::from_ref(&fixture.input);
+    let items = [encode(&fixture.chromosome(1))];
+    let payload = fixture.evaluate_call(Part::Fitness);
+    let mut kernels = map_kernels();
+    let mut score = || {
+        let results = run(&mut kernels, EVALUATE, &payload, inputs, &items);
+        decode::<Score>(results[0].as_ref().unwrap()).unwrap()
+    };
+    let before = score();
+    let file = fixture.folder.path().join("train-labels-idx1-ubyte");
+    let mut bytes = std::fs::read(&file).unwrap();
+    bytes[8..]
+        .iter_mut()
+        .for_each(|label| *label = (*label + 1) % 3);
+    let new = fixture.folder.path().join("new");
+    std::fs::write(&new, &bytes).unwrap();
+    std::fs::rename(&new, &file).unwrap();
+    let after = score();
+    assert_ne!(before, after);
+    assert!(before.correct + after.correct <= before.total);
+}
+
+/// Claim: a net cut from the full weights and the same net as a file of its own have the same
+/// score on the test part, and a time is measured.
+#[test]
+fn cut_and_small_nets_score_alike() {
+    let fixture = fixture();
+    let chromosome = fixture.chromosome(1);
+    let small = fixture.folder.path().join("small.safetensors");
+    std::fs::write(
+        &small,
+        fixture
+            .weights
+            .cut(&fixture.network, &chromosome)
+            .to_bytes()
+            .unwrap(),
+    )
+    .unwrap();
+    let payload = encode(&EvaluateCall {
+        network: fixture.network.clone(),
+        data: fixture.data.clone(),
+        batch: 32,
+    });
+    let items = [
+        (0, None, false),
+        (0, Some(chromosome.clone()), false),
+        (1, Some(chromosome), true),
+    ];
+    let items = items.map(|(input, chromosome, is_small)| {
+        encode(&EvaluateItem {
+            input,
+            chromosome,
+            is_small,
+        })
+    });
+    let inputs = [fixture.input.clone(), small];
+    let results = run(
+        &mut map_kernels(),
+        EVALUATE_CLASSIFY,
+        &payload,
+        &inputs,
+        &items,
+    );
+    let results: Vec<EvaluateResult> = results
+        .into_iter()
+        .map(|result| decode(&result.unwrap()).unwrap())
+        .collect();
+    assert!(
+        results
+            .iter()
+            .all(|result| result.score.total == 70 && result.nanoseconds_per_image > 0)
+    );
+    assert_eq!(results[1].score, results[2].score);
+}
+
+/// Claim: a pruned net learns in a few steps; without steps it is scored as it was cut; the same item has the same
+/// result again; a learning rate that is too high costs the candidate, not the job.
+#[test]
+fn pruned_nets_learn() {
+    let fixture = fixture();
+    let mut call = TrainCall {
+        network: Classifier::Layers(fixture.network.clone()),
+        chromosome: None,
+        data: fixture.data.clone(),
+        left_out: None,
+        recipe: Recipe {
+            epochs: 1,
+            batch: 20,
+            learning_rate: 0.05,
+            warmup_steps: 100,
+            momentum: 0.9,
+            weight_decay: 0.0,
+            flip: false,
+            shift_pixels: 0,
+        },
+        seed: 1,
+        shards: 1,
+        checkpoint_steps: 100,
+        is_scored: false,
+    };
+    let items = [0, 60, 60].map(|steps| {
+        encode(&TuneItem {
+            chromosome: fixture.chromosome(1),
+            steps,
+            seed: 5,
+            parts: vec![Part::Fitness, Part::Test],
+            is_kept: false,
+        })
+    });
+    let inputs = std::slice::from_ref(&fixture.input);
+    let tune = |call: &TrainCall| {
+        let results = run(&mut map_kernels(), TUNE, &encode(call), inputs, &items);
+        let results = results
+            .into_iter()
+            .map(|result| decode(&result.unwrap()).unwrap());
+        results.collect::<Vec<TuneResult>>()
+    };
+    let found = tune(&call);
+    let [cut, tuned] = [0, 1].map(|item: usize| found[item].scores[1]);
+    assert_eq!(tuned.score.total, 70);
+    assert!(
+        tuned.score.correct > cut.score.correct + 10 && tuned.loss < cut.loss,
+        "{found:?}"
+    );
+    assert_eq!(found[1], found[2]);
+    call.recipe.learning_rate = 1e9;
+    let diverged = tune(&call);
+    assert_eq!(diverged[0], found[0]);
+    assert!(diverged[1].scores[0].loss.is_infinite(), "{diverged:?}");
+}
+
+/// Claim: ranks of a layer's filters come in pieces that fit together, 0 = largest L1 norm.
+#[test]
+fn ranks_come_in_pieces() {
+    let fixture = fixture();
+    let payload = encode(&RankCall {
+        network: fixture.network.clone(),
+    });
+    let items = [(1, 0, 100), (1, 100, 20), (0, 0, 9)].map(|(layer, first, count)| {
+        encode(&RankItem {
+            layer,
+            first,
+            count,
+        })
+    });
+    let inputs = std::slice::from_ref(&fixture.input);
+    let results = run(&mut map_kernels(), RANK, &payload, inputs, &items);
+    let ranks: Vec<Vec<u16>> = results
+        .into_iter()
+        .map(|result| decode(&result.unwrap()).unwrap())
+        .collect();
+    let second = [&ranks[0][..], &ranks[1][..]].concat();
+    let norms: Vec<f64> = float_values(fixture.weights.tensor(4, "weight"))
+        .chunks(81)
+        .map(|filter| filter.iter().map(|value| f64::from(value.abs())).sum())
+        .collect();
+    for (filter, rank) in second.iter().enumerate() {
+        assert_eq!(
+            usize::from(*rank),
+            norms.iter().filter(|norm| **norm > norms[filter]).count()
+        );
+    }
+    assert_eq!(ranks[2].len(), 9);
+}
+
+/// Claim: an item that cannot run says why and does not stop the others.
+#[test]
+fn items_that_cannot_run_are_refused_one_by_one() {
+    let fixture = fixture();
+    let inputs = std::slice::from_ref(&fixture.input);
+    let mut empty = fixture.chromosome(1);
+    (0..9).for_each(|gene| empty.set(gene, false));
+    let items = [
+        encode(&Chromosome::ones(4)),
+        encode(&empty),
+        b"junk".to_vec(),
+        encode(&fixture.chromosome(1)),
+    ];
+    let payload = fixture.evaluate_call(Part::Fitness);
+    let mut kernels = map_kernels();
+    let results = run(&mut kernels, EVALUATE, &payload, inputs, &items);
+    for result in &results[..3] {
+        assert!(!result.as_ref().unwrap_err().cause.can_retry());
+    }
+    assert!(
+        results[0]
+            .as_ref()
+            .unwrap_err()
+            .message
+            .contains("expected 143 genes"),
+        "{results:?}"
+    );
+    assert!(results[3].is_ok());
+
+    // Data that are not those that the job began with may be right on another worker.
+    let mut elsewhere = fixture.data.clone();
+    elsewhere.digest = Some(Digest::of(b"other images"));
+    let elsewhere = encode(&PruneEvaluateCall {
+        network: fixture.network.clone(),
+        data: elsewhere,
+        part: Part::Fitness,
+    });
+    let result = run(&mut kernels, EVALUATE, &elsewhere, inputs, &items[3..]);
+    let error = result[0].as_ref().unwrap_err();
+    assert!(error.cause.can_retry() && error.message.contains("that the job began with"));
+
+    let mut other = PruneEvaluateCall {
+        network: fixture.network.clone(),
+        data: fixture.data.clone(),
+        part: Part::Fitness,
+    };
+    other.data.classes = 4;
+    let message = |kernel, payload: &[u8], inputs: &[PathBuf]| {
+        run(&mut map_kernels(), kernel, payload, inputs, &items[3..])[0]
+            .clone()
+            .unwrap_err()
+            .message
+    };
+    assert!(
+        message(EVALUATE, &encode(&other), inputs)
+            .contains("the data are [1, 10, 10] with 4 classes")
+    );
+    assert!(message(EVALUATE, &payload, &[]).contains("no input 0, there are 0"));
+    assert!(
+        message(TRAIN_CLASSIFY, &payload, inputs)
+            .contains("has no kernel train.classify/2 of a map")
+    );
+    // Weights of another network.
+    let wrong = fixture.folder.path().join("wrong.safetensors");
+    std::fs::write(
+        &wrong,
+        Weights::initial(&NetworkSpec::lenet(10), 1)
+            .to_bytes()
+            .unwrap(),
+    )
+    .unwrap();
+    assert!(message(EVALUATE, &payload, &[wrong]).contains("wrong.safetensors"));
+}

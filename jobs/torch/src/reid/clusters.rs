@@ -1,0 +1,274 @@
+//! Clusters of features: k-reciprocal Jaccard distance (Zhong et al., *Re-ranking Person Re-identification
+//! with k-reciprocal Encoding*, 2017, §3) and DBSCAN (Ester et al. 1996), exact, without a table of all
+//! pairs: two rows whose sets have nothing in common have distance 1, and are never looked at.
+
+use super::neighbours::Neighbours;
+use evoring_jobs::kinds::reid::Clusters;
+use evoring_runtime::KernelError;
+use evoring_runtime::process_group::{ProcessGroup, by_shard};
+use std::ops::Range;
+use tch::Tensor;
+
+/// Squared distances are divided by this before they become weights. Zhong et al. divide by the largest of
+/// each column, which is about as large; without it people fall apart by camera more often.
+pub const SPREAD: f32 = 3.0;
+
+/// Rows with few values other than 0.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct Sparse {
+    /// Where each row ends.
+    ends: Vec<usize>,
+    /// Columns, ascending within a row, and values.
+    entries: Vec<(u32, f32)>,
+}
+
+impl Sparse {
+    fn push(&mut self, row: impl IntoIterator<Item = (u32, f32)>) {
+        self.entries.extend(row);
+        self.ends.push(self.entries.len());
+    }
+
+    fn row(&self, row: usize) -> &[(u32, f32)] {
+        let start = if row == 0 { 0 } else { self.ends[row - 1] };
+        &self.entries[start..self.ends[row]]
+    }
+
+    /// Lets each shard make its rows.
+    fn by_shard(
+        rows: usize,
+        gang: &mut dyn ProcessGroup,
+        mut make: impl FnMut(Range<usize>, &mut Self),
+    ) -> Result<Self, KernelError> {
+        // On the way a row is its length, its columns, its values.
+        let flat = by_shard(rows, gang, |own| {
+            let (mut part, length) = (Self::default(), own.len());
+            make(own, &mut part);
+            let mut flat = Vec::with_capacity(length + 2 * part.entries.len());
+            for row in 0..length {
+                let row = part.row(row);
+                flat.push(f32::from_bits(row.len() as u32));
+                flat.extend(row.iter().map(|(column, _)| f32::from_bits(*column)));
+                flat.extend(row.iter().map(|(_, value)| *value));
+            }
+            Ok(flat)
+        })?;
+        let (mut all, mut rest) = (Self::default(), flat.as_slice());
+        while let Some((length, behind)) = rest.split_first() {
+            let (columns, behind) = behind.split_at(length.to_bits() as usize);
+            let (values, behind) = behind.split_at(columns.len());
+            let columns = columns.iter().map(|column| column.to_bits());
+            all.push(columns.zip(values.iter().copied()));
+            rest = behind;
+        }
+        Ok(all)
+    }
+
+    /// Columns as rows.
+    fn transposed(&self) -> Self {
+        let rows = self.ends.len();
+        let mut ends = vec![0; rows];
+        for (column, _) in &self.entries {
+            ends[*column as usize] += 1;
+        }
+        let mut start = 0;
+        for end in &mut ends {
+            start += std::mem::replace(end, start);
+        }
+        let mut entries = vec![(0, 0.0); self.entries.len()];
+        for row in 0..rows {
+            for (column, value) in self.row(row) {
+                let place = &mut ends[*column as usize];
+                entries[*place] = (row as u32, *value);
+                *place += 1;
+            }
+        }
+        Self { ends, entries }
+    }
+}
+
+/// Sums over a few of many columns.
+struct Sums {
+    values: Vec<f32>,
+    touched: Vec<u32>,
+}
+
+impl Sums {
+    fn new(columns: usize) -> Self {
+        Self {
+            values: vec![0.0; columns],
+            touched: Vec::new(),
+        }
+    }
+
+    /// Adds a positive value.
+    fn add(&mut self, column: u32, value: f32) {
+        let sum = &mut self.values[column as usize];
+        if *sum == 0.0 {
+            self.touched.push(column);
+        }
+        *sum += value;
+    }
+
+    /// Takes all sums out, by column.
+    fn take(&mut self) -> impl Iterator<Item = (u32, f32)> {
+        self.touched.sort_unstable();
+        let values = &mut self.values;
+        self.touched
+            .drain(..)
+            .map(|column| (column, std::mem::take(&mut values[column as usize])))
+    }
+}
+
+/// The sets that the Jaccard distance compares: of each row its neighbours with weights that sum to 1.
+pub struct Sets {
+    rows: Sparse,
+    /// Which rows have a neighbour.
+    transposed: Sparse,
+}
+
+impl Sets {
+    /// Of each row of `features` (`[rows, features]`, length 1 each).
+    ///
+    /// # Errors
+    /// If a member of the gang is gone.
+    pub fn new(
+        features: &Tensor,
+        neighbours: u32,
+        averaged: u32,
+        gang: &mut dyn ProcessGroup,
+    ) -> Result<Self, KernelError> {
+        let (wide, averaged) = (neighbours as usize + 1, averaged.max(1) as usize);
+        let found = Neighbours::find(features, wide.max(averaged), gang)?;
+        let half = (f64::from(neighbours) / 2.0).round_ties_even() as usize + 1;
+        let narrow: Vec<Vec<u32>> = (0..found.rows())
+            .map(|row| found.mutual(row, half).collect())
+            .collect();
+        let weighted = Sparse::by_shard(found.rows(), gang, |own, rows| {
+            for row in own {
+                rows.push(weights(features, row, &members(&found, &narrow, row, wide)));
+            }
+        })?;
+        let rows = Sparse::by_shard(found.rows(), gang, |own, rows| {
+            let mut sums = Sums::new(found.rows());
+            for row in own {
+                let near = found.of(row, averaged);
+                let each = 1.0 / near.len() as f32;
+                for other in near {
+                    let weights = weighted.row(*other as usize);
+                    weights
+                        .iter()
+                        .for_each(|(column, weight)| sums.add(*column, each * weight));
+                }
+                rows.push(sums.take());
+            }
+        })?;
+        Ok(Self {
+            transposed: rows.transposed(),
+            rows,
+        })
+    }
+
+    /// Jaccard distances of the rows `own` from all rows with which they have something in common; from all
+    /// others it is 1.
+    pub fn distances(
+        &self,
+        own: Range<usize>,
+        mut see: impl FnMut(usize, &mut dyn Iterator<Item = (u32, f32)>),
+    ) {
+        let mut sums = Sums::new(self.rows.ends.len());
+        for row in own {
+            for (column, weight) in self.rows.row(row) {
+                for (other, its) in self.transposed.row(*column as usize) {
+                    sums.add(*other, weight.min(*its));
+                }
+            }
+            // With weights that sum to 1, the union is 2 − the intersection.
+            let distance = |common: f32| (1.0 - common / (2.0 - common)).max(0.0);
+            see(
+                row,
+                &mut sums.take().map(|(other, common)| (other, distance(common))),
+            );
+        }
+    }
+}
+
+/// Mutual neighbours of a row, and those of a mutual neighbour that are mostly among them.
+fn members(found: &Neighbours, narrow: &[Vec<u32>], row: usize, wide: usize) -> Vec<u32> {
+    let own: Vec<u32> = found.mutual(row, wide).collect();
+    let mut members = own.clone();
+    for other in &own {
+        let theirs = &narrow[*other as usize];
+        let common = theirs.iter().filter(|member| own.contains(member)).count();
+        if 3 * common > 2 * theirs.len() {
+            members.extend(theirs);
+        }
+    }
+    members.sort_unstable();
+    members.dedup();
+    members
+}
+
+/// exp(−d² / [`SPREAD`]) of each member, divided by their sum.
+fn weights(features: &Tensor, row: usize, members: &[u32]) -> Vec<(u32, f32)> {
+    let indices: Vec<i64> = members.iter().map(|member| i64::from(*member)).collect();
+    let others = features.index_select(0, &Tensor::from_slice(&indices));
+    let products = others.mv(&features.get(row as i64));
+    let weight = |product: f32| libm::expf(-(2.0 - 2.0 * product).max(0.0) / SPREAD);
+    let weights: Vec<f32> = crate::nn::weights::float_values(&products)
+        .into_iter()
+        .map(weight)
+        .collect();
+    let sum: f32 = weights.iter().sum();
+    let weights = weights.into_iter().map(|weight| weight / sum);
+    members.iter().copied().zip(weights).collect()
+}
+
+/// Number of the cluster of each row, from 0 in the order of their first cores; `None` for outliers.
+///
+/// # Errors
+/// If a member of the gang is gone.
+pub fn cluster(
+    features: &Tensor,
+    settings: &Clusters,
+    gang: &mut dyn ProcessGroup,
+) -> Result<Vec<Option<usize>>, KernelError> {
+    let sets = Sets::new(features, settings.neighbours, settings.averaged, gang)?;
+    let near = Sparse::by_shard(features.size()[0] as usize, gang, |own, rows| {
+        sets.distances(own, |_, all| {
+            let is_near = |(_, distance): &(u32, f32)| f64::from(*distance) <= settings.distance;
+            rows.push(all.filter(is_near));
+        });
+    })?;
+    Ok(dbscan(&near, settings.min_pictures as usize))
+}
+
+/// DBSCAN over lists of near rows, itself included. A row that is near to cores of several clusters belongs
+/// to the first of them.
+fn dbscan(near: &Sparse, min_rows: usize) -> Vec<Option<usize>> {
+    let rows = near.ends.len();
+    let is_core: Vec<bool> = (0..rows)
+        .map(|row| near.row(row).len() >= min_rows)
+        .collect();
+    let mut labels = vec![None; rows];
+    let (mut clusters, mut open) = (0, Vec::new());
+    for first in 0..rows {
+        if !is_core[first] || labels[first].is_some() {
+            continue;
+        }
+        labels[first] = Some(clusters);
+        open.push(first);
+        while let Some(core) = open.pop() {
+            for (other, _) in near.row(core) {
+                let other = *other as usize;
+                if labels[other].is_none() {
+                    labels[other] = Some(clusters);
+                    if is_core[other] {
+                        open.push(other);
+                    }
+                }
+            }
+        }
+        clusters += 1;
+    }
+    labels
+}

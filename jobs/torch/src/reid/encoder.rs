@@ -1,0 +1,158 @@
+//! The encoder at work: features of many pictures, by shard.
+
+use super::pictures::Pictures;
+use super::views::plain;
+use crate::error::torch_error;
+use crate::nn::weights::float_values;
+use crate::nn::{Module, backbone};
+use crate::training::{Model, images_at_once};
+use evoring_jobs::kinds::reid::Encoder;
+use evoring_jobs::random::{Purpose, Stream};
+use evoring_runtime::KernelError;
+use evoring_runtime::process_group::{ProcessGroup, by_shard};
+use std::ops::Range;
+use tch::{Kind, Tensor};
+
+/// Pictures over which batch norm takes its statistics anew.
+const NORM_PICTURES: usize = 160;
+
+/// The modules of an encoder: from pictures to features. The last stage of a ResNet keeps its size (Luo et
+/// al., *Bag of Tricks*, 2019, §3.5).
+pub fn modules(encoder: &Encoder) -> Vec<Module> {
+    backbone(encoder.backbone, 1)
+}
+
+/// Rows of length 1, as pictures are compared: by the angle between their features. They are not
+/// normalised one by one before that, as the usual "neck" does (Luo et al., *Bag of Tricks*, 2019, §3.6):
+/// it gives back their weight to features that the triplet loss has made small, such as a camera's
+/// colours (docs/methods/reid.md has the numbers).
+pub fn unit(rows: &Tensor) -> Tensor {
+    let length = rows
+        .square()
+        .sum_dim_intlist(&[1i64][..], true, Kind::Float)
+        .sqrt();
+    rows / length.clamp_min(1e-12)
+}
+
+/// Features of pictures, as the backbone gives them.
+pub struct Features {
+    /// `[pictures, features]`, of those that could be read.
+    pub rows: Tensor,
+    /// Their indices, ascending.
+    pub pictures: Vec<usize>,
+}
+
+/// Features of all pictures; each shard computes those of its part. Pictures that cannot be read are an
+/// error, or left out.
+///
+/// # Errors
+/// If a picture cannot be read, the features are no numbers, or a member of the gang is gone.
+pub fn features(
+    model: &Model,
+    pictures: &Pictures,
+    skip_broken: bool,
+    gang: &mut dyn ProcessGroup,
+) -> Result<Features, KernelError> {
+    let [_, height, width] = pictures.shape();
+    let at_once = images_at_once([height, width]);
+    let compute = |own: Range<usize>| {
+        let mut found = Vec::new();
+        for start in own.clone().step_by(at_once) {
+            let (mut values, mut broken) = (Vec::new(), Vec::new());
+            for (row, index) in (start..own.end.min(start + at_once)).enumerate() {
+                match plain(pictures, index) {
+                    Ok(picture) => values.extend(picture),
+                    Err(error) if !skip_broken => return Err(error),
+                    Err(_) => {
+                        broken.push(row);
+                        values.resize(values.len() + picture_values(pictures), 0.0);
+                    }
+                }
+            }
+            let rows = model.evaluate(&images(&values, pictures))?;
+            for row in broken {
+                let _ = rows.get(row as i64).fill_(f64::NAN);
+            }
+            found.extend(float_values(&rows));
+        }
+        Ok(found)
+    };
+    let count = pictures.count();
+    let rows = by_shard(count, gang, compute)?;
+    let rows = Tensor::from_slice(&rows).view([count as i64, -1]);
+    let is_read = rows.select(1, 0).isnan().logical_not();
+    let read: Vec<i64> = Vec::try_from(is_read.nonzero().flatten(0, -1)).map_err(torch_error)?;
+    if read.len() == count {
+        let pictures = (0..count).collect();
+        return Ok(Features { rows, pictures });
+    }
+    if read.is_empty() || !skip_broken {
+        let first = pictures.file(0).display();
+        let message = format!(
+            "none of {count} pictures has features ({first} is the first): either none can be read, or the encoder's weights are no numbers, where a lower train.learning_rate may help"
+        );
+        return Err(KernelError::Unfit(message));
+    }
+    Ok(Features {
+        rows: rows.index_select(0, &Tensor::from_slice(&read)),
+        pictures: read.into_iter().map(|index| index as usize).collect(),
+    })
+}
+
+/// Gives batch norm the statistics of these pictures, which are others than the encoder was trained on: a
+/// camera's colours are in them.
+///
+/// # Errors
+/// As for [`features`].
+pub fn recalibrate(
+    model: &mut Model,
+    pictures: &Pictures,
+    skip_broken: bool,
+    gang: &mut dyn ProcessGroup,
+) -> Result<(), KernelError> {
+    // Neighbours in the list often show one person.
+    let mut order: Vec<usize> = (0..pictures.count()).collect();
+    Stream::new(0, Purpose::Order, 0, 0).shuffle(&mut order);
+    let length = model.statistics().len();
+    let sums = by_shard(order.len(), gang, |own| {
+        let mut sums = vec![0f32; length + 1];
+        for batch in order[own].chunks(NORM_PICTURES) {
+            let mut values = Vec::new();
+            for index in batch {
+                match plain(pictures, *index) {
+                    Err(error) if !skip_broken => return Err(error),
+                    picture => values.extend(picture.unwrap_or_default()),
+                }
+            }
+            // The variance of one picture may be none.
+            if values.len() < 2 * picture_values(pictures) {
+                continue;
+            }
+            let forward = tch::no_grad(|| model.forward(&images(&values, pictures), Vec::new()))?;
+            let statistics = forward.statistics.iter().flat_map(float_values);
+            // The last batch of a round may be small.
+            let count = (values.len() / picture_values(pictures)) as f32;
+            for (sum, value) in sums.iter_mut().zip(statistics.chain([1.0])) {
+                *sum += count * value;
+            }
+        }
+        Ok(sums)
+    })?;
+    let batches: f32 = sums.chunks_exact(length + 1).map(|part| part[length]).sum();
+    if batches > 0.0 {
+        let sum = |place: usize| sums.iter().skip(place).step_by(length + 1).sum::<f32>();
+        let means: Vec<f32> = (0..length).map(|place| sum(place) / batches).collect();
+        model.set_statistics(&means);
+    }
+    Ok(())
+}
+
+fn picture_values(pictures: &Pictures) -> usize {
+    pictures.shape().iter().map(|side| *side as usize).product()
+}
+
+/// Values of pictures as a network takes them.
+pub fn images(values: &[f32], pictures: &Pictures) -> Tensor {
+    let [channels, height, width] = pictures.shape().map(i64::from);
+    Tensor::from_slice(values).view([-1, channels, height, width])
+}

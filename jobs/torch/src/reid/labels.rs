@@ -1,0 +1,136 @@
+//! Labels of an epoch: given ones or clusters, and how well they agree with who is on the pictures.
+
+use super::pictures::Pictures;
+use evoring_jobs::kinds::reid::Labels;
+use evoring_jobs::random::{Purpose, Stream};
+use evoring_runtime::KernelError;
+use std::collections::BTreeMap;
+
+/// Pictures of each label.
+pub type Members = Vec<Vec<usize>>;
+
+/// Labels by the people on these pictures, numbered in their order.
+///
+/// # Errors
+/// If the names of the pictures do not say who is on them.
+pub fn given(pictures: &Pictures, rows: &[usize]) -> Result<Vec<Option<usize>>, KernelError> {
+    let Some(people) = pictures.people() else {
+        let message = format!(
+            "{}: method \"labels\" needs names like 0002_c1s1_000451_03.jpg, which say who is on a picture; \"clusters\" does without",
+            pictures.file(0).display()
+        );
+        return Err(KernelError::Unfit(message));
+    };
+    let mut numbers: BTreeMap<i32, usize> = rows.iter().map(|row| (people[*row].id, 0)).collect();
+    for (number, label) in numbers.values_mut().enumerate() {
+        *label = number;
+    }
+    Ok(rows
+        .iter()
+        .map(|row| numbers.get(&people[*row].id).copied())
+        .collect())
+}
+
+/// Replaces a share of the labels by wrong ones.
+pub fn flipped(
+    mut labels: Vec<Option<usize>>,
+    share: f64,
+    seed: u64,
+    epoch: u64,
+) -> Vec<Option<usize>> {
+    let count = labels.iter().flatten().max().map_or(0, |last| last + 1);
+    if share <= 0.0 || count < 2 {
+        return labels;
+    }
+    let mut stream = Stream::new(seed, Purpose::Flip, epoch, 0);
+    let mut known: Vec<usize> = (0..labels.len())
+        .filter(|row| labels[*row].is_some())
+        .collect();
+    stream.shuffle(&mut known);
+    known.truncate((share * known.len() as f64).round() as usize);
+    for row in known {
+        let other = 1 + stream.below(count as u64 - 1) as usize;
+        labels[row] = labels[row].map(|label| (label + other) % count);
+    }
+    labels
+}
+
+/// Rows of each label; labels without any are passed over.
+pub fn members(labels: &[Option<usize>]) -> Members {
+    let mut members = BTreeMap::<usize, Vec<usize>>::new();
+    for (row, label) in labels.iter().enumerate() {
+        if let Some(label) = label {
+            members.entry(*label).or_default().push(row);
+        }
+    }
+    members.into_values().collect()
+}
+
+/// Why nothing can be learned from these labels, of which there are less than two.
+pub fn useless(labels: &[Option<usize>], source: &Labels) -> KernelError {
+    let (pictures, labelled) = (labels.len(), labels.iter().flatten().count());
+    KernelError::Unfit(match source {
+        Labels::Given => {
+            format!("expected pictures of two people at least, all {pictures} show the same one")
+        }
+        Labels::Clusters(settings) if 2 * labelled < pictures => format!(
+            "only {labelled} of {pictures} pictures are in a cluster: raise clusters.distance (now {}), or lower clusters.min_pictures (now {})",
+            settings.distance, settings.min_pictures
+        ),
+        Labels::Clusters(settings) => format!(
+            "{labelled} of {pictures} pictures are in one cluster: lower clusters.distance (now {}) or clusters.neighbours (now {})",
+            settings.distance, settings.neighbours
+        ),
+    })
+}
+
+/// Adjusted Rand index (Hubert and Arabie 1985): 1 where labels and people cut the pictures alike, about 0
+/// where they have nothing to do with each other. A picture without a label counts as one of its own.
+pub fn agreement(labels: &[Option<usize>], people: &[i32]) -> f64 {
+    let pairs = |count: &u64| (count * count.saturating_sub(1) / 2) as f64;
+    let (mut both, mut ours, mut theirs) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+    for (row, (label, person)) in labels.iter().zip(people).enumerate() {
+        let label = label.map_or((row, true), |label| (label, false));
+        *both.entry((label, *person)).or_insert(0u64) += 1;
+        *ours.entry(label).or_insert(0u64) += 1;
+        *theirs.entry(*person).or_insert(0u64) += 1;
+    }
+    let both: f64 = both.values().map(pairs).sum();
+    let ours: f64 = ours.values().map(pairs).sum();
+    let theirs: f64 = theirs.values().map(pairs).sum();
+    let chance = ours * theirs / pairs(&(labels.len() as u64)).max(1.0);
+    let most = (ours + theirs) / 2.0 - chance;
+    if most == 0.0 {
+        1.0
+    } else {
+        (both - chance) / most
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Claim: the index is 1 for equal cuts whatever their names, and scikit-learn's number for others.
+    #[test]
+    fn agreement_is_the_adjusted_rand_index() {
+        let labels = |labels: &[usize]| labels.iter().map(|label| Some(*label)).collect::<Vec<_>>();
+        assert_eq!(agreement(&labels(&[1, 1, 0, 0]), &[7, 7, 9, 9]), 1.0);
+        // sklearn.metrics.adjusted_rand_score([0, 0, 1, 2], [0, 0, 1, 1])
+        let got = agreement(&labels(&[0, 0, 1, 2]), &[0, 0, 1, 1]);
+        assert!((got - 0.571_428_571_428_571_4).abs() < 1e-12, "{got}");
+    }
+
+    /// Claim: as many labels are flipped as asked, each to another one, and the same ones for one seed.
+    #[test]
+    fn a_share_is_flipped() {
+        let labels: Vec<Option<usize>> = (0..100)
+            .map(|row| (row % 10 > 0).then_some(row % 3))
+            .collect();
+        let changed = flipped(labels.clone(), 0.2, 1, 0);
+        let differing = labels.iter().zip(&changed).filter(|(a, b)| a != b).count();
+        assert_eq!(differing, 18);
+        assert_eq!(changed, flipped(labels.clone(), 0.2, 1, 0));
+        assert!(changed != flipped(labels, 0.2, 1, 1));
+    }
+}

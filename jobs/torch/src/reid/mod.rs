@@ -1,0 +1,41 @@
+//! Kernels of re-identification: finding pictures of one person by several cameras.
+
+mod classifier;
+mod clusters;
+mod drawn;
+mod encoder;
+mod labels;
+mod look;
+mod neighbours;
+mod objective;
+mod pictures;
+mod ranking;
+mod search;
+mod sheet;
+#[cfg(test)]
+mod tests;
+mod train;
+mod views;
+
+pub use clusters::cluster;
+pub use labels::agreement;
+pub use pictures::Person;
+pub use ranking::{Ranking, score};
+
+use evoring_jobs::kinds::reid;
+use evoring_runtime::device::GpuUse;
+use evoring_runtime::kernel::{Kernel, Run};
+
+/// Trains an encoder.
+pub const TRAIN: Kernel = Kernel {
+    name: reid::TRAIN,
+    run: Run::Gang(&train::Train),
+    gpu: GpuUse::ByLibtorch,
+};
+
+/// Finds people with a trained encoder.
+pub const SEARCH: Kernel = Kernel {
+    name: reid::SEARCH,
+    run: Run::Gang(&search::Search),
+    gpu: GpuUse::Never,
+};

@@ -1,0 +1,220 @@
+//! The nearest rows of each row, exact, in blocks: the only step whose time grows with the square of the
+//! pictures times the features.
+
+use evoring_runtime::KernelError;
+use evoring_runtime::process_group::ProcessGroup;
+use tch::Tensor;
+
+/// Rows of a block of products: smaller ones multiply at half the speed.
+const BLOCK: usize = 1_024;
+/// Pairs of blocks that each shard looks at between two exchanges.
+const ROUND: usize = if cfg!(test) { 3 } else { 256 };
+/// Values that are compared at once with the farthest neighbour so far.
+const LANES: usize = 16;
+
+/// The nearest rows of each row, itself among them, nearest first; of equally near ones the earlier first.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Neighbours {
+    /// How many of each.
+    each: usize,
+    /// `[row][neighbour]`.
+    all: Vec<u32>,
+}
+
+impl Neighbours {
+    /// Of each row of `features` (`[rows, features]`, length 1 each), at most `count`. The product of two
+    /// rows is computed once, for both; each shard takes a part of all pairs.
+    ///
+    /// # Errors
+    /// If a member of the gang is gone.
+    pub fn find(
+        features: &Tensor,
+        count: usize,
+        gang: &mut dyn ProcessGroup,
+    ) -> Result<Self, KernelError> {
+        let rows = features.size()[0] as usize;
+        let each = count.min(rows);
+        let shards = gang.shard_count();
+        let mut pairs = Pairs::new(features, shards);
+        let mut found: Vec<Vec<Nearest>> = gang
+            .shards()
+            .map(|_| vec![Nearest::new(each); rows])
+            .collect();
+        for round in (0..pairs.count()).step_by(ROUND * shards as usize) {
+            for (shard, lists) in gang.shards().zip(&mut found) {
+                let own = (round + shard as usize..pairs.count()).step_by(shards as usize);
+                own.take(ROUND).for_each(|pair| pairs.enter(pair, lists));
+            }
+            // The ranks wait for each other, and not for long.
+            gang.gather(&vec![Vec::new(); found.len()])
+                .map_err(|lost| KernelError::lost(0, lost))?;
+        }
+        // Of each row its number of neighbours so far, their rows, their products.
+        let flat = |list: &Nearest| {
+            let length = f32::from_bits(list.indices.len() as u32);
+            let indices = list.indices.iter().map(|index| f32::from_bits(*index));
+            let products = list.products.iter().copied();
+            [length]
+                .into_iter()
+                .chain(indices)
+                .chain(products)
+                .collect::<Vec<f32>>()
+        };
+        let own: Vec<Vec<f32>> = found
+            .iter()
+            .map(|lists| lists.iter().flat_map(flat).collect())
+            .collect();
+        drop(found);
+        let gathered = gang
+            .gather(&own)
+            .map_err(|lost| KernelError::lost(0, lost))?;
+        let mut lists = vec![Nearest::new(each); rows];
+        for mut rest in gathered.iter().map(Vec::as_slice) {
+            for list in &mut lists {
+                let Some((length, behind)) = rest.split_first() else {
+                    break;
+                };
+                let (indices, behind) = behind.split_at(length.to_bits() as usize);
+                let (products, behind) = behind.split_at(indices.len());
+                for (index, product) in indices.iter().zip(products) {
+                    list.insert(*product, index.to_bits());
+                }
+                rest = behind;
+            }
+        }
+        let all = lists.into_iter().flat_map(|list| list.indices).collect();
+        Ok(Self { each, all })
+    }
+
+    /// Number of rows.
+    pub fn rows(&self) -> usize {
+        self.all.len() / self.each.max(1)
+    }
+
+    /// The first `count` neighbours of a row.
+    pub fn of(&self, row: usize, count: usize) -> &[u32] {
+        &self.all[row * self.each..][..count.min(self.each)]
+    }
+
+    /// Of the first `count` neighbours of a row those that have it among theirs (Zhong et al. 2017, §3.2).
+    pub fn mutual(&self, row: usize, count: usize) -> impl Iterator<Item = u32> {
+        let is_mutual = move |other: &u32| self.of(*other as usize, count).contains(&(row as u32));
+        self.of(row, count).iter().copied().filter(is_mutual)
+    }
+}
+
+/// All pairs of blocks of rows.
+struct Pairs<'a> {
+    features: &'a Tensor,
+    /// Rows of a block.
+    side: usize,
+    all: Vec<(usize, usize)>,
+    /// Where the products of two blocks are read.
+    products: Vec<f32>,
+}
+
+impl<'a> Pairs<'a> {
+    fn new(features: &'a Tensor, shards: u32) -> Self {
+        let rows = features.size()[0] as usize;
+        // Small sets are cut into more blocks, so that every shard has some.
+        let side = (rows / (2 * shards as usize)).clamp(1, BLOCK);
+        let blocks = rows.div_ceil(side);
+        let pairs = (0..blocks).flat_map(|one| (one..blocks).map(move |other| (one, other)));
+        Self {
+            features,
+            side,
+            all: pairs.collect(),
+            products: vec![0f32; side * side],
+        }
+    }
+
+    fn count(&self) -> usize {
+        self.all.len()
+    }
+
+    /// Enters what a pair of blocks says about the neighbours of its rows.
+    fn enter(&mut self, pair: usize, lists: &mut [Nearest]) {
+        let (one, other) = self.all[pair];
+        let rows = self.features.size()[0] as usize;
+        let block = |number: usize| {
+            let start = number * self.side;
+            let length = self.side.min(rows - start) as i64;
+            (start, self.features.narrow(0, start as i64, length))
+        };
+        let ((first, rows), (second, columns)) = (block(one), block(other));
+        let product = rows.matmul(&columns.tr());
+        self.enter_rows(&mut lists[first..], second, &product);
+        if one != other {
+            self.enter_rows(&mut lists[second..], first, &product.tr());
+        }
+    }
+
+    /// Enters products with the rows from `start` on.
+    fn enter_rows(&mut self, lists: &mut [Nearest], start: usize, product: &Tensor) {
+        let [height, width] = [0, 1].map(|side| product.size()[side] as usize);
+        let products = &mut self.products[..height * width];
+        product.contiguous().copy_data(products, height * width);
+        for (list, line) in lists.iter_mut().zip(products.chunks_exact(width)) {
+            list.enter(line, start as u32);
+        }
+    }
+}
+
+/// The rows of the largest products so far.
+#[derive(Debug, Clone)]
+struct Nearest {
+    count: usize,
+    /// Descending; of equal ones the earlier row first.
+    products: Vec<f32>,
+    indices: Vec<u32>,
+}
+
+impl Nearest {
+    fn new(count: usize) -> Self {
+        Self {
+            count,
+            products: Vec::new(),
+            indices: Vec::new(),
+        }
+    }
+
+    /// Enters the products with the rows from `first` on.
+    fn enter(&mut self, line: &[f32], first: u32) {
+        for (place, lanes) in line.chunks(LANES).enumerate() {
+            let least = self.least();
+            if lanes
+                .iter()
+                .fold(false, |any, product| any | (*product >= least))
+            {
+                for (lane, product) in lanes.iter().enumerate() {
+                    // Rows of length 1 are no nearer than equal; rounding says so at times.
+                    self.insert(product.min(1.0), first + (LANES * place + lane) as u32);
+                }
+            }
+        }
+    }
+
+    /// Products below this one change nothing.
+    fn least(&self) -> f32 {
+        match self.products.len() < self.count {
+            true => f32::NEG_INFINITY,
+            false => self.products.last().copied().unwrap_or(f32::INFINITY),
+        }
+    }
+
+    fn insert(&mut self, product: f32, index: u32) {
+        if product < self.least() {
+            return;
+        }
+        let mut place = self.products.partition_point(|other| *other > product);
+        while self.products.get(place) == Some(&product) && self.indices[place] < index {
+            place += 1;
+        }
+        if place < self.count {
+            self.products.insert(place, product);
+            self.indices.insert(place, index);
+            self.products.truncate(self.count);
+            self.indices.truncate(self.count);
+        }
+    }
+}

@@ -1,0 +1,550 @@
+//! Pictures of people: where they lie, who is on them, and their values, decoded when they are needed.
+//!
+//! Names are read as all peers do: `0002_c1s1_000451_03.jpg` is person 2 before camera 1 (Market-1501,
+//! DukeMTMC-reID); in the lists of MSMT17 the third part of a name is the camera. Person −1 is junk and
+//! left out, person 0 is nobody and stays in the gallery as a wrong answer.
+
+use super::drawn::{self, Drawn};
+use crate::data::MAX_PIXEL_BYTES;
+use crate::data::folder::pictures_below;
+use crate::data::picture::{decode, write_values};
+use evoring_jobs::kinds::reid::{Encoder, People};
+use evoring_protocol::Digest;
+use evoring_protocol::limits::JOB_FILE_BYTES;
+use evoring_protocol::named_files::stays_inside;
+use evoring_runtime::KernelError;
+use image::{Rgb, RgbImage};
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+/// Nobody that anyone looks for.
+const NOBODY: i32 = 0;
+/// Bytes of a list of MSMT17, of which the longest has 4 MB.
+const LIST_BYTES: u64 = 64 * JOB_FILE_BYTES as u64;
+
+/// Who is on a picture, and which camera saw it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Person {
+    /// As the data set counts them.
+    pub id: i32,
+    /// Likewise.
+    pub camera: u32,
+}
+
+/// Pictures of one purpose.
+pub struct Pictures {
+    /// `[3, height, width]` that they are resized to.
+    shape: [u32; 3],
+    files: Vec<PathBuf>,
+    people: Option<Vec<Person>>,
+    /// Values of those that were decoded, as long as there is room.
+    decoded: Vec<OnceLock<Arc<[u8]>>>,
+    room: AtomicU64,
+}
+
+/// Values `[channel][row][column]` as a picture of this height and width.
+pub fn picture_of(pixels: &[u8], [height, width]: [u32; 2]) -> RgbImage {
+    let plane = (height * width) as usize;
+    RgbImage::from_fn(width, height, |x, y| {
+        let place = (y * width + x) as usize;
+        Rgb([0, 1, 2].map(|channel| pixels[channel * plane + place]))
+    })
+}
+
+/// What one trains on, and what one looks for where. Without names of people, only the first has any.
+pub struct PeopleSet {
+    /// Pictures to train on.
+    pub train: Arc<Pictures>,
+    /// Pictures of people to find, who are not in `train`.
+    pub query: Pictures,
+    /// Pictures among which they are to be found.
+    pub gallery: Pictures,
+}
+
+type Named = (PathBuf, Option<Person>);
+
+impl Pictures {
+    /// Pictures in files.
+    fn new(encoder: &Encoder, named: Vec<Named>) -> Self {
+        let people: Option<Vec<Person>> = named.iter().map(|(_, person)| *person).collect();
+        let files: Vec<PathBuf> = named.into_iter().map(|(path, _)| path).collect();
+        Self {
+            shape: [3, encoder.height, encoder.width],
+            decoded: files.iter().map(|_| OnceLock::new()).collect(),
+            people: people.filter(|_| !files.is_empty()),
+            files,
+            room: AtomicU64::new(MAX_PIXEL_BYTES / 4),
+        }
+    }
+
+    fn drawn(encoder: &Encoder, drawn: Vec<Drawn>) -> Self {
+        let shape = [3, encoder.height, encoder.width];
+        let [height, width] = drawn::SIZE.map(|side| side as u32);
+        let people = drawn.iter().map(|drawn| drawn.person).collect();
+        let values = |drawn: Drawn| {
+            if shape == [3, height, width] {
+                return drawn.pixels;
+            }
+            let mut values = Vec::new();
+            let picture = picture_of(&drawn.pixels, [height, width]);
+            write_values(&picture.into(), shape, &mut values);
+            values
+        };
+        let decoded = drawn
+            .into_iter()
+            .map(|drawn| OnceLock::from(Arc::from(values(drawn))));
+        let decoded: Vec<_> = decoded.collect();
+        Self {
+            shape,
+            files: vec![PathBuf::from("a drawn picture"); decoded.len()],
+            people: Some(people),
+            decoded,
+            room: AtomicU64::new(0),
+        }
+    }
+
+    /// A single picture.
+    pub fn one(file: &Path, encoder: &Encoder) -> Self {
+        Self::new(encoder, vec![(file.to_owned(), None)])
+    }
+
+    /// Every picture below a folder, whoever is on it.
+    ///
+    /// # Errors
+    /// If there is none.
+    pub fn below(folder: &Path, encoder: &Encoder) -> Result<Self, KernelError> {
+        Ok(Self::new(encoder, named_below(folder)?))
+    }
+
+    /// How many there are.
+    pub fn count(&self) -> usize {
+        self.files.len()
+    }
+
+    /// `[3, height, width]`.
+    pub fn shape(&self) -> [u32; 3] {
+        self.shape
+    }
+
+    /// Who is on them, if their names say so.
+    pub fn people(&self) -> Option<&[Person]> {
+        self.people.as_deref()
+    }
+
+    /// The file of a picture.
+    pub fn file(&self, index: usize) -> &Path {
+        &self.files[index]
+    }
+
+    /// Values from 0 to 255, `[channel][row][column]`.
+    ///
+    /// # Errors
+    /// If the file cannot be read.
+    pub fn pixels(&self, index: usize) -> Result<Arc<[u8]>, KernelError> {
+        if let Some(known) = self.decoded[index].get() {
+            return Ok(known.clone());
+        }
+        let mut pixels = Vec::new();
+        write_values(&decode(&self.files[index])?, self.shape, &mut pixels);
+        let pixels: Arc<[u8]> = pixels.into();
+        let bytes = pixels.len() as u64;
+        let take = |room: u64| room.checked_sub(bytes);
+        let has_room = self
+            .room
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
+        if has_room.is_ok() {
+            // Another thread may have been faster, with the same values.
+            let _ = self.decoded[index].set(pixels.clone());
+        }
+        Ok(pixels)
+    }
+
+    /// What tells this set from another: names, people and cameras, in their order.
+    pub fn digest(&self) -> Digest {
+        let mut text = Vec::new();
+        for (index, file) in self.files.iter().enumerate() {
+            text.extend(file.file_name().unwrap_or_default().as_encoded_bytes());
+            let person = self.people.as_ref().map(|people| people[index]);
+            text.extend(format!("/{person:?}\n").into_bytes());
+        }
+        Digest::of(&text)
+    }
+}
+
+impl PeopleSet {
+    /// What tells this set from another.
+    pub fn digest(&self) -> Digest {
+        let parts = [&*self.train, &self.query, &self.gallery].map(|part| part.digest().0);
+        Digest::of(parts.as_flattened())
+    }
+
+    /// Refuses people of whom no other camera has a picture: nothing could be said about an encoder. Without
+    /// anybody to look for there is nothing to refuse.
+    ///
+    /// # Errors
+    /// With what is missing.
+    pub fn check_answers(&self) -> Result<(), KernelError> {
+        let (query, gallery) = (&self.query, &self.gallery);
+        if query.count() + gallery.count() == 0 {
+            return Ok(());
+        }
+        let place = self.train.files.first().and_then(|file| file.parent());
+        let place = place.unwrap_or(Path::new("")).display();
+        let (Some(wanted), Some(seen)) = (query.people(), gallery.people()) else {
+            return Err(KernelError::Unfit(format!(
+                "beside {place}: expected names like 0002_c1s1_000451_03.jpg (person, camera) for all pictures to look for and to look in"
+            )));
+        };
+        let seen: BTreeSet<&Person> = seen.iter().collect();
+        let has_answer = |wanted: &Person| {
+            let is_answer = |seen: &&&Person| wanted.id == seen.id && wanted.camera != seen.camera;
+            seen.iter().find(is_answer).is_some()
+        };
+        if wanted.iter().any(has_answer) {
+            return Ok(());
+        }
+        Err(KernelError::Unfit(format!(
+            "beside {place}: none of the {} people that are looked for was seen by two cameras, so nobody could be found",
+            wanted.len()
+        )))
+    }
+}
+
+/// Reads the lists of a source; no picture is opened.
+///
+/// # Errors
+/// If there are no pictures where they should be, or nobody could be found among them.
+pub fn read(people: &People, encoder: &Encoder) -> Result<PeopleSet, KernelError> {
+    let none = || Pictures::new(encoder, Vec::new());
+    let folder = match people {
+        People::Drawn { world, seed } => {
+            let others = drawn::people(*world, *seed, false);
+            let (query, gallery) = cut(others, |drawn| drawn.person);
+            return Ok(PeopleSet {
+                train: Arc::new(Pictures::drawn(encoder, drawn::people(*world, *seed, true))),
+                query: Pictures::drawn(encoder, query),
+                gallery: Pictures::drawn(encoder, gallery),
+            });
+        }
+        People::Patterns { seed } => {
+            return Ok(PeopleSet {
+                train: Arc::new(Pictures::drawn(encoder, drawn::patterns(*seed))),
+                query: none(),
+                gallery: none(),
+            });
+        }
+        People::Folder(folder) => Path::new(folder),
+    };
+    let [train, query, gallery] = if folder.join("bounding_box_train").is_dir() {
+        let part = |name: &str| named_below(&folder.join(name));
+        [
+            part("bounding_box_train")?,
+            part("query")?,
+            part("bounding_box_test")?,
+        ]
+    } else if folder.join("list_train.txt").is_file() {
+        msmt17(folder)?
+    } else {
+        let named = named_below(folder)?;
+        match named.iter().all(|(_, person)| person.is_some()) {
+            true => halves(named),
+            false => [named, Vec::new(), Vec::new()],
+        }
+    };
+    if train.is_empty() {
+        let message = format!(
+            "{}: one person alone, of whom nothing is left to train on",
+            folder.display()
+        );
+        return Err(KernelError::Unfit(message));
+    }
+    let [query, gallery] = [query, gallery].map(|named| Pictures::new(encoder, named));
+    Ok(PeopleSet {
+        train: Arc::new(Pictures::new(encoder, train)),
+        query,
+        gallery,
+    })
+}
+
+/// The first picture of each person by each camera, and all others.
+fn cut<T>(all: Vec<T>, person: impl Fn(&T) -> Person) -> (Vec<T>, Vec<T>) {
+    let mut seen = BTreeSet::new();
+    let is_first = |picture: &T| {
+        let person = person(picture);
+        person.id != NOBODY && seen.insert(person)
+    };
+    all.into_iter().partition(is_first)
+}
+
+/// A folder without parts: every second person is for testing.
+fn halves(named: Vec<Named>) -> [Vec<Named>; 3] {
+    let person = |named: &Named| {
+        named.1.unwrap_or(Person {
+            id: NOBODY,
+            camera: 0,
+        })
+    };
+    let ids = named.iter().map(|named| person(named).id);
+    let ids: BTreeSet<i32> = ids.filter(|id| *id != NOBODY).collect();
+    let tested: BTreeSet<i32> = ids.into_iter().skip(1).step_by(2).collect();
+    let is_tested = |named: &Named| {
+        let id = person(named).id;
+        id == NOBODY || tested.contains(&id)
+    };
+    let (test, train): (Vec<Named>, Vec<Named>) = named.into_iter().partition(is_tested);
+    // What is looked for may be the only answer for another camera; the same camera is passed over anyway.
+    let (query, _) = cut(test.clone(), person);
+    [train, query, test]
+}
+
+/// Pictures below a folder in the order of their names, without junk.
+fn named_below(folder: &Path) -> Result<Vec<Named>, KernelError> {
+    let pictures = pictures_below(folder)?.into_iter();
+    let named = pictures.map(|path| {
+        let person = person_of(&path);
+        (path, person)
+    });
+    let is_junk = |person: Person| person.id < NOBODY;
+    let named: Vec<Named> = named
+        .filter(|(_, person)| !person.is_some_and(is_junk))
+        .collect();
+    if named.is_empty() {
+        let message = format!("{}: no pictures but junk (-1_c….jpg)", folder.display());
+        return Err(KernelError::Unfit(message));
+    }
+    Ok(named)
+}
+
+/// Person and camera of a name like `0002_c1s1_000451_03.jpg`.
+fn person_of(path: &Path) -> Option<Person> {
+    let (id, rest) = path.file_name()?.to_str()?.split_once("_c")?;
+    let digits = rest
+        .find(|c: char| !c.is_ascii_digit())
+        .unwrap_or(rest.len());
+    Some(Person {
+        id: id.parse().ok()?,
+        camera: rest[..digits].parse().ok()?,
+    })
+}
+
+/// MSMT17, version 1 or 2, by its lists; its validation part is for training, as in published numbers.
+fn msmt17(folder: &Path) -> Result<[Vec<Named>; 3], KernelError> {
+    let is_second = folder.join("mask_train_v2").is_dir();
+    let [train, test] = match is_second {
+        true => ["mask_train_v2", "mask_test_v2"],
+        false => ["train", "test"],
+    };
+    let read = |list: &str, pictures: &str| {
+        let path = folder.join(format!("list_{list}.txt"));
+        let bytes = evoring_runtime::files::read_bounded(&path, LIST_BYTES)?;
+        let wrong = |offset: usize, message: &str| {
+            KernelError::corrupt(&path, offset as u64, message.to_owned())
+        };
+        let text = std::str::from_utf8(&bytes)
+            .map_err(|error| wrong(error.valid_up_to(), "expected UTF-8 text"))?;
+        let mut named = Vec::new();
+        for line in text.lines().filter(|line| !line.trim().is_empty()) {
+            let offset = line.as_ptr().addr() - text.as_ptr().addr();
+            let entry = line.trim().rsplit_once(' ');
+            if entry.is_some_and(|(name, _)| !stays_inside(Path::new(name))) {
+                return Err(wrong(offset, "expected a relative path without `..`"));
+            }
+            let named_person = entry.and_then(|(name, id)| {
+                let file = name.rsplit('/').next()?;
+                let camera = file.split('_').nth(2)?.parse().ok()?;
+                // Here 0 is a person like all others.
+                let id = id.parse::<i32>().ok()?.checked_add(1)?;
+                Some((
+                    folder.join(pictures).join(name),
+                    Some(Person { id, camera }),
+                ))
+            });
+            let expected = "expected a line like `0000/0000_000_01_0303morning_0015_0.jpg 0`";
+            named.push(named_person.ok_or_else(|| wrong(offset, expected))?);
+        }
+        Ok::<Vec<Named>, KernelError>(named)
+    };
+    let mut all = read("train", train)?;
+    all.extend(read("val", train)?);
+    Ok([all, read("query", test)?, read("gallery", test)?])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use evoring_jobs::kinds::reid::World;
+    use evoring_jobs::network::Backbone;
+
+    const ENCODER: Encoder = Encoder {
+        backbone: Backbone::Small,
+        height: 32,
+        width: 16,
+    };
+
+    fn write(folder: &Path, names: &[&str]) {
+        for name in names {
+            let path = folder.join(name);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, "").unwrap();
+        }
+    }
+
+    fn ids(pictures: &Pictures) -> Vec<(i32, u32)> {
+        let people = pictures.people().unwrap_or_default();
+        people
+            .iter()
+            .map(|person| (person.id, person.camera))
+            .collect()
+    }
+
+    /// Claim: each layout gives people and cameras as its publishers mean them; junk is left out, nobody
+    /// stays. Method: empty files with real names.
+    #[test]
+    fn layouts_are_understood() {
+        let folder = tempfile::tempdir().unwrap();
+        let root = folder.path();
+        let read = |name: &str| {
+            let folder = root.join(name).display().to_string();
+            read(&People::Folder(folder), &ENCODER)
+        };
+        write(
+            root,
+            &[
+                "market/bounding_box_train/0002_c1s1_000451_03.jpg",
+                "market/bounding_box_train/0002_c3s1_000551_01.jpg",
+                "market/bounding_box_train/Thumbs.db",
+                "market/query/0005_c2_f0046985.jpg",
+                "market/bounding_box_test/-1_c1s1_000401_03.jpg",
+                "market/bounding_box_test/0000_c1s1_000401_03.jpg",
+                "market/bounding_box_test/0005_c4_f0046985.jpg",
+            ],
+        );
+        let set = read("market").unwrap();
+        assert_eq!(ids(&set.train), [(2, 1), (2, 3)]);
+        assert_eq!(ids(&set.query), [(5, 2)]);
+        assert_eq!(ids(&set.gallery), [(0, 1), (5, 4)]);
+
+        std::fs::create_dir_all(root.join("msmt/mask_train_v2")).unwrap();
+        for (list, lines) in [
+            ("train", "0000/0000_000_01_0303morning_0015_0.jpg 0\n"),
+            ("val", "0001/0001_004_14_0303noon_0025_1.jpg 1\n"),
+            ("query", "0000/0000_000_02_0303morning_0015_0.jpg 0\n"),
+            ("gallery", "0000/0000_001_12_0303morning_0015_0.jpg 0\n\n"),
+        ] {
+            std::fs::write(root.join(format!("msmt/list_{list}.txt")), lines).unwrap();
+        }
+        let set = read("msmt").unwrap();
+        assert_eq!(ids(&set.train), [(1, 1), (2, 14)]);
+        assert_eq!(
+            (ids(&set.query), ids(&set.gallery)),
+            (vec![(1, 2)], vec![(1, 12)])
+        );
+        assert!(
+            set.train
+                .file(1)
+                .ends_with("mask_train_v2/0001/0001_004_14_0303noon_0025_1.jpg")
+        );
+        for line in ["../../0_0_1_a.jpg 0\n", "/etc/0_0_1_a.jpg 0\n"] {
+            std::fs::write(root.join("msmt/list_val.txt"), line).unwrap();
+            let error = read("msmt").map(|_| ()).unwrap_err().to_string();
+            assert!(error.contains("a relative path without"), "{error}");
+        }
+        std::fs::write(root.join("msmt/list_val.txt"), "0000 0\n").unwrap();
+        let error = read("msmt").map(|_| ()).unwrap_err().to_string();
+        assert!(
+            error.contains("list_val.txt: at byte 0: expected a line like"),
+            "{error}"
+        );
+
+        // One folder: people 2 and 4 are tested; the first picture of each camera is looked for.
+        let names = [1, 2, 3, 4]
+            .map(|id| ["c1_1", "c1_2", "c2_1"].map(|rest| format!("flat/deep/{id:04}_{rest}.png")));
+        let names: Vec<&str> = names.iter().flatten().map(String::as_str).collect();
+        write(root, &names);
+        let set = read("flat").unwrap();
+        assert_eq!(
+            ids(&set.train),
+            [(1, 1), (1, 1), (1, 2), (3, 1), (3, 1), (3, 2)]
+        );
+        assert_eq!(ids(&set.query), [(2, 1), (2, 2), (4, 1), (4, 2)]);
+        assert_eq!(
+            ids(&set.gallery),
+            [(2, 1), (2, 1), (2, 2), (4, 1), (4, 1), (4, 2)]
+        );
+
+        write(root, &["any/holiday.jpg", "any/work.jpg"]);
+        let set = read("any").unwrap();
+        assert_eq!((set.train.count(), set.train.people()), (2, None));
+        assert_eq!(set.query.count() + set.gallery.count(), 0);
+    }
+
+    /// Claim: what nobody could be found in is refused before anything runs, with the folder.
+    #[test]
+    fn sets_without_an_answer_are_refused() {
+        let folder = tempfile::tempdir().unwrap();
+        let root = folder.path();
+        write(
+            root,
+            &[
+                "one/0001_c1_1.png",
+                "one/0002_c1_1.png",
+                "one/0002_c1_2.png",
+                "none/a.txt",
+            ],
+        );
+        for (name, expected) in [("one", "seen by two cameras"), ("none", "no .png or .jpg")] {
+            let source = People::Folder(root.join(name).display().to_string());
+            let set = read(&source, &ENCODER);
+            let error = set
+                .and_then(|set| set.check_answers())
+                .unwrap_err()
+                .to_string();
+            assert!(error.contains(expected) && error.contains(name), "{error}");
+        }
+    }
+
+    /// Claim: workers that have other files notice it. Method: two ranks with a folder each, of which one has
+    /// a picture more.
+    #[test]
+    fn other_files_are_noticed() {
+        let folder = tempfile::tempdir().unwrap();
+        write(folder.path(), &["0/a.png", "1/a.png", "1/b.png"]);
+        let exchange = evoring_runtime::kernel::Exchange {
+            shards: 2,
+            values: 1,
+        };
+        for (places, is_equal) in [(["0", "1"], false), (["1", "1"], true)] {
+            let results = evoring_runtime::process_group::threads::run(2, exchange, |gang| {
+                let place = folder.path().join(places[gang.rank() as usize]);
+                let set = read(&People::Folder(place.display().to_string()), &ENCODER).unwrap();
+                evoring_runtime::process_group::check_equal(set.digest(), gang).is_ok()
+            });
+            assert_eq!(results, [is_equal; 2]);
+        }
+    }
+
+    /// Claim: a drawn world has the people and cameras that it says, those of training and test differ, and
+    /// another seed is another world.
+    #[test]
+    fn drawn_worlds() {
+        let world = |seed| {
+            let source = People::Drawn {
+                world: World::Target,
+                seed,
+            };
+            read(&source, &ENCODER).unwrap()
+        };
+        let (one, other) = (world(1), world(2));
+        assert_eq!(one.train.count(), 640);
+        assert_eq!((one.query.count(), one.gallery.count()), (160, 480));
+        let train: BTreeSet<i32> = ids(&one.train).into_iter().map(|(id, _)| id).collect();
+        assert!(ids(&one.query).iter().all(|(id, _)| !train.contains(id)));
+        assert_eq!(
+            one.train.pixels(5).unwrap(),
+            world(1).train.pixels(5).unwrap()
+        );
+        assert!(one.train.pixels(5).unwrap() != other.train.pixels(5).unwrap());
+    }
+}

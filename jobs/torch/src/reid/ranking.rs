@@ -1,0 +1,239 @@
+//! How well people are found, by the rule of Market-1501 (Zheng et al. 2015, §4): pictures of the person
+//! by the same camera are passed over, other people by that camera are not. Of equally near pictures the
+//! earlier in the gallery comes first. Queries without an answer are left out.
+//!
+//! No list is sorted: the place of an answer is the number of pictures that are nearer.
+
+use super::clusters::Sets;
+use super::pictures::Person;
+use evoring_jobs::kinds::reid::{BIN, BINS, Found, Scores};
+use evoring_runtime::KernelError;
+use evoring_runtime::process_group::{ProcessGroup, by_shard};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use tch::Tensor;
+
+/// Queries whose distances are computed at once, at most, and the distances: 64 MB.
+const QUERIES: usize = 1_024;
+const DISTANCES: usize = 1 << 24;
+/// Queries whose distances are counted, about: enough for a picture.
+const COUNTED: usize = 500;
+/// Ranks at which a hit is counted.
+const RANKS: [usize; 3] = [1, 5, 10];
+/// Share of the Jaccard distance in re-ranked distances, and its neighbours (Zhong et al. 2017, §4.2).
+const RERANKED: f32 = 0.7;
+const RERANK_NEIGHBOURS: [u32; 2] = [20, 6];
+
+/// People to find, and where.
+#[derive(Clone, Copy)]
+pub struct Ranking<'a> {
+    /// `[queries, features]`, length 1 each.
+    pub queries: &'a Tensor,
+    /// Who they are.
+    pub wanted: &'a [Person],
+    /// `[pictures, features]`, likewise.
+    pub gallery: &'a Tensor,
+    /// Who is on them.
+    pub seen: &'a [Person],
+}
+
+/// Scores and distances; each shard looks for its part of the people.
+///
+/// # Errors
+/// If a member of the gang is gone.
+pub fn score(
+    ranking: Ranking<'_>,
+    rerank: bool,
+    gang: &mut dyn ProcessGroup,
+) -> Result<Found, KernelError> {
+    let sets = rerank.then(|| {
+        let all = Tensor::cat(&[ranking.queries, ranking.gallery], 0);
+        Sets::new(&all, RERANK_NEIGHBOURS[0], RERANK_NEIGHBOURS[1], gang)
+    });
+    let sets = sets.transpose()?;
+    let mut by_person = ByPerson::new();
+    for (picture, person) in ranking.seen.iter().enumerate() {
+        by_person.entry(person.id).or_default().push(picture);
+    }
+    let every = ranking.wanted.len().div_ceil(COUNTED);
+    // Pairs of one person and of two, by distance; and of each query that has an answer its precision, the
+    // first place, and hits by the last place.
+    let found = by_shard(ranking.wanted.len(), gang, |own| {
+        let (mut found, mut pairs) = (Vec::new(), [[0u32; BINS]; 2]);
+        distances(ranking, sets.as_ref(), own, |query, distances| {
+            let wanted = ranking.wanted[query];
+            if query.is_multiple_of(every) {
+                for (seen, distance) in ranking.seen.iter().zip(distances.iter()) {
+                    let bin = (f64::from(*distance) / BIN) as usize;
+                    // By one camera both pictures may be of one moment.
+                    if seen.camera != wanted.camera {
+                        pairs[usize::from(seen.id != wanted.id)][bin.min(BINS - 1)] += 1;
+                    }
+                }
+            }
+            let places = places_of_answers(wanted, ranking.seen, &by_person, distances);
+            if let (Some(first), Some(last)) = (places.first(), places.last()) {
+                let precision =
+                    |(hit, place): (usize, &usize)| (hit + 1) as f64 / (place + 1) as f64;
+                let sum: f64 = places.iter().enumerate().map(precision).sum();
+                let hits = places.len() as f64;
+                let last = hits / (last + 1) as f64;
+                found.extend([(sum / hits) as f32, *first as f32, last as f32]);
+            }
+        });
+        let pairs = pairs
+            .as_flattened()
+            .iter()
+            .map(|count| f32::from_bits(*count));
+        let length = f32::from_bits(found.len() as u32);
+        Ok(pairs.chain([length]).chain(found).collect())
+    })?;
+    let (mut pairs, mut places, mut rest) = ([[0u32; BINS]; 2], Vec::new(), found.as_slice());
+    while rest.len() > 2 * BINS {
+        let (counts, behind) = rest.split_at(2 * BINS);
+        for (sum, count) in pairs.as_flattened_mut().iter_mut().zip(counts) {
+            *sum = sum.saturating_add(count.to_bits());
+        }
+        let (own, behind) = behind[1..].split_at(behind[0].to_bits() as usize);
+        places.extend_from_slice(own);
+        rest = behind;
+    }
+    let queries = places.len() / 3;
+    let mean = |value: &dyn Fn(&[f32]) -> f64| {
+        let sum: f64 = places.chunks_exact(3).map(value).sum();
+        (sum / queries.max(1) as f64) as f32
+    };
+    let scores = Scores {
+        mean_precision: mean(&|each| each[0].into()),
+        ranks: RANKS.map(|rank| mean(&|each| f64::from(u8::from(each[1] < rank as f32)))),
+        mean_last: mean(&|each| each[2].into()),
+        queries: queries as u32,
+    };
+    Ok(Found {
+        scores: Some(scores),
+        same: pairs[0].to_vec(),
+        others: pairs[1].to_vec(),
+    })
+}
+
+/// Hands out the distances of each query of a range from the whole gallery: 2 − 2 cos, re-ranked where
+/// there are sets (of the queries and then the gallery).
+pub fn distances(
+    ranking: Ranking<'_>,
+    sets: Option<&Sets>,
+    own: Range<usize>,
+    mut see: impl FnMut(usize, &mut [f32]),
+) {
+    let (queries, pictures) = (ranking.wanted.len(), ranking.gallery.size()[0] as usize);
+    let gallery = ranking.gallery.tr();
+    let at_once = (DISTANCES / pictures.max(1))
+        .clamp(1, QUERIES)
+        .min(own.len().max(1));
+    let mut all = vec![0f32; at_once * pictures];
+    for start in own.clone().step_by(at_once) {
+        let count = at_once.min(own.end - start);
+        let part = ranking.queries.narrow(0, start as i64, count as i64);
+        part.matmul(&gallery).copy_data(&mut all, count * pictures);
+        let rows = &mut all[..count * pictures];
+        rows.iter_mut()
+            .for_each(|value| *value = (2.0 - 2.0 * *value).max(0.0));
+        if let Some(sets) = sets {
+            // Without anything in common the Jaccard distance is 1.
+            rows.iter_mut()
+                .for_each(|value| *value = (1.0 - RERANKED) * *value + RERANKED);
+            sets.distances(start..start + count, |query, near| {
+                let row = &mut rows[(query - start) * pictures..][..pictures];
+                for (other, distance) in near {
+                    if let Some(picture) = (other as usize).checked_sub(queries) {
+                        row[picture] -= RERANKED * (1.0 - distance);
+                    }
+                }
+            });
+        }
+        for (query, row) in rows.chunks_exact_mut(pictures).enumerate() {
+            see(start + query, row);
+        }
+    }
+}
+
+/// Pictures of each person.
+type ByPerson = BTreeMap<i32, Vec<usize>>;
+
+/// Places of the pictures that show the person by another camera, ascending from 0.
+fn places_of_answers(
+    wanted: Person,
+    seen: &[Person],
+    by_person: &ByPerson,
+    distances: &[f32],
+) -> Vec<usize> {
+    let own = by_person.get(&wanted.id).map_or(&[][..], Vec::as_slice);
+    let (passed_over, answers): (Vec<usize>, Vec<usize>) = own
+        .iter()
+        .partition(|picture| seen[**picture].camera == wanted.camera);
+    let place = |answer: &usize| {
+        let (before, behind) = distances.split_at(*answer);
+        let distance = distances[*answer];
+        // Of equally near pictures the earlier comes first. 32 bits each: twice as many at once.
+        let count = |all: &[f32], is_ahead: fn(f32, f32) -> bool| {
+            let ahead = all
+                .iter()
+                .map(|other| u32::from(is_ahead(*other, distance)));
+            ahead.sum::<u32>() as usize
+        };
+        let ahead =
+            count(before, |other, own| other <= own) + count(behind, |other, own| other < own);
+        let is_ahead = |other: &&usize| {
+            distances[**other] < distance || (distances[**other] == distance && *other < answer)
+        };
+        ahead - passed_over.iter().filter(is_ahead).count()
+    };
+    let mut places: Vec<usize> = answers.iter().map(place).collect();
+    places.sort_unstable();
+    places
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use evoring_runtime::process_group::SingleProcess;
+
+    /// Claim: scores are those of the definition, with junk of the same camera, ties, and queries without
+    /// an answer. Method: by hand, with distances that are exact.
+    #[test]
+    fn scores_by_hand() {
+        crate::initialise();
+        let person = |id, camera| Person { id, camera };
+        // Products with [1, 0]: the nearer, the larger.
+        let gallery = [
+            (1.0, person(1, 1)), // the same camera: passed over
+            (0.8, person(2, 1)), // wrong
+            (0.8, person(1, 2)), // right, behind its equal
+            (0.6, person(0, 2)), // nobody
+            (0.0, person(1, 3)), // right, last
+        ];
+        let values = |x: f32| [x, (1.0 - x * x).sqrt()];
+        let rows: Vec<f32> = gallery.iter().flat_map(|(x, _)| values(*x)).collect();
+        let seen: Vec<Person> = gallery.iter().map(|(_, person)| *person).collect();
+        let ranking = Ranking {
+            queries: &Tensor::from_slice(&[1f32, 0.0, 1.0, 0.0]).view([2, 2]),
+            wanted: &[person(1, 1), person(7, 1)],
+            gallery: &Tensor::from_slice(&rows).view([-1, 2]),
+            seen: &seen,
+        };
+        let found = score(ranking, false, &mut SingleProcess::new(2, 1)).unwrap();
+        let expected = Scores {
+            mean_precision: (0.5 + 0.5) / 2.0,
+            ranks: [0.0, 1.0, 1.0],
+            mean_last: 0.5,
+            queries: 1,
+        };
+        assert_eq!(found.scores, Some(expected));
+        assert_eq!(
+            (
+                found.same.iter().sum::<u32>(),
+                found.others.iter().sum::<u32>()
+            ),
+            (2, 4)
+        );
+    }
+}

@@ -1,0 +1,132 @@
+//! Kernel `reid.search`: pictures that show whom another one shows.
+
+use super::encoder::{features, modules, unit};
+use super::pictures::Pictures;
+use super::sheet::{Judgement, Row, most_similar, sheet};
+use crate::nn::tensors;
+use crate::nn::weights::Weights;
+use crate::training::Model;
+use evoring_jobs::kinds::reid::{FoundPicture, ModelFile, SearchCall, SearchResult};
+use evoring_jobs::report::json;
+use evoring_protocol::limits::JOB_FILE_BYTES;
+use evoring_runtime::KernelError;
+use evoring_runtime::checkpoint::State;
+use evoring_runtime::files::read_bounded;
+use evoring_runtime::kernel::{Exchange, GangKernel, Output, Task, Work};
+use evoring_runtime::process_group::ProcessGroup;
+use std::path::Path;
+
+/// Parts that the gallery is cut into.
+const SHARDS: u32 = 4;
+
+pub(super) struct Search;
+
+impl GangKernel for Search {
+    fn exchange(&self, _: &Work<'_>) -> Result<Exchange, KernelError> {
+        // It gathers features and sums nothing.
+        let (shards, values) = (SHARDS, 1);
+        Ok(Exchange { shards, values })
+    }
+
+    fn begin(&self, work: &Work<'_>, _: Option<State>) -> Result<Box<dyn Task>, KernelError> {
+        let call: SearchCall = work.call()?;
+        let (folder, gallery) = (Path::new(&call.model), Path::new(&call.gallery));
+        let path = folder.join("model.json");
+        let text = read_bounded(&path, JOB_FILE_BYTES as u64)?;
+        let wrong = |reason: String| {
+            let message = format!("expected the model of a `reid.train` job: {reason}");
+            KernelError::corrupt(&path, 0, message)
+        };
+        let file: ModelFile = serde_json::from_slice(&text).map_err(|e| wrong(e.to_string()))?;
+        let encoder = file.encoder().map_err(wrong)?;
+        let modules = modules(&encoder);
+        let weights = Weights::load_some(&folder.join("model.safetensors"), tensors(&modules))?;
+        Ok(Box::new(Searching {
+            model: Model::new(modules, &weights),
+            query: Pictures::one(Path::new(&call.query), &encoder),
+            gallery: Pictures::below(gallery, &encoder)?,
+            looked_at: 0,
+            found: Vec::new(),
+            call,
+        }))
+    }
+}
+
+struct Searching {
+    call: SearchCall,
+    model: Model,
+    query: Pictures,
+    gallery: Pictures,
+    /// Pictures that could be read, after the only step, …
+    looked_at: u32,
+    /// … and the most similar ones: index in the gallery, similarity.
+    found: Vec<(usize, f32)>,
+}
+
+impl Task for Searching {
+    fn steps(&self) -> u64 {
+        1
+    }
+
+    fn checkpoint_steps(&self) -> u64 {
+        1
+    }
+
+    fn state(&self) -> Result<State, KernelError> {
+        Ok(State::default())
+    }
+
+    fn step(
+        &mut self,
+        _: u64,
+        gang: &mut dyn ProcessGroup,
+    ) -> Result<Vec<(&'static str, f64)>, KernelError> {
+        let query = features(&self.model, &self.query, false, gang)?;
+        // A broken picture among many is no reason to find nothing.
+        let all = features(&self.model, &self.gallery, true, gang)?;
+        let judge = |row: usize| match self.gallery.file(all.pictures[row]) == self.query.file(0) {
+            true => Judgement::PassedOver,
+            false => Judgement::Shown(None),
+        };
+        let count = self.call.results as usize;
+        let found = most_similar(&unit(&query.rows).get(0), &unit(&all.rows), count, judge);
+        self.looked_at = all.pictures.len() as u32;
+        let picture = |row: usize| all.pictures[row];
+        self.found = found
+            .iter()
+            .map(|found| (picture(found.row), found.similarity))
+            .collect();
+        Ok(vec![("pictures", all.pictures.len() as f64)])
+    }
+
+    fn finish(self: Box<Self>, work: &Work<'_>) -> Result<Output, KernelError> {
+        let folder = Path::new(&self.call.gallery);
+        let name = |index: usize| {
+            let file = self.gallery.file(index);
+            file.strip_prefix(folder)
+                .unwrap_or(file)
+                .display()
+                .to_string()
+        };
+        let listed = |(index, similarity): &(usize, f32)| FoundPicture {
+            file: name(*index),
+            similarity: f64::from(*similarity),
+        };
+        let listed: Vec<FoundPicture> = self.found.iter().map(listed).collect();
+        let found = self
+            .found
+            .iter()
+            .map(|(index, _)| (&self.gallery, *index, None));
+        let row = Row {
+            query: (&self.query, 0),
+            found: found.collect(),
+        };
+        let mut files = work.output();
+        let result = SearchResult {
+            found: files.write("found.json", &json(&listed))?,
+            gallery: files.write("gallery.png", &sheet(&[row])?)?,
+            pictures: self.looked_at,
+        };
+        Ok(files.finish(&result))
+    }
+}

@@ -1,0 +1,136 @@
+//! A sheet of pictures that a person can judge: each row has someone to find, and the most similar pictures.
+
+use super::pictures::{Pictures, picture_of};
+use crate::nn::weights::float_values;
+use evoring_runtime::KernelError;
+use image::{ImageFormat, Rgb, RgbImage, imageops};
+use std::io::Cursor;
+use tch::Tensor;
+
+/// Height of a picture on the sheet, and the width of its frame, in pixels.
+const HEIGHT: u32 = 128;
+const FRAME: u32 = 4;
+/// Between two pictures, and between the one to find and the others.
+const GAP: u32 = 6;
+const FIRST_GAP: u32 = 24;
+/// Okabe and Ito's colours, which people with colour-blindness can tell apart.
+const BLUE: Rgb<u8> = Rgb([0x00, 0x72, 0xB2]);
+const GREEN: Rgb<u8> = Rgb([0x00, 0x9E, 0x73]);
+const ORANGE: Rgb<u8> = Rgb([0xD5, 0x5E, 0x00]);
+const GREY: Rgb<u8> = Rgb([0xB0, 0xB0, 0xB0]);
+
+/// A similar picture.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Similar {
+    /// Its row among the features.
+    pub row: usize,
+    /// Cosine of the angle between the features, from −1 to 1.
+    pub similarity: f32,
+    /// Whether it shows who is looked for; `None` where nobody knows.
+    pub is_right: Option<bool>,
+}
+
+/// What is known about a picture.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Judgement {
+    /// It is no answer, right or wrong.
+    PassedOver,
+    /// See [`Similar::is_right`].
+    Shown(Option<bool>),
+}
+
+/// The `count` rows of `gallery` that are most similar to `query` (`[features]`), all of length 1.
+pub fn most_similar(
+    query: &Tensor,
+    gallery: &Tensor,
+    count: usize,
+    judge: impl Fn(usize) -> Judgement,
+) -> Vec<Similar> {
+    let similarities = float_values(&gallery.mv(query));
+    let shown = |(row, similarity)| match judge(row) {
+        Judgement::PassedOver => None,
+        Judgement::Shown(is_right) => Some(Similar {
+            row,
+            similarity,
+            is_right,
+        }),
+    };
+    let mut all: Vec<Similar> = similarities
+        .into_iter()
+        .enumerate()
+        .filter_map(shown)
+        .collect();
+    all.sort_by(|a, b| b.similarity.total_cmp(&a.similarity));
+    all.truncate(count);
+    all
+}
+
+/// A row of the sheet: whom to find, and what was found, as pictures and whether they are right.
+pub struct Row<'a> {
+    /// Where the first picture is from, and which it is.
+    pub query: (&'a Pictures, usize),
+    /// The others.
+    pub found: Vec<(&'a Pictures, usize, Option<bool>)>,
+}
+
+/// The sheet as PNG: blue frames for those to find, green for right answers, orange for wrong ones, grey
+/// where nobody knows.
+///
+/// # Errors
+/// If a picture cannot be read.
+pub fn sheet(rows: &[Row<'_>]) -> Result<Vec<u8>, KernelError> {
+    let Some(first) = rows.first() else {
+        return Err(KernelError::Unfit("no pictures to show".to_owned()));
+    };
+    let [_, height, width] = first.query.0.shape();
+    let width = (HEIGHT * width).div_ceil(height.max(1));
+    let [tile_width, tile_height] = [width, HEIGHT].map(|side| side + 2 * FRAME + GAP);
+    let columns = rows
+        .iter()
+        .map(|row| row.found.len())
+        .max()
+        .unwrap_or_default() as u32;
+    let size = [
+        GAP + tile_width * (1 + columns) + FIRST_GAP,
+        GAP + tile_height * rows.len() as u32,
+    ];
+    let mut sheet = RgbImage::from_pixel(size[0], size[1], Rgb([255; 3]));
+    for (row, line) in (0..).zip(rows) {
+        let top = GAP + row * tile_height;
+        let (pictures, index) = line.query;
+        let mut place = |left: u32, picture: RgbImage, colour: Rgb<u8>| {
+            let [width, height] = [picture.width(), picture.height()].map(|side| side + 2 * FRAME);
+            let frame = RgbImage::from_pixel(width, height, colour);
+            imageops::replace(&mut sheet, &frame, left.into(), top.into());
+            let [left, top] = [left, top].map(|side| i64::from(side + FRAME));
+            imageops::replace(&mut sheet, &picture, left, top);
+        };
+        place(GAP, scaled(pictures, index, width)?, BLUE);
+        for (column, (pictures, index, is_right)) in (1..).zip(&line.found) {
+            let colour = match is_right {
+                Some(true) => GREEN,
+                Some(false) => ORANGE,
+                None => GREY,
+            };
+            let left = GAP + FIRST_GAP + column * tile_width;
+            place(left, scaled(pictures, *index, width)?, colour);
+        }
+    }
+    let mut png = Cursor::new(Vec::new());
+    let written = sheet.write_to(&mut png, ImageFormat::Png);
+    written.map_err(|error| KernelError::Unfit(format!("gallery.png: {error}")))?;
+    Ok(png.into_inner())
+}
+
+/// A picture as the network sees it, large enough for people.
+fn scaled(pictures: &Pictures, index: usize, width: u32) -> Result<RgbImage, KernelError> {
+    let pixels = pictures.pixels(index)?;
+    let [_, height, own_width] = pictures.shape();
+    let picture = picture_of(&pixels, [height, own_width]);
+    Ok(imageops::resize(
+        &picture,
+        width,
+        HEIGHT,
+        imageops::FilterType::Triangle,
+    ))
+}

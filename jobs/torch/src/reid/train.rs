@@ -1,0 +1,486 @@
+//! Kernel `reid.train`: an encoder that finds people again.
+//!
+//! Step 0 looks at the pictures and says how well people are found before the training; the last step says
+//! how well they are found after it. In between each epoch makes labels from clusters of the features (or
+//! takes the given ones) and trains on them.
+//!
+//! Each shard runs its pictures through the backbone; their features are gathered, and every rank computes
+//! the loss of the whole batch from them, so that the hardest pairs are found over all shards. The
+//! gradient of its own features then goes back through each shard. So the bits depend on the job alone.
+
+use super::classifier::{Classifier, means};
+use super::clusters::cluster;
+use super::encoder::{features, images, modules, recalibrate, unit};
+use super::labels::{self, Members};
+use super::look::look;
+use super::objective::{View, loss};
+use super::pictures::{PeopleSet, read};
+use super::sheet::sheet;
+use super::views::{Batch, ViewMaker, batch};
+use crate::error::torch_error;
+use crate::nn::tensors;
+use crate::nn::weights::{FIRST_WEIGHTS, Weights, float_values, given};
+use crate::optim::{Optimizer, learning_rate};
+use crate::training::{Model, Prefetch};
+use evoring_jobs::calls::encode;
+use evoring_jobs::kinds::reid::{Epoch, Found, History, Labels, TrainCall, TrainResult};
+use evoring_protocol::Digest;
+use evoring_runtime::KernelError;
+use evoring_runtime::checkpoint::State;
+use evoring_runtime::kernel::{Exchange, GangKernel, Output, Task, Work};
+use evoring_runtime::process_group::{ProcessGroup, check_equal, rows_of};
+use serde::{Deserialize, Serialize};
+use std::time::Instant;
+use tch::{Kind, Tensor};
+
+pub(super) struct Train;
+
+impl GangKernel for Train {
+    fn exchange(&self, work: &Work<'_>) -> Result<Exchange, KernelError> {
+        let call: TrainCall = work.call()?;
+        let tensors = tensors(&modules(&call.encoder));
+        let values: u64 = tensors.iter().map(|tensor| tensor.values()).sum();
+        Ok(Exchange {
+            shards: call.shards,
+            values: values as usize,
+        })
+    }
+
+    fn begin(&self, work: &Work<'_>, state: Option<State>) -> Result<Box<dyn Task>, KernelError> {
+        let mut training = Training::begin(work)?;
+        if let Some(state) = state {
+            training.restore(state)?;
+        }
+        Ok(Box::new(training))
+    }
+}
+
+/// A batch with the values of this rank's shards.
+type Prepared = (Batch, Vec<Vec<f32>>);
+
+struct Training {
+    call: TrainCall,
+    set: PeopleSet,
+    /// Whether an earlier training of the job learned from other pictures.
+    has_start: bool,
+    model: Model,
+    optimizer: Optimizer,
+    /// Follows the model slowly, where the objective needs it.
+    slow: Option<Model>,
+    /// Of the model and of its slow copy, where the objective needs them.
+    classifiers: Vec<Classifier>,
+    /// Of this epoch, from the first step of this process on.
+    batches: Option<Prefetch<Prepared>>,
+    rest: Rest,
+    /// After the last step.
+    gallery: Option<Vec<u8>>,
+}
+
+/// What else the next step depends on.
+#[derive(Default, Serialize, Deserialize)]
+struct Rest {
+    /// Content of the lists of pictures.
+    data: [u8; 32],
+    /// Pictures of each label in this epoch.
+    members: Members,
+    history: History,
+}
+
+impl Training {
+    fn begin(work: &Work<'_>) -> Result<Self, KernelError> {
+        let call: TrainCall = work.call()?;
+        let set = read(&call.people, &call.encoder)?;
+        if call.is_scored {
+            set.check_answers()?;
+        }
+        let modules = modules(&call.encoder);
+        let described = tensors(&modules);
+        let given = call.weights.as_deref().map(given).transpose()?;
+        let weights = match work.inputs.first().or(given.as_ref()) {
+            Some(path) => Weights::load_some(path, described)?,
+            None => Weights::initial_of(described, call.seed, FIRST_WEIGHTS),
+        };
+        let model = Model::new(modules.clone(), &weights);
+        let has_slow_copy = call.objective.has_slow_copy();
+        let rest = Rest {
+            data: set.digest().0,
+            ..Rest::default()
+        };
+        Ok(Self {
+            has_start: !work.inputs.is_empty(),
+            optimizer: optimizer(&call, &model),
+            slow: has_slow_copy.then(|| Model::new(modules, &weights)),
+            model,
+            classifiers: Vec::new(),
+            batches: None,
+            rest,
+            gallery: None,
+            set,
+            call,
+        })
+    }
+
+    fn restore(&mut self, mut state: State) -> Result<(), KernelError> {
+        self.model.restore("model", &mut state)?;
+        self.optimizer.restore("optimizer", &mut state)?;
+        let rest: Rest = evoring_jobs::calls::decode(&state.take_bytes("rest")?)?;
+        if rest.data != self.rest.data {
+            return Err(KernelError::OtherData {
+                path: state.path().to_owned(),
+                expected: Digest(rest.data),
+                got: Digest(self.rest.data),
+            });
+        }
+        if let Some(slow) = &mut self.slow {
+            slow.restore("slow", &mut state)?;
+        }
+        self.rest = rest;
+        if !self.rest.members.is_empty() {
+            let size = [self.rest.members.len() as i64, self.length()];
+            self.make_classifiers(&Tensor::zeros(size, (Kind::Float, tch::Device::Cpu)));
+            for (name, classifier) in ["classifier", "slow_classifier"]
+                .iter()
+                .zip(&mut self.classifiers)
+            {
+                classifier.restore(name, &mut state)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn length(&self) -> i64 {
+        self.call.encoder.backbone.features().into()
+    }
+
+    fn make_classifiers(&mut self, rows: &Tensor) {
+        let count = match &self.call.objective {
+            objective if objective.has_slow_copy() => 2,
+            objective if objective.has_classifier() => 1,
+            _ => 0,
+        };
+        let decay = self.call.recipe.weight_decay;
+        let classifiers = (0..count).map(|_| Classifier::new(rows.copy(), decay));
+        self.classifiers = classifiers.collect();
+    }
+
+    /// Steps between the first and the last.
+    fn training_steps(&self) -> u64 {
+        u64::from(self.call.recipe.epochs) * u64::from(self.call.recipe.steps)
+    }
+
+    /// How well people are found with the encoder as it is; after the training also a picture of it.
+    fn look(&mut self, is_last: bool, gang: &mut dyn ProcessGroup) -> Result<Found, KernelError> {
+        if !self.call.is_scored {
+            return Ok(Found::default());
+        }
+        let (found, rows) = look(&self.model, &self.set, &self.call, gang)?;
+        if is_last {
+            self.gallery = Some(sheet(&rows)?);
+        }
+        Ok(found)
+    }
+
+    /// Labels for an epoch. They follow from the encoder, so that a step that is taken again makes the same.
+    fn label(&mut self, epoch: u64, gang: &mut dyn ProcessGroup) -> Result<(), KernelError> {
+        let call = &self.call;
+        let own = features(&self.model, &self.set.train, call.skip_broken, gang)?;
+        let rows = unit(&own.rows);
+        let found = match &call.labels {
+            Labels::Given => labels::given(&self.set.train, &own.pictures)?,
+            Labels::Clusters(settings) => {
+                let found = cluster(&rows, settings, gang)?;
+                labels::flipped(found, settings.flipped, call.seed, epoch)
+            }
+        };
+        let members = labels::members(&found);
+        let people = self.set.train.people();
+        let people = people.map(|all| {
+            own.pictures
+                .iter()
+                .map(|index| all[*index].id)
+                .collect::<Vec<_>>()
+        });
+        self.rest.history.epochs.truncate(epoch as usize);
+        self.rest.history.epochs.push(Epoch {
+            clusters: members.len() as u32,
+            outliers: found.iter().filter(|label| label.is_none()).count() as u32,
+            agreement: people.map(|people| labels::agreement(&found, &people)),
+            loss: 0.0,
+        });
+        if members.len() < 2 {
+            // Those of the epoch before still serve.
+            return match self.rest.members.is_empty() {
+                true => Err(labels::useless(&found, &call.labels)),
+                false => Ok(()),
+            };
+        }
+        if epoch == 0 || matches!(call.labels, Labels::Clusters(_)) {
+            self.optimizer = optimizer(&self.call, &self.model);
+            self.make_classifiers(&means(&rows, &members));
+        }
+        let picture = |row: usize| own.pictures[row];
+        let indices = |members: Vec<usize>| members.into_iter().map(picture).collect();
+        self.rest.members = members.into_iter().map(indices).collect();
+        Ok(())
+    }
+
+    /// Batches from `step` to the end of its epoch.
+    fn prefetch(&self, step: u64, gang: &dyn ProcessGroup) -> Prefetch<Prepared> {
+        let (recipe, seed) = (self.call.recipe.clone(), self.call.seed);
+        let (members, shards, all) = (self.rest.members.clone(), gang.shards(), gang.shard_count());
+        let maker = ViewMaker {
+            pictures: self.set.train.clone(),
+            changes: recipe.changes.clone(),
+            views: recipe.views,
+            seed,
+        };
+        let each = u64::from(recipe.steps);
+        Prefetch::new(step..(step / each + 1) * each, move |step| {
+            let batch = batch(&recipe, &members, seed, step);
+            let values = shards.clone().map(|shard| {
+                let places = rows_of(shard, all, batch.pictures.len());
+                maker.make(step, &batch, places)
+            });
+            let values = values.collect::<Result<_, _>>()?;
+            Ok((batch, values))
+        })
+    }
+
+    /// Step `step` of the training, from 0; gives the loss.
+    fn train(&mut self, step: u64, gang: &mut dyn ProcessGroup) -> Result<f64, KernelError> {
+        if self.batches.is_none() {
+            self.batches = Some(self.prefetch(step, gang));
+        }
+        let Some((batch, values)) = self.batches.as_mut().map(Prefetch::take).transpose()? else {
+            return Ok(0.0);
+        };
+        let lost = |lost| KernelError::lost(step, lost);
+
+        // Forward, by shard: features of the encoder, and then those of its slow copy.
+        let (mut passes, mut own) = (Vec::new(), Vec::new());
+        for values in &values {
+            let images = images(values, &self.set.train);
+            let (mut outputs, mut statistics) = (Vec::new(), Vec::new());
+            for group in images.split(self.call.recipe.norm_pictures.into(), 0) {
+                let forward = self.model.forward(&group, Vec::new())?;
+                outputs.push(forward.output);
+                statistics.push(forward.statistics);
+            }
+            let output = Tensor::cat(&outputs, 0);
+            let mut gathered = float_values(&output);
+            if let Some(slow) = &self.slow {
+                gathered.extend(float_values(&slow.evaluate(&images)?));
+            }
+            passes.push((output, statistics));
+            own.push(gathered);
+        }
+        let all = gang.gather(&own).map_err(lost)?;
+
+        // The loss of the whole batch, on every rank.
+        let copies = 1 + i64::from(self.slow.is_some());
+        let views = i64::from(self.call.recipe.views);
+        let size = [gang.shard_count().into(), copies, views, -1, self.length()];
+        let all = Tensor::from_slice(&all.concat()).view(size);
+        let features = all.select(1, 0).contiguous().set_requires_grad(true);
+        let labels = Tensor::from_slice(&batch.labels);
+        let see = |features: &Tensor, classifier: Option<&Classifier>| {
+            let view = |view: i64| {
+                let features = features.select(1, view).reshape([-1, self.length()]);
+                let logits = classifier.map(|classifier| classifier.logits(&features));
+                View { features, logits }
+            };
+            (0..views).map(view).collect::<Vec<View>>()
+        };
+        let seen = see(&features, self.classifiers.first());
+        let slow = match &self.slow {
+            Some(_) => tch::no_grad(|| see(&all.select(1, 1), self.classifiers.get(1))),
+            None => Vec::new(),
+        };
+        let loss = loss(&self.call.objective, &seen, &slow, &labels);
+        // Where only the gate uses it, it learns nothing.
+        let goal = &self.call.objective;
+        let learns = goal.entropy > 0.0 || goal.soft > 0.0;
+        let classifier = self.classifiers.first().filter(|_| learns);
+        let leaves: Vec<&Tensor> = std::iter::once(&features)
+            .chain(classifier.map(Classifier::rows))
+            .collect();
+        let gradients =
+            Tensor::f_run_backward(&[&loss], &leaves, false, false).map_err(torch_error)?;
+
+        // Backward, by shard.
+        for (shard, (output, statistics)) in gang.shards().zip(&passes) {
+            let gradient = gradients[0]
+                .get(shard.into())
+                .reshape(output.size().as_slice());
+            let product = (output * gradient).sum(Kind::Float);
+            let sums = sums(statistics);
+            self.model
+                .write_gradients(&product, &sums, gang.shard_buffer(shard))?;
+        }
+        let batches = gang.shard_count() * passes.first().map_or(1, |pass| pass.1.len()) as u32;
+        let sum = gang.all_reduce().map_err(lost)?;
+        let (parameters, statistics) = sum.split_at(self.model.parameters().len());
+        let recipe = &self.call.recipe;
+        let warmup = recipe.warmup_steps.into();
+        let steps = self.training_steps();
+        let rate = learning_rate(recipe.learning_rate, warmup, step, steps);
+        self.model.update(|values, stretches| {
+            self.optimizer
+                .step(values, parameters, 1.0, rate, stretches);
+        });
+        self.model.move_statistics(statistics, batches);
+        if let (Some(classifier), Some(gradient)) = (self.classifiers.first_mut(), gradients.get(1))
+        {
+            classifier.step(gradient, rate);
+        }
+        self.follow(step);
+        Ok(loss.double_value(&[]))
+    }
+
+    /// Moves the slow copies; in the first steps they are the newest.
+    fn follow(&mut self, step: u64) {
+        let Some(slow) = &mut self.slow else {
+            return;
+        };
+        let keep = (1.0 - 1.0 / (step + 1) as f64).min(self.call.objective.momentum);
+        slow.follow(&self.model, keep as f32);
+        if let [classifier, slow] = &mut self.classifiers[..] {
+            slow.follow(classifier, keep);
+        }
+    }
+}
+
+/// Scores as they are shown while the job runs, in percent.
+fn shown(found: &Found) -> Vec<(&'static str, f64)> {
+    let Some(scores) = found.scores else {
+        return Vec::new();
+    };
+    let shown = [("mAP", scores.mean_precision), ("rank-1", scores.ranks[0])];
+    shown
+        .map(|(name, value)| (name, 100.0 * f64::from(value)))
+        .into()
+}
+
+/// Sums of the groups' statistics.
+fn sums(groups: &[Vec<Tensor>]) -> Vec<Tensor> {
+    let Some((first, others)) = groups.split_first() else {
+        return Vec::new();
+    };
+    let sum = |(place, first): (usize, &Tensor)| {
+        others
+            .iter()
+            .fold(first.copy(), |sum, group| sum + &group[place])
+    };
+    first.iter().enumerate().map(sum).collect()
+}
+
+fn optimizer(call: &TrainCall, model: &Model) -> Optimizer {
+    Optimizer::new(
+        call.recipe.rule,
+        call.recipe.weight_decay,
+        model.parameters().len(),
+    )
+}
+
+impl Task for Training {
+    fn steps(&self) -> u64 {
+        self.training_steps() + 2
+    }
+
+    fn checkpoint_steps(&self) -> u64 {
+        self.call.checkpoint_steps.max(1).into()
+    }
+
+    fn state(&self) -> Result<State, KernelError> {
+        let mut state = State::default();
+        self.model.save("model", &mut state);
+        self.optimizer.save("optimizer", &mut state);
+        if let Some(slow) = &self.slow {
+            slow.save("slow", &mut state);
+        }
+        for (name, classifier) in ["classifier", "slow_classifier"]
+            .iter()
+            .zip(&self.classifiers)
+        {
+            classifier.save(name, &mut state);
+        }
+        state.insert("rest", &encode(&self.rest));
+        Ok(state)
+    }
+
+    fn step(
+        &mut self,
+        number: u64,
+        gang: &mut dyn ProcessGroup,
+    ) -> Result<Vec<(&'static str, f64)>, KernelError> {
+        let begin = Instant::now();
+        if number == 0 {
+            check_equal(self.set.digest(), gang)?;
+            if self.has_start {
+                recalibrate(
+                    &mut self.model,
+                    &self.set.train,
+                    self.call.skip_broken,
+                    gang,
+                )?;
+                if let Some(slow) = &mut self.slow {
+                    slow.follow(&self.model, 0.0);
+                }
+            }
+            let found = self.look(false, gang)?;
+            let values = shown(&found);
+            self.rest.history.before = Some(found);
+            return Ok(values);
+        }
+        if number > self.training_steps() {
+            let found = self.look(true, gang)?;
+            let values = shown(&found);
+            self.rest.history.after = Some(found);
+            return Ok(values);
+        }
+        let (step, steps) = (number - 1, u64::from(self.call.recipe.steps));
+        if step.is_multiple_of(steps) {
+            self.batches = None;
+            self.label(step / steps, gang)?;
+        }
+        let loss = self.train(step, gang)?;
+        if !loss.is_finite() {
+            let message =
+                format!("step {number}: the loss is {loss}; a lower train.learning_rate may help");
+            return Err(KernelError::Unfit(message));
+        }
+        let recipe = &self.call.recipe;
+        let pictures = f64::from(recipe.people * recipe.pictures * recipe.views);
+        let speed = pictures / begin.elapsed().as_secs_f64().max(1e-9);
+        let mut values = vec![("loss", loss), ("images/s", speed)];
+        if let Some(epoch) = self.rest.history.epochs.last_mut() {
+            epoch.loss += loss / steps as f64;
+            values.push(("clusters", epoch.clusters.into()));
+            values.push(("outliers", epoch.outliers.into()));
+        }
+        Ok(values)
+    }
+
+    fn finish(self: Box<Self>, work: &Work<'_>) -> Result<Output, KernelError> {
+        let mut files = work.output();
+        let weights = files.write("encoder.safetensors", &self.model.weights().to_bytes()?)?;
+        let Rest { history, .. } = &self.rest;
+        let text =
+            serde_json::to_vec(history).map_err(|error| KernelError::Unfit(error.to_string()))?;
+        let scores = [&history.before, &history.after].map(|found| found.as_ref()?.scores);
+        let history = files.write("history.json", &text)?;
+        let gallery = self
+            .gallery
+            .as_ref()
+            .map(|gallery| files.write("gallery.png", gallery));
+        let result = TrainResult {
+            weights,
+            history,
+            gallery: gallery.transpose()?,
+            scores: scores[0]
+                .zip(scores[1])
+                .map(|(before, after)| [before, after]),
+        };
+        Ok(files.finish(&result))
+    }
+}

@@ -1,0 +1,158 @@
+//! Which pictures a step sees, and how they are changed: by (seed, step, sample), never by rank.
+
+use super::pictures::Pictures;
+use evoring_jobs::kinds::reid::{Changes, Recipe};
+use evoring_jobs::network::{IMAGENET_DEVIATION, IMAGENET_MEAN};
+use evoring_jobs::random::{Purpose, Stream};
+use evoring_runtime::KernelError;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// Sides of an erased rectangle, as shares of the picture's.
+const ERASED: [f64; 2] = [0.1, 0.5];
+
+/// Pictures of a step, of which each shard computes an equal part.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Batch {
+    /// Index of each picture.
+    pub pictures: Vec<usize>,
+    /// Its label.
+    pub labels: Vec<i64>,
+}
+
+/// Draws people (or clusters) and pictures of each, without looking at cameras. Pictures of one person are
+/// as far from each other as there is room, so that every shard sees many people.
+pub fn batch(recipe: &Recipe, members: &[Vec<usize>], seed: u64, step: u64) -> Batch {
+    let mut stream = Stream::new(seed, Purpose::Batch, step, 0);
+    let [people, pictures] = [recipe.people, recipe.pictures].map(|count| count as usize);
+    let chosen = draw(&mut stream, members.len(), people);
+    let drawn: Vec<Vec<usize>> = chosen
+        .iter()
+        .map(|&label| {
+            let own = &members[label];
+            let places = draw(&mut stream, own.len(), pictures);
+            places.into_iter().map(|place| own[place]).collect()
+        })
+        .collect();
+    let order = (0..pictures).flat_map(|shot| (0..people).map(move |person| (person, shot)));
+    let (pictures, labels) = order
+        .map(|(person, shot)| (drawn[person][shot], chosen[person] as i64))
+        .unzip();
+    Batch { pictures, labels }
+}
+
+/// `count` of `all` numbers, none twice unless there are too few.
+fn draw(stream: &mut Stream, all: usize, count: usize) -> Vec<usize> {
+    if all < count {
+        return (0..count)
+            .map(|_| stream.below(all as u64) as usize)
+            .collect();
+    }
+    let mut numbers: Vec<usize> = (0..all).collect();
+    for place in 0..count {
+        let other = place + stream.below((all - place) as u64) as usize;
+        numbers.swap(place, other);
+    }
+    numbers.truncate(count);
+    numbers
+}
+
+/// Values of a picture that a network is given, `[channel][row][column]`.
+///
+/// # Errors
+/// If it cannot be read.
+pub fn plain(pictures: &Pictures, index: usize) -> Result<Vec<f32>, KernelError> {
+    let [_, height, width] = pictures.shape().map(|side| side as usize);
+    let pixels = pictures.pixels(index)?;
+    let planes = pixels.chunks_exact(height * width).enumerate();
+    let plane = |(channel, plane): (usize, &[u8])| {
+        let values = plane
+            .iter()
+            .map(|value| normalised(f32::from(*value), channel));
+        values.collect::<Vec<f32>>()
+    };
+    Ok(planes.flat_map(plane).collect())
+}
+
+fn normalised(value: f32, channel: usize) -> f32 {
+    (value / 255.0 - IMAGENET_MEAN[channel]) / IMAGENET_DEVIATION[channel]
+}
+
+/// Makes the views of a step's pictures.
+#[derive(Clone)]
+pub struct ViewMaker {
+    /// The pictures.
+    pub pictures: Arc<Pictures>,
+    /// How they are changed.
+    pub changes: Changes,
+    /// Views of each.
+    pub views: u32,
+    /// Seed of the changes.
+    pub seed: u64,
+}
+
+impl ViewMaker {
+    /// Views of the pictures at `places` of a batch, as [`plain`] gives values: first all of them in their
+    /// first view, then in the second.
+    ///
+    /// # Errors
+    /// If a picture cannot be read.
+    pub fn make(
+        &self,
+        step: u64,
+        batch: &Batch,
+        places: Range<usize>,
+    ) -> Result<Vec<f32>, KernelError> {
+        let mut values = Vec::new();
+        for view in 0..u64::from(self.views) {
+            for place in places.clone() {
+                let sample = view * batch.pictures.len() as u64 + place as u64;
+                let mut stream = Stream::new(self.seed, Purpose::Augmentation, step, sample);
+                let pixels = self.pictures.pixels(batch.pictures[place])?;
+                self.change(&pixels, &mut stream, &mut values);
+            }
+        }
+        Ok(values)
+    }
+
+    fn change(&self, pixels: &[u8], stream: &mut Stream, values: &mut Vec<f32>) {
+        let Changes {
+            flip,
+            shift_pixels,
+            colour,
+            erase,
+        } = self.changes;
+        let [_, height, width] = self.pictures.shape().map(|side| side as usize);
+        let is_mirrored = stream.bits() & 1 == 1 && flip;
+        let mut shift =
+            || stream.below(2 * u64::from(shift_pixels) + 1) as isize - shift_pixels as isize;
+        let [down, right] = [shift(), shift()];
+        let gains = [(); 3].map(|()| libm::exp(colour * stream.normal()) as f32);
+        let is_erased = stream.uniform() < erase;
+        let mut stretch = |side: usize| {
+            let (middle, length) = (stream.uniform(), stream.between(ERASED[0], ERASED[1]));
+            let end = |place: f64| (place.clamp(0.0, 1.0) * side as f64).round() as usize;
+            end(middle - length / 2.0)..end(middle + length / 2.0)
+        };
+        let [rows, columns] = [stretch(height), stretch(width)];
+        let near = |place: usize, shift: isize, side: usize| {
+            place.saturating_add_signed(shift).min(side - 1)
+        };
+        for (channel, plane) in pixels.chunks_exact(height * width).enumerate() {
+            for row in 0..height {
+                // The border is repeated outside.
+                let line = &plane[near(row, down, height) * width..][..width];
+                let is_erased = is_erased && rows.contains(&row);
+                values.extend((0..width).map(|column| {
+                    if is_erased && columns.contains(&column) {
+                        // The mean of all pictures.
+                        return 0.0;
+                    }
+                    let from = near(column, right, width);
+                    let from = if is_mirrored { width - 1 - from } else { from };
+                    normalised(f32::from(line[from]) * gains[channel], channel)
+                }));
+            }
+        }
+    }
+}

@@ -1,0 +1,518 @@
+//! A network in training: its parameters and running statistics, each in one flat row, for sums over
+//! shards, optimizers and checkpoints.
+
+use crate::device::device;
+use crate::error::torch_error;
+use crate::nn::weights::{Weights, float_values};
+use crate::nn::{Module, Pass, Trace, tensors};
+use evoring_jobs::network::Tensor as Described;
+use evoring_jobs::random::Stream;
+use evoring_protocol::Digest;
+use evoring_runtime::KernelError;
+use evoring_runtime::checkpoint::State;
+use evoring_runtime::files::read_bounded;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::Path;
+use tch::{CModule, Device, Kind, TchError, Tensor};
+
+/// Weight of the newest batch in running statistics.
+const STATISTICS_MOMENTUM: f32 = 0.1;
+
+/// Bytes of a TorchScript file that will be read.
+const MAX_SCRIPT_BYTES: u64 = 8 << 30;
+/// Images that go through a network at once in evaluation, at most, and their pixels: larger tensors are new
+/// memory each time, which the system clears first.
+const AT_ONCE: u32 = 64;
+const PIXELS_AT_ONCE: u32 = 1 << 18;
+/// A GPU takes so many times as many.
+const ON_GPU: u32 = 16;
+
+/// How many images of this height and width go through a network at once in evaluation.
+pub fn images_at_once([height, width]: [u32; 2]) -> usize {
+    let pixels = height.saturating_mul(width).max(1);
+    let times = if device().is_cuda() { ON_GPU } else { 1 };
+    (times * PIXELS_AT_ONCE / pixels).clamp(1, times * AT_ONCE) as usize
+}
+
+/// Values on their way to libtorch that stay in the processor's cache.
+const SHOWN_AT_ONCE: usize = 1 << 16;
+
+/// A network with its parameters.
+#[derive(Debug)]
+pub struct Model {
+    body: Body,
+    learned: Flat,
+    running: Flat,
+}
+
+#[derive(Debug)]
+enum Body {
+    Modules(Vec<Module>),
+    /// And the digest of its file.
+    Script(CModule, Digest),
+}
+
+/// Tensors in one row, and the same for libtorch.
+#[derive(Debug)]
+struct Flat {
+    described: Vec<Described>,
+    values: Vec<f32>,
+    /// `values` for libtorch, on its device; the tensors are views into it.
+    mirror: Tensor,
+    tensors: Vec<Tensor>,
+}
+
+/// What a forward pass in training gives.
+#[derive(Debug)]
+pub struct Forward {
+    /// What the last module gives.
+    pub output: Tensor,
+    /// Means and variances of the batch, in the order of the running statistics.
+    pub statistics: Vec<Tensor>,
+}
+
+impl Flat {
+    fn new(described: Vec<Described>, weights: &Weights, is_learned: bool) -> Self {
+        let all = described
+            .iter()
+            .map(|tensor| &weights.tensors()[&tensor.name]);
+        let values: Vec<f32> = all.flat_map(float_values).collect();
+        Self::of(described, values, is_learned)
+    }
+
+    fn of(described: Vec<Described>, values: Vec<f32>, is_learned: bool) -> Self {
+        let mirror = Tensor::from_slice(&values).to_device(device());
+        let (mut tensors, mut start) = (Vec::new(), 0);
+        for tensor in &described {
+            let shape: Vec<i64> = tensor.shape.iter().map(|size| *size as i64).collect();
+            let length = tensor.values() as i64;
+            let view = mirror.narrow(0, start, length).view(shape.as_slice());
+            tensors.push(view.detach().set_requires_grad(is_learned));
+            start += length;
+        }
+        Self {
+            described,
+            values,
+            mirror,
+            tensors,
+        }
+    }
+
+    /// Shows libtorch the values as they are now.
+    fn show(&mut self) {
+        tch::no_grad(|| {
+            let mut start = 0;
+            for part in self.values.chunks(SHOWN_AT_ONCE) {
+                let mut place = self.mirror.narrow(0, start, part.len() as i64);
+                place.copy_(&Tensor::from_slice(part));
+                start += part.len() as i64;
+            }
+        });
+    }
+
+    /// Each tensor's name, sizes and place in the row.
+    fn ranges(&self) -> impl Iterator<Item = (&Described, Range<usize>)> {
+        let mut start = 0;
+        self.described.iter().map(move |tensor| {
+            let end = start + tensor.values() as usize;
+            (tensor, std::mem::replace(&mut start, end)..end)
+        })
+    }
+}
+
+fn run_script(script: &CModule, images: &Tensor) -> Result<Tensor, KernelError> {
+    let output = script.forward_ts(&[images.to_device(device())]);
+    output.map(on_processor).map_err(|error| {
+        let size = images.size();
+        KernelError::Unfit(format!(
+            "the script (network.script) fails with images of size {size:?} (network.input): {error}"
+        ))
+    })
+}
+
+/// Where callers want an answer; its gradients find their way back.
+fn on_processor(answer: Tensor) -> Tensor {
+    answer.to_device(Device::Cpu)
+}
+
+impl Model {
+    /// Starts from `weights`, which have every tensor of the modules.
+    pub fn new(modules: Vec<Module>, weights: &Weights) -> Self {
+        let (learned, running) = tensors(&modules)
+            .into_iter()
+            .partition(Described::is_parameter);
+        Self {
+            body: Body::Modules(modules),
+            learned: Flat::new(learned, weights, true),
+            running: Flat::new(running, weights, false),
+        }
+    }
+
+    /// A TorchScript file. Parameters that it has frozen stay as they are, and so do running statistics:
+    /// batch norm works as in evaluation.
+    ///
+    /// # Errors
+    /// If libtorch cannot read it, or nothing in it can be trained.
+    pub fn script(path: &Path) -> Result<Self, KernelError> {
+        // What is compiled after a few passes has other bits than what ran before.
+        tch::jit::f_set_graph_executor_optimize(false).map_err(torch_error)?;
+        tch::jit::f_set_profiling_mode(false).map_err(torch_error)?;
+        let bytes = read_bounded(path, MAX_SCRIPT_BYTES)?;
+        let wrong =
+            |error: TchError| KernelError::corrupt(path, 0, format!("no TorchScript: {error}"));
+        let script = CModule::load_data_on_device(&mut bytes.as_slice(), device());
+        let mut script = script.map_err(wrong)?;
+        script.f_set_eval().map_err(torch_error)?;
+        let mut parameters = script.named_parameters().map_err(torch_error)?;
+        parameters.retain(|(_, tensor)| tensor.requires_grad());
+        let is_float = |(_, tensor): &(String, Tensor)| tensor.kind() == Kind::Float;
+        if parameters.is_empty() || !parameters.iter().all(is_float) {
+            let message = "expected parameters that can be trained, all of 32-bit floats";
+            return Err(KernelError::corrupt(path, 0, message.to_owned()));
+        }
+        let describe = |(name, tensor): &(String, Tensor)| Described {
+            name: name.clone(),
+            shape: tensor.size().iter().map(|size| *size as u64).collect(),
+        };
+        let described = parameters.iter().map(describe).collect();
+        let values = parameters
+            .iter()
+            .flat_map(|(_, tensor)| float_values(&tensor.detach()));
+        let mut learned = Flat::of(described, values.collect(), true);
+        for ((_, parameter), view) in parameters.iter_mut().zip(&learned.tensors) {
+            parameter.f_set_data(&view.detach()).map_err(torch_error)?;
+        }
+        learned.tensors = parameters.into_iter().map(|(_, tensor)| tensor).collect();
+        Ok(Self {
+            body: Body::Script(script, Digest::of(&bytes)),
+            learned,
+            running: Flat::of(Vec::new(), Vec::new(), false),
+        })
+    }
+
+    /// Values that [`Model::write_gradients`] writes: gradients and statistics.
+    pub fn exchanged(&self) -> usize {
+        self.learned.values.len() + self.running.values.len()
+    }
+
+    /// All parameters in one row.
+    pub fn parameters(&self) -> &[f32] {
+        &self.learned.values
+    }
+
+    /// The parameters as tensors, in the order in which a pass uses them.
+    pub fn learned(&self) -> &[Tensor] {
+        &self.learned.tensors
+    }
+
+    /// All running statistics in one row.
+    pub fn statistics(&self) -> &[f32] {
+        &self.running.values
+    }
+
+    /// A training pass for a network whose modules do not run in a row, and has no dropout.
+    pub fn pass(&self) -> Pass<'_> {
+        Pass::training(&self.learned.tensors, Vec::new())
+    }
+
+    /// Runs images through the network as in training, with a stream of random numbers for each where
+    /// the network has dropout.
+    ///
+    /// # Errors
+    /// If a script fails.
+    pub fn forward(&self, images: &Tensor, streams: Vec<Stream>) -> Result<Forward, KernelError> {
+        let modules = match &self.body {
+            Body::Modules(modules) => modules,
+            Body::Script(script, _) => {
+                let (output, statistics) = (run_script(script, images)?, Vec::new());
+                return Ok(Forward { output, statistics });
+            }
+        };
+        let mut pass = Pass::training(&self.learned.tensors, streams);
+        Ok(Forward {
+            output: on_processor(pass.run(modules, &images.to_device(device()))),
+            statistics: pass.into_statistics(),
+        })
+    }
+
+    /// Runs images through the network as in evaluation.
+    ///
+    /// # Errors
+    /// If a script fails.
+    pub fn evaluate(&self, images: &Tensor) -> Result<Tensor, KernelError> {
+        tch::no_grad(|| self.respond(images))
+    }
+
+    /// As [`Model::evaluate`], but the output can be differentiated by the images.
+    ///
+    /// # Errors
+    /// If a script fails.
+    pub fn respond(&self, images: &Tensor) -> Result<Tensor, KernelError> {
+        match &self.body {
+            Body::Modules(modules) => {
+                let images = images.to_device(device());
+                Ok(on_processor(self.evaluation().run(modules, &images)))
+            }
+            Body::Script(script, _) => run_script(script, images),
+        }
+    }
+
+    /// A forward pass in evaluation that can be gone back by any rule; `None` for scripts, whose layers cannot
+    /// be reached.
+    pub fn trace(&self, images: &Tensor) -> Option<Trace> {
+        match &self.body {
+            Body::Modules(modules) => Some(tch::no_grad(|| {
+                Trace::new(self.evaluation(), modules, images)
+            })),
+            Body::Script(..) => None,
+        }
+    }
+
+    /// A pass in evaluation.
+    pub fn evaluation(&self) -> Pass<'_> {
+        Pass::evaluation(&self.learned.tensors, &self.running.tensors)
+    }
+
+    /// Writes the gradients of `loss`, and then `statistics`, to the front of `buffer`; gives the rest.
+    ///
+    /// # Errors
+    /// If libtorch refuses.
+    pub fn write_gradients<'b>(
+        &self,
+        loss: &Tensor,
+        statistics: &[Tensor],
+        buffer: &'b mut [f32],
+    ) -> Result<&'b mut [f32], KernelError> {
+        let leaves: Vec<&Tensor> = self.learned.tensors.iter().collect();
+        let gradients =
+            Tensor::f_run_backward(&[loss], &leaves, false, false).map_err(torch_error)?;
+        let mut rest = buffer;
+        for (part, values) in gradients
+            .iter()
+            .zip(leaves)
+            .chain(statistics.iter().zip(statistics))
+        {
+            let (here, behind) = rest.split_at_mut(values.numel());
+            match part.defined() {
+                true => part
+                    .f_copy_data(here, values.numel())
+                    .map_err(torch_error)?,
+                // A script may have parameters that it does not use.
+                false => here.fill(0.0),
+            }
+            rest = behind;
+        }
+        Ok(rest)
+    }
+
+    /// Changes the parameters; `change` gets their row, and where in it weights are that decay: those of
+    /// convolutions and dense layers.
+    pub fn update(&mut self, change: impl FnOnce(&mut [f32], &[(Range<usize>, bool)])) {
+        let stretches: Vec<(Range<usize>, bool)> = self
+            .learned
+            .ranges()
+            .map(|(tensor, range)| (range, tensor.shape.len() > 1))
+            .collect();
+        change(&mut self.learned.values, &stretches);
+        self.learned.show();
+    }
+
+    /// Moves the running statistics a tenth of the way to the mean of `batches` batches with these sums.
+    pub fn move_statistics(&mut self, sums: &[f32], batches: u32) {
+        let each = 1.0 / batches as f32;
+        for (value, sum) in self.running.values.iter_mut().zip(sums) {
+            *value = (1.0 - STATISTICS_MOMENTUM) * *value + STATISTICS_MOMENTUM * (sum * each);
+        }
+        self.running.show();
+    }
+
+    /// Takes over other running statistics, as many as there are.
+    pub fn set_statistics(&mut self, statistics: &[f32]) {
+        self.running.values.copy_from_slice(statistics);
+        self.running.show();
+    }
+
+    /// Moves parameters and statistics towards those of `other`: the share `keep` stays.
+    pub fn follow(&mut self, other: &Self, keep: f32) {
+        for (own, other) in [
+            (&mut self.learned, &other.learned),
+            (&mut self.running, &other.running),
+        ] {
+            for (value, other) in own.values.iter_mut().zip(&other.values) {
+                *value = keep * *value + (1.0 - keep) * other;
+            }
+            own.show();
+        }
+    }
+
+    /// The first tensor with a value that is infinite or no number, and that value.
+    pub fn not_finite(&self) -> Option<(&str, f32)> {
+        [&self.learned, &self.running].into_iter().find_map(|flat| {
+            flat.ranges().find_map(|(tensor, range)| {
+                let value = flat.values[range].iter().find(|value| !value.is_finite())?;
+                Some((tensor.name.as_str(), *value))
+            })
+        })
+    }
+
+    /// The weights as they are now.
+    pub fn weights(&self) -> Weights {
+        let mut tensors = BTreeMap::new();
+        for flat in [&self.learned, &self.running] {
+            for (described, tensor) in flat.described.iter().zip(&flat.tensors) {
+                let tensor = on_processor(tensor.detach()).copy();
+                tensors.insert(described.name.clone(), tensor);
+            }
+        }
+        Weights::new(tensors)
+    }
+
+    /// Writes the network to a file: TorchScript if it came as that, else safetensors. Equal networks give
+    /// equal bytes.
+    ///
+    /// # Errors
+    /// If it cannot be written.
+    pub fn write(&self, path: &Path) -> Result<(), KernelError> {
+        match &self.body {
+            Body::Modules(_) => {
+                std::fs::write(path, self.weights().to_bytes()?).map_err(KernelError::io(path))
+            }
+            Body::Script(script, _) => {
+                script.save(path).map_err(torch_error)?;
+                if device().is_cuda() {
+                    // For machines without a GPU.
+                    CModule::load_on_device(path, Device::Cpu)
+                        .and_then(|script| script.save(path))
+                        .map_err(torch_error)?;
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// Adds the parameters and the statistics to a state, under `name`.
+    pub fn save(&self, name: &str, state: &mut State) {
+        state.insert(&format!("{name}.parameters"), &self.learned.values);
+        state.insert(&format!("{name}.statistics"), &self.running.values);
+        if let Body::Script(_, digest) = &self.body {
+            state.insert(&format!("{name}.script"), &digest.0);
+        }
+    }
+
+    /// Takes them back.
+    ///
+    /// # Errors
+    /// If the state has others.
+    pub fn restore(&mut self, name: &str, state: &mut State) -> Result<(), KernelError> {
+        for (part, flat) in [
+            ("parameters", &mut self.learned),
+            ("statistics", &mut self.running),
+        ] {
+            flat.values = state.take(&format!("{name}.{part}"), flat.values.len())?;
+            flat.show();
+        }
+        if let Body::Script(_, digest) = &self.body
+            && state.take_bytes(&format!("{name}.script"))? != digest.0
+        {
+            let message =
+                "the TorchScript file was changed since the training began: submit the job again";
+            return Err(KernelError::Unfit(message.to_owned()));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::nn::forward::evaluate_layers;
+    use crate::nn::layers;
+    use evoring_jobs::network::{Layer, NetworkSpec};
+    use evoring_jobs::random::Purpose;
+
+    /// Claim: gradients are those of libtorch's ordinary convolutions. Method: LeNet with one input
+    /// channel (windows as rows) and a net with five, against autograd on [`evaluate_layers`].
+    #[test]
+    fn gradients_are_those_of_ordinary_convolutions() {
+        crate::initialise();
+        let mut five = NetworkSpec::lenet(10);
+        five.input[0] = 5;
+        for spec in [NetworkSpec::lenet(10), five] {
+            let mut stream = Stream::new(3, Purpose::Order, 0, 0);
+            let shape = [8, i64::from(spec.input[0]), 28, 28];
+            let pixels = shape.iter().product::<i64>();
+            let pixels: Vec<f32> = (0..pixels)
+                .map(|_| (2.0 * stream.uniform() - 1.0) as f32)
+                .collect();
+            let images = Tensor::from_slice(&pixels).view(shape);
+            let labels: Vec<i64> = (0..8).map(|_| stream.below(10) as i64).collect();
+            let labels = Tensor::from_slice(&labels);
+
+            let weights = Weights::initial(&spec, 1);
+            let model = Model::new(layers(&spec), &weights);
+            let Forward { output, statistics } = model.forward(&images, Vec::new()).unwrap();
+            let mut buffer = vec![0.0; model.exchanged()];
+            let loss = output.cross_entropy_for_logits(&labels);
+            model
+                .write_gradients(&loss, &statistics, &mut buffer)
+                .unwrap();
+
+            let leaves = weights.into_tensors().into_iter();
+            let leaves = leaves.map(|(name, tensor)| (name, tensor.set_requires_grad(true)));
+            let weights = Weights::new(leaves.collect());
+            let logits = evaluate_layers(&spec, &weights, 0..spec.layers.len(), &images);
+            let loss = logits.cross_entropy_for_logits(&labels);
+            let leaves: Vec<Tensor> = spec
+                .tensors()
+                .iter()
+                .map(|tensor| weights.tensors()[&tensor.name].shallow_clone())
+                .collect();
+            let gradients = Tensor::run_backward(&[loss], &leaves, false, false);
+            let parts: Vec<Tensor> = gradients.iter().map(|part| part.flatten(0, -1)).collect();
+            let expected = float_values(&Tensor::cat(&parts, 0));
+            let largest = expected
+                .iter()
+                .fold(0f32, |most, value| most.max(value.abs()));
+            for (value, expected) in buffer.iter().zip(expected) {
+                assert!(
+                    (value - expected).abs() <= 1e-5 * largest,
+                    "{value} {expected}"
+                );
+            }
+        }
+    }
+
+    /// Claim: running statistics move a tenth of the way, weights alone are said to decay, and what is
+    /// saved comes back. Method: a small net, by hand.
+    #[test]
+    fn statistics_move_and_come_back() {
+        crate::initialise();
+        let spec = NetworkSpec {
+            name: "x".to_owned(),
+            input: [1, 1, 1],
+            layers: vec![Layer::Flatten, Layer::Dense { units: 2 }, Layer::BatchNorm],
+        };
+        let weights = Weights::initial(&spec, 1);
+        let mut model = Model::new(layers(&spec), &weights);
+        model.update(|values, stretches| {
+            assert_eq!(
+                stretches,
+                [(0..2, true), (2..4, false), (4..6, false), (6..8, false)]
+            );
+            values[3] = 7.0;
+        });
+        model.move_statistics(&[4.0, 8.0, 12.0, 16.0], 4);
+        let expected = [0.1, 0.2, 0.9 + 0.3, 0.9 + 0.4];
+        for (value, expected) in model.statistics().iter().zip(expected) {
+            assert!((value - expected).abs() < 1e-6, "{value} {expected}");
+        }
+        let mut state = State::default();
+        model.save("net", &mut state);
+        let mut other = Model::new(layers(&spec), &weights);
+        other.restore("net", &mut state).unwrap();
+        assert_eq!(other.parameters(), model.parameters());
+        assert_eq!(other.statistics(), model.statistics());
+        assert_eq!(float_values(other.weights().tensor(1, "bias")), [0.0, 7.0]);
+    }
+}

@@ -1,0 +1,186 @@
+//! Sums between GPUs, by NCCL: over NVLink within a host and, where there is any, RDMA between hosts, unencrypted.
+//! Everything else that the ranks say to each other goes the ordinary way, the id of their communicator too.
+//!
+//! What such a sum gives depends on the number of ranks and on NCCL's choice of algorithm: trainings on GPUs do not
+//! repeat their bits.
+
+use cudarc::driver::{CudaContext, CudaSlice, CudaStream, DriverError};
+use cudarc::nccl::{Comm, Id, ReduceOp, result::NcclError};
+use evoring_executor::GpuAllReduce;
+use evoring_protocol::tree::tree_sum;
+use evoring_protocol::work::FailureCause;
+use evoring_runtime::process_group::{Lost, Place, ProcessGroup};
+use evoring_torch::device::device;
+use std::ffi::c_char;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+/// Fewer values than these are summed faster by the processors.
+const LEAST_VALUES: usize = 1 << 16;
+/// Bytes of a communicator's id.
+const ID_BYTES: usize = 128;
+/// Between two looks whether a sum is there: a fraction of what it takes.
+const LOOK: Duration = Duration::from_micros(20);
+
+/// A gang whose sums are NCCL's.
+pub struct NcclGang {
+    inner: Box<dyn ProcessGroup>,
+    comm: Comm,
+    stream: Arc<CudaStream>,
+    /// Of each own shard, on the processor, where networks write their gradients.
+    parts: Vec<Vec<f32>>,
+    sum: Vec<f32>,
+    on_gpu: CudaSlice<f32>,
+    stop: Arc<AtomicBool>,
+}
+
+/// The NCCL implementation of [`GpuAllReduce`].
+pub struct Nccl;
+
+impl GpuAllReduce for Nccl {
+    /// Whether the ranks of a gang sum so many values by NCCL: they do if they compute on GPUs.
+    fn is_used(&self, ranks: u32, values: usize) -> bool {
+        // The library comes with a libtorch that computes there.
+        device().is_cuda() && ranks > 1 && values >= LEAST_VALUES
+    }
+
+    /// Sums by NCCL from now on.
+    ///
+    /// # Errors
+    /// If a member is gone, or NCCL fails.
+    fn join(
+        &self,
+        mut inner: Box<dyn ProcessGroup>,
+        ranks: u32,
+        values: usize,
+        stop: &Arc<AtomicBool>,
+    ) -> Result<Box<dyn ProcessGroup>, Lost> {
+        let mut id = [0.0; ID_BYTES];
+        if inner.rank() == 0 {
+            let made = Id::new().map_err(|error| failed(&error))?;
+            id = made.internal().map(|byte| f32::from(byte.cast_unsigned()));
+        }
+        inner.broadcast(0, &mut id)?;
+        let id = Id::uninit(id.map(|byte| (byte as u8).cast_signed() as c_char));
+        let gang = NcclGang::new(inner, ranks, values, id, stop);
+        Ok(Box::new(gang.map_err(|error| failed(&error))?))
+    }
+}
+
+/// Another attempt may find the GPUs well.
+fn failed(error: &dyn std::fmt::Debug) -> Lost {
+    Lost {
+        message: format!(
+            "NCCL: {error:?} (NCCL_DEBUG=WARN in the worker's environment tells more)"
+        ),
+        cause: FailureCause::Failed,
+    }
+}
+
+/// What can go wrong between GPUs.
+#[derive(Debug)]
+enum GpuError {
+    Driver(#[expect(dead_code, reason = "shown by Debug")] DriverError),
+    Nccl(#[expect(dead_code, reason = "shown by Debug")] cudarc::nccl::sys::ncclResult_t),
+}
+
+impl From<DriverError> for GpuError {
+    fn from(error: DriverError) -> Self {
+        Self::Driver(error)
+    }
+}
+
+impl From<NcclError> for GpuError {
+    fn from(error: NcclError) -> Self {
+        Self::Nccl(error.0)
+    }
+}
+
+impl NcclGang {
+    fn new(
+        inner: Box<dyn ProcessGroup>,
+        ranks: u32,
+        values: usize,
+        id: Id,
+        stop: &Arc<AtomicBool>,
+    ) -> Result<Self, GpuError> {
+        // The only one that this process sees, in libtorch's own context.
+        let stream = CudaContext::new(0)?.new_stream()?;
+        Ok(Self {
+            comm: Comm::from_rank(
+                Arc::clone(&stream),
+                inner.rank() as usize,
+                ranks as usize,
+                id,
+            )?,
+            parts: vec![vec![0.0; values]; inner.shards().len()],
+            sum: vec![0.0; values],
+            on_gpu: stream.alloc_zeros(values)?,
+            stop: Arc::clone(stop),
+            stream,
+            inner,
+        })
+    }
+
+    /// False if it was told to stop: a member is gone, without which no sum comes about.
+    fn reduce_on_gpu(&mut self) -> Result<bool, GpuError> {
+        let parts: Vec<&[f32]> = self.parts.iter().map(Vec::as_slice).collect();
+        tree_sum(&parts, 0..self.sum.len(), &mut self.sum);
+        self.stream.memcpy_htod(&self.sum, &mut self.on_gpu)?;
+        self.comm
+            .all_reduce_in_place(&mut self.on_gpu, &ReduceOp::Sum)?;
+        let end = self.stream.record_event(None)?;
+        while !end.try_is_complete()? {
+            if self.stop.load(Ordering::Relaxed) {
+                return Ok(false);
+            }
+            std::thread::sleep(LOOK);
+        }
+        self.stream.memcpy_dtoh(&self.on_gpu, &mut self.sum)?;
+        self.stream.synchronize()?;
+        Ok(true)
+    }
+}
+
+impl ProcessGroup for NcclGang {
+    fn rank(&self) -> u32 {
+        self.inner.rank()
+    }
+
+    fn place(&self) -> Place {
+        self.inner.place()
+    }
+
+    fn shards(&self) -> Range<u32> {
+        self.inner.shards()
+    }
+
+    fn shard_count(&self) -> u32 {
+        self.inner.shard_count()
+    }
+
+    fn shard_buffer(&mut self, shard: u32) -> &mut [f32] {
+        &mut self.parts[(shard - self.inner.shards().start) as usize]
+    }
+
+    fn all_reduce(&mut self) -> Result<&[f32], Lost> {
+        match self.reduce_on_gpu() {
+            Ok(true) => Ok(&self.sum),
+            Ok(false) => Err(Lost {
+                message: "told to stop during a sum".to_owned(),
+                cause: FailureCause::Lost,
+            }),
+            Err(error) => Err(failed(&error)),
+        }
+    }
+
+    fn gather(&mut self, own: &[Vec<f32>]) -> Result<Vec<Vec<f32>>, Lost> {
+        self.inner.gather(own)
+    }
+
+    fn broadcast(&mut self, from: u32, values: &mut [f32]) -> Result<(), Lost> {
+        self.inner.broadcast(from, values)
+    }
+}
