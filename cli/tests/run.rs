@@ -130,6 +130,7 @@ fn worker() -> WorkerView {
         busy: 0,
         numerics: "n".to_owned(),
         metrics: None,
+        kernels: Vec::new(),
     }
 }
 

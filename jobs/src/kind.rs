@@ -3,10 +3,11 @@
 use crate::calls::{self, CallError};
 use crate::command::JobCommand;
 use crate::conversation::Conversation;
-use crate::driver::{Driver, DriverAction, DriverError, DriverEvent};
+use crate::driver::{Demand, Driver, DriverAction, DriverError, DriverEvent};
 use crate::report::{Files, Report, ReportError};
 use evoring_jobs_api::job_file::Section;
 use evoring_protocol::bounded::bytes;
+use evoring_protocol::work::KernelName;
 use serde::{Deserialize, Serialize, Serializer};
 use std::any::Any;
 use std::fmt;
@@ -91,6 +92,22 @@ impl JobDriver {
     /// Name and version of its kind.
     pub fn id(&self) -> String {
         self.0.id()
+    }
+
+    /// Returns the kernels of the work that a job requests when it starts.
+    ///
+    /// # Errors
+    /// If the driver cannot start.
+    pub fn first_kernels(&self) -> Result<Vec<KernelName>, DriverError> {
+        let actions = self.clone().on(&DriverEvent::Start)?;
+        let kernel = |action| match action {
+            DriverAction::Run {
+                what: Demand::Gang { call, .. } | Demand::Map { call, .. },
+                ..
+            } => Some(call.kernel),
+            _ => None,
+        };
+        Ok(actions.into_iter().filter_map(kernel).collect())
     }
 
     /// The driver itself, if it is of this kind and version.

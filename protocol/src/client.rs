@@ -7,12 +7,12 @@ use crate::job::{Policy, Resources};
 use crate::join::{Certificate, TokenView};
 use crate::limits::{
     ADDRESS_BYTES, ARTIFACTS, CLIENT_REPLY_BYTES, CLIENT_REQUEST_BYTES, CURVE_POINTS, CURVES,
-    LABELS, LISTED_JOBS, LISTED_MEMBERS, LISTED_OWNERS, LISTED_WORKERS, METRICS, PAGE_ITEMS,
-    PUBLIC_KEY_BYTES, SENTENCES, SHOWN_PROGRESS, STAGES, TOKENS,
+    KERNELS, LABELS, LISTED_JOBS, LISTED_MEMBERS, LISTED_OWNERS, LISTED_WORKERS, METRICS,
+    PAGE_ITEMS, PUBLIC_KEY_BYTES, SENTENCES, SHOWN_PROGRESS, STAGES, TOKENS,
 };
 use crate::numerics::{Gpu, NumericsClass};
 use crate::peer::PeerHealth;
-use crate::work::Progress;
+use crate::work::{KernelName, Progress};
 use crate::{Digest, JobId, RemoteError, RequestKey, Role, SubmissionKey, WorkerId};
 use serde::{Deserialize, Serialize};
 
@@ -483,6 +483,9 @@ pub struct WorkerView {
     pub numerics: String,
     /// Address of its metrics.
     pub metrics: Option<String>,
+    /// Kernels that its executors can run; empty if the list of all workers would not fit into a reply.
+    #[serde(deserialize_with = "at_most::<_, _, KERNELS>")]
+    pub kernels: Vec<KernelName>,
 }
 
 impl WorkerView {

@@ -473,6 +473,7 @@ fn lists_of_the_coordinator_are_bounded() {
         busy: 0,
         numerics: String::new(),
         metrics: None,
+        kernels: Vec::new(),
     };
     bound("workers", limits::LISTED_WORKERS, |count| {
         ClientReply::Workers(vec![worker.clone(); count])

@@ -675,6 +675,7 @@ fn client_reply() -> impl Strategy<Value = ClientReply> {
         busy: any::<u32>(),
         numerics: text(),
         metrics: option::of(text()),
+        kernels: vec(kernel(), 0..4),
     });
     let status = build!(CoordinatorView {
         build: text(),

@@ -400,17 +400,22 @@ fn taken_ports_are_named() {
 /// Copies the programs into `place`, with an executor that looks for libtorch where nothing is.
 fn programs_without_libtorch(place: &Path) {
     std::fs::create_dir(place).expect("a new folder");
-    for name in ["evoring", "evoring-coordinator", "evoring-worker"] {
+    for name in [
+        "evoring",
+        "evoring-coordinator",
+        "evoring-worker",
+        "evoring-executor",
+    ] {
         std::fs::copy(binaries::binary(name), place.join(name)).expect("a copy");
     }
-    let original = binaries::binary("evoring-executor");
+    let original = binaries::binary("evoring-executor-torch");
     let mut program = std::fs::read(&original).expect("the executor");
-    // `worker/build.rs` writes both into it: the link, and where it leads.
+    // `ops/setup/link_libtorch.rs` writes both into it: the link, and where it leads.
     let link = binaries::repository().join(".libtorch").join("lib");
     let real = link.canonicalize().expect("libtorch");
     let replaced = [link, real].map(|path| replace(&mut program, path.as_os_str().as_bytes()));
     assert_ne!(replaced, [0, 0], "the executor finds libtorch elsewhere");
-    let executor = place.join("evoring-executor");
+    let executor = place.join("evoring-executor-torch");
     std::fs::write(&executor, program).expect("a copy");
     let permissions = std::fs::metadata(&original).expect("the executor");
     std::fs::set_permissions(&executor, permissions.permissions()).expect("the copy's mode");
@@ -428,37 +433,102 @@ fn replace(program: &mut [u8], path: &[u8]) -> usize {
     count
 }
 
-/// Claim: where libtorch is missing, the worker names the library and says how to get it, and the
-/// cluster ends at once with these words and exit code 3.
-/// Method: the programs in another folder, the executor's path to libtorch overwritten in its file,
-/// as after the cache of `make setup` was removed.
+/// A node without libtorch runs programs and Python calls, logs once why the built-in methods are unavailable,
+/// and `evoring run` rejects a built-in method at once.
+///
+/// Uses copies of the binaries in which the path to libtorch is overwritten.
 #[test]
-fn missing_libtorch_is_named() {
+fn a_node_without_libtorch_runs_programs() {
     let _alone = alone();
     let scratch = tempfile::TempDir::new().expect("a temporary folder");
     let programs = scratch.path().join("programs");
     programs_without_libtorch(&programs);
+    let project = scratch.path().join("project");
+    std::fs::create_dir(&project).expect("a new folder");
+    let command = |program: &Path| {
+        let mut command = Command::new(program);
+        command
+            .current_dir(&project)
+            .env("XDG_STATE_HOME", scratch.path())
+            .env_remove("EVORING_CLUSTER")
+            .env_remove("LD_LIBRARY_PATH")
+            .stdin(Stdio::null());
+        command
+    };
+    let evoring = programs.join("evoring");
     let folder = scratch.path().join("cluster");
-    let log = scratch.path().join("local.log");
-    let mut command = Command::new(programs.join("evoring"));
-    command
-        .args(["local", "--workers", "1", "--dir"])
-        .arg(&folder)
-        .env("XDG_STATE_HOME", scratch.path())
-        .env_remove("LD_LIBRARY_PATH")
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(File::create(&log).expect("a log file"));
-    let mut local = Process::spawn(&mut command);
-    let status = local.wait();
-    let said = std::fs::read_to_string(&log).unwrap_or_default();
-    assert_eq!(status.code(), Some(3), "{said}");
-    for part in [
-        "w1 cannot run here (exit status: 78)",
-        "error while loading shared libraries: libtorch",
-        "cannot open shared object file",
-        "A library of libtorch is missing: run `make setup`, which fetches it, or `pip install 'evoring[worker]'`",
-    ] {
-        assert!(said.contains(part), "no {part:?}: {said}");
+    let cluster_file = folder.join("cluster.json");
+    let mut local = command(&evoring);
+    local
+        .args([
+            "local",
+            "--workers",
+            "1",
+            "--slots-per-worker",
+            "2",
+            "--dir",
+        ])
+        .arg(&folder);
+    let _local = Process::spawn(local.stdout(Stdio::null()).stderr(Stdio::null()));
+    let table = wait_for(|| {
+        let table = String::from_utf8(run_at(&cluster_file, &["workers"]).stdout).ok()?;
+        table.contains("connected").then_some(table)
+    })
+    .expect("the worker joins");
+    assert!(
+        table.contains("programs") && !table.contains("built-in"),
+        "{table}"
+    );
+
+    let mut map = command(&evoring);
+    map.env("EVORING_CLUSTER", &cluster_file).args([
+        "map", "--array", "7-7", "--out", "../out", "--", "echo", "{}",
+    ]);
+    let output = map.output().expect("evoring starts");
+    assert!(output.status.success(), "{output:?}");
+    let results = std::fs::read(scratch.path().join("out/results.jsonl")).expect("results");
+    assert_eq!(
+        serde_json::from_slice::<Value>(&results).expect("JSON")["value"],
+        7
+    );
+
+    if let Some(interpreter) = evoring_tests::python::python("json", "calls without libtorch") {
+        std::fs::write(
+            project.join("calls.py"),
+            "def square(x):\n    return x * x\n",
+        )
+        .expect("a module");
+        let script = "import calls, evoring\nwith evoring.Executor() as pool: print(list(pool.map(calls.square, [2, 3])))";
+        let mut python = command(&interpreter);
+        python
+            .env("PYTHONPATH", binaries::repository().join("python"))
+            .env("EVORING", &evoring)
+            .env("EVORING_CLUSTER", &cluster_file);
+        let output = python.args(["-c", script]).output().expect("Python starts");
+        assert_eq!(output.stdout, b"[4, 9]\n", "{output:?}");
     }
+
+    let log = std::fs::read_to_string(folder.join("w1.log")).expect("the worker's log");
+    assert_eq!(
+        log.matches("built-in methods are unavailable").count(),
+        1,
+        "{log}"
+    );
+    assert!(
+        log.contains("shared libraries: libtorch") && log.contains("make setup"),
+        "{log}"
+    );
+
+    std::fs::write(project.join("job.toml"), PruneJob::default().text()).expect("a job file");
+    let output = command(&evoring)
+        .args(["run", "job.toml"])
+        .output()
+        .expect("evoring starts");
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        !output.status.success()
+            && error.contains("which no worker has")
+            && error.contains("libtorch"),
+        "{error}"
+    );
 }

@@ -10,6 +10,8 @@ use crate::output::json::{JobJson, WorkerJson, status_name};
 use crate::output::table::{Align, Table, count, thousands};
 use crate::output::time::{duration, minute, rfc3339};
 use crate::output::{one_line, print, print_json};
+use evoring_jobs::calls::TRAIN_CLASSIFY;
+use evoring_jobs::kinds::program;
 use evoring_protocol::RequestKey;
 use evoring_protocol::client::{ClientReply, ClientRequest, JobView, WorkerView};
 
@@ -304,6 +306,7 @@ pub(super) fn workers_table(views: &[WorkerView]) -> Table {
         ("state", Align::Left),
         ("busy", Align::Right),
         ("slots", Align::Right),
+        ("runs", Align::Left),
         ("gpu of each", Align::Left),
         ("host", Align::Left),
         ("process", Align::Right),
@@ -316,6 +319,7 @@ pub(super) fn workers_table(views: &[WorkerView]) -> Table {
             if view.connected { "connected" } else { "lost" }.to_owned(),
             view.busy.to_string(),
             view.slots.to_string(),
+            capabilities(view),
             view.gpu().map_or_else(String::new, |gpu| {
                 format!("{}, {} MiB", gpu.name, gpu.memory_mib)
             }),
@@ -330,4 +334,19 @@ pub(super) fn workers_table(views: &[WorkerView]) -> Table {
         ]);
     }
     table
+}
+
+/// Summarizes the kernels of a worker; `--json` lists them all.
+fn capabilities(view: &WorkerView) -> String {
+    let groups = [
+        (program::RUN, "programs"),
+        (TRAIN_CLASSIFY, "built-in methods"),
+    ];
+    let present = groups
+        .iter()
+        .filter(|(kernel, _)| view.kernels.contains(kernel));
+    present
+        .map(|(_, name)| *name)
+        .collect::<Vec<_>>()
+        .join(", ")
 }

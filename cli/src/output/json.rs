@@ -117,6 +117,7 @@ pub struct WorkerJson<'a> {
     slots: u32,
     busy: u32,
     gpu: Option<String>,
+    kernels: Vec<&'a str>,
     numerics: &'a str,
     metrics: Option<&'a str>,
 }
@@ -132,6 +133,7 @@ impl<'a> From<&'a WorkerView> for WorkerJson<'a> {
             slots: view.slots,
             busy: view.busy,
             gpu: view.gpu().map(|gpu| gpu.to_string()),
+            kernels: view.kernels.iter().map(|kernel| kernel.as_str()).collect(),
             numerics: &view.numerics,
             metrics: view.metrics.as_deref(),
         }

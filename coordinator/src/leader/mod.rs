@@ -517,6 +517,17 @@ impl CoordinatorCore {
                 let message = format!("job {:?} {shortage}", submission.name);
                 return self.reply_error(ticket, ErrorCode::Invalid, message);
             }
+            // A driver that cannot start fails its job when the submission is applied.
+            if refuse_unless_fits
+                && let Ok(kernels) = submission.driver.first_kernels()
+                && let Some(kernel) = kernels.iter().find(|kernel| scheduler.lacks_kernel(kernel))
+            {
+                let message = format!(
+                    "job {:?} needs the kernel {kernel}, which no worker has. Built-in methods need `evoring-executor-torch` next to `evoring-worker`, and libtorch: run `make setup` and build, or `pip install 'evoring[worker]'`",
+                    submission.name
+                );
+                return self.reply_error(ticket, ErrorCode::Invalid, message);
+            }
             if let Err(message) = scheduler.check_memory(submission.owner.as_deref()) {
                 return self.reply_error(ticket, ErrorCode::Busy, message);
             }

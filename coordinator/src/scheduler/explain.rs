@@ -7,6 +7,7 @@ use super::reasons::{BlockedMap, DemandName, Reason, Shortage};
 use super::{Context, Now, Scheduler, SlotState, Worker, gpu_need};
 use crate::state::{DemandState, GangState, Job, Phase, State};
 use evoring_protocol::numerics::{GpuNeed, NumericsClass};
+use evoring_protocol::work::KernelName;
 use evoring_protocol::{DemandId, JobId, WorkerId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -86,6 +87,11 @@ impl Scheduler {
         // What is no gang waits for a slot, but not for a GPU that nobody has.
         let needed = ranks.max(u32::from(need.is_some()));
         self.shortage(None, need, needed).map_or(Ok(()), Err)
+    }
+
+    /// Whether workers are connected and none of them has `kernel`.
+    pub fn lacks_kernel(&self, kernel: &KernelName) -> bool {
+        self.workers.connected().next().is_some() && !self.workers.any_runs(kernel)
     }
 
     /// What is missing for so many slots on one host, or on hosts that are linked, if anything is.

@@ -274,7 +274,7 @@ impl Display for Reason {
             ),
             Self::NoKernel { name, kernel, .. } => write!(
                 f,
-                "{name} needs the kernel {kernel}, which no worker of the job's class has: upgrade the workers, or start some whose executor has it"
+                "{name} needs the kernel {kernel}, which no worker of the job's class has. Built-in methods need workers with libtorch; `evoring workers` shows what each one can run"
             ),
             Self::Lacks { name, shortage } => write!(f, "{name} {shortage}"),
             Self::GangWaits {

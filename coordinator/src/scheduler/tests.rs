@@ -601,6 +601,8 @@ fn kernels_decide_who_runs() {
     let reasons = sim.explain(job);
     let is_named = |reason: &Reason| matches!(reason, Reason::NoKernel { kernel, .. } if kernel.to_string() == lacks);
     assert!(reasons.iter().any(is_named), "{reasons:?}");
+    let refused = sim.try_submit(JOB, true).unwrap_err();
+    assert!(refused.message.contains(lacks), "{refused}");
     sim.worker("new", Spec::default());
     finish(&mut sim, job);
     let mut leased = BTreeSet::new();

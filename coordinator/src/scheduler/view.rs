@@ -165,6 +165,7 @@ impl Scheduler {
                     .count() as u32,
                 numerics: worker.numerics.0.clone(),
                 metrics: worker.metrics.map(|address| address.to_string()),
+                kernels: worker.kernels.iter().cloned().collect(),
             })
             .collect()
     }

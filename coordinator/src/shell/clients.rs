@@ -648,6 +648,9 @@ fn fitting(mut workers: Vec<WorkerView>) -> Vec<WorkerView> {
             .iter_mut()
             .for_each(|worker| worker.executors.clear());
     }
+    if pages::exceeds_reply(&workers) {
+        workers.iter_mut().for_each(|worker| worker.kernels.clear());
+    }
     workers
 }
 
@@ -667,6 +670,7 @@ mod tests {
             busy: slots,
             numerics: "libtorch 2.13.0, cpu, avx2".to_owned(),
             metrics: Some("127.0.0.1:65535".to_owned()),
+            kernels: vec![evoring_jobs::calls::TRAIN_CLASSIFY; 32],
         };
         (0..count).map(view).collect()
     }

@@ -203,6 +203,7 @@ fn worker_view() -> WorkerView {
         busy: 1,
         numerics: class().0,
         metrics: Some("127.0.0.1:9000".to_owned()),
+        kernels: vec![super::parts::kernel()],
     }
 }
 
