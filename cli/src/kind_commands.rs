@@ -1,6 +1,7 @@
 //! Commands that kinds of jobs bring: each fills in a job file, which then runs as with `evoring run`.
 
 use crate::args::{Cli, Command, Global, KindArgs, RunOptions};
+use crate::help::with_grouped_commands;
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args as _, CommandFactory as _, FromArgMatches as _};
@@ -31,7 +32,7 @@ pub fn command() -> clap::Command {
             .about(command.about)
             .long_about(None)
     };
-    all().fold(Cli::command(), |cli, command| {
+    let cli = all().fold(Cli::command(), |cli, command| {
         match command.name.split_once(' ') {
             None => cli.subcommand(subcommand(command.name, command)),
             Some((group, name)) => {
@@ -39,14 +40,15 @@ pub fn command() -> clap::Command {
                 if cli.find_subcommand(group).is_some() {
                     return cli.mut_subcommand(group, |group| group.subcommand(subcommand));
                 }
-                let about = format!("Commands of `{group}` jobs");
+                let about = format!("Run `{group}` jobs");
                 let group = clap::Command::new(group)
                     .about(about)
                     .subcommand_required(true);
                 cli.subcommand(group.subcommand(subcommand))
             }
         }
-    })
+    });
+    with_grouped_commands(cli)
 }
 
 /// The command of a kind that was typed, with its own arguments.

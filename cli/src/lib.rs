@@ -17,6 +17,7 @@ pub mod client;
 pub mod commands;
 pub mod exit;
 pub mod follow;
+mod help;
 pub mod job_file;
 pub mod kind_commands;
 pub mod local;
