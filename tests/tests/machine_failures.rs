@@ -69,7 +69,7 @@ fn ranks_that_are_apart_change_no_number() {
     let victim = Pid::from_raw(executors(&third)[0] as i32).expect("an executor");
     let signal = |signal| kill_process(victim, signal).expect("it lives");
     let slow = format!(
-        "of {}, which takes",
+        "of {}) is a straggler",
         third["worker"].as_str().expect("a name")
     );
     let named = wait_for(|| {
@@ -88,10 +88,10 @@ fn ranks_that_are_apart_change_no_number() {
     signal(Signal::STOP);
     let explained = wait_for(|| {
         let said = machines.told("gpu1", "evoring explain 2");
-        said.contains("could not reach them").then_some(said)
+        said.contains("multi-host training paused").then_some(said)
     });
     let explained = explained.expect("the reason why it has one rank");
-    assert!(explained.contains("does UDP get there?"), "{explained}");
+    assert!(explained.contains("is UDP blocked?"), "{explained}");
     let [expected, made] = [1, 2].map(|job| machines.artifacts("gpu1", job));
     assert_eq!(made, expected);
     let events = machines.told("gpu1", "evoring events");

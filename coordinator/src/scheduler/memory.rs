@@ -1,75 +1,82 @@
-//! What owners' jobs take of the coordinators' memory: who takes more than is left for all others adds no more work.
+//! Admission control by coordinator memory: an owner that uses more than remains for all other
+//! owners cannot add work.
 
-use super::{Context, Scheduler};
-use crate::state::Job;
-use evoring_protocol::{DemandId, ItemIndex, JobId};
+use super::context::DemandKey;
+use crate::state::{Job, MapState};
+use evoring_protocol::ItemIndex;
 use postcard::ser_flavors::Size;
+use std::collections::BTreeMap;
 
 const MB: u64 = 1_000_000;
-/// For the active jobs of all owners.
-const ACTIVE_BYTES: u64 = 1_000 * MB;
-/// An owner with less is never refused, whatever others take.
-const ASSURED_BYTES: u64 = 16 * MB;
-/// Of an item beside its content: its entries in the state's lists and in the queue.
+/// Memory budget for the active jobs of all owners.
+const BUDGET_BYTES: u64 = 1_000 * MB;
+/// An owner that uses no more than this is always admitted.
+const GUARANTEED_BYTES: u64 = 16 * MB;
+/// Bookkeeping per item, excluding its payload: entries in the replicated state and in the queue.
 const ITEM_OVERHEAD_BYTES: u64 = 80;
 
-/// What is counted of a map.
+/// Estimated memory use of each active map.
 #[derive(Debug, Default)]
-pub(super) struct MapSize {
-    pub bytes: u64,
-    /// Bytes of each item's content, until it has a result.
-    contents: Vec<u32>,
+pub struct MapSizes {
+    maps: BTreeMap<DemandKey, MapSize>,
 }
 
-/// Bytes of a job's driver, encoded.
-pub(super) fn driver_bytes(job: &Job) -> u64 {
+#[derive(Debug, Default)]
+struct MapSize {
+    bytes: u64,
+    /// Payload size of each item; zero once the item has a result.
+    payload_bytes: Vec<u32>,
+}
+
+impl MapSizes {
+    pub fn insert(&mut self, key: DemandKey) {
+        self.maps.insert(key, MapSize::default());
+    }
+
+    /// Removes a map and returns its size in bytes.
+    pub fn remove(&mut self, key: DemandKey) -> Option<u64> {
+        self.maps.remove(&key).map(|size| size.bytes)
+    }
+
+    /// Adds a map's new items and subtracts the payloads of those that are `done`. Returns the
+    /// map's size in bytes before and after.
+    pub fn update(
+        &mut self,
+        key: DemandKey,
+        map: &MapState,
+        done: &[ItemIndex],
+    ) -> Option<(u64, u64)> {
+        let size = self.maps.get_mut(&key)?;
+        let before = size.bytes;
+        size.bytes = before.max(map.call.payload.len() as u64);
+        for item in map.items.iter().skip(size.payload_bytes.len()) {
+            size.payload_bytes.push(item.len() as u32);
+            size.bytes += ITEM_OVERHEAD_BYTES + item.len() as u64;
+        }
+        for item in done {
+            let payload = size.payload_bytes.get_mut(item.0 as usize);
+            size.bytes -= u64::from(payload.map_or(0, std::mem::take));
+        }
+        Some((before, size.bytes))
+    }
+}
+
+/// Returns the serialized size of a job's driver.
+pub fn driver_bytes(job: &Job) -> u64 {
     let driver = job.work().map(|work| &work.driver);
     postcard::serialize_with_flavor(&driver, Size::default()).map_or(0, |bytes| bytes as u64)
 }
 
-impl Scheduler {
-    /// Counts the items that a map has gained, and no more the contents of those that are `done`.
-    pub(super) fn count_items(
-        &mut self,
-        context: Context<'_>,
-        key: (JobId, DemandId),
-        done: &[ItemIndex],
-    ) {
-        let map = context.state.demand(key.0, key.1).and_then(|it| it.map());
-        let Some((map, work)) = map.zip(self.maps.get_mut(&key)) else {
-            return;
-        };
-        let (before, size) = (work.size.bytes, &mut work.size);
-        size.bytes = before.max(map.call.payload.len() as u64);
-        for item in map.items.iter().skip(size.contents.len()) {
-            size.contents.push(item.len() as u32);
-            size.bytes += ITEM_OVERHEAD_BYTES + item.len() as u64;
-        }
-        for item in done {
-            size.bytes -= u64::from(
-                size.contents
-                    .get_mut(item.0 as usize)
-                    .map_or(0, std::mem::take),
-            );
-        }
-        self.workers.shares.resize(key.0, before, size.bytes);
+/// Checks whether an owner that uses `own_bytes` of `total_bytes` may add work.
+pub fn admit(owner: Option<&str>, own_bytes: u64, total_bytes: u64) -> Result<(), String> {
+    let free_bytes = BUDGET_BYTES.saturating_sub(total_bytes);
+    if own_bytes <= free_bytes.max(GUARANTEED_BYTES) {
+        return Ok(());
     }
-
-    /// Whether an owner may add a job, or calls to one.
-    ///
-    /// # Errors
-    /// What it is told if not.
-    pub fn check_memory(&self, owner: Option<&str>) -> Result<(), String> {
-        let (own, all) = self.workers.shares.bytes(owner);
-        let left = ACTIVE_BYTES.saturating_sub(all);
-        if own <= left.max(ASSURED_BYTES) {
-            return Ok(());
-        }
-        Err(format!(
-            "the active jobs of {} take {} MB of the coordinators' memory and leave {} MB to all others: wait for some, or cancel some",
-            owner.unwrap_or("the operators"),
-            own / MB,
-            left / MB
-        ))
-    }
+    Err(format!(
+        "the active jobs of {} use {} MB of coordinator memory, leaving {} MB for all other owners; wait for jobs to finish or cancel some",
+        owner.unwrap_or("the operators"),
+        own_bytes / MB,
+        free_bytes / MB
+    ))
 }

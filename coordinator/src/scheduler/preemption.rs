@@ -1,225 +1,222 @@
-//! Owners that wait with less than their share get back what others use beyond theirs (`SCHED-9`).
+//! Fair-share preemption (`SCHED-9`): an owner that waits below its share reclaims slots from owners
+//! above theirs.
 
-use super::gangs::GangStatus;
-use super::shares::Waiting;
-use super::{Context, Scheduler, gpu_need};
-use crate::state::GangState;
+use super::context::{Context, DemandKey, LeaseId};
+use super::gangs::{GangTable, max_ranks};
+use super::maps::{ActiveLease, MapScheduler};
+use super::shares::{FairShares, Queue};
+use super::table::WorkerTable;
+use evoring_protocol::JobId;
 use evoring_protocol::event::RosterEnd;
 #[cfg(evoring_injected_bugs)]
 use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
 use evoring_protocol::numerics::NumericsClass;
-use evoring_protocol::work::{FailureCause, Member};
-use evoring_protocol::worker::WorkerCommand;
-use evoring_protocol::{DemandId, JobId, Step, Term};
+use evoring_protocol::work::Member;
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
-/// This is looked at so often.
-const LOOK_MS: u64 = 1_000;
-/// An owner waits so long for what is its before others are told to give it back: most work is done by then.
+/// Interval between preemption checks.
+const CHECK_INTERVAL_MS: u64 = 1_000;
+/// Time that an owner waits below its share before others are preempted. Most leases finish sooner.
 const WAIT_MS: u64 = 10_000;
-/// A gang has so long until its next checkpoint; then it goes on from the last one.
-pub const NOTICE_MS: u64 = 60_000;
+/// Time that a preempted gang has to reach a checkpoint; otherwise it resumes from the previous one.
+const NOTICE_MS: u64 = 60_000;
+/// Time for which a gang that had to restart from a checkpoint is exempt from preemption.
+const EXEMPT_MS: u64 = 600_000;
 
-/// One that was told to leave, and had to begin again from a checkpoint, is not told again for so long.
-const STAY_MS: u64 = 600_000;
-
-/// A gang is to give its slots back.
+/// A pending preemption of a gang.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Notice {
-    /// To this owner; empty for operators.
+pub struct Notice {
+    /// The owner that reclaims the slots; empty for operators.
     pub by: String,
-    /// At its next checkpoint, or at this monotonic time.
+    /// Monotonic time at which the gang is stopped if it has not reached a checkpoint.
     pub until_ms: u64,
 }
 
-/// Whether a slot of this class is of use for a job.
-fn is_of_use(context: Context<'_>, job: JobId, class: &NumericsClass) -> bool {
-    let known = context.state.jobs().get(&job);
-    match known.and_then(|job| job.numerics.as_ref()) {
-        Some(own) => own == class,
-        None => class.has(gpu_need(context.state, job)),
+/// Selects gangs and leases for preemption and tracks the notice periods of gangs.
+#[derive(Debug, Default)]
+pub struct Preemptor {
+    last_check_ms: u64,
+    notices: BTreeMap<DemandKey, Notice>,
+    /// Monotonic time until which a recently preempted gang is not preempted again.
+    exempt_until_ms: BTreeMap<DemandKey, u64>,
+}
+
+impl Preemptor {
+    pub fn notice(&self, key: DemandKey) -> Option<&Notice> {
+        self.notices.get(&key)
+    }
+
+    /// Withdraws a gang's notice because its roster has changed.
+    pub fn cancel_notice(&mut self, key: DemandKey) {
+        self.notices.remove(&key);
+    }
+
+    pub fn remove(&mut self, key: DemandKey) {
+        self.notices.remove(&key);
+        self.exempt_until_ms.remove(&key);
+    }
+
+    /// Stops gangs whose notice has expired, then reclaims slots for the most starved owner.
+    pub fn run(
+        &mut self,
+        cx: &mut Context<'_>,
+        workers: &mut WorkerTable,
+        gangs: &mut GangTable,
+        maps: &mut MapScheduler,
+    ) {
+        let now_ms = cx.now.mono_ms;
+        if now_ms < self.last_check_ms + CHECK_INTERVAL_MS {
+            return;
+        }
+        self.last_check_ms = now_ms;
+        let expired = self.notices.iter().filter(|(_, it)| it.until_ms <= now_ms);
+        for key in expired.map(|(key, _)| *key).collect::<Vec<_>>() {
+            self.preempt(cx, gangs, key);
+        }
+        // Wait for slots that are already being released before taking more.
+        if !self.notices.is_empty() || gangs.iter().any(|(_, gang)| gang.is_ending()) {
+            return;
+        }
+        let Some(starved @ (job, _)) = most_starved(cx, workers, gangs, maps) else {
+            return;
+        };
+        let owner = workers.shares().share_of(job).and_then(|(owner, ..)| owner);
+        let by = owner.unwrap_or_default().to_owned();
+        if let Some(key) = self.victim_gang(cx, workers, gangs, maps, job) {
+            let until_ms = now_ms + NOTICE_MS;
+            self.notices.insert(key, Notice { by, until_ms });
+            if can_shrink(cx, workers.shares(), key) {
+                self.preempt(cx, gangs, key);
+            } else {
+                self.exempt_until_ms.insert(key, until_ms + EXEMPT_MS);
+            }
+            return;
+        }
+        let by = if by.is_empty() { "the operators" } else { &by };
+        for id in victim_leases(cx, workers, maps, starved) {
+            let reason = format!("preempted to restore the fair share of {by}");
+            maps.queue_mut().revoke(cx, workers, id, &reason);
+        }
+    }
+
+    /// Ends the roster of a gang that has been given notice.
+    pub fn preempt(&mut self, cx: &mut Context<'_>, gangs: &mut GangTable, key: DemandKey) {
+        if let Some(gang) = cx.gang(key)
+            && let Some(roster) = &gang.roster
+            && let Some(Notice { by, .. }) = self.notices.remove(&key)
+        {
+            let step = gang.checkpoint.map_or(0, |checkpoint| checkpoint.step.0);
+            gangs.end_roster(cx, key, roster.number, RosterEnd::Preempted { by, step });
+            #[cfg(evoring_injected_bugs)]
+            if is_injected(InjectedBug::PreemptedForgotten) {
+                gangs.forget(key);
+            }
+        }
+    }
+
+    /// Selects the gang to preempt in favor of `for_job`. Prefers gangs whose owner keeps its share
+    /// without them, then the owner furthest above its share, then the newest job.
+    fn victim_gang(
+        &self,
+        cx: &Context<'_>,
+        workers: &WorkerTable,
+        gangs: &GangTable,
+        maps: &MapScheduler,
+        for_job: JobId,
+    ) -> Option<DemandKey> {
+        let (shares, now_ms) = (workers.shares(), cx.now.mono_ms);
+        let is_urgent = shares.is_below_half_share(for_job, now_ms, WAIT_MS);
+        let is_exempt = |key| {
+            self.exempt_until_ms
+                .get(&key)
+                .is_some_and(|ms| now_ms < *ms)
+        };
+        let rank = |key: DemandKey| {
+            let excess = shares.excess_of(key.0);
+            let members = &cx.gang(key)?.roster.as_ref()?.members;
+            let worker = workers.by_name(&members.first()?.worker)?;
+            let is_allowed = |member: &Member| {
+                maps.exclusions()
+                    .get(for_job, &member.worker, now_ms)
+                    .is_none()
+            };
+            let is_useful = cx.suits(for_job, &worker.numerics) && members.iter().any(is_allowed);
+            let is_surplus = members.len() as u32 <= excess;
+            let may_preempt = is_surplus || is_urgent || can_shrink(cx, shares, key);
+            (excess > 0 && is_useful && may_preempt).then_some((is_surplus, excess, key))
+        };
+        let candidates = gangs
+            .iter()
+            .filter(|(key, gang)| gang.is_running() && !is_exempt(*key));
+        let best = candidates.filter_map(|(key, _)| rank(key)).max();
+        best.map(|(.., key)| key)
     }
 }
 
-impl Scheduler {
-    /// Takes slots from owners that use more than their share, if one waits that uses less than its own.
-    pub(super) fn reclaim(&mut self, context: Context<'_>) {
-        let now_ms = context.now.mono_ms;
-        if now_ms < self.reclaimed_ms + LOOK_MS {
-            return;
+/// Returns the next runnable demand of the owner that is furthest below its share.
+fn most_starved(
+    cx: &Context<'_>,
+    workers: &mut WorkerTable,
+    gangs: &GangTable,
+    maps: &MapScheduler,
+) -> Option<DemandKey> {
+    let (slots, now_ms) = (workers.slot_count(), cx.now.mono_ms);
+    let classes: Vec<NumericsClass> = workers.classes().cloned().collect();
+    let is_runnable = |queue, key: DemandKey| match queue {
+        Queue::Maps => maps
+            .queue()
+            .get(key)
+            .is_some_and(|map| !map.pending().is_empty()),
+        // Nothing is preempted for a gang that would not fit anyway.
+        Queue::Gangs => {
+            gangs.get(key).is_some_and(|gang| gang.is_ready(now_ms))
+                && cx.gang(key).is_some_and(|gang| gang.min <= slots)
+                && classes.iter().any(|class| cx.suits(key.0, class))
         }
-        self.reclaimed_ms = now_ms;
-        let is_over = |notice: &Notice| notice.until_ms <= now_ms;
-        let gangs = self.gangs.iter();
-        let over = gangs.filter(|(_, gang)| gang.notice.as_ref().is_some_and(is_over));
-        for (job, demand) in over.map(|(key, _)| *key).collect::<Vec<_>>() {
-            self.preempt(context, job, demand);
-        }
-        let is_leaving = |status| matches!(status, GangStatus::Ending { .. });
-        let mut gangs = self.gangs.values();
-        // What is on its way back is waited for, before more is taken.
-        if gangs.any(|gang| gang.notice.is_some() || is_leaving(gang.status)) {
-            return;
-        }
-        let (maps, gangs) = (&self.maps, &self.gangs);
-        let slots = self.workers.slot_count();
-        let classes: Vec<NumericsClass> = self.workers.classes().cloned().collect();
-        // Nobody makes room for what does not fit.
-        let fits = |job, demand| {
-            let state = context.state.demand(job, demand);
-            let gang = state.and_then(|state| state.gang());
-            let mut classes = classes.iter();
-            gang.is_some_and(|gang| gang.min <= slots)
-                && classes.any(|class| is_of_use(context, job, class))
-        };
-        let is_due = |status: &GangStatus| match status {
-            GangStatus::Waiting { not_before_ms, .. } => *not_before_ms <= now_ms,
-            _ => false,
-        };
-        let waits = |what, job, demand| match what {
-            Waiting::Maps => {
-                let map = maps.get(&(job, demand));
-                map.is_some_and(|map| !map.pending.is_empty())
-            }
-            Waiting::Gangs => {
-                let gang = gangs.get(&(job, demand));
-                gang.is_some_and(|gang| is_due(&gang.status)) && fits(job, demand)
-            }
-        };
-        let neediest = self.workers.shares.neediest(now_ms, WAIT_MS, waits);
-        if let Some((_, job, demand)) = neediest {
-            self.take_back(context, job, demand);
-        }
-    }
+    };
+    workers
+        .shares_mut()
+        .most_starved(now_ms, WAIT_MS, is_runnable)
+}
 
-    /// Takes slots for a demand from whoever uses most beyond its share.
-    fn take_back(&mut self, context: Context<'_>, for_job: JobId, demand: DemandId) {
-        let state = context.state;
-        let needed = state
-            .demand(for_job, demand)
-            .and_then(|demand| demand.gang());
-        let needed = needed.map_or(1, |gang| gang.min);
-        let by = self.workers.shares.share_of(for_job);
-        let by = by
-            .and_then(|(owner, ..)| owner)
-            .unwrap_or_default()
-            .to_owned();
-        if let Some((job, demand)) = self.gang_to_leave(context, for_job) {
-            let until_ms = context.now.mono_ms + NOTICE_MS;
-            let is_smaller_next = self.can_go_on_smaller(context, job, demand);
-            if let Some(gang) = self.gangs.get_mut(&(job, demand)) {
-                gang.notice = Some(Notice { by, until_ms });
-                if !is_smaller_next {
-                    gang.stays_until_ms = until_ms + STAY_MS;
-                }
-            }
-            if is_smaller_next {
-                self.preempt(context, job, demand);
-            }
-            return;
-        }
-        for key in self.leases_to_leave(context, for_job, needed) {
-            let by = if by.is_empty() { "the operators" } else { &by };
-            let reason = format!("its slot went to {by}, who waits with less than its share");
-            self.take_lease(context, key, &reason);
-        }
-    }
+/// Selects long-running leases of owners above their share, newest first, to make room for `starved`.
+fn victim_leases(
+    cx: &Context<'_>,
+    workers: &WorkerTable,
+    maps: &MapScheduler,
+    starved @ (for_job, _): DemandKey,
+) -> Vec<LeaseId> {
+    let (shares, now_ms) = (workers.shares(), cx.now.mono_ms);
+    let is_candidate = |lease: &ActiveLease| {
+        let worker = || workers.by_name(&lease.worker);
+        now_ms >= lease.granted_ms + WAIT_MS
+            && shares.excess_of(lease.job) > 0
+            && worker().is_some_and(|worker| cx.suits(for_job, &worker.numerics))
+            && maps
+                .exclusions()
+                .get(for_job, &lease.worker, now_ms)
+                .is_none()
+    };
+    let leases = maps.queue().leases().iter();
+    let mut candidates: Vec<_> = leases
+        .filter(|(_, lease)| is_candidate(lease))
+        .map(|(id, lease)| (Reverse(lease.granted_ms), id, lease.job))
+        .collect();
+    candidates.sort_unstable();
+    let excess = candidates
+        .first()
+        .map_or(0, |(.., job)| shares.excess_of(*job));
+    let needed = cx.gang(starved).map_or(1, |gang| gang.min);
+    let ids = candidates.into_iter().map(|(_, id, _)| id);
+    ids.take(needed.min(excess) as usize).collect()
+}
 
-    /// Stops a lease whose items go elsewhere.
-    pub(super) fn take_lease(&mut self, context: Context<'_>, key: (Term, u64), reason: &str) {
-        let worker = self.leases.get(&key).map(|lease| &lease.worker);
-        if let Some(connection) = worker.and_then(|worker| self.workers.connection(worker)) {
-            let (term, number) = key;
-            self.send(connection, WorkerCommand::StopLease { term, number });
-        }
-        self.lose_lease(context, key, reason, FailureCause::Lost);
-    }
-
-    /// The running gang that is told to give its slots back: one whose owner keeps its share without it if there is
-    /// one, of the owner that uses most beyond it, and of that one's the latest job.
-    fn gang_to_leave(&self, context: Context<'_>, for_job: JobId) -> Option<(JobId, DemandId)> {
-        let shares = &self.workers.shares;
-        let now_ms = context.now.mono_ms;
-        let has_little = shares.has_little(for_job, now_ms, WAIT_MS);
-        let running = self.gangs.iter().filter(|(_, gang)| {
-            gang.status == GangStatus::Running && gang.stays_until_ms <= now_ms
-        });
-        let order = |&(job, demand): &(JobId, DemandId)| {
-            let excess = shares.excess_of(job);
-            let roster = context.state.demand(job, demand)?.gang()?.roster.as_ref()?;
-            let worker = self.workers.by_name(&roster.members.first()?.worker)?;
-            let is_wanted = |member: &Member| self.exclusion(for_job, &member.worker).is_none();
-            let is_of_use = is_of_use(context, for_job, &worker.numerics)
-                && roster.members.iter().any(is_wanted);
-            let is_spare = roster.members.len() as u32 <= excess;
-            let may_leave = is_spare || has_little || self.can_go_on_smaller(context, job, demand);
-            let leaves = excess > 0 && is_of_use && may_leave;
-            leaves.then_some(((is_spare, excess, job), (job, demand)))
-        };
-        let gang = running.filter_map(|(key, _)| order(key)).max();
-        gang.map(|(_, key)| key)
-    }
-
-    /// Long leases of owners that use more than their share, the latest first, as many as are needed.
-    fn leases_to_leave(
-        &self,
-        context: Context<'_>,
-        for_job: JobId,
-        needed: u32,
-    ) -> Vec<(Term, u64)> {
-        let shares = &self.workers.shares;
-        let now_ms = context.now.mono_ms;
-        let is_long = |granted_ms: u64| now_ms >= granted_ms + WAIT_MS;
-        let mut long: Vec<_> = self
-            .leases
-            .iter()
-            .filter(|(_, lease)| is_long(lease.granted_ms) && shares.excess_of(lease.job) > 0)
-            .filter(|(_, lease)| {
-                let worker = self.workers.by_name(&lease.worker);
-                worker.is_some_and(|worker| is_of_use(context, for_job, &worker.numerics))
-                    && self.exclusion(for_job, &lease.worker).is_none()
-            })
-            .map(|(key, lease)| (Reverse(lease.granted_ms), *key, lease.job))
-            .collect();
-        long.sort_unstable();
-        let most = long.first().map_or(0, |(.., job)| shares.excess_of(*job));
-        let taken = long.into_iter().map(|(_, key, _)| key);
-        taken.take(needed.min(most) as usize).collect()
-    }
-
-    /// Whether a gang can do with the part of its slots that its owner keeps: its ranks hand their state over then.
-    fn can_go_on_smaller(&self, context: Context<'_>, job: JobId, demand: DemandId) -> bool {
-        let gang = |gang: &GangState| {
-            let size = gang.roster.as_ref()?.members.len() as u32;
-            Some(self.most_ranks(job, gang, size) < size)
-        };
-        let state = context.state.demand(job, demand);
-        state.and_then(|state| gang(state.gang()?)).unwrap_or(false)
-    }
-
-    /// Ends the roster of a gang that was told to give its slots back.
-    pub(super) fn preempt(&mut self, context: Context<'_>, job: JobId, demand: DemandId) {
-        let state = context.state.demand(job, demand);
-        let gang = state.and_then(|state| state.gang());
-        let Some((number, saved)) = gang.and_then(|gang| {
-            let saved = gang
-                .checkpoint
-                .map_or(Step(0), |checkpoint| checkpoint.step);
-            Some((gang.roster.as_ref()?.number, saved))
-        }) else {
-            return;
-        };
-        let notice = self
-            .gangs
-            .get_mut(&(job, demand))
-            .and_then(|gang| gang.notice.take());
-        if let Some(Notice { by, .. }) = notice {
-            let step = saved.0;
-            self.void(job, demand, number, RosterEnd::Preempted { by, step });
-            #[cfg(evoring_injected_bugs)]
-            if is_injected(InjectedBug::PreemptedForgotten) {
-                self.gangs.remove(&(job, demand));
-            }
-        }
-    }
+/// Returns whether a gang can continue on fewer slots, in which case it needs no checkpoint: the
+/// remaining ranks keep the state.
+fn can_shrink(cx: &Context<'_>, shares: &FairShares, key: DemandKey) -> bool {
+    cx.gang(key).is_some_and(|gang| {
+        let size = gang.roster.as_ref().map(|it| it.members.len() as u32);
+        size.is_some_and(|size| max_ranks(shares, key.0, gang, size) < size)
+    })
 }

@@ -1,8 +1,7 @@
-//! Why a job waits: values to compare, and sentences for people.
+//! Structured explanations of a job's scheduling state, and their messages.
 
-use super::Exclusion;
-use super::GRACE_MS;
-use super::table::FAILURES_IN_ROW;
+use super::table::MAX_CONSECUTIVE_FAILURES;
+use super::timers::GRACE_MS;
 use crate::state::DemandState;
 use evoring_protocol::numerics::{GpuNeed, NumericsClass};
 use evoring_protocol::work::{KernelName, Member};
@@ -11,148 +10,173 @@ use std::collections::BTreeSet;
 use std::fmt::{self, Display, Formatter};
 use std::net::SocketAddr;
 
-/// One reason why a job waits, or what it does.
+/// One fact about why a job is pending or where it is running.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reason {
-    /// It has its results.
+    /// The job has finished successfully.
     Finished(JobId),
-    /// It ended without results.
+    /// The job has failed.
     Failed {
-        /// The job.
+        /// The failed job.
         job: JobId,
-        /// The error.
+        /// The job's error message.
         error: String,
     },
-    /// Somebody cancelled it.
+    /// The job was cancelled.
     Cancelled(JobId),
-    /// Results could not be recorded, so nothing new is granted.
+    /// Scheduling is paused because results could not be recorded.
     LogNotWritable,
-    /// The leader is new and waits for the workers that the cluster knows.
+    /// A new leader is waiting for the known workers to reconnect.
     AwaitsWorkers {
-        /// Those that are back.
+        /// Number of workers that have reconnected.
         back: usize,
-        /// All of them.
+        /// Number of known workers.
         known: usize,
     },
     /// No worker is connected.
     NoWorker,
-    /// Work failed on these workers again and again: they get nothing for so many more milliseconds.
+    /// Workers quarantined after repeated failures, with the remaining milliseconds.
     Quarantine(Vec<(WorkerId, u64)>),
-    /// Items take these workers so many times as long as others: they get nothing for so many more milliseconds.
+    /// Workers paused as stragglers, with their slowdown factor and the remaining milliseconds.
     Slow(Vec<(WorkerId, f64, u64)>),
-    /// These workers gave wrong results.
+    /// Workers that failed result verification.
     Distrusted(Vec<WorkerId>),
-    /// These workers are set aside for this job alone.
+    /// Workers excluded from this job only.
     Excluded(Vec<(WorkerId, Exclusion)>),
-    /// Other workers did not reach these, where they listen: no gang spans them for so many more milliseconds.
+    /// Workers left out of multi-host gangs because a peer could not reach them, with their address
+    /// and the remaining milliseconds.
     Unreached(Vec<(WorkerId, SocketAddr, u64)>),
-    /// Workers whose results would differ from those that the job has.
+    /// Workers that are not used because their numerics class differs from the job's.
     OtherClass {
         /// The job's class.
         class: NumericsClass,
-        /// The workers and their classes.
+        /// The unused workers and their classes.
         workers: Vec<(WorkerId, NumericsClass)>,
     },
-    /// No worker that could run the job has the kernel.
+    /// No suitable worker provides the required kernel.
     NoKernel {
         /// The gang or map.
         name: DemandName,
-        /// What it runs.
+        /// The missing kernel.
         kernel: KernelName,
-        /// Whether only workers with GPUs count.
+        /// Whether only workers with GPUs are suitable.
         is_for_gpus: bool,
     },
-    /// A gang or a map needs more slots than there are.
+    /// A gang or map needs more slots than the cluster has.
     Lacks {
         /// The gang or map.
         name: DemandName,
-        /// What is missing.
+        /// The required and the available slots.
         shortage: Shortage,
     },
-    /// A gang waits for slots that others use.
+    /// A gang is waiting for slots that are in use.
     GangWaits {
         /// The gang.
         gang: DemandName,
-        /// Fewest and most slots.
+        /// Minimum and maximum number of slots.
         slots: (u32, u32),
-        /// Idle slots that it could have together.
+        /// Number of idle slots that the gang could use together.
         idle: usize,
-        /// Slots that run other gangs.
+        /// Number of slots occupied by other gangs.
         held: usize,
-        /// When it can begin at the earliest, if that can be said.
+        /// Estimated time until the gang can start, if known.
         starts_in_ms: Option<f64>,
-        /// For how long it has waited.
+        /// Time spent waiting so far.
         waited_ms: u64,
     },
-    /// A gang has its slots.
+    /// A gang is running.
     GangRuns {
         /// The gang.
         gang: DemandName,
-        /// Its roster.
+        /// Number of the current roster.
         roster: RosterNumber,
-        /// By rank.
+        /// Members, in rank order.
         members: Vec<Member>,
-        /// The roster's end is on its way into the log.
+        /// Whether the end of the roster has been proposed.
         is_ending: bool,
     },
-    /// The ranks of a gang wait for one of them.
+    /// One rank of a gang is a straggler and slows down the others.
     SlowRank {
         /// The gang.
         gang: DemandName,
-        /// That one.
+        /// The straggling rank.
         rank: Rank,
-        /// Where it is.
+        /// The straggler's worker and slot.
         member: Member,
-        /// How many times as long as for others a shard takes there.
+        /// Ratio of the straggler's time per shard to the median of the other ranks.
         times: f64,
     },
-    /// What became of a map's items.
+    /// Progress of a map.
     Map {
         /// The map.
         map: DemandName,
-        /// Items that have results.
+        /// Number of items with a result.
         done: usize,
-        /// All items.
+        /// Total number of items.
         total: usize,
-        /// Items that wait for a slot.
+        /// Number of items waiting for a slot.
         waiting: usize,
-        /// Slots that run its items.
+        /// Number of slots running the map's items.
         slots: usize,
-        /// Where items wait and none runs: why.
+        /// The competing work, if items are waiting and none is running.
         others: Option<BlockedMap>,
     },
-    /// Others wait, too: what a job's owner uses, and may use.
+    /// Usage and share of the job's owner; reported while other owners are waiting.
     Share {
-        /// The owner; absent for operators.
+        /// The owner; `None` for operators.
         owner: Option<String>,
-        /// Slots that compute for it.
+        /// Number of slots that the owner uses.
         slots: u32,
-        /// Slots that are its.
+        /// The owner's share, in slots.
         entitled: u32,
     },
-    /// A gang gives its slots to somebody who waits with less than its share.
+    /// A gang is being preempted in favor of an owner below its share.
     GangLeaves {
         /// The gang.
         gang: DemandName,
-        /// To whom; empty for operators.
+        /// The owner that reclaims the slots; empty for operators.
         by: String,
-        /// It has so many more milliseconds to save its state.
+        /// Time left to write a checkpoint.
         left_ms: u64,
     },
 }
 
-/// Why no item of a map runs.
+/// The cause for which a job avoids a worker.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Exclusion {
+    /// Items failed on the worker and then succeeded elsewhere.
+    Fails,
+    /// The worker is a straggler, slower than usual by this factor.
+    Slow(f64),
+    /// Two other workers agreed on a different result.
+    Wrong,
+}
+
+impl Display for Exclusion {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Fails => f.write_str("the program fails there but succeeds elsewhere"),
+            Self::Slow(factor) => write!(
+                f,
+                "straggler, {factor:.1}x slower; gets none of the last items"
+            ),
+            Self::Wrong => f.write_str("its result differs from that of two other workers"),
+        }
+    }
+}
+
+/// The work that occupies the slots for which a map is waiting.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct BlockedMap {
-    /// Slots that run gangs.
+    /// Number of slots occupied by gangs.
     pub held: usize,
-    /// Leases of other maps.
+    /// Number of leases of other maps.
     pub leases: usize,
-    /// When the first item can begin at the earliest, if that can be said.
+    /// Estimated time until the first item can start, if known.
     pub starts_in_ms: Option<f64>,
 }
 
-/// What [`Reason::waits_for`] can say.
+/// All values of [`Reason::waits_for`]; used as metric labels.
 pub const WAITS_FOR: [&str; 6] = [
     "log_not_writable",
     "workers_reconnecting",
@@ -163,7 +187,8 @@ pub const WAITS_FOR: [&str; 6] = [
 ];
 
 impl Reason {
-    /// For what a job without slots waits, in the words of [`WAITS_FOR`]; none if this is not what it waits for.
+    /// Returns the entry of [`WAITS_FOR`] that describes this reason, if it keeps a job from
+    /// starting.
     pub fn waits_for(&self) -> Option<&'static str> {
         let [not_writable, known, no_worker, no_kernel, too_few, in_use] = WAITS_FOR;
         Some(match self {
@@ -178,14 +203,14 @@ impl Reason {
     }
 }
 
-/// A gang or a map, as people are told of it.
+/// Display name of a gang or map.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DemandName {
-    /// Its number.
+    /// The demand's id within its job.
     pub demand: DemandId,
-    /// The stage that it belongs to.
+    /// The job stage that the demand belongs to.
     pub stage: String,
-    /// What it does.
+    /// Short description of the work.
     pub title: String,
 }
 
@@ -200,16 +225,16 @@ impl DemandName {
     }
 }
 
-/// Slots that no waiting brings.
+/// A request for more slots than the connected workers have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shortage {
-    /// Slots that are needed at once.
+    /// Number of slots required at once.
     pub needed: u32,
-    /// What each of them must have.
+    /// GPU required for each slot.
     pub gpu: Option<GpuNeed>,
-    /// Slots of the host that has most of them, or of all hosts that are linked.
+    /// Number of slots on the largest host, or on all linked hosts if that is more.
     pub together: u32,
-    /// Slots of all hosts.
+    /// Number of suitable slots on all hosts.
     pub present: u32,
 }
 
@@ -220,48 +245,48 @@ impl Display for Reason {
             Self::Failed { job, error } => write!(f, "job {job} has failed: {error}"),
             Self::Cancelled(job) => write!(f, "job {job} was cancelled"),
             Self::LogNotWritable => {
-                f.write_str("nothing new is granted: the coordinator's log is not writable")
+                f.write_str("scheduling paused: the coordinator's log is not writable")
             }
             Self::AwaitsWorkers { back, known } => write!(
                 f,
-                "nothing is granted yet: the coordinator has just started and waits up to {GRACE_MS} ms for its workers, {back} of {known} are back"
+                "scheduling paused: the new leader waits up to {GRACE_MS} ms for workers to reconnect ({back} of {known} connected)"
             ),
             Self::NoWorker => f.write_str("no worker is connected"),
             Self::Quarantine(workers) => write!(
                 f,
-                "not used for a while, because work failed there {FAILURES_IN_ROW} times in a row and more: {}; `evoring logs JOB` says why",
+                "quarantined after {MAX_CONSECUTIVE_FAILURES} or more consecutive failures: {}; see `evoring logs JOB` for the errors",
                 list(workers, |(name, left_ms)| format!(
-                    "{name} (for {left_ms} ms more)"
+                    "{name} ({left_ms} ms left)"
                 ))
             ),
             Self::Slow(workers) => write!(
                 f,
-                "not used for a while, because items take much longer there than elsewhere (does something else run there?): {}",
-                list(workers, |(name, times, left_ms)| format!(
-                    "{name} ({times:.1} times as long; for {} more)",
+                "scheduling paused on stragglers (check for other load on them): {}",
+                list(workers, |(name, slowdown, left_ms)| format!(
+                    "{name} ({slowdown:.1}x slower, {} left)",
                     duration(*left_ms as f64)
                 ))
             ),
             Self::Distrusted(workers) => write!(
                 f,
-                "not used any more, because results from there were wrong, as two other workers said: {}; check their memory, then `evoring drain WORKER --undo`",
+                "workers disabled because they failed result verification: {}; test their memory, then run `evoring drain WORKER --undo`",
                 list(workers, ToString::to_string)
             ),
             Self::Excluded(workers) => write!(
                 f,
-                "set aside for this job: {}",
+                "excluded from this job: {}",
                 list(workers, |(name, cause)| format!("{name} ({cause})"))
             ),
             Self::Unreached(workers) => write!(
                 f,
-                "no training spans these machines for a while, because another one could not reach them (does UDP get there?): {}",
+                "multi-host training paused on workers that a peer could not reach (is UDP blocked?): {}",
                 list(workers, |(name, address, left_ms)| format!(
-                    "{name} at {address} (for {left_ms} ms more)"
+                    "{name} at {address} ({left_ms} ms left)"
                 ))
             ),
             Self::OtherClass { class, workers } => write!(
                 f,
-                "not used, because the job began on workers of class {class} and its numbers must repeat: {}",
+                "the job is pinned to numerics class {class} for reproducibility, so it does not use: {}",
                 list(workers, |(name, other)| format!("{name} ({other})"))
             ),
             Self::NoKernel {
@@ -270,11 +295,11 @@ impl Display for Reason {
                 is_for_gpus: true,
             } => write!(
                 f,
-                "{name} needs the kernel {kernel}, which no worker with GPUs has: on their machines `make setup CUDA=1`, build again, and restart"
+                "{name} needs the kernel {kernel}, which no GPU worker provides; run `make setup CUDA=1` on the GPU machines, rebuild, and restart the workers"
             ),
             Self::NoKernel { name, kernel, .. } => write!(
                 f,
-                "{name} needs the kernel {kernel}, which no worker of the job's class has. Built-in methods need workers with libtorch; `evoring workers` shows what each one can run"
+                "{name} needs the kernel {kernel}, which no worker of the job's class provides. Built-in methods need workers with libtorch; `evoring workers` shows what each one can run"
             ),
             Self::Lacks { name, shortage } => write!(f, "{name} {shortage}"),
             Self::GangWaits {
@@ -286,17 +311,18 @@ impl Display for Reason {
                 waited_ms,
             } => {
                 let waited = duration(*waited_ms as f64);
+                let needed = match min == max {
+                    true => min.to_string(),
+                    false => format!("{min} to {max}"),
+                };
                 write!(
                     f,
-                    "{gang} has waited {waited} for {min} to {max} free slots: {idle} are free, {held} train for others; {}",
+                    "{gang} pending for {waited}: needs {needed} slots, {idle} are idle, {held} run other gangs; {}. Add workers (`evoring join`)",
                     outlook(*starts_in_ms)
                 )?;
                 match idle {
-                    0 => f.write_str(". More slots help (`evoring join`)"),
-                    _ => write!(
-                        f,
-                        ". More slots help (`evoring join`), or fewer ranks: {idle} could begin now"
-                    ),
+                    0 => Ok(()),
+                    _ => write!(f, " or request fewer ranks: {idle} could start now"),
                 }
             }
             Self::GangRuns {
@@ -311,7 +337,7 @@ impl Display for Reason {
                 match is_ending {
                     true => write!(
                         f,
-                        "{gang} starts again: roster {roster}, on {workers}, has ended"
+                        "{gang} is restarting: roster {roster} on {workers} has ended"
                     ),
                     false => write!(f, "{gang} runs on {slots} slots of {workers}"),
                 }
@@ -322,14 +348,14 @@ impl Display for Reason {
                 entitled,
             } => write!(
                 f,
-                "jobs of {} use {slots} slots, and their share is {entitled}: while others wait, slots go first to those who use less of theirs (`evoring quota`)",
+                "jobs of {} use {slots} slots of a fair share of {entitled}; owners with lower relative usage are scheduled first (see `evoring quota`)",
                 owner.as_deref().unwrap_or("the operators")
             ),
             Self::GangLeaves { gang, by, left_ms } => write!(
                 f,
-                "{gang} gives its slots to {}, who waits with less than its share: at its next checkpoint, at the latest in {}; it goes on from there later",
-                if by.is_empty() { "the operators" } else { by },
-                duration(*left_ms as f64)
+                "{gang} will be preempted at its next checkpoint, or in {} at the latest, to restore the fair share of {}; it resumes later",
+                duration(*left_ms as f64),
+                if by.is_empty() { "the operators" } else { by }
             ),
             Self::SlowRank {
                 gang,
@@ -338,7 +364,7 @@ impl Display for Reason {
                 times,
             } => write!(
                 f,
-                "{gang}: the other ranks wait for rank {rank}, on slot {slot} of {worker}, which takes {times:.1} times as long for the same work: does something else run there? `evoring drain {worker}` takes it out"
+                "{gang}: rank {rank} (slot {slot} of {worker}) is a straggler, {times:.1}x slower than the other ranks; check for other load, or remove it with `evoring drain {worker}`"
             ),
             Self::Map {
                 map,
@@ -348,7 +374,7 @@ impl Display for Reason {
                 slots,
                 others,
             } => {
-                write!(f, "{map}: {done} of {total} are done, ")?;
+                write!(f, "{map}: {done}/{total} done, {waiting} pending")?;
                 match others {
                     Some(BlockedMap {
                         held,
@@ -356,10 +382,10 @@ impl Display for Reason {
                         starts_in_ms,
                     }) => write!(
                         f,
-                        "{waiting} wait for a slot: {held} slots train, {leases} evaluate for others; {}",
+                        "; {held} slots run gangs, {leases} run other maps; {}",
                         outlook(*starts_in_ms)
                     ),
-                    None => write!(f, "{slots} slots work on it, {waiting} wait"),
+                    None => write!(f, ", running on {slots} slots"),
                 }
             }
         }
@@ -393,22 +419,22 @@ impl Display for Shortage {
         }
         write!(
             f,
-            ", {together} present together ({present} in all): the ranks of a gang must be of one \
-             numerics class, and on one host or on several whose workers reach each other (`evoring join`, or \
-             `evoring-worker --listen`)"
+            ", at most {together} usable together ({present} present): all ranks must have the same \
+             numerics class, and run on one host or on hosts whose workers can reach each other \
+             (`evoring join`, or `evoring-worker --listen`)"
         )
     }
 }
 
-/// When something can begin, for people.
+/// Formats an estimated start time.
 fn outlook(starts_in_ms: Option<f64>) -> String {
     match starts_in_ms {
-        Some(ms) if ms < 1_000.0 => "it begins in a moment".to_owned(),
+        Some(ms) if ms < 1_000.0 => "expected to start shortly".to_owned(),
         Some(ms) => format!(
-            "it can begin in about {} if nothing changes",
+            "expected to start in about {} if nothing changes",
             duration(ms)
         ),
-        None => "when it begins cannot be said: what runs or waits before it has not shown how long it takes".to_owned(),
+        None => "start time unknown: the work ahead of it has no duration estimate yet".to_owned(),
     }
 }
 

@@ -1,53 +1,58 @@
-//! Workers and their slots.
+//! The worker table: workers, the state of their slots, and an index of idle slots.
 
 mod health;
 
-use super::ConnectionId;
-use super::shares::Shares;
+use super::context::SlotId;
+use super::events::ConnectionId;
+use super::shares::FairShares;
 #[cfg(evoring_injected_bugs)]
 use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
 use evoring_protocol::numerics::{GpuNeed, NumericsClass};
 use evoring_protocol::work::{HeldRank, KernelName};
 use evoring_protocol::worker::Hello;
 use evoring_protocol::{DemandId, JobId, SlotIndex, Term, WorkerId};
-pub(super) use health::FAILURES_IN_ROW;
-pub use health::{Failures, Pace, Unreached};
+pub(super) use health::MAX_CONSECUTIVE_FAILURES;
+pub use health::{Failures, Slowdown, Unreachable};
 use indexmap::IndexMap;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 
-/// An executor that ended is back after this, or its slot is used all the same.
+/// Time after which a slot is used again even if its restarted executor has not been reported.
 const RESTART_MS: u64 = 10_000;
 
-/// Agents of one name that are remembered.
-const REPLACED: usize = 8;
-/// What an earlier job has just used is not given to a later job's gang for so long: between two steps
-/// of its search, and while its last items run, a job has less to do than it will have in a moment, and a
-/// gang holds its slots for hours.
-const KEPT_MS: u64 = 5_000;
+/// Number of replaced incarnations remembered per worker name.
+const REPLACED_HISTORY: usize = 8;
+/// Time for which a slot that a job has just used is withheld from the gangs of later jobs. A
+/// search has brief gaps between its steps, whereas a gang may occupy the slot for hours.
+const HOLD_MS: u64 = 5_000;
 
 /// State of a slot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SlotState {
-    /// Nothing.
+    /// Free.
     Idle,
-    /// It runs a job's lease of this name.
+    /// Running a job's lease, identified by term and number.
     Lease(JobId, Term, u64),
-    /// A roster with it is proposed.
+    /// Part of a roster that is proposed but not yet applied.
     Promised(JobId, DemandId),
-    /// It runs a rank.
+    /// Running a rank.
     Rank(HeldRank),
-    /// Its executor ended and is being started again.
+    /// The executor has exited and is being restarted.
     Restarting {
-        /// When it counts as back.
+        /// Monotonic time at which the slot becomes idle at the latest.
         until_ms: u64,
-        /// The rank that the executor ran; its gang's end is on its way.
+        /// The rank that the executor was running, until the end of its roster is applied.
         ran: Option<HeldRank>,
     },
 }
 
 impl SlotState {
-    /// The job that it computes for.
+    /// Returns whether the slot runs a rank or is promised to a gang.
+    pub(super) fn is_gang(&self) -> bool {
+        matches!(self, Self::Rank(_) | Self::Promised(..))
+    }
+
+    /// Returns the job to which the slot is charged.
     pub(super) fn job(&self) -> Option<JobId> {
         match self {
             Self::Lease(job, ..) | Self::Promised(job, _) => Some(*job),
@@ -58,15 +63,15 @@ impl SlotState {
     }
 }
 
-/// A slot.
+/// A unit of capacity on a worker, served by one executor process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Slot {
-    /// Process id of the executor; 0 = not known or starting.
+    /// Process id of the executor; 0 if unknown or starting.
     pub executor: u32,
-    /// Its state.
+    /// Current assignment.
     pub state: SlotState,
-    /// Jobs that ran here lately, and until when gangs of later ones keep away.
-    kept: BTreeMap<JobId, u64>,
+    /// Jobs that recently used the slot, with the time until which it is withheld from later gangs.
+    held_until_ms: BTreeMap<JobId, u64>,
 }
 
 impl Slot {
@@ -74,106 +79,108 @@ impl Slot {
         Self {
             executor: 0,
             state: SlotState::Idle,
-            kept: BTreeMap::new(),
+            held_until_ms: BTreeMap::new(),
         }
     }
 
-    /// Jobs for which the slot is kept at this time.
-    pub(super) fn kept_for(&self, now_ms: u64) -> impl Iterator<Item = JobId> {
-        let kept = self.kept.iter();
-        kept.filter(move |(_, until_ms)| now_ms < **until_ms)
+    /// Returns the jobs for which the slot is currently held.
+    pub(super) fn held_for(&self, now_ms: u64) -> impl Iterator<Item = JobId> {
+        let held_until_ms = self.held_until_ms.iter();
+        held_until_ms
+            .filter(move |(_, until_ms)| now_ms < **until_ms)
             .map(|(job, _)| *job)
     }
 }
 
-/// A worker.
+/// A worker known to this leader.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Worker {
-    /// Its connection, while there is one.
+    /// Current connection; `None` while disconnected.
     pub connection: Option<ConnectionId>,
-    /// Random number of its process.
+    /// Random identifier of the agent process, which changes when the agent restarts.
     pub incarnation: u64,
-    /// Process id.
+    /// Process id of the agent.
     pub process: u32,
-    /// Host.
+    /// Identifier of the machine; workers with the same value share memory.
     pub host: String,
-    /// Class.
+    /// Numerics class: workers of one class compute bit-identical results.
     pub numerics: NumericsClass,
-    /// What its executors can run.
+    /// Kernels that the worker's executors provide.
     pub kernels: BTreeSet<KernelName>,
-    /// Where it serves metrics.
+    /// Address of the worker's metrics endpoint.
     pub metrics: Option<SocketAddr>,
-    /// Slots.
+    /// Slots, by index.
     pub slots: Vec<Slot>,
-    /// Positions of its ability and host.
-    ability: usize,
+    /// Index into `WorkerTable::profiles`.
+    profile: usize,
     host_number: usize,
     /// Monotonic time of the last message.
-    pub heard_ms: u64,
-    /// What failed here in a row.
+    pub last_seen_ms: u64,
+    /// Consecutive failures and quarantine state.
     pub failures: Failures,
-    /// How fast it is.
-    pub pace: Pace,
-    /// It gets nothing new.
+    /// Speed relative to other workers.
+    pub slowdown: Slowdown,
+    /// Whether the worker is drained, and so gets no new work.
     pub is_drained: bool,
-    /// Where other agents reach it: its ranks can train with theirs.
-    pub listens: Option<SocketAddr>,
-    /// Whether other agents reach it there.
-    pub unreached: Unreached,
-    /// Incarnations of the same name whose place others took, the latest first.
+    /// Address at which other agents connect to this one, required for multi-host gangs.
+    pub peer_address: Option<SocketAddr>,
+    /// Failed attempts of other agents to connect to `peer_address`.
+    pub unreachable: Unreachable,
+    /// Earlier incarnations of this worker name, newest first.
     pub replaced: VecDeque<u64>,
 }
 
 impl Worker {
-    /// Whether its ranks can train with those of other hosts.
+    /// Returns whether the worker can take part in multi-host gangs.
     pub(super) fn is_linked(&self, now_ms: u64) -> bool {
-        self.listens.is_some() && self.unreached.until_ms <= now_ms
+        self.peer_address.is_some() && self.unreachable.until_ms <= now_ms
     }
 
-    /// Whether it may get something new.
-    pub(super) fn is_open(&self) -> bool {
-        let is_aside = self.pace.aside_until_ms.is_some();
-        self.failures.quarantined_until_ms.is_none() && !is_aside && !self.is_drained
+    /// Returns whether the worker may get new work: it is not quarantined, paused or drained.
+    pub(super) fn is_schedulable(&self) -> bool {
+        let is_paused = self.slowdown.paused_until_ms.is_some();
+        self.failures.quarantined_until_ms.is_none() && !is_paused && !self.is_drained
     }
 }
 
-/// What workers can do that have the same class and kernels.
+/// A set of interchangeable workers: same numerics class and same kernels.
 #[derive(Debug)]
-struct Ability {
+struct Profile {
     class: usize,
     kernels: BTreeSet<KernelName>,
-    /// Connected workers.
+    /// Number of connected workers.
     workers: usize,
-    /// Their idle slots.
+    /// Number of idle slots.
     idle: usize,
 }
 
-/// All workers that this leader has seen.
+/// All workers that this leader has seen. Every change of a slot's state is charged to the fair
+/// shares.
 #[derive(Debug, Default)]
-pub(super) struct Workers {
+pub(super) struct WorkerTable {
     /// Sorted by name.
     workers: IndexMap<WorkerId, Worker>,
     connections: IndexMap<ConnectionId, WorkerId>,
-    /// What workers can do; they name it by its position, as they do with hosts and classes.
-    abilities: Vec<Ability>,
+    /// Distinct worker profiles. Profiles, classes and hosts are referred to by index.
+    profiles: Vec<Profile>,
     classes: Vec<NumericsClass>,
-    /// With the number of connected workers; a position without any is given again.
+    /// Host names with their number of connected workers; entries without workers are reused.
     hosts: Vec<(String, usize)>,
-    /// Positions in `hosts`.
+    /// Indices into `hosts`.
     host_numbers: BTreeMap<String, usize>,
     /// Idle slots of connected workers, by class and host; no set is empty.
-    idle: BTreeMap<(usize, usize), BTreeSet<(WorkerId, SlotIndex)>>,
-    /// Owners and jobs that use the slots, or wait for some.
-    pub(super) shares: Shares,
-    /// Slots of connected workers.
+    idle: BTreeMap<(usize, usize), BTreeSet<SlotId>>,
+    /// Slot usage and queues of owners and jobs.
+    shares: FairShares,
+    /// Total number of slots of connected workers.
     slots: u32,
-    /// Workers or slots wait for a time to pass; none before this one.
-    due_ms: Option<u64>,
+    /// Earliest time at which a quarantine, pause or executor restart expires.
+    next_timer_ms: Option<u64>,
     /// Monotonic time of the current event.
-    pub(super) now_ms: u64,
+    now_ms: u64,
 }
 
-/// Puts something at a position, which is at most one behind the last.
+/// Replaces the element at `position`, or appends it if `position` is the length.
 fn put<T>(all: &mut Vec<T>, position: usize, item: T) {
     match all.get_mut(position) {
         Some(place) => *place = item,
@@ -181,7 +188,24 @@ fn put<T>(all: &mut Vec<T>, position: usize, item: T) {
     }
 }
 
-impl Workers {
+impl WorkerTable {
+    /// Sets the monotonic time of the event that is being handled.
+    pub(super) fn set_time(&mut self, now_ms: u64) {
+        self.now_ms = now_ms;
+    }
+
+    pub(super) fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    pub(super) fn shares(&self) -> &FairShares {
+        &self.shares
+    }
+
+    pub(super) fn shares_mut(&mut self) -> &mut FairShares {
+        &mut self.shares
+    }
+
     pub(super) fn iter(&self) -> impl Iterator<Item = (&WorkerId, &Worker)> {
         self.workers.iter()
     }
@@ -201,7 +225,7 @@ impl Workers {
             .get_key_value(self.connections.get(&connection)?)
     }
 
-    /// Whether the executors of a worker can run this.
+    /// Returns whether a worker provides a kernel.
     pub(super) fn runs(&self, worker: &WorkerId, kernel: &KernelName) -> bool {
         let worker = self.workers.get(worker);
         worker.is_some_and(|worker| worker.kernels.contains(kernel))
@@ -215,40 +239,40 @@ impl Workers {
         self.workers.get(worker)?.connection
     }
 
-    pub(super) fn heard(&mut self, connection: ConnectionId, now_ms: u64) {
+    pub(super) fn mark_seen(&mut self, connection: ConnectionId, now_ms: u64) {
         if let Some(worker) = self
             .connections
             .get(&connection)
             .and_then(|name| self.workers.get_mut(name))
         {
-            worker.heard_ms = now_ms;
+            worker.last_seen_ms = now_ms;
         }
     }
 
-    /// Connections of workers that were last heard before `since_ms`.
+    /// Returns the connections of workers that were last seen before `since_ms`.
     pub(super) fn silent_since(&self, since_ms: u64) -> Vec<ConnectionId> {
         self.workers
             .values()
-            .filter(|worker| worker.heard_ms < since_ms)
+            .filter(|worker| worker.last_seen_ms < since_ms)
             .filter_map(|worker| worker.connection)
             .collect()
     }
 
-    /// Takes a worker up with idle slots; whatever it was before is forgotten.
+    /// Registers a worker with all slots idle, discarding its previous state.
     pub(super) fn connect(&mut self, connection: ConnectionId, hello: &Hello, now_ms: u64) {
         self.disconnect(&hello.worker);
         let mut replaced = VecDeque::new();
         if let Some(old) = self.workers.get_mut(&hello.worker) {
             replaced = std::mem::take(&mut old.replaced);
             if old.incarnation != hello.incarnation {
-                replaced.truncate(REPLACED - 1);
+                replaced.truncate(REPLACED_HISTORY - 1);
                 replaced.push_front(old.incarnation);
             }
         }
         let slots = (0..hello.slots).map(|_| Slot::new()).collect();
         let kernels: BTreeSet<KernelName> = hello.kernels.iter().cloned().collect();
-        let ability = self.ability(&hello.numerics, &kernels);
-        self.abilities[ability].workers += 1;
+        let profile = self.profile(&hello.numerics, &kernels);
+        self.profiles[profile].workers += 1;
         self.slots += hello.slots;
         let host_number = self.host_number(&hello.host);
         let worker = Worker {
@@ -260,76 +284,77 @@ impl Workers {
             kernels,
             metrics: hello.metrics,
             slots,
-            ability,
+            profile,
             host_number,
-            heard_ms: now_ms,
+            last_seen_ms: now_ms,
             failures: Failures::default(),
-            pace: Pace::default(),
+            slowdown: Slowdown::default(),
             is_drained: false,
-            listens: None,
-            unreached: Unreached::default(),
+            peer_address: None,
+            unreachable: Unreachable::default(),
             replaced,
         };
         self.workers.insert_sorted(hello.worker.clone(), worker);
         self.connections.insert(connection, hello.worker.clone());
         #[cfg(evoring_injected_bugs)]
         if is_injected(InjectedBug::UnlinkedWorkerSpansHosts) {
-            self.listens(&hello.worker, ([10, 0, 0, 1], 7_402).into());
+            self.set_peer_address(&hello.worker, ([10, 0, 0, 1], 7_402).into());
         }
         for slot in 0..hello.slots {
             self.set(&hello.worker, SlotIndex(slot), SlotState::Idle);
         }
     }
 
-    /// Forgets a worker's connection; its slots do nothing any more.
+    /// Marks a worker as disconnected and clears its slots.
     pub(super) fn disconnect(&mut self, name: &WorkerId) {
         let Some(worker) = self.workers.get_mut(name) else {
             return;
         };
         if let Some(connection) = worker.connection.take() {
             self.connections.swap_remove(&connection);
-            self.abilities[worker.ability].workers -= 1;
+            self.profiles[worker.profile].workers -= 1;
             self.hosts[worker.host_number].1 -= 1;
             self.slots -= worker.slots.len() as u32;
         }
         for slot in &mut worker.slots {
             if let Some(job) = std::mem::replace(slot, Slot::new()).state.job() {
-                self.shares.leaves_slot(job);
+                self.shares.release_slot(job);
             }
         }
-        let at = (worker.ability, worker.host_number);
+        let at = (worker.profile, worker.host_number);
         for index in 0..worker.slots.len() as u32 {
-            self.note(at, (name, SlotIndex(index)), false);
+            self.index_slot(at, (name, SlotIndex(index)), false);
         }
     }
 
-    /// Position of an ability; there are few, as many as builds and machines differ.
-    fn ability(&mut self, class: &NumericsClass, kernels: &BTreeSet<KernelName>) -> usize {
+    /// Returns the index of a profile, adding it if needed. There are few: one per build and
+    /// machine type.
+    fn profile(&mut self, class: &NumericsClass, kernels: &BTreeSet<KernelName>) -> usize {
         let is_used = |number: usize| {
-            let mut abilities = self.abilities.iter();
-            abilities.any(|ability| ability.class == number && ability.workers > 0)
+            let mut profiles = self.profiles.iter();
+            profiles.any(|profile| profile.class == number && profile.workers > 0)
         };
         let known = self.classes.iter().position(|known| known == class);
         let free = || (0..self.classes.len()).find(|number| !is_used(*number));
         let number = known.or_else(free).unwrap_or(self.classes.len());
         put(&mut self.classes, number, class.clone());
-        let is_it = |known: &Ability| known.class == number && known.kernels == *kernels;
-        if let Some(known) = self.abilities.iter().position(is_it) {
+        let is_same = |known: &Profile| known.class == number && known.kernels == *kernels;
+        if let Some(known) = self.profiles.iter().position(is_same) {
             return known;
         }
         let free = self
-            .abilities
+            .profiles
             .iter()
-            .position(|ability| ability.workers == 0);
-        let ability = free.unwrap_or(self.abilities.len());
-        let new = Ability {
+            .position(|profile| profile.workers == 0);
+        let profile = free.unwrap_or(self.profiles.len());
+        let new = Profile {
             class: number,
             kernels: kernels.clone(),
             workers: 0,
             idle: 0,
         };
-        put(&mut self.abilities, ability, new);
-        ability
+        put(&mut self.profiles, profile, new);
+        profile
     }
 
     fn host_number(&mut self, host: &str) -> usize {
@@ -345,22 +370,22 @@ impl Workers {
         number
     }
 
-    /// Keeps the sets of idle slots and their numbers.
-    fn note(
+    /// Updates the index of idle slots for one slot.
+    fn index_slot(
         &mut self,
-        (ability, host): (usize, usize),
+        (profile, host): (usize, usize),
         (worker, slot): (&WorkerId, SlotIndex),
         is_idle: bool,
     ) {
-        let ability = &mut self.abilities[ability];
-        let key = (ability.class, host);
+        let profile = &mut self.profiles[profile];
+        let key = (profile.class, host);
         if is_idle {
             let idle = self.idle.entry(key).or_default();
-            ability.idle += usize::from(idle.insert((worker.clone(), slot)));
+            profile.idle += usize::from(idle.insert((worker.clone(), slot)));
         } else if let Some(idle) = self.idle.get_mut(&key)
             && idle.remove(&(worker.clone(), slot))
         {
-            ability.idle -= 1;
+            profile.idle -= 1;
             if idle.is_empty() {
                 self.idle.remove(&key);
             }
@@ -371,29 +396,59 @@ impl Workers {
         self.workers.get(worker)?.slots.get(slot.0 as usize)
     }
 
+    /// Returns the slots of connected workers whose state satisfies `predicate`.
+    pub(super) fn find_slots(&self, predicate: impl Fn(&SlotState) -> bool) -> Vec<SlotId> {
+        let mut found = Vec::new();
+        for (name, worker) in self.connected() {
+            for (slot, index) in worker.slots.iter().zip(0u32..) {
+                if predicate(&slot.state) {
+                    found.push((name.clone(), SlotIndex(index)));
+                }
+            }
+        }
+        found
+    }
+
+    /// Returns the ranks that a worker is running.
+    pub(super) fn ranks_of(&self, name: &WorkerId) -> impl Iterator<Item = &HeldRank> {
+        let slots = self.by_name(name).into_iter().flat_map(|it| &it.slots);
+        slots.filter_map(|slot| match &slot.state {
+            SlotState::Rank(held) => Some(held),
+            _ => None,
+        })
+    }
+
+    /// Returns whether a worker is running this rank.
+    pub(super) fn holds(&self, name: &WorkerId, held: &HeldRank) -> bool {
+        let slot = self.slot(name, held.slot);
+        slot.is_some_and(|slot| matches!(&slot.state, SlotState::Rank(other) if other == held))
+    }
+
     /// Changes the state of a slot.
     pub(super) fn set(&mut self, name: &WorkerId, index: SlotIndex, state: SlotState) {
         let Some(worker) = self.workers.get_mut(name) else {
             return;
         };
-        let is_idle = state == SlotState::Idle && worker.connection.is_some() && worker.is_open();
+        let is_idle =
+            state == SlotState::Idle && worker.connection.is_some() && worker.is_schedulable();
         let Some(slot) = worker.slots.get_mut(index.0 as usize) else {
             return;
         };
         let (before, after) = (slot.state.job(), state.job());
         if before != after {
             if let Some(job) = before {
-                slot.kept.retain(|_, until_ms| self.now_ms < *until_ms);
-                slot.kept.insert(job, self.now_ms + KEPT_MS);
-                self.shares.leaves_slot(job);
+                slot.held_until_ms
+                    .retain(|_, until_ms| self.now_ms < *until_ms);
+                slot.held_until_ms.insert(job, self.now_ms + HOLD_MS);
+                self.shares.release_slot(job);
             }
             if let Some(job) = after {
-                self.shares.takes_slot(job);
+                self.shares.charge_slot(job);
             }
         }
         slot.state = state;
-        let at = (worker.ability, worker.host_number);
-        self.note(at, (name, index), is_idle);
+        let at = (worker.profile, worker.host_number);
+        self.index_slot(at, (name, index), is_idle);
     }
 
     /// Frees a slot if it is still in `state`.
@@ -406,8 +461,13 @@ impl Workers {
         }
     }
 
-    /// Notes an executor's process; true if it is a new one.
-    pub(super) fn executor(&mut self, name: &WorkerId, index: SlotIndex, process: u32) -> bool {
+    /// Records the process id of a slot's executor, and returns whether it is a new process.
+    pub(super) fn record_executor(
+        &mut self,
+        name: &WorkerId,
+        index: SlotIndex,
+        process: u32,
+    ) -> bool {
         let Some(slot) = self
             .workers
             .get_mut(name)
@@ -423,8 +483,9 @@ impl Workers {
         is_new
     }
 
-    /// Notes that an executor ended, which ran a rank perhaps. A slot that is booked for other work
-    /// stays so: the agent keeps that work until the next executor is there.
+    /// Marks a slot as restarting after its executor, which `ran` a rank or not, has exited. A slot
+    /// with other work assigned keeps its state, because the agent holds that work for the next
+    /// executor.
     pub(super) fn restart(
         &mut self,
         name: &WorkerId,
@@ -447,42 +508,42 @@ impl Workers {
         };
         if is_free {
             let until_ms = now_ms + RESTART_MS;
-            self.wait_until(until_ms);
+            self.schedule_timer(until_ms);
             self.set(name, index, SlotState::Restarting { until_ms, ran });
         }
     }
 
-    /// All connected workers count as heard now.
-    pub(super) fn all_heard(&mut self, now_ms: u64) {
+    /// Resets the heartbeat timeout of all workers.
+    pub(super) fn mark_all_seen(&mut self, now_ms: u64) {
         for worker in self.workers.values_mut() {
-            worker.heard_ms = now_ms;
+            worker.last_seen_ms = now_ms;
         }
     }
 
-    /// Notes where other agents reach a worker.
-    pub(super) fn listens(&mut self, name: &WorkerId, address: SocketAddr) {
+    /// Records the address at which other agents can connect to a worker.
+    pub(super) fn set_peer_address(&mut self, name: &WorkerId, address: SocketAddr) {
         if let Some(worker) = self.workers.get_mut(name) {
-            worker.listens = Some(address);
+            worker.peer_address = Some(address);
         }
     }
 
-    /// Gives a worker nothing new, or ends that.
+    /// Drains or undrains a worker.
     pub(super) fn drain(&mut self, name: &WorkerId, is_drained: bool) {
         if let Some(worker) = self.workers.get_mut(name) {
             worker.is_drained = is_drained;
-            self.set_again(name);
+            self.reindex(name);
         }
     }
 
-    /// Notes anew which slots of a worker are idle.
-    fn set_again(&mut self, name: &WorkerId) {
+    /// Updates the index of idle slots after a worker has become schedulable or unschedulable.
+    fn reindex(&mut self, name: &WorkerId) {
         let slots = self.by_name(name).map(|worker| worker.slots.clone());
         for (slot, index) in slots.unwrap_or_default().into_iter().zip(0u32..) {
             self.set(name, SlotIndex(index), slot.state);
         }
     }
 
-    /// Frees slots whose waiting time is over.
+    /// Frees slots whose executor restart has timed out.
     fn end_restarting(&mut self, now_ms: u64) {
         let is_over = |slot: &Slot| match slot.state {
             SlotState::Restarting { until_ms, .. } => now_ms >= until_ms,
@@ -505,17 +566,17 @@ impl Workers {
         self.classes.iter().position(|known| known == class)
     }
 
-    /// Idle slots of a class, host by host.
+    /// Returns the idle slots of a class, by host.
     pub(super) fn idle(
         &self,
         class: &NumericsClass,
-    ) -> impl Iterator<Item = (&String, &BTreeSet<(WorkerId, SlotIndex)>)> {
+    ) -> impl Iterator<Item = (&String, &BTreeSet<SlotId>)> {
         let class = self.class_number(class).into_iter();
         let hosts = class.flat_map(|class| self.idle.range((class, 0)..(class + 1, 0)));
         hosts.map(|((_, host), slots)| (&self.hosts[*host].0, slots))
     }
 
-    /// Number of idle slots of a class on one host.
+    /// Returns the number of idle slots of a class on one host.
     pub(super) fn idle_on(&self, class: &NumericsClass, host: &str) -> usize {
         let key = self
             .class_number(class)
@@ -524,45 +585,50 @@ impl Workers {
         idle.map_or(0, BTreeSet::len)
     }
 
-    /// Number of idle slots of a class.
+    /// Returns the number of idle slots of a class.
     pub(super) fn idle_of(&self, class: &NumericsClass) -> usize {
         let number = self.class_number(class);
-        let abilities = self
-            .abilities
+        let profiles = self
+            .profiles
             .iter()
-            .filter(|ability| Some(ability.class) == number);
-        abilities.map(|ability| ability.idle).sum()
+            .filter(|profile| Some(profile.class) == number);
+        profiles.map(|profile| profile.idle).sum()
     }
 
-    /// Classes of connected workers.
+    /// Returns the classes of connected workers.
     pub(super) fn classes(&self) -> impl Iterator<Item = &NumericsClass> {
         let classes = self.classes.iter().enumerate();
         classes.filter_map(|(number, class)| {
-            let mut abilities = self.abilities.iter();
-            let is_here = abilities.any(|ability| ability.class == number && ability.workers > 0);
+            let mut profiles = self.profiles.iter();
+            let is_here = profiles.any(|profile| profile.class == number && profile.workers > 0);
             is_here.then_some(class)
         })
     }
 
-    /// Whether a connected worker can run this.
+    /// Returns whether any connected worker provides a kernel.
     pub(super) fn any_runs(&self, kernel: &KernelName) -> bool {
-        let mut abilities = self.abilities.iter();
-        abilities.any(|ability| ability.workers > 0 && ability.kernels.contains(kernel))
+        let mut profiles = self.profiles.iter();
+        profiles.any(|profile| profile.workers > 0 && profile.kernels.contains(kernel))
     }
 
-    /// Number of all slots that are connected.
+    /// Returns the total number of slots of connected workers.
     pub(super) fn slot_count(&self) -> u32 {
         self.slots
     }
 
-    fn wait_until(&mut self, until_ms: u64) {
-        let due_ms = self.due_ms.map_or(until_ms, |due_ms| due_ms.min(until_ms));
-        self.due_ms = Some(due_ms);
+    fn schedule_timer(&mut self, until_ms: u64) {
+        let next_timer_ms = self
+            .next_timer_ms
+            .map_or(until_ms, |next_timer_ms| next_timer_ms.min(until_ms));
+        self.next_timer_ms = Some(next_timer_ms);
     }
 
-    /// Ends what waited for a time that has passed.
-    pub(super) fn end_waits(&mut self, now_ms: u64) {
-        if self.due_ms.is_none_or(|due_ms| now_ms < due_ms) {
+    /// Ends the quarantines, pauses and executor restarts that have expired.
+    pub(super) fn expire_timers(&mut self, now_ms: u64) {
+        if self
+            .next_timer_ms
+            .is_none_or(|next_timer_ms| now_ms < next_timer_ms)
+        {
             return;
         }
         self.end_restarting(now_ms);
@@ -577,28 +643,28 @@ impl Workers {
         let of_worker = |worker: &Worker| {
             let own = [
                 worker.failures.quarantined_until_ms,
-                worker.pace.aside_until_ms,
+                worker.slowdown.paused_until_ms,
             ];
             own.into_iter().chain([slots(worker)]).flatten().min()
         };
-        self.due_ms = self.workers.values().filter_map(of_worker).min();
+        self.next_timer_ms = self.workers.values().filter_map(of_worker).min();
     }
 
-    /// Number of idle slots of any class.
+    /// Returns the number of idle slots of all classes.
     pub(super) fn idle_count(&self) -> usize {
-        self.abilities.iter().map(|ability| ability.idle).sum()
+        self.profiles.iter().map(|profile| profile.idle).sum()
     }
 
-    /// Whether some idle slot of a class can run a kernel.
-    pub(super) fn is_able(&self, class: &NumericsClass, kernel: &KernelName) -> bool {
-        let mut abilities = self.abilities.iter().filter(|ability| ability.idle > 0);
-        abilities.any(|ability| {
-            self.classes[ability.class] == *class && ability.kernels.contains(kernel)
+    /// Returns whether an idle slot of a class can run a kernel.
+    pub(super) fn has_idle_slot_for(&self, class: &NumericsClass, kernel: &KernelName) -> bool {
+        let mut profiles = self.profiles.iter().filter(|profile| profile.idle > 0);
+        profiles.any(|profile| {
+            self.classes[profile.class] == *class && profile.kernels.contains(kernel)
         })
     }
 
-    /// Class of some idle slot that can run a kernel and has the GPU that is needed, the one with the most of
-    /// them.
+    /// Returns the class with the most idle slots that can run a kernel and satisfy the GPU
+    /// requirement.
     pub(super) fn class_of_most_idle(
         &self,
         kernel: &KernelName,
@@ -606,11 +672,11 @@ impl Workers {
     ) -> Option<&NumericsClass> {
         let idle = |class: &&NumericsClass| {
             let number = self.class_number(class);
-            let abilities = self.abilities.iter();
-            let able = abilities.filter(|ability| {
-                Some(ability.class) == number && ability.kernels.contains(kernel)
+            let profiles = self.profiles.iter();
+            let eligible = profiles.filter(|profile| {
+                Some(profile.class) == number && profile.kernels.contains(kernel)
             });
-            able.map(|ability| ability.idle).sum::<usize>()
+            eligible.map(|profile| profile.idle).sum::<usize>()
         };
         let classes = self
             .classes()
@@ -618,23 +684,23 @@ impl Workers {
         classes.max_by_key(idle)
     }
 
-    /// Connected workers of a class that can run a kernel, with the positions of their hosts.
-    pub(super) fn able<'a>(
+    /// Returns the connected workers of a class that provide a kernel, with their host numbers.
+    pub(super) fn eligible<'a>(
         &'a self,
         class: &NumericsClass,
         kernel: &KernelName,
     ) -> impl Iterator<Item = (&'a WorkerId, &'a Worker, usize)> {
-        let is_able = |ability: &Ability| {
-            self.classes[ability.class] == *class && ability.kernels.contains(kernel)
+        let is_eligible = |profile: &Profile| {
+            self.classes[profile.class] == *class && profile.kernels.contains(kernel)
         };
-        let able: Vec<bool> = self.abilities.iter().map(is_able).collect();
+        let eligible: Vec<bool> = self.profiles.iter().map(is_eligible).collect();
         let workers = self
             .connected()
-            .filter(move |(_, worker)| able[worker.ability]);
+            .filter(move |(_, worker)| eligible[worker.profile]);
         workers.map(|(name, worker)| (name, worker, worker.host_number))
     }
 
-    /// Number of hosts that were ever seen.
+    /// Returns an exclusive upper bound of host numbers.
     pub(super) fn host_count(&self) -> usize {
         self.hosts.len()
     }

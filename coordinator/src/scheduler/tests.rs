@@ -1,4 +1,4 @@
-//! Scenarios with a simulated clock: the real leader and scheduler, made-up workers.
+//! Scenario tests: the real leader and scheduler with fake workers and a simulated clock.
 
 mod failures;
 mod owners;
@@ -25,7 +25,7 @@ fn failing(message: &str, cause: FailureCause) -> WorkError {
     WorkError { message, cause }
 }
 
-/// What a rank says that lost a peer.
+/// Returns the error of a rank that has lost a peer.
 fn peer_is_gone() -> WorkError {
     failing("a peer is gone", FailureCause::Lost)
 }
@@ -37,7 +37,7 @@ fn slow_training() -> Spec {
     }
 }
 
-/// Rosters that were committed: number, members, step to resume from.
+/// Returns the number, members and resume step of each committed roster of a stage.
 fn rosters(sim: &Sim, stage: &str) -> Vec<(RosterNumber, BTreeSet<WorkerId>, u64)> {
     let roster = |(_, kind): &(u64, EventKind)| match kind {
         EventKind::RosterCommitted {
@@ -82,9 +82,9 @@ fn finish(sim: &mut Sim, job: JobId) {
     );
 }
 
-// Claim: a worker that falls silent is lost after 2 s, its items are run again elsewhere, and what
-// it delivers late does no harm.
-// Method: mute one of two workers in the search; later let it speak again.
+// Claim: a silent worker is declared lost after 2 s, its items are retried elsewhere, and its late
+// results are harmless.
+// Method: mute one of two workers during the search, then unmute it.
 #[test]
 fn silent_worker() {
     let mut sim = Sim::new();
@@ -119,9 +119,9 @@ fn silent_worker() {
     assert!(sim.view(job).retries >= u64::from(items));
 }
 
-// Claim: a gang that loses a member goes on with the survivor from the last checkpoint, and takes
-// the member back soon.
-// Method: kill one of two workers after the first checkpoint; bring it back.
+// Claim: a gang that loses a member resumes on the survivor from the last checkpoint, and grows
+// again when the member returns.
+// Method: kill one of two workers after the first checkpoint, then restart it.
 #[test]
 fn gang_shrinks_and_grows() {
     let mut sim = Sim::new();
@@ -170,9 +170,10 @@ fn gang_shrinks_and_grows() {
     finish(&mut sim, job);
 }
 
-// Claim: when a survivor reports the loss of a peer before the peer's worker counts as lost, the
-// gang is not formed with the dead one again; and it is formed at once when that one is back.
-// Method: kill a worker silently, let the survivor's rank fail; bring it back, or do not.
+// Claim: if a survivor reports a lost peer before the peer's worker times out, the next roster
+// omits that worker, or includes it as soon as it reconnects.
+// Method: kill a worker silently and fail the surviving rank, with and without restarting the
+// worker.
 #[test]
 fn survivor_reports_first() {
     for comes_back in [true, false] {
@@ -207,8 +208,8 @@ fn survivor_reports_first() {
     }
 }
 
-// Claim: an executor that dies costs its rank or items, not its agent.
-// Method: kill the executor in training and in search.
+// Claim: an executor crash fails its rank or items, but the worker stays connected.
+// Method: kill the executor during training and during the search.
 #[test]
 fn executor_dies() {
     let mut sim = Sim::new();
@@ -245,9 +246,9 @@ fn executor_dies() {
     assert_eq!(rosters(&sim, "train")[1].0, RosterNumber(2));
 }
 
-// Claim: after a restart of the coordinator a gang whose members all come back goes on as it was;
-// one whose member stays away is formed anew only after the grace.
-// Method: restart in training, once with all workers, once with one gone.
+// Claim: after a coordinator restart, a gang whose members all reconnect keeps its roster; a gang
+// with an absent member gets a new roster only after the grace period.
+// Method: restart during training, first with all workers, then with one missing.
 #[test]
 fn grace_after_restart() {
     let mut sim = Sim::new();
@@ -276,9 +277,9 @@ fn grace_after_restart() {
     finish(&mut sim, job);
 }
 
-// Claim (`SCHED-8`): of jobs that were submitted together the early ones end first, and the first one
-// hardly later than alone, though it has moments in which it needs few slots.
-// Method: how long a job takes alone, then with five others behind it.
+// Claim (SCHED-8): jobs submitted together finish in order, and the first takes barely longer than
+// it does alone, although it has phases in which it needs few slots.
+// Method: time a job alone, then with five others queued behind it.
 #[test]
 fn early_jobs_end_first() {
     let run = |count: u32| {
@@ -304,9 +305,9 @@ fn early_jobs_end_first() {
     );
 }
 
-// Claim: a gang starts with all its slots or not at all, and only on one host unless others are linked;
-// `explain` says what is missing, and so does a refused submission.
-// Method: 4 ranks; 2 slots, then 4 on two hosts, then 4 on one.
+// Claim: a gang starts with all its slots or none, and on one host unless hosts are linked; both
+// `explain` and a rejected submission report the shortage.
+// Method: request 4 ranks with 2 slots, then 4 slots on two hosts, then 4 on one.
 #[test]
 fn all_or_nothing() {
     let mut sim = Sim::new();
@@ -372,9 +373,9 @@ fn all_or_nothing() {
     finish(&mut sim, job);
 }
 
-// Claim (SCHED-6): a gang spans hosts that are linked if it gets more slots by that, its ranks in the order of
-// hosts; it stays on one that has enough, and away from a host that nobody reaches.
-// Method: hosts of two slots; gangs of up to four ranks, and of up to two; then a host of four.
+// Claim (SCHED-6): a gang spans linked hosts, with ranks ordered by host, only if that gives it
+// more slots, and never includes an unlinked host.
+// Method: hosts with two slots and gangs of up to four and two ranks; then add a host with four.
 #[test]
 fn gangs_span_linked_hosts() {
     let mut sim = Sim::new();
@@ -411,8 +412,9 @@ fn gangs_span_linked_hosts() {
     finish(&mut sim, narrow);
 }
 
-// Claim: a drained worker gets nothing new; its training leaves at the next checkpoint, and loses nothing.
-// Method: two workers, of which the one that trains is drained.
+// Claim: a drained worker gets no new work, and its gang migrates at the next checkpoint without
+// losing progress.
+// Method: drain the one of two workers that is training.
 #[test]
 fn drained_workers_become_idle() {
     let mut sim = Sim::new();
@@ -442,8 +444,8 @@ fn drained_workers_become_idle() {
     finish(&mut sim, job);
 }
 
-// Claim: a gang gets its slots although a later job's map could use them for ever.
-// Method: a gang that needs two slots where there is one; a later job searches on it; another comes.
+// Claim: a gang gets its slots even though a later job's map could occupy them indefinitely.
+// Method: a gang needs two slots while a later job searches on the only one; then add a worker.
 #[test]
 fn maps_make_room_for_gangs() {
     let mut sim = Sim::new();
@@ -464,8 +466,8 @@ fn maps_make_room_for_gangs() {
     finish(&mut sim, searching);
 }
 
-// Claim: gangs of one job that wait together run side by side.
-// Method: two slots; in fine-tuning there are several gangs of 1 to 4 ranks.
+// Claim: waiting gangs of one job run concurrently.
+// Method: two slots and a fine-tuning stage with several gangs of 1 to 4 ranks.
 #[test]
 fn gangs_side_by_side() {
     let mut sim = Sim::new();
@@ -485,11 +487,11 @@ fn gangs_side_by_side() {
     finish(&mut sim, job);
 }
 
-// Claim: a slow tail is run a second time, the first result counts, the other run is stopped, and
-// nothing counts as retried.
-// Method: a worker that takes 20 s an item beside one that takes 10 ms.
+// Claim: a straggling lease is executed speculatively, the first result is used, the other run is
+// stopped, and no retry is counted.
+// Method: one worker takes 20 s per item, another 10 ms.
 #[test]
-fn slow_tail() {
+fn stragglers_are_speculated() {
     let mut sim = Sim::new();
     sim.worker(
         "w0",
@@ -516,9 +518,9 @@ fn slow_tail() {
     assert!(sim.commands.iter().filter(stopped).count() > 0);
 }
 
-// Claim: a job stays within the numerics class of its first worker, and `explain` names those
-// that are not used.
-// Method: add a worker of another class; let the first one go.
+// Claim: a job is pinned to the numerics class of its first worker, and `explain` lists the workers
+// of other classes.
+// Method: add a worker of another class, then remove the first worker.
 #[test]
 fn one_numerics_class() {
     let mut sim = Sim::new();
@@ -555,8 +557,8 @@ fn one_numerics_class() {
     assert!(!sim.events.iter().any(used_other));
 }
 
-// Claim: a gang's job begins in a class that has a host large enough.
-// Method: one slot of one class, two of another; the gang needs two.
+// Claim: a gang's job is assigned a class that has a large enough host.
+// Method: a gang needs two slots; one class has one slot, another has two.
 #[test]
 fn class_that_fits() {
     let mut sim = Sim::new();
@@ -582,8 +584,8 @@ fn class_that_fits() {
     finish(&mut sim, job);
 }
 
-// Claim: a worker gets only what its executors can run, and it is said which kernel is missing.
-// Method: a worker that cannot train, then one that can.
+// Claim: a worker only gets kernels that it provides, and `explain` names a missing kernel.
+// Method: add a worker without the training kernel, then one with it.
 #[test]
 fn kernels_decide_who_runs() {
     let mut sim = Sim::new();
@@ -618,8 +620,8 @@ fn kernels_decide_who_runs() {
     assert_eq!(leased, BTreeSet::from([name("new"), name("old")]));
 }
 
-// Claim: a cancelled job stops what runs for it, and others go on.
-// Method: cancel in training and in search.
+// Claim: canceling a job stops its work, and later jobs still run.
+// Method: cancel during training and during the search.
 #[test]
 fn cancel() {
     for stage in ["train", "search"] {
@@ -657,8 +659,9 @@ fn cancel() {
     }
 }
 
-// Claim: cancelling a program for many items stops all of them, also where a thousand run, and the slots are free
-// for the next job. Method: 20 workers with 50 slots each, and items that take an hour.
+// Claim: canceling a map stops all of its 1,000 running items and frees their slots for the next
+// job.
+// Method: 20 workers with 50 slots each, and items that take an hour.
 #[test]
 fn cancel_a_thousand_items() {
     let mut sim = Sim::new();
@@ -693,8 +696,8 @@ fn cancel_a_thousand_items() {
     });
 }
 
-// Claim: leases get larger than one item when items are short, and never hold all of a map.
-// Method: 1 ms items on two slots; look at the sizes of leases in the search.
+// Claim: short items are batched, but no lease holds a whole map.
+// Method: run 1 ms items on two slots and inspect the lease sizes in the search.
 #[test]
 fn batches() {
     let mut sim = Sim::new();
@@ -721,8 +724,8 @@ fn batches() {
     assert!(sizes.iter().all(|items| *items <= 64), "{sizes:?}");
 }
 
-// Claim: a second job of the same content costs no evaluations: its results are in the cache.
-// Method: run the same job twice in one cluster.
+// Claim: a second identical job is served from the result cache.
+// Method: run the same job twice on one cluster.
 #[test]
 fn cache_across_jobs() {
     let mut sim = Sim::new();
@@ -738,7 +741,7 @@ fn cache_across_jobs() {
     let second = sim.submit(JOB);
     finish(&mut sim, second);
     let (first, second) = (sim.view(first), sim.view(second));
-    // What measures time is measured again.
+    // Timing measurements are not cached.
     assert!(
         second.evaluated < first.evaluated / 5,
         "{} of {}",

@@ -1,14 +1,16 @@
-//! Jobs and workers as people see them.
+//! Read-only queries of the scheduler, for clients and metrics.
 
-use super::gangs::{GangStatus, GangWork};
-use super::{Now, Reason, Scheduler, SlotState};
+use super::context::Context;
+use super::explain::Explainer;
+use super::gangs::{GangStatus, GangTracker, find_shortage};
+use super::{Now, Reason, Scheduler, Shortage, SlotState, Worker, memory};
 use crate::state::{Job, Phase, State};
 use evoring_protocol::client::{JobStatus, JobView, OwnerView, WorkerView};
-use evoring_protocol::limits;
-use evoring_protocol::work::Progress;
-use evoring_protocol::{DemandId, JobId};
+use evoring_protocol::numerics::GpuNeed;
+use evoring_protocol::work::{KernelName, Progress};
+use evoring_protocol::{DemandId, JobId, WorkerId, limits};
 
-/// The state's part of a job's view.
+/// Builds the part of a job's view that depends only on the replicated state.
 pub fn job_view(id: JobId, job: &Job) -> JobView {
     let (status, error, metrics) = match &job.phase {
         Phase::Active(_) if job.started_ms.is_none() => (JobStatus::Queued, None, Vec::new()),
@@ -55,7 +57,7 @@ pub fn job_view(id: JobId, job: &Job) -> JobView {
     }
 }
 
-/// How far the items of each map are. Most maps are short, so that these are no metrics.
+/// Returns the progress of each map. Not exported as metrics, because most maps are short-lived.
 fn map_progress(job: &Job) -> impl Iterator<Item = (String, Progress)> {
     let demands = job
         .work()
@@ -74,7 +76,75 @@ fn map_progress(job: &Job) -> impl Iterator<Item = (String, Progress)> {
 }
 
 impl Scheduler {
-    /// A job with what the scheduler knows of it; `None` for an unknown one.
+    /// Returns whether the leader is still waiting for known workers to reconnect.
+    pub fn is_in_grace(&self) -> bool {
+        self.timers.is_in_grace()
+    }
+
+    /// Returns all workers that this leader has seen, sorted by name.
+    pub fn workers(&self) -> impl Iterator<Item = (&WorkerId, &Worker)> {
+        self.workers.iter()
+    }
+
+    /// Checks whether the connected workers are large enough for a job whose gangs need `ranks`
+    /// slots (0 for a job without gangs), each with the given GPU.
+    ///
+    /// # Errors
+    /// Returns the required and the available slots if they are not.
+    pub fn fits(&self, ranks: u32, need: Option<GpuNeed>) -> Result<(), Shortage> {
+        // A job without gangs may wait for a worker, but not for a GPU that the cluster lacks.
+        let needed = ranks.max(u32::from(need.is_some()));
+        find_shortage(&self.workers, None, need, needed).map_or(Ok(()), Err)
+    }
+
+    /// Returns whether workers are connected and none of them provides `kernel`.
+    pub fn lacks_kernel(&self, kernel: &KernelName) -> bool {
+        self.workers.connected().next().is_some() && !self.workers.any_runs(kernel)
+    }
+
+    /// Checks whether an owner's use of coordinator memory allows it to add a job or calls.
+    ///
+    /// # Errors
+    /// Returns the message for the client if the owner is over its limit.
+    pub fn check_memory(&self, owner: Option<&str>) -> Result<(), String> {
+        let (own_bytes, total_bytes) = self.workers.shares().bytes(owner);
+        memory::admit(owner, own_bytes, total_bytes)
+    }
+
+    /// Explains why a job is pending or where it is running; empty for an unknown job.
+    pub fn explain(&self, id: JobId, state: &State, now: Now) -> Vec<Reason> {
+        let Some(job) = state.jobs().get(&id) else {
+            return Vec::new();
+        };
+        let work = match &job.phase {
+            Phase::Active(work) => work,
+            Phase::Finished { .. } => return vec![Reason::Finished(id)],
+            Phase::Failed { error } => {
+                let error = error.clone();
+                return vec![Reason::Failed { job: id, error }];
+            }
+            Phase::Cancelled => return vec![Reason::Cancelled(id)],
+        };
+        let explainer = Explainer {
+            cx: &Context::new(state, now),
+            job: id,
+            workers: &self.workers,
+            maps: &self.maps,
+            gangs: &self.gangs,
+            gang_queue: &self.gang_queue,
+            preemptor: &self.preemptor,
+        };
+        let mut reasons = Vec::from_iter(explainer.share().filter(|_| self.is_waiting(id)));
+        reasons.extend((!self.is_writable).then_some(Reason::LogNotWritable));
+        reasons.extend(self.is_in_grace().then(|| explainer.awaited_workers()));
+        reasons.extend(explainer.unusable_workers(work));
+        for (&demand, state) in &work.demands {
+            reasons.extend(explainer.demand(demand, state));
+        }
+        reasons
+    }
+
+    /// Returns a job's view, including its slots and progress; `None` for an unknown job.
     pub fn job(&self, id: JobId, state: &State) -> Option<JobView> {
         let job = state.jobs().get(&id)?;
         let (slots, mut view) = (self.slots_of(id), job_view(id, job));
@@ -92,16 +162,17 @@ impl Scheduler {
         })
     }
 
-    /// Whether a gang or items of a job wait for slots.
-    pub(super) fn is_waiting(&self, id: JobId) -> bool {
-        let demands = (id, DemandId(0))..=(id, DemandId(u32::MAX));
-        let mut gangs = self.gangs.range(demands.clone());
-        let mut maps = self.maps.range(demands);
-        maps.any(|(_, map)| map.waiting() > 0)
-            || gangs.any(|(_, gang)| matches!(gang.status, GangStatus::Waiting { .. }))
+    /// Returns whether any gang or item of a job is waiting for slots.
+    fn is_waiting(&self, id: JobId) -> bool {
+        let is_waiting = |gang: &GangTracker| matches!(gang.status(), GangStatus::Waiting { .. });
+        self.maps
+            .queue()
+            .of_job(id)
+            .any(|(_, map)| map.waiting() > 0)
+            || self.gangs.of_job(id).any(|(_, gang)| is_waiting(gang))
     }
 
-    /// Why the oldest job that has no slot waits, if there is one.
+    /// Returns the wait reason of the oldest job that is pending without any slot.
     pub fn oldest_waits(&self, state: &State, now: Now) -> Option<&'static str> {
         let waits = |id: JobId| self.is_waiting(id) && self.slots_of(id) == 0;
         let (id, ..) = state.active_jobs().find(|(id, ..)| waits(*id))?;
@@ -110,28 +181,27 @@ impl Scheduler {
     }
 
     fn slots_of(&self, id: JobId) -> u32 {
-        let promised = |gang: &GangWork| match gang.status {
+        let promised = |gang: &GangTracker| match gang.status() {
             GangStatus::Proposed { slots, .. } => slots,
             _ => 0,
         };
-        let gangs = self
-            .gangs
-            .range((id, DemandId(0))..=(id, DemandId(u32::MAX)));
+        let gangs = self.gangs.of_job(id);
         let promised: u32 = gangs.map(|(_, gang)| promised(gang)).sum();
-        self.workers.shares.slots_of(id).saturating_sub(promised)
+        self.workers.shares().slots_of(id).saturating_sub(promised)
     }
 
-    /// Whether this map or gang is scheduled: true of all that the state has.
+    /// Returns whether a map or gang is tracked, which must hold for every demand in the replicated
+    /// state.
     pub fn knows(&self, job: JobId, demand: DemandId) -> bool {
-        self.maps.contains_key(&(job, demand)) || self.gangs.contains_key(&(job, demand))
+        self.maps.queue().get((job, demand)).is_some() || self.gangs.get((job, demand)).is_some()
     }
 
-    /// Who uses how many slots.
+    /// Returns the slot usage and share of each owner.
     pub fn owners(&self, state: &State) -> Vec<OwnerView> {
-        self.workers.shares.views(state.owners().quotas())
+        self.workers.shares().views(state.owners().quotas())
     }
 
-    /// How far a job has come, and then each of its gangs, by their titles.
+    /// Returns the progress of a job and of each of its running gangs, labeled by title.
     pub fn job_progress<'a>(
         &'a self,
         id: JobId,
@@ -140,14 +210,14 @@ impl Scheduler {
         let demands = job.work().into_iter().flat_map(|work| &work.demands);
         let gangs = demands.filter_map(move |(&demand, wanted)| {
             wanted.gang()?.roster.as_ref()?;
-            let progress = self.gangs.get(&(id, demand))?.progress.clone()?;
+            let progress = self.gangs.get((id, demand))?.progress()?.clone();
             Some((wanted.title.clone(), progress))
         });
         let all = job.progress.clone().into_iter().chain(gangs);
         all.take(limits::SHOWN_PROGRESS)
     }
 
-    /// All workers seen by this leader, by name.
+    /// Returns views of all workers that this leader has seen, sorted by name.
     pub fn worker_views(&self) -> Vec<WorkerView> {
         self.workers
             .iter()

@@ -56,7 +56,7 @@ pub(super) fn targets(leader: &CoordinatorCore, http: SocketAddr, now_ms: u64) -
     let workers = leader.scheduler().into_iter().flat_map(|all| all.workers());
     for (name, worker) in workers {
         let is_there =
-            worker.connection.is_some() || now_ms < worker.heard_ms + LOST_WORKER_LISTED_MS;
+            worker.connection.is_some() || now_ms < worker.last_seen_ms + LOST_WORKER_LISTED_MS;
         if let Some(address) = worker
             .metrics
             .filter(|address| is_there && is_reachable(http, *address))

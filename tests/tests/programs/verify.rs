@@ -80,7 +80,7 @@ fn wrong_values_leave_a_search() {
 #[test]
 fn too_few_workers_give_a_warning() {
     let _alone = alone();
-    for (workers, warning) in [(1, "were not compared"), (2, "a third worker could tell")] {
+    for (workers, warning) in [(1, "were not verified"), (2, "a third worker is needed")] {
         let (_, said) = map(&Cluster::start(workers), 20, "1", "pwd");
         assert_eq!(said.matches(warning).count(), 1, "{said}");
     }

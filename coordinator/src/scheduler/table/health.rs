@@ -1,139 +1,146 @@
-//! Workers that get nothing for a while: those where much fails, those that are slow, those that others do not reach.
+//! Worker health: temporarily stops scheduling on workers that fail repeatedly, straggle, or are
+//! unreachable from their peers.
 
-use super::{Worker, Workers};
+use super::{Worker, WorkerTable};
 use evoring_protocol::WorkerId;
 use std::net::SocketAddr;
 
-/// After this many failures in a row, without one success, a worker is the likely cause: a full disk,
-/// a data set that it does not have.
-pub(in crate::scheduler) const FAILURES_IN_ROW: u32 = 8;
-/// Its first quarantine; each next one is twice as long …
+/// Number of consecutive failures after which the worker itself is suspected, for example of a full
+/// disk or a missing dataset.
+pub(in crate::scheduler) const MAX_CONSECUTIVE_FAILURES: u32 = 8;
+/// Duration of the first quarantine; doubles with each further one.
 const QUARANTINE_MS: u64 = 1_000;
-/// … up to this.
-const LONGEST_QUARANTINE_MS: u64 = 60_000;
-/// A worker whose items take so many times as long as for others is set aside …
-const SLOW_WORKER: f64 = 3.0;
-/// … once so many reports show it …
-const PACE_REPORTS: u32 = 20;
-/// … for so long, then twice as long after each further attempt …
-const ASIDE_MS: u64 = 60_000;
-/// … up to this.
-const LONGEST_ASIDE_MS: u64 = 3_600_000;
-/// For so long no training spans a worker that another one could not reach, for twice as long after each further
-/// attempt: one costs a training five seconds …
-const UNREACHED_MS: u64 = 10_000;
-/// … up to this.
-const LONGEST_UNREACHED_MS: u64 = 600_000;
+/// Maximum duration of a quarantine.
+const MAX_QUARANTINE_MS: u64 = 60_000;
+/// A worker is a straggler if its items take this multiple of the usual duration.
+const STRAGGLER_FACTOR: f64 = 3.0;
+/// Number of reports needed to classify a worker as a straggler.
+const MIN_SAMPLES: u32 = 20;
+/// Duration of a straggler's first pause; doubles with each further one.
+const PAUSE_MS: u64 = 60_000;
+/// Maximum duration of a straggler's pause.
+const MAX_PAUSE_MS: u64 = 3_600_000;
+/// Time for which an unreachable worker is left out of multi-host gangs; doubles with each further
+/// failure, because every attempt stalls a gang for five seconds.
+const UNREACHABLE_MS: u64 = 10_000;
+/// Maximum time for which an unreachable worker is left out of multi-host gangs.
+const MAX_UNREACHABLE_MS: u64 = 600_000;
 
-/// How fast a worker is, beside others with the same items.
+/// A worker's speed relative to other workers that run the same kind of items.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
-pub struct Pace {
-    /// How many times as long items take here; the mean of those it had lately.
-    pub times: f64,
-    /// Reports that this is the mean of.
-    seen: u32,
-    /// How often it was set aside since it was fast.
-    asides: u32,
-    /// Until this monotonic time it gets nothing, because it is slow.
-    pub aside_until_ms: Option<u64>,
+pub struct Slowdown {
+    /// Moving average of the item duration on this worker divided by the usual duration.
+    pub factor: f64,
+    /// Number of samples in the average.
+    samples: u32,
+    /// Number of pauses since the worker last ran at normal speed.
+    pauses: u32,
+    /// Monotonic time until which scheduling is paused because the worker is a straggler.
+    pub paused_until_ms: Option<u64>,
 }
 
-impl Pace {
-    /// Notes a report; gives for how long the worker is set aside now, if it is.
-    pub(in crate::scheduler) fn took(&mut self, times: f64) -> Option<u64> {
-        self.seen = (self.seen + 1).min(PACE_REPORTS);
-        // One item that is long by itself says little.
-        let times = times.min(2.0 * SLOW_WORKER);
-        self.times += (times - self.times) / f64::from(self.seen);
-        if self.seen < PACE_REPORTS {
+impl Slowdown {
+    /// Adds a sample. Returns the duration of the pause if the worker is now a straggler.
+    pub(in crate::scheduler) fn record(&mut self, factor: f64) -> Option<u64> {
+        self.samples = (self.samples + 1).min(MIN_SAMPLES);
+        // Clip the sample, so that a single long item has limited weight.
+        let factor = factor.min(2.0 * STRAGGLER_FACTOR);
+        self.factor += (factor - self.factor) / f64::from(self.samples);
+        if self.samples < MIN_SAMPLES {
             return None;
         }
-        if self.times < SLOW_WORKER {
-            self.asides = 0;
+        if self.factor < STRAGGLER_FACTOR {
+            self.pauses = 0;
             return None;
         }
-        self.seen = 0;
-        self.asides += 1;
-        Some((ASIDE_MS << (self.asides - 1).min(16)).min(LONGEST_ASIDE_MS))
+        self.samples = 0;
+        self.pauses += 1;
+        Some((PAUSE_MS << (self.pauses - 1).min(16)).min(MAX_PAUSE_MS))
     }
 }
 
-/// Attempts of other agents to reach a worker that failed.
+/// Failed attempts of other agents to connect to a worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Unreached {
-    /// Until this monotonic time its ranks train by themselves.
+pub struct Unreachable {
+    /// Monotonic time until which the worker is left out of multi-host gangs.
     pub until_ms: u64,
-    /// How often that was so.
-    pub times: u32,
+    /// Number of recent failed attempts.
+    pub count: u32,
 }
 
-/// What failed on a worker.
+/// Failure counters and quarantine state of a worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Failures {
     /// Failures since the last success.
-    pub in_row: u32,
+    pub consecutive: u32,
     /// Quarantines since the last success.
     pub quarantines: u32,
-    /// Until this monotonic time it gets nothing.
+    /// Monotonic time at which the current quarantine ends.
     pub quarantined_until_ms: Option<u64>,
 }
 
-impl Workers {
-    /// Something succeeded on a worker.
-    pub(in crate::scheduler) fn succeeded(&mut self, name: &WorkerId) {
+impl WorkerTable {
+    /// Resets a worker's failure counters.
+    pub(in crate::scheduler) fn record_success(&mut self, name: &WorkerId) {
         if let Some(worker) = self.workers.get_mut(name) {
-            worker.failures.in_row = 0;
+            worker.failures.consecutive = 0;
             worker.failures.quarantines = 0;
         }
     }
 
-    /// Something failed on a worker: after a few failures in a row it gets nothing for a while, after
-    /// each further one for twice as long.
-    pub(in crate::scheduler) fn failed(&mut self, name: &WorkerId, now_ms: u64) {
+    /// Counts a failure, and quarantines the worker after too many consecutive ones.
+    pub(in crate::scheduler) fn record_failure(&mut self, name: &WorkerId, now_ms: u64) {
         let Some(worker) = self.workers.get_mut(name) else {
             return;
         };
         let failures = &mut worker.failures;
-        failures.in_row += 1;
-        if failures.in_row < FAILURES_IN_ROW || failures.quarantined_until_ms.is_some() {
+        failures.consecutive += 1;
+        if failures.consecutive < MAX_CONSECUTIVE_FAILURES
+            || failures.quarantined_until_ms.is_some()
+        {
             return;
         }
-        let wait_ms = (QUARANTINE_MS << failures.quarantines.min(16)).min(LONGEST_QUARANTINE_MS);
+        let wait_ms = (QUARANTINE_MS << failures.quarantines.min(16)).min(MAX_QUARANTINE_MS);
         failures.quarantined_until_ms = Some(now_ms + wait_ms);
         failures.quarantines += 1;
-        self.wait_until(now_ms + wait_ms);
-        self.set_again(name);
+        self.schedule_timer(now_ms + wait_ms);
+        self.reindex(name);
     }
 
-    /// Items took a worker so many times as long as usual. One that is much slower than its like is set aside, unless
-    /// nobody else could do its work.
-    pub(in crate::scheduler) fn took(&mut self, name: &WorkerId, times: f64, now_ms: u64) {
+    /// Records that items took `factor` times their usual duration on a worker. Pauses a straggler,
+    /// unless no other worker of its class is available.
+    pub(in crate::scheduler) fn record_slowdown(
+        &mut self,
+        name: &WorkerId,
+        factor: f64,
+        now_ms: u64,
+    ) {
         let Some(worker) = self.workers.get_mut(name) else {
             return;
         };
-        let Some(aside_ms) = worker.pace.took(times) else {
+        let Some(pause_ms) = worker.slowdown.record(factor) else {
             return;
         };
         let class = worker.numerics.clone();
-        let could = |(other, worker): (&WorkerId, &Worker)| {
-            other != name && worker.numerics == class && worker.is_open()
+        let is_alternative = |(other, worker): (&WorkerId, &Worker)| {
+            other != name && worker.numerics == class && worker.is_schedulable()
         };
-        let has_others = self.connected().any(could);
+        let has_others = self.connected().any(is_alternative);
         if let Some(worker) = self.workers.get_mut(name).filter(|_| has_others) {
-            worker.pace.aside_until_ms = Some(now_ms + aside_ms);
-            let times = worker.pace.times;
-            tracing::warn!(worker = %name, times, aside_ms, "a worker is much slower than its like: it gets nothing for a while");
-            self.wait_until(now_ms + aside_ms);
-            self.set_again(name);
+            worker.slowdown.paused_until_ms = Some(now_ms + pause_ms);
+            let factor = worker.slowdown.factor;
+            tracing::warn!(worker = %name, slowdown = factor, pause_ms, "straggler detected; scheduling paused");
+            self.schedule_timer(now_ms + pause_ms);
+            self.reindex(name);
         }
     }
 
-    /// Ends quarantines whose time is over.
+    /// Ends the quarantines and straggler pauses that have expired.
     pub(super) fn end_quarantines(&mut self, now_ms: u64) {
         let is_over = |worker: &&Worker| {
             let until_ms = [
                 worker.failures.quarantined_until_ms,
-                worker.pace.aside_until_ms,
+                worker.slowdown.paused_until_ms,
             ];
             until_ms
                 .into_iter()
@@ -150,35 +157,35 @@ impl Workers {
             if let Some(worker) = self.workers.get_mut(&name) {
                 for until_ms in [
                     &mut worker.failures.quarantined_until_ms,
-                    &mut worker.pace.aside_until_ms,
+                    &mut worker.slowdown.paused_until_ms,
                 ] {
                     *until_ms = until_ms.filter(|until_ms| now_ms < *until_ms);
                 }
             }
-            self.set_again(&name);
+            self.reindex(&name);
         }
     }
 
-    /// Notes that another agent does not reach the worker that listens at this address; gives its name, and for
-    /// how long its ranks train by themselves.
-    pub(in crate::scheduler) fn unreached(
+    /// Records that a peer could not connect to `address`. Returns the worker at that address and
+    /// the time for which it is left out of multi-host gangs.
+    pub(in crate::scheduler) fn record_unreachable(
         &mut self,
         address: SocketAddr,
         now_ms: u64,
     ) -> Option<(&WorkerId, u64)> {
         let mut workers = self.workers.iter_mut();
-        let (name, worker) = workers.find(|(_, worker)| worker.listens == Some(address))?;
-        let unreached = &mut worker.unreached;
-        // Several agents may tell of one attempt.
-        if unreached.until_ms <= now_ms {
-            if now_ms - unreached.until_ms > LONGEST_UNREACHED_MS {
-                // It was reached for long.
-                unreached.times = 0;
+        let (name, worker) = workers.find(|(_, worker)| worker.peer_address == Some(address))?;
+        let unreachable = &mut worker.unreachable;
+        // Several agents may report the same attempt.
+        if unreachable.until_ms <= now_ms {
+            if now_ms - unreachable.until_ms > MAX_UNREACHABLE_MS {
+                // The previous failure is long past, so reset the backoff.
+                unreachable.count = 0;
             }
-            let wait_ms = (UNREACHED_MS << unreached.times.min(16)).min(LONGEST_UNREACHED_MS);
-            unreached.until_ms = now_ms + wait_ms;
-            unreached.times += 1;
+            let wait_ms = (UNREACHABLE_MS << unreachable.count.min(16)).min(MAX_UNREACHABLE_MS);
+            unreachable.until_ms = now_ms + wait_ms;
+            unreachable.count += 1;
         }
-        Some((name, unreached.until_ms - now_ms))
+        Some((name, unreachable.until_ms - now_ms))
     }
 }

@@ -1,21 +1,21 @@
-//! What fails, is lost, or is taken up by the next leader.
+//! Failures, lost workers and recovery after a leader change.
 
 use super::*;
 use crate::leader::sim::exited;
 use crate::scheduler::SlotState;
-use crate::scheduler::maps::Running;
+use crate::scheduler::maps::ActiveLease;
 use evoring_protocol::work::{HeldRank, ItemOutcome, Progress, SHARD_MS};
 use evoring_protocol::worker::{Ran, RankEvent, WorkerReport};
 use evoring_protocol::{Rank, SlotIndex, Term, limits};
 
-/// The one lease that a scheduler knows.
-fn only_lease(sim: &Sim) -> &Running {
-    let leases = &sim.leader.scheduler().unwrap().leases;
-    assert_eq!(leases.len(), 1, "{leases:?}");
-    leases.values().next().unwrap()
+/// Returns the scheduler's only lease.
+fn only_lease(sim: &Sim) -> &ActiveLease {
+    let leases = sim.leader.scheduler().unwrap().maps.queue().leases();
+    assert_eq!(leases.iter().len(), 1, "{leases:?}");
+    leases.iter().next().unwrap().1
 }
 
-/// Two ranks train on w0 and w1; what the second one holds.
+/// Starts a gang on w0 and w1, and returns the rank on w1.
 fn in_training(ranks: &str) -> (Sim, JobId, HeldRank) {
     let mut sim = Sim::new();
     sim.worker("w0", slow_training());
@@ -32,7 +32,7 @@ fn in_training(ranks: &str) -> (Sim, JobId, HeldRank) {
     (sim, job, held.unwrap())
 }
 
-/// The report of a rank that failed, which may have been stopped meanwhile.
+/// Returns the failure report of a rank, which may already have been stopped.
 fn failed(held: HeldRank, error: WorkError) -> WorkerReport {
     WorkerReport::Rank {
         sequence: 1_000,
@@ -49,10 +49,10 @@ fn in_search(spec: Spec) -> (Sim, JobId) {
     (sim, job)
 }
 
-// Claim: the end of an executor costs what that executor ran and nothing else: not what its slot is
-// booked for by the time the leader hears of it.
-// Method: while a slot runs a lease, and while a roster is promised it, an executor of that slot
-// ends that ran nothing, or something from long ago.
+// Claim: an executor exit fails only the work that this executor ran, not the work assigned to its
+// slot by the time the report arrives.
+// Method: while a slot runs a lease, and while it is promised to a roster, report the exit of an
+// executor that ran nothing or ran stale work.
 #[test]
 fn an_exit_costs_what_ran() {
     let long_ago = Some(Ran::Lease {
@@ -82,9 +82,9 @@ fn an_exit_costs_what_ran() {
     }
 }
 
-// Claim (SCHED-5): a voided gang's member is told to stop also while its executor is being started
-// again: the agent may keep the rank for the next one.
-// Method: an executor dies in training; look at what its worker is told.
+// Claim (SCHED-5): a rank of an ended roster is stopped even while its executor is restarting,
+// because the agent may keep the rank for the next executor.
+// Method: kill an executor during training and inspect the commands sent to its worker.
 #[test]
 fn a_restarting_member_is_stopped() {
     let mut sim = Sim::new();
@@ -106,8 +106,10 @@ fn a_restarting_member_is_stopped() {
     finish(&mut sim, job);
 }
 
-// Claim: a gang keeps away from a worker on which it failed until its next checkpoint, also when it could grow.
-// Method: a rank fails after the first checkpoint, and its worker stays idle for longer than gangs are looked at.
+// Claim: until its next checkpoint, a gang avoids a worker on which it failed, even if it could
+// grow.
+// Method: fail a rank after the first checkpoint, and leave its worker idle for longer than the
+// resize interval.
 #[test]
 fn a_gang_grows_where_it_did_not_fail() {
     let (mut sim, job, held) = in_training("1..2");
@@ -125,9 +127,9 @@ fn a_gang_grows_where_it_did_not_fail() {
     finish(&mut sim, job);
 }
 
-// Claim (SCHED-7): a worker on which everything fails ends no job while another one works; it is
-// left alone for a while, `explain` says so, and nobody learns how long an item takes from it.
-// Method: a worker that fails at once beside one that takes 20 ms.
+// Claim (SCHED-7): a worker on which everything fails cannot fail a job while another worker is
+// healthy. It is quarantined, `explain` reports that, and it does not skew the item duration.
+// Method: one worker fails immediately, another takes 20 ms per item.
 #[test]
 fn a_bad_worker_ends_no_job() {
     let mut sim = Sim::new();
@@ -154,17 +156,22 @@ fn a_bad_worker_ends_no_job() {
         sim.explain(job).iter().any(is_resting)
     };
     sim.until("the quarantine", 60_000, is_explained);
-    let times = &sim.leader.scheduler().unwrap().item_times;
-    let mut all = times.values().flat_map(|times| times.values());
-    assert!(all.all(|item_ms| *item_ms >= 19.0), "{times:?}");
+    let times = sim
+        .leader
+        .scheduler()
+        .unwrap()
+        .maps
+        .queue()
+        .item_durations_ms();
+    assert!(times.iter().all(|item_ms| *item_ms >= 19.0), "{times:?}");
     finish(&mut sim, job);
     let again = |kind: &EventKind| matches!(kind, EventKind::ItemsRetried { items, .. } if items.iter().any(|(_, attempt)| attempt.0 > 2));
     assert_eq!(sim.count(again), 0, "what failed there went there again");
 }
 
-// Claim: an item on which every executor dies ends its job after few deaths, each a longer while
-// after the last one; the items behind it in its leases are not counted as failed.
-// Method: kill the executor whenever it comes to one item.
+// Claim: an item that crashes every executor fails its job after a few attempts with growing
+// backoff; the other items of its leases are not counted as failed.
+// Method: kill the executor whenever it reaches one particular item.
 #[test]
 fn a_poison_item_is_bounded() {
     let (mut sim, job) = in_search(Spec {
@@ -193,8 +200,8 @@ fn a_poison_item_is_bounded() {
     }
 }
 
-// Claim: what is lost with workers is not held against the work.
-// Method: restart the only worker in the same map many more times than work may fail.
+// Claim: attempts lost with a worker do not count against the retry limit.
+// Method: restart the only worker during one map far more often than the limit.
 #[test]
 fn losses_are_not_failures() {
     let (mut sim, job) = in_search(Spec {
@@ -218,9 +225,9 @@ fn losses_are_not_failures() {
     finish(&mut sim, job);
 }
 
-// Claim: a member whose rank has its result may go, whoever leads: its gang goes on.
-// Method: one rank ends early; its worker stays away, or comes back empty, after a restart of the
-// coordinator.
+// Claim: a gang continues, under any leader, when a member whose rank has finished leaves.
+// Method: one rank finishes early; after a coordinator restart its worker stays away or reconnects
+// without work.
 #[test]
 fn a_finished_rank_may_go() {
     for comes_back in [true, false] {
@@ -250,8 +257,8 @@ fn a_finished_rank_may_go() {
     }
 }
 
-// Claim (SCHED-2): after a reconnect a slot counts as busy with what it runs, not with a lease that
-// only has results on their way.
+// Claim (SCHED-2): after a reconnect, a slot is assigned to the lease that it is running, not to a
+// lease whose results are still in transit.
 // Method: break the connection while an entry with results is slow to commit.
 #[test]
 fn a_busy_slot_stays_busy() {
@@ -281,9 +288,9 @@ fn a_busy_slot_stays_busy() {
     finish(&mut sim, job);
 }
 
-// Claim: a new leader does not take the rest of an item for the whole of it, and gives what it takes
-// up time to be delivered, whatever its clock says.
-// Method: restart in the middle of an item, with a clock that has jumped by a day.
+// Claim: a new leader does not mistake the remainder of an item for its full duration, and gives
+// recovered leases time to finish regardless of its wall clock.
+// Method: restart in the middle of an item, with the clock advanced by a day.
 #[test]
 fn leases_that_are_recovered() {
     let (mut sim, job) = in_search(Spec {
@@ -297,14 +304,20 @@ fn leases_that_are_recovered() {
     assert!(only_lease(&sim).expires_ms >= sim.now.mono_ms + 59_000);
     let computed = sim.computed;
     sim.until("a result", 2_000, |sim| sim.computed > computed);
-    let times = &sim.leader.scheduler().unwrap().item_times;
+    let times = sim
+        .leader
+        .scheduler()
+        .unwrap()
+        .maps
+        .queue()
+        .item_durations_ms();
     assert!(times.is_empty(), "{times:?}");
     finish(&mut sim, job);
 }
 
-// Claim: a lease gets more time with each report, so that progress alone keeps it; and more than
-// the usual bound where single items are known to take long.
-// Method: a lease of items of 40 s that were thought to be short; then a lease of items of 50 s.
+// Claim: each report renews a lease, and its timeout exceeds the usual bound if single items are
+// known to be long.
+// Method: a lease of 40 s items that were estimated to be short, then a lease of 50 s items.
 #[test]
 fn leases_are_extended() {
     let (mut sim, job) = in_search(Spec {
@@ -334,10 +347,10 @@ fn leases_are_extended() {
     assert!(only_lease(&sim).expires_ms >= sim.now.mono_ms + 990_000);
 }
 
-// Claim: a slow lease whose second run is lost is run a second time again.
-// Method: kill the worker with the copy as soon as it has it.
+// Claim: a straggler whose speculative duplicate is lost is duplicated again.
+// Method: kill the worker as soon as it gets the duplicate.
 #[test]
-fn a_lost_copy_is_replaced() {
+fn a_lost_duplicate_is_replaced() {
     let mut sim = Sim::new();
     let slow = Spec {
         item_ms: 100_000,
@@ -365,10 +378,10 @@ fn a_lost_copy_is_replaced() {
     finish(&mut sim, job);
 }
 
-// Claim: workers that the cluster knows and that do not come back after a restart are told as lost.
-// Method: restart with one of two workers gone.
+// Claim: known workers that do not reconnect after a restart are reported as lost.
+// Method: restart with one of two workers missing.
 #[test]
-fn absent_workers_are_told() {
+fn absent_workers_are_reported() {
     let mut sim = Sim::new();
     sim.worker("w0", Spec::default());
     sim.worker("w1", Spec::default());
@@ -376,7 +389,7 @@ fn absent_workers_are_told() {
     sim.kill("w1", false);
     sim.restart();
     sim.advance(GRACE_MS + 100);
-    let told: Vec<_> = sim
+    let reported: Vec<_> = sim
         .events
         .iter()
         .filter_map(|(_, kind)| match kind {
@@ -384,12 +397,12 @@ fn absent_workers_are_told() {
             _ => None,
         })
         .collect();
-    assert_eq!(told.len(), 1, "{told:?}");
-    assert!(told[0].0 == name("w1") && told[0].1.contains("did not come back"));
+    assert_eq!(reported.len(), 1, "{reported:?}");
+    assert!(reported[0].0 == name("w1") && reported[0].1.contains("did not reconnect"));
 }
 
-// Claim: more outcomes than a lease has items are refused.
-// Method: an agent that reports one item twice at once.
+// Claim: a report with more outcomes than its lease has items is rejected.
+// Method: an agent reports the same item twice in one message.
 #[test]
 fn too_many_outcomes() {
     let (mut sim, _) = in_search(Spec {
@@ -420,12 +433,11 @@ fn too_many_outcomes() {
     assert_eq!(sim.count(refused), 1);
 }
 
-// Claim: a rank that lost a peer, heard before the peer itself, does not hide why the peer ended: a
-// broken file fails the job at once, with its reason and without another attempt.
-// Method: one rank reports the loss, which ends the roster; a moment later the other one reports its
-// error.
+// Claim: a lost-peer report that arrives first does not mask the root cause: a corrupt file fails
+// the job immediately, with that error and without a retry.
+// Method: one rank reports the loss, which ends the roster; then the other reports its error.
 #[test]
-fn the_peer_that_knows_why_is_heard() {
+fn a_lost_peer_does_not_mask_the_root_cause() {
     for late_ms in [0, 50, 100] {
         let (mut sim, job, held) = in_training("2..2");
         sim.rank_fails("w0", peer_is_gone());
@@ -439,10 +451,10 @@ fn the_peer_that_knows_why_is_heard() {
     }
 }
 
-// Claim: a loss that nobody explains ends the roster at once, also when the leader that was told of it
-// is gone by then.
-// Method: one rank of two reports a loss, the other one stays silent and alive; with and without a
-// restart of the coordinator in between.
+// Claim: a lost-peer report without a root cause ends the roster immediately, even if the leader
+// that received it is gone.
+// Method: one of two ranks reports a loss while the other stays alive and silent, with and without
+// a coordinator restart.
 #[test]
 fn an_unexplained_loss_ends_the_roster() {
     for restarts in [false, true] {
@@ -470,9 +482,9 @@ fn an_unexplained_loss_ends_the_roster() {
     }
 }
 
-// Claim: what a peer knows counts after its roster's end too, whether this leader ended it or one
-// that took over a roster committed before its time.
-// Method: as above; once the roster is broken and the next one runs, the silent peer's error comes.
+// Claim: a root cause still counts after its roster has ended, also if an earlier leader committed
+// that roster.
+// Method: one rank reports a loss; its peer's error arrives once the next roster is running.
 #[test]
 fn a_late_reason_counts() {
     for restarts in [false, true] {
@@ -496,9 +508,9 @@ fn a_late_reason_counts() {
     }
 }
 
-// Claim: the slots of a roster that a lost peer ended are nobody else's (SCHED-5): the next ones to get
-// them are the gang's own ranks.
-// Method: a rank of two reports a loss while a search and a younger gang wait for slots.
+// Claim (SCHED-5): the slots of a roster that ended with a lost peer go back to the same gang
+// first.
+// Method: one of two ranks reports a loss while a search and a newer gang wait for slots.
 #[test]
 fn a_lost_roster_keeps_its_slots() {
     let (mut sim, job, _) = in_training("2..2");
@@ -518,15 +530,15 @@ fn a_lost_roster_keeps_its_slots() {
     assert_eq!(sim.view(job).retries, 1);
 }
 
-// Claim: a roster that lost a member does not end as one that grows: the loss is counted.
-// Method: a third worker comes to a gang of two, of at most three; a rank reports a loss while a
-// checkpoint is on its way into the log.
+// Claim: a roster that lost a member ends as a failure, not as a resize.
+// Method: a third worker joins a gang of two that allows three; a rank reports a loss while a
+// checkpoint is being committed.
 #[test]
 fn a_lost_roster_does_not_grow() {
     for is_lost in [true, false] {
         let (mut sim, job, _) = in_training("2..3");
         sim.commit_ms = 50;
-        // The checkpoint comes with it.
+        // The first progress report is accompanied by a checkpoint.
         sim.until("progress", 10_000, |sim| !sim.view(job).progress.is_empty());
         sim.worker("w2", slow_training());
         if is_lost {
@@ -549,9 +561,9 @@ fn a_lost_roster_does_not_grow() {
     }
 }
 
-// Claim: the end of an executor counts once against its worker, although its agent reports the exit
-// and the items; and a copy that ends so costs nothing while the other run goes on.
-// Method: kill the executor of the only holder, then that of the holder of a copy.
+// Claim: an executor exit counts as one failure of its worker, although the agent reports both the
+// exit and the items; a duplicate that fails this way costs no attempt while the original runs.
+// Method: kill the executor of an item's only lease, then that of a duplicate.
 #[test]
 fn an_exit_counts_once() {
     let (mut sim, _) = in_search(Spec {
@@ -563,7 +575,7 @@ fn an_exit_counts_once() {
     let in_row = |sim: &Sim, text: &str| {
         let mut workers = sim.leader.scheduler().unwrap().workers();
         let (_, worker) = workers.find(|(worker, _)| **worker == name(text)).unwrap();
-        worker.failures.in_row
+        worker.failures.consecutive
     };
     assert_eq!(in_row(&sim, "w0"), 1);
 
@@ -588,9 +600,9 @@ fn an_exit_counts_once() {
     finish(&mut sim, job);
 }
 
-// Claim: failures are in a row only if nothing succeeds between them: a training that comes further each time does
-// not get a worker into quarantine.
-// Method: a rank's executor dies again and again, each time after new steps.
+// Claim: training progress resets a worker's consecutive failures, so a gang that advances between
+// crashes does not get the worker quarantined.
+// Method: kill a rank's executor repeatedly, each time after new steps.
 #[test]
 fn steps_between_failures_are_successes() {
     let (mut sim, ..) = in_training("2..2");
@@ -603,15 +615,15 @@ fn steps_between_failures_are_successes() {
         sim.executor_dies("w1", 0);
         sim.advance(10);
         let mut workers = sim.leader.scheduler().unwrap().workers();
-        assert!(workers.all(|(_, worker)| worker.failures.in_row <= 1));
+        assert!(workers.all(|(_, worker)| worker.failures.consecutive <= 1));
     }
 }
 
-// Claim: a worker cannot end a gang of which it was never a member.
-// Method: while two workers train, a third one reports the final failure of a rank of theirs, of
-// their roster and of others.
+// Claim: a worker cannot fail a gang of which it was never a member.
+// Method: while two workers train, a third reports fatal failures of their ranks, for the current
+// roster and for others.
 #[test]
-fn strangers_end_no_gang() {
+fn non_members_cannot_fail_a_gang() {
     let (mut sim, job, held) = in_training("2..2");
     sim.worker("w2", slow_training());
     sim.advance(200);
@@ -632,8 +644,9 @@ fn strangers_end_no_gang() {
     assert_eq!(rosters(&sim, "train").len(), 1);
 }
 
-/// Claim (SCHED-6): a training that would span a host which another one cannot reach waits, `explain` says why, and
-/// it is tried again soon, each time after twice as long. Method: the report of an agent, three times.
+/// Claim (SCHED-6): a gang that needs an unreachable host waits, `explain` reports the cause, and
+/// the host is retried with exponential backoff.
+/// Method: an agent reports the host as unreachable three times.
 #[test]
 fn an_unreached_host_is_tried_again() {
     let mut sim = Sim::new();
@@ -657,18 +670,19 @@ fn an_unreached_host_is_tried_again() {
         sim.advance(wait_ms - 2_000);
         assert!(has_begun(&sim), "attempt {attempt}");
         let reasons = sim.explain(job);
-        let is_told = |reason: &Reason| {
+        let is_reported = |reason: &Reason| {
             matches!(reason, Reason::Unreached(workers)
                 if workers[..] == [(name("w1"), address, since_ms + wait_ms - sim.now.mono_ms)])
         };
-        assert!(reasons.iter().any(is_told), "{reasons:?}");
+        assert!(reasons.iter().any(is_reported), "{reasons:?}");
         sim.advance(2_000);
     }
     finish(&mut sim, job);
 }
 
-/// Claim: `explain` names the rank that the others wait for, once its shards take much longer than theirs, and what it
-/// is judged by is not shown to people. Method: ranks of equal speed, then one that becomes slow.
+/// Claim: `explain` names a straggling rank, and the shard time used to detect it is hidden from
+/// the job's progress.
+/// Method: start with ranks of equal speed, then slow one down.
 #[test]
 fn a_slow_rank_is_named() {
     let (mut sim, job, second) = in_training("2..2");
@@ -702,9 +716,10 @@ fn a_slow_rank_is_named() {
     assert_eq!(shown.values, [("loss".to_owned(), 0.5)]);
 }
 
-// Claim: an asynchronous search that loses a third of its workers, and its leader twice, loses no evaluation and counts none
-// twice; the same results lead to the same decisions again.
-// Method: nine workers of different speed; three are killed, the coordinator restarts; its history is replayed.
+// Claim: an asynchronous search that loses a third of its workers, and its leader twice, neither
+// loses nor double-counts an evaluation, and replays to the same decisions.
+// Method: nine workers of different speeds; kill three, restart the coordinator, replay the
+// history.
 #[test]
 fn a_search_outlives_workers_and_leaders() {
     use evoring_jobs::history::{Replay, is_piece};
@@ -740,8 +755,8 @@ fn a_search_outlives_workers_and_leaders() {
     assert_eq!(replay.ended.as_deref(), Some("finished"));
 }
 
-// Claim: an item whose result is on its way into the log is not granted again (combined seed 6612).
-// Method: its worker loses the connection, and is back with the result before the loss is committed.
+// Claim: an item whose result is being committed is not leased again (combined seed 6612).
+// Method: its worker disconnects and returns with the result before the loss is committed.
 #[test]
 fn a_reported_item_is_not_granted_again() {
     let mut sim = Sim::new();

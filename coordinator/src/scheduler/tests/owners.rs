@@ -1,4 +1,4 @@
-//! Owners share a cluster: shares, quotas, priorities, and slots that are given back.
+//! Multi-tenant scheduling: fair shares, quotas, priorities and preemption.
 
 use super::{JOB, Sim, Spec, finish, rosters, with_ranks};
 use crate::scheduler::Reason;
@@ -13,7 +13,7 @@ use evoring_protocol::{Digest, JobId};
 const ALICE: Option<&str> = Some("alice");
 const BOB: Option<&str> = Some("bob");
 
-/// A program for many items.
+/// Returns a job file that runs a program for `items` items.
 pub(super) fn many(items: u32) -> String {
     format!(
         "name = \"x\"\nkind = \"map.command\"\n[program]\ncommand = [\"x\"]\n[items]\narray = \"1-{items}\"\n"
@@ -53,9 +53,9 @@ fn slots(sim: &Sim, jobs: [JobId; 2]) -> [u32; 2] {
     jobs.map(|job| sim.view(job).slots)
 }
 
-// Claim (SCHED-8): of two owners with work without end each gets half the slots, or its quota; one alone gets all, and
-// jobs of one owner still go one after the other.
-// Method: ten slots and items of 100 ms; bob comes later, then alice gets a quota; then bob's job is cancelled.
+// Claim (SCHED-8): two owners with unlimited work each get half the slots, or their quota. A single
+// owner gets all slots, and its jobs run in order.
+// Method: ten slots and 100 ms items; bob submits later, alice gets a quota, bob's job is canceled.
 #[test]
 fn owners_share_equally_or_by_quota() {
     let mut sim = cluster(10, 100);
@@ -80,9 +80,10 @@ fn owners_share_equally_or_by_quota() {
     assert_eq!(slots(&sim, [first, second]), [10, 0]);
 }
 
-// Claim: what an owner calls urgent goes before its other jobs, when it is submitted and later; nobody gains over
-// others by that.
-// Method: alice's second job has a priority, then the first gets a higher one; bob's share stays.
+// Claim: priorities, set at submission or later, reorder one owner's jobs without affecting other
+// owners.
+// Method: alice's second job has a priority, then her first gets a higher one; bob's share is
+// unchanged.
 #[test]
 fn priorities_order_the_jobs_of_one_owner() {
     let mut sim = cluster(10, 100);
@@ -101,12 +102,13 @@ fn priorities_order_the_jobs_of_one_owner() {
     assert_eq!(slots(&sim, [usual, urgent]), [5, 0]);
     assert_eq!(sim.view(of_bob).slots, 5);
     let refused = sim.write(set_priority(101)).unwrap();
-    let said = format!("{refused:?}");
-    assert!(said.contains("must be from -100 to 100"), "{said}");
+    let message = format!("{refused:?}");
+    assert!(message.contains("must be from -100 to 100"), "{message}");
 }
 
-// Claim (SCHED-8): a gang gets its slots although another owner's evaluations could use them for ever, within a batch.
-// Method: evaluations on eight slots, then a gang of four.
+// Claim (SCHED-8): a gang gets its slots within one batch, even though another owner's map could
+// occupy them indefinitely.
+// Method: run a map on eight slots, then submit a gang of four.
 #[test]
 fn a_gang_gets_its_slots_from_evaluations() {
     let mut sim = cluster(8, 100);
@@ -119,8 +121,9 @@ fn a_gang_gets_its_slots_from_evaluations() {
     finish(&mut sim, gang);
 }
 
-// Claim: a gang that needs more than its owner's share is not starved: after a minute it gets what becomes free.
-// Method: a gang of all eight slots beside evaluations without end.
+// Claim: a gang larger than its owner's share does not starve: after a minute it reserves slots as
+// they become free.
+// Method: a gang that needs all eight slots competes with an endless map.
 #[test]
 fn the_largest_gang_is_not_starved() {
     let mut sim = cluster(8, 100);
@@ -132,9 +135,9 @@ fn the_largest_gang_is_not_starved() {
     sim.until("the gang", 12_000, |sim| sim.is_in(gang, "train"));
 }
 
-// Claim (SCHED-9): a training on all slots gives half of them to another owner soon, and goes on with the rest without
-// a step lost; when the other is done it grows again.
-// Method: a training of up to eight ranks, then items of another owner.
+// Claim (SCHED-9): an elastic gang on all slots soon yields half of them to another owner without
+// losing a step, and grows again afterwards.
+// Method: start a gang of up to eight ranks, then another owner's map.
 #[test]
 fn a_training_makes_room_for_another_owner() {
     let mut sim = with_long_trainings();
@@ -158,9 +161,9 @@ fn a_training_makes_room_for_another_owner() {
     assert!(rosters(&sim, "train").len() >= 3);
 }
 
-// Claim (SCHED-9): a gang that cannot do with less gets notice, and goes on later from its last checkpoint; one that never
-// saves its state leaves after the notice all the same; `explain` says so meanwhile.
-// Method: a training of eight ranks that all are needed; with its checkpoints after 100 s, and after 16 s.
+// Claim (SCHED-9): a gang that cannot shrink gets notice, shown by `explain`, and later resumes
+// from its last checkpoint. Without a checkpoint it is stopped when the notice expires.
+// Method: a gang of exactly eight ranks that checkpoints after 100 s, or after 16 s.
 #[test]
 fn a_gang_that_needs_all_gets_notice() {
     for training_ms in [400_000, 64_000] {
@@ -175,13 +178,13 @@ fn a_gang_that_needs_all_gets_notice() {
         let training = sim.submit_for(ALICE, &text);
         sim.until("train", 5_000, |sim| sim.view(training).slots == 8);
         let items = sim.submit_for(BOB, &many(50));
-        let is_told = |sim: &Sim| {
+        let is_reported = |sim: &Sim| {
             let reasons = sim.explain(training);
             reasons
                 .iter()
                 .any(|reason| matches!(reason, Reason::GangLeaves { by, .. } if by == "bob"))
         };
-        sim.until("the notice", 12_000, is_told);
+        sim.until("the notice", 12_000, is_reported);
         let began = sim.now.mono_ms;
         sim.until("bob's turn", 61_500, |sim| sim.view(items).slots > 0);
         let waited_ms = sim.now.mono_ms - began;
@@ -194,11 +197,11 @@ fn a_gang_that_needs_all_gets_notice() {
     }
 }
 
-// Claim (SCHED-9): a gang for which its owner's share is a little too small is left alone, since it would come back at once;
-// one that had to leave is not sent away again and again.
-// Method: a training of five ranks on eight slots, then of all eight, beside evaluations without end.
+// Claim (SCHED-9): preemption does not thrash. A gang slightly above its owner's share is not
+// preempted, and a preempted gang is not preempted repeatedly.
+// Method: gangs of five and of eight ranks compete with an endless map on eight slots.
 #[test]
-fn gangs_are_not_sent_to_and_fro() {
+fn preemption_does_not_thrash() {
     for (ranks, preempted) in [(5, 0), (8, 1)] {
         let mut sim = with_long_trainings();
         let text = with_ranks(&format!("{ranks}..{ranks}"));
@@ -219,10 +222,11 @@ fn gangs_are_not_sent_to_and_fro() {
     }
 }
 
-// Claim: nobody makes room for a training that cannot run here, and many of them keep no others from running.
-// Method: long items on all slots beside a training that needs twice as many; then 70 that need a GPU, and one that does not.
+// Claim: unschedulable gangs trigger no preemption, and many of them do not block other gangs.
+// Method: fill all slots with long items and submit a gang twice the cluster's size; then submit 70
+// gangs that need a GPU and one that does not.
 #[test]
-fn impossible_gangs_harm_nobody() {
+fn unschedulable_gangs_block_nothing() {
     let mut sim = cluster(8, 3_600_000);
     sim.submit_for(ALICE, &many(20));
     sim.advance(1_000);
@@ -249,8 +253,8 @@ fn impossible_gangs_harm_nobody() {
     });
 }
 
-// Claim (SCHED-9): programs that run for hours do not keep another owner out.
-// Method: items of an hour on four slots, then a job of bob's; what is stopped runs again.
+// Claim (SCHED-9): long-running programs are preempted for another owner and run again later.
+// Method: one-hour items on four slots, then a job from bob.
 #[test]
 fn long_programs_make_room() {
     let mut sim = cluster(4, 3_600_000);
@@ -265,10 +269,10 @@ fn long_programs_make_room() {
     assert_eq!(sim.view(long).retries, 2);
 }
 
-// Claim: `explain` says when something begins, and is about right.
-// Method: a training of ten minutes, and one behind it.
+// Claim: `explain` gives a roughly correct start time.
+// Method: queue a gang behind one that trains for ten minutes.
 #[test]
-fn the_start_is_foreseen() {
+fn start_time_is_estimated() {
     let mut sim = Sim::new();
     let spec = Spec {
         training_ms: 600_000,
@@ -291,14 +295,17 @@ fn the_start_is_foreseen() {
     });
     let ms = foreseen(&sim).unwrap();
     assert!((250_000.0..350_000.0).contains(&ms), "{ms}");
-    let said = sim.explain(second).pop().unwrap().to_string();
-    assert!(said.contains("in about 5 min if nothing changes"), "{said}");
+    let message = sim.explain(second).pop().unwrap().to_string();
+    assert!(
+        message.contains("in about 5 min if nothing changes"),
+        "{message}"
+    );
     sim.write(Command::Cancel { job: first }).unwrap();
     sim.until("its turn", 2_000, |sim| sim.is_in(second, "train"));
 }
 
-// Claim (SCHED-8): an owner who comes second with a million items has half the slots within seconds; without a quota it
-// has what the other's quota leaves, and with nothing left it is told so.
+// Claim (SCHED-8): a second owner with a million items gets half the slots within seconds. Without
+// a quota it gets the remainder of the other owner's, and `explain` reports its share.
 // Method: two maps of a million items on ten slots; then alice gets a quota of all slots.
 #[test]
 fn two_owners_with_a_million_items_each() {
@@ -312,15 +319,16 @@ fn two_owners_with_a_million_items_each() {
     quota(&mut sim, "alice", 10);
     sim.advance(2_000);
     assert_eq!(slots(&sim, jobs), [10, 0]);
-    let said = sim.explain(jobs[1])[0].to_string();
+    let message = sim.explain(jobs[1])[0].to_string();
     assert!(
-        said.contains("bob") && said.contains("evoring quota"),
-        "{said}"
+        message.contains("bob") && message.contains("evoring quota"),
+        "{message}"
     );
 }
 
-// Claim (SCHED-9): a wall clock that jumps neither shortens a gang's notice nor lets another owner wait for longer.
-// Method: the time until bob has slots of a gang that saves nothing, with jumps of a day forth and back each second.
+// Claim (SCHED-9): wall-clock jumps neither shorten nor extend a preemption notice.
+// Method: measure when bob gets the slots of a gang that never checkpoints, while the clock jumps
+// back and forth by a day every second.
 #[test]
 fn a_clock_that_jumps_changes_no_notice() {
     const DAY_MS: i64 = 86_400_000;
@@ -342,11 +350,11 @@ fn a_clock_that_jumps_changes_no_notice() {
     assert_eq!(waited, [waited[0]; 3]);
 }
 
-// Claim: an owner whose work takes half of the coordinators' memory adds neither calls nor jobs, another one does; what
-// has ended takes none.
-// Method: files of calls to a command of 900 kB that no worker takes, until they are refused; then the job is cancelled.
+// Claim: an owner that uses half the memory budget can add neither calls nor jobs, while other
+// owners can; ended jobs use no memory.
+// Method: add 900 kB batches of calls, with no worker, until one is rejected; then cancel the job.
 #[test]
-fn calls_without_end_stop_their_owner_alone() {
+fn memory_limit_is_per_owner() {
     let mut sim = Sim::new();
     let command = vec!["x".repeat(30_000); 30];
     let text = format!("name = 'x'\nkind = 'map.calls'\n[program]\ncommand = {command:?}\n");
@@ -362,7 +370,7 @@ fn calls_without_end_stop_their_owner_alone() {
         sim.write(Command::Tell { job, message }).err()
     });
     let message = refused.unwrap().message;
-    assert!(message.contains("alice take 500 MB"), "{message}");
+    assert!(message.contains("alice use 500 MB"), "{message}");
     assert!(sim.try_submit_for(ALICE, &many(1), false).is_err());
     sim.submit_for(BOB, &many(1));
     sim.write(Command::Cancel { job }).unwrap();

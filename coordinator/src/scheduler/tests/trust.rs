@@ -1,4 +1,4 @@
-//! Workers that are slow, and workers that are wrong.
+//! Stragglers, result verification and per-job exclusions.
 
 use super::owners::{many, quota};
 use super::{JOB, Sim, Spec, finish, name};
@@ -15,11 +15,11 @@ fn function(generations: u32) -> String {
     )
 }
 
-// Claim (SCHED-10): with `verify = 1` a worker that answers wrongly changes no result: it is found, gets nothing more and
-// is named, also by the next leader; somebody can say that it is mended.
-// Method: the same search with three honest workers and with a fourth one that lies.
+// Claim (SCHED-10): with `verify = 1`, a faulty worker changes no result. It is detected, disabled
+// and reported, also by the next leader, until an operator enables it again.
+// Method: run the same search with three correct workers, and with a fourth, faulty one.
 #[test]
-fn a_worker_that_lies_is_found() {
+fn a_faulty_worker_is_detected() {
     let run = |lies: bool| {
         let mut sim = Sim::new();
         for worker in ["w0", "w1", "w2"] {
@@ -70,8 +70,9 @@ fn a_worker_that_lies_is_found() {
     assert!(sim.leader.state().distrusted().is_empty());
 }
 
-// Claim: one evaluation in a hundred costs hardly more, and finds a worker that is always wrong within some hundred.
-// Method: a lying worker among four; evaluations that were computed until it is found, and in all.
+// Claim: verifying 1% of the evaluations costs little, and detects an always-wrong worker within a
+// few hundred evaluations.
+// Method: one faulty worker among four; count evaluations until detection and in total.
 #[test]
 fn a_hundredth_is_enough() {
     let mut sim = Sim::new();
@@ -98,10 +99,11 @@ fn a_hundredth_is_enough() {
     );
 }
 
-// Claim: a worker that takes much longer than its like is set aside, and named; one that is as slow as all others is not.
-// Method: three workers, one of which takes ten times as long; then all of them.
+// Claim: a worker much slower than its peers is paused and reported; uniformly slow workers are
+// not.
+// Method: one of three workers is ten times slower, then all are.
 #[test]
-fn a_slow_worker_is_set_aside() {
+fn a_straggler_is_paused() {
     for (others_ms, is_found) in [(30, true), (300, false)] {
         let mut sim = Sim::new();
         for (worker, item_ms) in [("w0", others_ms), ("w1", others_ms), ("w2", 300)] {
@@ -127,7 +129,7 @@ fn a_slow_worker_is_set_aside() {
     }
 }
 
-/// Three workers whose items take 100 ms, and `odd`.
+/// Creates three workers that take 100 ms per item, and a modified worker named `odd`.
 fn with_odd_worker(change: impl Fn(&mut Spec)) -> Sim {
     let mut sim = Sim::new();
     let mut spec = Spec {
@@ -142,11 +144,11 @@ fn with_odd_worker(change: impl Fn(&mut Spec)) -> Sim {
     sim
 }
 
-// Claim (SCHED-11): a worker on which alone a program fails, answers wrongly or is slow is named and gets none of the
-// job's last items; the next job uses it.
+// Claim (SCHED-11): a worker on which only one program fails, is wrong or is slow is reported and
+// gets none of that job's last items; the next job uses it again.
 // Method: one such worker among four, for each cause.
 #[test]
-fn programs_set_workers_aside_for_their_job() {
+fn programs_exclude_workers_per_job() {
     for cause in [Exclusion::Fails, Exclusion::Wrong, Exclusion::Slow(0.0)] {
         let mut sim = with_odd_worker(|spec| match cause {
             Exclusion::Fails => {
@@ -180,8 +182,8 @@ fn programs_set_workers_aside_for_their_job() {
     }
 }
 
-// Claim (SCHED-10): what a wrong worker answered for a program is computed again, and no longer counts.
-// Method: it says of each item that it failed; one in a hundred is compared.
+// Claim (SCHED-10): a faulty worker's results for a program are retracted and recomputed.
+// Method: the worker reports every item as failed; 1% of the items are verified.
 #[test]
 fn a_programs_wrong_answers_are_retracted() {
     let mut sim = with_odd_worker(|spec| spec.lies = true);
@@ -196,8 +198,9 @@ fn a_programs_wrong_answers_are_retracted() {
     );
 }
 
-// Claim (SCHED-10): the best value of an asynchronous search is that of its point, although wrong ones had counted.
-// Method: a worker whose values are too small by a factor of 65,536 once they are below 2.
+// Claim (SCHED-10): an asynchronous search reports the true value of its best point, even after
+// wrong values were recorded.
+// Method: one worker divides values below 2 by 65,536.
 #[test]
 fn an_asynchronous_search_forgets_wrong_values() {
     let mut sim = with_odd_worker(|_| {});
@@ -227,8 +230,8 @@ fn an_asynchronous_search_forgets_wrong_values() {
     );
 }
 
-// Claim (SCHED-10): no later job gets a wrong worker's results from the cache.
-// Method: the same job before and after a worker is distrusted.
+// Claim (SCHED-10): later jobs never get a faulty worker's results from the cache.
+// Method: run the same job before and after a worker is distrusted.
 #[test]
 fn the_cache_is_emptied_by_a_wrong_worker() {
     let mut sim = with_odd_worker(|_| {});
@@ -241,10 +244,10 @@ fn the_cache_is_emptied_by_a_wrong_worker() {
     assert_eq!(sim.view(second).evaluated, sim.view(first).evaluated);
 }
 
-// Claim: a slow item of a program runs a second time if its job says `speculate`, and never otherwise.
+// Claim: items of a program are executed speculatively only if the job sets `speculate`.
 // Method: twelve items, one of them on a worker that takes an hour.
 #[test]
-fn programs_run_twice_on_request() {
+fn programs_opt_in_to_speculation() {
     for speculates in [false, true] {
         let mut sim = with_odd_worker(|spec| spec.item_ms = 3_600_000);
         let job = sim.submit(&format!("speculate = {speculates}\n{}", many(12)));
@@ -258,8 +261,8 @@ fn programs_run_twice_on_request() {
     }
 }
 
-// Claim: results that differ while only two workers are there do not end the comparisons.
-// Method: a worker that lies beside an honest one; a third one comes later.
+// Claim: mismatches between only two workers do not disable verification.
+// Method: one faulty and one correct worker; a third joins later.
 #[test]
 fn a_late_third_worker_decides() {
     let mut sim = Sim::new();
@@ -282,10 +285,11 @@ fn a_late_third_worker_decides() {
     });
 }
 
-// Claim (SCHED-11): nobody's work is stopped for a job on a worker that this job would not use.
-// Method: bob, who is entitled to all slots, has found a wrong worker; alice runs an item of an hour there.
+// Claim (SCHED-11): no work is preempted on a worker that the waiting job has excluded.
+// Method: bob, whose quota covers all slots, has excluded a worker on which alice runs a one-hour
+// item.
 #[test]
-fn nobody_leaves_an_excluded_worker() {
+fn no_preemption_on_an_excluded_worker() {
     let mut sim = with_odd_worker(|spec| spec.lies = true);
     quota(&mut sim, "bob", 4);
     sim.submit_for(Some("bob"), &format!("verify = 1\n{}", many(5_000)));
@@ -303,7 +307,8 @@ fn nobody_leaves_an_excluded_worker() {
     assert_eq!((sim.view(job).slots, sim.view(job).retries), (1, 0));
 }
 
-// Claim (SCHED-11): a training's program that fails counts against no worker. Method: its rank fails once.
+// Claim (SCHED-11): the failure of a user's training program does not count against the worker.
+// Method: fail its rank once.
 #[test]
 fn failing_trainings_harm_no_worker() {
     let mut sim = Sim::new();
@@ -314,10 +319,10 @@ fn failing_trainings_harm_no_worker() {
     sim.rank_fails("w0", WorkError { message, cause });
     sim.advance(50);
     let (_, worker) = sim.leader.scheduler().unwrap().workers().next().unwrap();
-    assert_eq!(worker.failures.in_row, 0);
+    assert_eq!(worker.failures.consecutive, 0);
 }
 
-/// A worker on which every program prints this text.
+/// Returns a worker on which every program prints `text`.
 fn answering(text: &str) -> Spec {
     let answer = Answer {
         kind: AnswerKind::Value,
@@ -335,10 +340,10 @@ fn logged(sim: &Sim, text: &str) -> usize {
     sim.job_log.iter().filter(|it| it.contains(text)).count()
 }
 
-// Claim: a worker cannot answer an item that it was not given, also without `verify`.
-// Method: its answer ends its own line and begins that of item 77.
+// Claim: a worker cannot inject a result for an item that it was not leased, even without `verify`.
+// Method: its result contains a line break followed by a line for item 77.
 #[test]
-fn no_answer_passes_for_another() {
+fn results_cannot_be_injected() {
     let mut sim = Sim::new();
     sim.worker("odd", answering("0}\n{\"item\":77,\"value\":6"));
     sim.worker("w0", Spec::default());
@@ -352,8 +357,9 @@ fn no_answer_passes_for_another() {
     );
 }
 
-// Claim (SCHED-10): a new leader finds a wrong worker again, and says that it cannot retract earlier results.
-// Method: a restart after the worker was found.
+// Claim (SCHED-10): a new leader detects a faulty worker again, and warns that it cannot retract
+// earlier results.
+// Method: restart the coordinator after the worker was detected.
 #[test]
 fn a_new_leader_finds_a_wrong_worker_again() {
     let mut sim = with_odd_worker(|spec| *spec = answering("0"));
@@ -363,11 +369,12 @@ fn a_new_leader_finds_a_wrong_worker_again() {
     sim.restart();
     finish(&mut sim, job);
     assert_eq!(logged(&sim, "differs"), 2);
-    assert_eq!(logged(&sim, "before the last change of leader"), 1);
+    assert_eq!(logged(&sim, "before the last leader change"), 1);
 }
 
-// Claim (SCHED-11): a job sets 16 wrong workers aside, says that results of a further one stay, and ends.
-// Method: they come one after the other.
+// Claim (SCHED-11): a job excludes at most 16 faulty workers, warns that the results of further
+// ones are kept, and finishes.
+// Method: add faulty workers one at a time.
 #[test]
 fn a_job_ends_with_many_wrong_workers() {
     let mut sim = with_odd_worker(|_| {});
@@ -375,7 +382,7 @@ fn a_job_ends_with_many_wrong_workers() {
     for count in 1..=17 {
         sim.worker(&format!("odd{count}"), answering("0"));
         sim.until("it is outvoted", 10_000, |sim| {
-            logged(sim, "differs") + logged(sim, "outvoted, too") >= count
+            logged(sim, "differs") + logged(sim, "also outvoted") >= count
         });
     }
     finish(&mut sim, job);

@@ -1,4 +1,4 @@
-//! Leases prove themselves: a keyed MAC that any later leader can check without a table.
+//! Lease authentication: an HMAC lets any later leader validate a lease without having seen it.
 
 #[cfg(evoring_injected_bugs)]
 use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
@@ -6,7 +6,7 @@ use evoring_protocol::work::Lease;
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
-/// Separates this use of the key from any other.
+/// Domain separator for the key.
 const CONTEXT: &[u8] = b"evoring lease 1";
 
 fn hash(key: &[u8; 32], lease: &Lease) -> Hmac<Sha256> {
@@ -20,7 +20,7 @@ fn hash(key: &[u8; 32], lease: &Lease) -> Hmac<Sha256> {
         lease.number,
         lease.expiry_ms,
     );
-    // Writing plain data into a growing vector cannot fail, and HMAC takes keys of any length.
+    // Serializing plain data into a vector cannot fail, and HMAC accepts keys of any length.
     let bytes =
         postcard::to_allocvec(&fields).unwrap_or_else(|e| panic!("a lease does not encode: {e}"));
     let mut hash = <Hmac<Sha256> as KeyInit>::new_from_slice(key)
@@ -30,13 +30,13 @@ fn hash(key: &[u8; 32], lease: &Lease) -> Hmac<Sha256> {
     hash
 }
 
-/// Fills in the MAC.
+/// Returns the lease with its MAC set.
 pub(super) fn sign(key: &[u8; 32], mut lease: Lease) -> Lease {
     lease.mac = hash(key, &lease).finalize().into_bytes().into();
     lease
 }
 
-/// Whether the lease was made with this key and not changed since; in constant time.
+/// Checks, in constant time, that the lease was signed with this key and is unmodified.
 pub(super) fn is_valid(key: &[u8; 32], lease: &Lease) -> bool {
     #[cfg(evoring_injected_bugs)]
     if is_injected(InjectedBug::ForgedLeaseCounts) {
@@ -51,8 +51,8 @@ mod tests {
     use evoring_protocol::work::LeasedItem;
     use evoring_protocol::{Attempt, DemandId, ItemIndex, JobId, SlotIndex, Term, WorkerId};
 
-    // Claim: no field of a lease can be changed, and no other key makes one.
-    // Method: change each field in turn; check with another key.
+    // Claim: the MAC covers every field of a lease and depends on the key.
+    // Method: change each field in turn; verify with another key.
     #[test]
     fn every_field_is_covered() {
         let lease = sign(

@@ -1,0 +1,56 @@
+//! Slots held back for waiting gangs. Only work that is ahead of a gang in the queue may use them.
+
+use super::shares::{FairShares, QueuePosition};
+use evoring_protocol::JobId;
+use std::collections::BTreeMap;
+
+/// Reserved slot counts by host, rebuilt in every gang scheduling pass.
+#[derive(Debug, Default)]
+pub struct Reservations {
+    by_host: BTreeMap<String, Vec<Reservation>>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Reservation {
+    /// Queue position of the gang that holds the reservation.
+    position: QueuePosition,
+    slots: u32,
+}
+
+impl Reservations {
+    pub fn clear(&mut self) {
+        self.by_host.clear();
+    }
+
+    pub fn add(&mut self, host: String, position: QueuePosition, slots: u32) {
+        let reservations = self.by_host.entry(host).or_default();
+        reservations.push(Reservation { position, slots });
+    }
+
+    /// Returns the hosts that have reservations.
+    pub fn hosts(&self) -> impl Iterator<Item = &String> {
+        self.by_host.keys()
+    }
+
+    /// Returns the number of reserved slots on a host.
+    pub fn total_on(&self, host: &str) -> u32 {
+        let reservations = self.by_host.get(host).into_iter().flatten();
+        reservations.map(|reservation| reservation.slots).sum()
+    }
+
+    /// Returns the number of slots on a host that the maps of `job` must leave idle.
+    pub fn withheld_from(&self, host: &str, job: JobId, shares: &FairShares) -> usize {
+        let Some(reservations) = self.by_host.get(host) else {
+            return 0;
+        };
+        let own = shares.position(job, 1);
+        let ahead = reservations.iter().filter(|it| it.position.blocks(&own));
+        ahead.map(|it| it.slots as usize).sum()
+    }
+
+    /// Returns whether any reservation takes precedence over work at `position`.
+    pub fn any_blocks(&self, position: &QueuePosition) -> bool {
+        let mut reservations = self.by_host.values().flatten();
+        reservations.any(|reservation| reservation.position.blocks(position))
+    }
+}
