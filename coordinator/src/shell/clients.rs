@@ -5,14 +5,14 @@ mod streams;
 use super::blobs::{Blobs, Upload};
 use super::curves::Curves;
 use super::event_file::EventFile;
+use super::inbox::{Inbox, Message, NodeStatus};
 use super::issuer::Issuer;
 use super::job_logs::JobLogs;
-use super::leader_thread::{Inbox, Message, NodeStatus};
 use super::owner_limits::{OwnerLimits, Uploaded};
-use super::pages;
 use super::permissions::{Kind, Reach, check_role, is_leaving};
 use super::request_limits::RequestLimits;
 use super::workers::is_kind;
+use super::{pages, spans};
 use crate::leader::{Answer, Denial, Question};
 use crate::state::{AccessCommand, Command, Outcome, OwnerCommand, Submission};
 use evoring_jobs::job_file::{Trust, parse_as};
@@ -25,6 +25,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
+use tracing::{Instrument as _, Span};
 
 /// A request must come within this time after its stream.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -79,7 +80,7 @@ pub(super) async fn serve(
         };
         let own = connection.clone();
         let (clients, mut stopped) = (Arc::clone(&clients), stopped.clone());
-        tokio::spawn(async move {
+        let task = async move {
             let mut request = Request {
                 clients,
                 owned: None,
@@ -97,7 +98,8 @@ pub(super) async fn serve(
                 // The client went away, or never spoke our language: its own side says so.
                 Err(error) => tracing::debug!(%error, "a client's request ended early"),
             }
-        });
+        };
+        tokio::spawn(task.in_current_span());
     }
 }
 
@@ -223,8 +225,12 @@ impl Request {
         &mut self,
         received: Result<Option<ClientRequest>, TransportError>,
     ) -> Result<(), Lost> {
+        let mut span = Span::current();
         let outcome = match received {
-            Ok(Some(request)) => self.answer(request).await,
+            Ok(Some(request)) => {
+                span = Kind::of(&request).job().map_or(span, spans::job);
+                self.answer(request).instrument(span.clone()).await
+            }
             Ok(None) => return Ok(()),
             Err(error) if is_kind(&error, FrameKind::WorkerReport) => {
                 let message = format!(
@@ -239,7 +245,10 @@ impl Request {
         };
         match outcome {
             Ok(()) => Ok(()),
-            Err(Stop::Refused(error)) => self.send(&ClientReply::Error(error)).await,
+            Err(Stop::Refused(error)) => {
+                tracing::debug!(parent: &span, %error, "request rejected");
+                self.send(&ClientReply::Error(error)).await
+            }
             Err(Stop::Elsewhere(leader)) => self.send(&ClientReply::NotLeader { leader }).await,
             Err(Stop::Lost(error)) => Err(error),
         }

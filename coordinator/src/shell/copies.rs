@@ -1,8 +1,8 @@
 //! Blobs on the other coordinators, where each has a store of its own: one counts as stored when a majority
 //! has it, and whoever lacks one takes it from another. Blobs never change, so nothing else is to be agreed.
 
-use super::blobs::stored_files;
-use super::leader_thread::NodeStatus;
+use super::blob_files::stored_files;
+use super::inbox::NodeStatus;
 use anyhow::{Context as _, bail};
 use evoring_protocol::Digest;
 use evoring_protocol::transport::{

@@ -1,6 +1,6 @@
 //! Makes certificates, if this coordinator holds the authority's key.
 
-use super::leader_thread::{Inbox, NodeStatus};
+use super::inbox::{Inbox, NodeStatus};
 use super::log_limit::LogLimit;
 use crate::leader::Denial;
 use crate::state::{AccessCommand, Command, Outcome};

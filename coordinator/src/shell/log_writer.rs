@@ -3,9 +3,9 @@
 //! stalls still says that it lives, and hands over.
 
 use super::guarded;
-use super::leader_thread::Inbox;
+use super::inbox::Inbox;
 use super::metrics::Metrics;
-use super::raft_thread::{Input, RaftSender};
+use super::raft_inbox::{Input, RaftSender};
 use crate::consensus::Event;
 use crate::leader;
 use crate::storage::{LogStore, LogWrite, StorageError, WriteQueue};
@@ -281,7 +281,7 @@ fn space_limits(snapshot_bytes: u64) -> (u64, u64) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::raft_thread::input_channel;
+    use super::super::raft_inbox::input_channel;
     use super::*;
     use crate::storage::{MemoryStore, SnapshotRecord, TRANSACTION_BYTES};
     use raft::eraftpb::{Entry, HardState};

@@ -9,12 +9,14 @@
     reason = "the shell has clocks and threads; the cores have none"
 )]
 
+mod blob_files;
 mod blobs;
 mod clients;
 mod copies;
 mod curves;
 mod event_file;
 mod folder;
+mod inbox;
 mod issuer;
 mod job_logs;
 mod joining;
@@ -29,11 +31,13 @@ mod pages;
 mod peers;
 mod permissions;
 mod process_resources;
+mod raft_inbox;
 mod raft_thread;
 mod recover;
 mod request_limits;
 mod server;
 mod settings;
+mod spans;
 mod targets;
 mod timed_disk;
 mod unused_blobs;
@@ -45,7 +49,8 @@ use crate::consensus::StopReason;
 use anyhow::Context as _;
 use copies::Copies;
 use evoring_protocol::transport::Connector;
-use leader_thread::{Inbox, LeaderThread, NodeStatus, RunningLeader};
+use inbox::{Inbox, NodeStatus};
+use leader_thread::{LeaderThread, RunningLeader};
 use log_writer::LogParts;
 use member_file::Membership;
 use peers::{Common, Links, PeerServer};
@@ -123,7 +128,7 @@ fn start(
     let (inbox, messages) = mpsc::channel(INBOX);
     let inbox = Inbox::new(inbox);
     let (failed, failure) = mpsc::channel::<anyhow::Error>(4);
-    let (raft, inputs) = raft_thread::input_channel();
+    let (raft, inputs) = raft_inbox::input_channel();
     let (status, status_seen) = watch::channel(Arc::new(NodeStatus::default()));
     let runtime = tokio::runtime::Handle::current();
     if settings.own_blobs {

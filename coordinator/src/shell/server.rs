@@ -3,15 +3,16 @@
 use super::clients::{self, Clients};
 use super::event_file::EventFile;
 use super::folder::Folder;
-use super::leader_thread::{Inbox, Message};
+use super::inbox::{Inbox, Message};
 use super::log_limit::LogLimit;
 use super::owner_limits::OwnerLimits;
 use super::peers::{self, PeerServer};
 use super::process_resources::ProcessResources;
 use super::request_limits::RequestLimits;
 use super::settings::Settings;
-use super::workers;
+use super::{spans, workers};
 use crate::leader::{Denial, Question};
+use crate::scheduler::ConnectionId;
 use evoring_protocol::codec::FrameKind;
 use evoring_protocol::transport::{Connection, Receiver, Role, Sender};
 use futures::FutureExt as _;
@@ -19,6 +20,7 @@ use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
+use tracing::Instrument as _;
 
 /// A coordinator that starts looks this often whether anybody leads.
 const OFFICE_INTERVAL: Duration = Duration::from_millis(2);
@@ -139,8 +141,11 @@ impl Server {
             Ok(permit) => permit,
             Err(error) => return connection.close(&error.message),
         };
-        let served = self.served(connection.clone());
-        tokio::spawn(async move {
+        let (id, peer) = (self.peer_server.inbox.connection(), connection.peer());
+        let span = spans::connection(id, peer.role, &peer.name, connection.remote_address());
+        let served = self.served(id, connection.clone());
+        let task = async move {
+            tracing::debug!("connection accepted");
             let _permit = permit;
             let peer = connection.peer();
             let name = (peer.role, peer.name.clone());
@@ -154,12 +159,13 @@ impl Server {
                     tracing::warn!(%peer, address = %connection.remote_address(), "a revoked certificate is refused");
                     connection.close(workers::REVOKED);
                 }
-                () = served => {}
+                () = served => tracing::debug!("connection closed"),
             }
-        });
+        };
+        tokio::spawn(task.instrument(span));
     }
 
-    fn served(&self, connection: Connection) -> BoxFuture<'static, ()> {
+    fn served(&self, id: ConnectionId, connection: Connection) -> BoxFuture<'static, ()> {
         let (stopped, clients) = (self.stop.subscribe(), Arc::clone(&self.clients));
         let peers = self.peer_server.clone();
         match connection.peer().role {
@@ -178,7 +184,7 @@ impl Server {
                 if kind == FrameKind::ClientRequest as u8 {
                     clients::serve(connection, Some(first), clients, stopped).await;
                 } else if role == Role::Worker {
-                    workers::serve(connection, first, peers.inbox, stopped).await;
+                    workers::serve(id, connection, first, peers.inbox, stopped).await;
                 } else {
                     peers::serve(connection, Some(first), peers, stopped).await;
                 }

@@ -11,10 +11,10 @@
 //! - *An upload finds its blob while it is deleted.* The upload renews the time and then looks for the file; the
 //!   deletion moves the file aside and then looks at its time. Whoever comes last sees the other.
 
-use super::blobs::{Blobs, StoredFile, stored_files};
-use super::leader_thread::Inbox;
+use super::blob_files::{StoredFile, stored_files};
+use super::blobs::Blobs;
+use super::inbox::Inbox;
 use super::metrics::Metrics;
-use crate::state::State;
 use anyhow::Context as _;
 use evoring_protocol::Digest;
 use evoring_protocol::limits::DRIVER_BLOB_BYTES;
@@ -35,28 +35,6 @@ const NICE: i32 = 19;
 /// Bytes of a digest, and its digits as text.
 const DIGEST_BYTES: usize = 32;
 const DIGITS: usize = 2 * DIGEST_BYTES;
-
-/// What the leader thread says of the state.
-#[derive(Debug)]
-pub(super) struct Naming {
-    /// Replicated time.
-    pub time: SystemTime,
-    /// The state, encoded.
-    pub state: Vec<u8>,
-    /// What jobs have left behind.
-    pub artifacts: Vec<Digest>,
-}
-
-impl Naming {
-    pub(super) fn of(state: &State) -> Self {
-        let artifacts = state.jobs().values().flat_map(|job| &job.artifacts);
-        Self {
-            time: SystemTime::UNIX_EPOCH + Duration::from_millis(state.time_ms()),
-            state: state.encode(),
-            artifacts: artifacts.map(|(_, digest)| *digest).collect(),
-        }
-    }
-}
 
 /// What the thread works with.
 pub(super) struct Cleaner {
@@ -266,7 +244,7 @@ fn delete(path: &Path, spared: SystemTime) -> std::io::Result<bool> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::leader_thread::Message;
+    use super::super::inbox::{Message, Naming};
     use super::*;
 
     const GROUP: GroupId = GroupId([1; 16]);

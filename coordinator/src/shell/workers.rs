@@ -1,6 +1,6 @@
 //! One worker's connection: its one stream, both ways.
 
-use super::leader_thread::{Inbox, Message, WorkerLink};
+use super::inbox::{Inbox, Message, WorkerLink};
 use crate::leader::Event;
 use crate::scheduler::ConnectionId;
 use evoring_protocol::codec::{CodecError, FrameKind};
@@ -32,6 +32,7 @@ struct Session {
 
 /// Serves the connection, whose first stream is open, until either side ends it.
 pub(super) async fn serve(
+    id: ConnectionId,
     connection: Connection,
     (sender, receiver): (Sender, Receiver),
     inbox: Inbox,
@@ -46,7 +47,6 @@ pub(super) async fn serve(
     else {
         return;
     };
-    let id = inbox.connection();
     let (close, closed) = oneshot::channel();
     let link = WorkerLink {
         commands: commands.clone(),

@@ -1,10 +1,10 @@
 //! The thread's rounds, one at a time.
 
-use super::super::raft_thread::input_channel;
+use super::super::raft_inbox::input_channel;
 use super::*;
 use crate::consensus::Committed;
 use crate::leader::{LeaderConfig, Secrets};
-use crate::state::{Batch, OLDEST_RECORDS, State};
+use crate::state::{Batch, Command, OLDEST_RECORDS, State};
 use evoring_protocol::JobId;
 use evoring_protocol::peer::GroupId;
 use std::sync::mpsc::Receiver;
@@ -90,7 +90,7 @@ impl Bench {
             request: evoring_protocol::RequestKey(u128::from(number).to_le_bytes()),
         };
         let message = Message::Write { command, reply };
-        self.inbox.sender.try_send(message).unwrap();
+        assert!(self.inbox.offer(message));
         outcome
     }
 
@@ -150,7 +150,7 @@ fn ends_after_what_came_before() {
     let mut bench = Bench::elected();
     bench.proposed();
     let _before = bench.label(1);
-    bench.inbox.sender.try_send(Message::Stop).unwrap();
+    assert!(bench.inbox.offer(Message::Stop));
     let _after = bench.label(2);
     assert!(!bench.turn());
     assert_eq!(bench.proposed(), [1]);

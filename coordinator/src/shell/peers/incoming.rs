@@ -1,8 +1,8 @@
 //! Connections that other coordinators made to this one.
 
-use super::super::leader_thread::{Inbox, Message, NodeStatus};
+use super::super::inbox::{Inbox, Message, NodeStatus};
 use super::super::member_file::Membership;
-use super::super::raft_thread::RaftSender;
+use super::super::raft_inbox::RaftSender;
 use super::Complaints;
 use crate::consensus::{Assembly, decode_message};
 use crate::leader;
@@ -252,7 +252,7 @@ impl PeerServer {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::raft_thread::input_channel;
+    use super::super::super::raft_inbox::input_channel;
     use super::*;
     use crate::state::Member;
     use evoring_protocol::peer::{GroupId, RAFT_MESSAGE_BYTES};

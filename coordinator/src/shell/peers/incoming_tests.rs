@@ -1,7 +1,7 @@
 //! A server that is a real listener on loopback, and coordinators that come to it.
 
 use super::super::member_file::Membership;
-use super::super::raft_thread::{Input, input_channel};
+use super::super::raft_inbox::{Input, input_channel};
 use super::*;
 use crate::consensus::Event;
 use evoring_protocol::limits::{BLOB_CHUNK_BYTES, SNAPSHOT_BYTES};

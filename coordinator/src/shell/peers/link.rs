@@ -1,9 +1,10 @@
 //! The connection that this coordinator made to one other.
 
-use super::super::leader_thread::Message;
-use super::super::raft_thread::Input;
+use super::super::inbox::Message;
+use super::super::raft_inbox::Input;
+use super::super::spans;
 use super::Common;
-use super::queue::{Queue, Waiting, queue};
+use super::queue::{Outgoing, Queue, Waiting, queue};
 use crate::consensus;
 use crate::leader;
 use evoring_protocol::Digest;
@@ -15,6 +16,7 @@ use evoring_protocol::transport::{Connection, Role, Sender, TransportError, look
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
+use tracing::Instrument as _;
 
 /// An attempt to connect takes at most this long.
 const CONNECT: Duration = Duration::from_secs(1);
@@ -29,20 +31,6 @@ const HEALTH: Duration = Duration::from_millis(500);
 const FRAME_BYTES: usize = 1 << 20;
 /// A snapshot that takes longer has not arrived.
 const SNAPSHOT: Duration = Duration::from_secs(300);
-
-/// What goes to another coordinator.
-#[derive(Debug)]
-pub(in super::super) enum Outgoing {
-    /// An encoded message of Raft.
-    Raft(Vec<u8>),
-    /// A snapshot: Raft's message and the state.
-    Snapshot {
-        /// Encoded, without the state.
-        message: Vec<u8>,
-        /// The state.
-        state: Vec<u8>,
-    },
-}
 
 /// A link; dropping it ends it.
 #[derive(Debug)]
@@ -87,13 +75,14 @@ impl Link {
             told: None,
             untold: None,
         };
+        let span = spans::peer_link(task.to, &name);
         Self {
             queue,
             name,
             address,
             has_joined,
             heard,
-            task: runtime.spawn(task.run()).abort_handle(),
+            task: runtime.spawn(task.run().instrument(span)).abort_handle(),
         }
     }
 

@@ -15,10 +15,10 @@ mod queue;
 
 pub(super) use complaints::Complaints;
 pub(super) use incoming::{PeerServer, first_word, serve};
-pub(super) use link::Outgoing;
+pub(super) use queue::Outgoing;
 
-use super::leader_thread::{Inbox, NodeStatus};
-use super::raft_thread::{Input, RaftSender};
+use super::inbox::{Inbox, NodeStatus};
+use super::raft_inbox::{Input, RaftSender};
 use crate::consensus;
 use crate::state::Member;
 use evoring_protocol::client::is_address;

@@ -1,9 +1,22 @@
 //! What waits for one coordinator.
 
-use super::link::Outgoing;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::mpsc;
+
+/// What goes to another coordinator.
+#[derive(Debug)]
+pub(in super::super) enum Outgoing {
+    /// An encoded message of Raft.
+    Raft(Vec<u8>),
+    /// A snapshot: Raft's message and the state.
+    Snapshot {
+        /// Encoded, without the state.
+        message: Vec<u8>,
+        /// The state.
+        state: Vec<u8>,
+    },
+}
 
 /// Messages that wait for one coordinator; more are dropped, as a network may.
 const MESSAGES: usize = 1_024;

@@ -1,6 +1,6 @@
 //! Links to coordinators that are real listeners on loopback.
 
-use super::super::raft_thread::input_channel;
+use super::super::raft_inbox::input_channel;
 use super::*;
 use evoring_protocol::ClusterId;
 use evoring_protocol::peer::{PeerHello, PeerMessage};

@@ -2,6 +2,7 @@
 
 use super::super::log_writer::LogParts;
 use super::super::peers::Common;
+use super::super::raft_inbox::{PEER_BYTES, PEER_MESSAGES, QUEUE, input_channel};
 use super::*;
 use crate::consensus::{NodeConfig, first_write};
 use crate::storage::{LogStore as _, MemoryStore};
