@@ -3,14 +3,14 @@ import json, pathlib, struct, sys, torch
 from torch import nn
 
 MAKE = {
-    "conv": lambda e: nn.Conv2d(e["input"][0], e["output"][0], e["kernel"], padding=e["padding"]),
+    "conv": lambda e: nn.Conv2d(e["input"][0], e["output"][0], e["kernel_size"], padding=e["padding"]),
     "batch-norm": lambda e: (nn.BatchNorm2d if len(e["input"]) == 3 else nn.BatchNorm1d)(e["input"][0]),
     "relu": lambda e: nn.ReLU(),
-    "max-pool": lambda e: nn.MaxPool2d(e["size"]),
-    "average-pool": lambda e: nn.AvgPool2d(e["size"]),
+    "max-pool": lambda e: nn.MaxPool2d(e["kernel_size"]),
+    "average-pool": lambda e: nn.AvgPool2d(e["kernel_size"]),
     "flatten": lambda e: nn.Flatten(),
     "dense": lambda e: nn.Linear(e["input"][0], e["output"][0]),
-    "dropout": lambda e: nn.Dropout(e["percent"] / 100),
+    "dropout": lambda e: nn.Dropout(e["p"]),
 }
 
 def empty(description):
@@ -31,7 +31,7 @@ def load(folder):
         begin, end = tensor["data_offsets"]
         state[name] = torch.frombuffer(raw[start + begin : start + end], dtype=torch.float32).reshape(tensor["shape"])
     net.load_state_dict(state)
-    return net.eval(), description  # images enter as (value / 255 - mean) / deviation, by description["pixels"]
+    return net.eval(), description  # images enter as (value / 255 - mean) / std, by description["pixels"]
 
 if __name__ == "__main__":
     net, description = load(sys.argv[1])

@@ -175,7 +175,7 @@ mod tests {
         let arguments = parsed(&["function", "onemax", "--dimensions", "77", "--workers", "3"]);
         assert!(arguments.job_file.contains("dimensions = 77"));
         assert_eq!(arguments.options.cluster.workers, 3);
-        let wrong = parsed(&["function", "sphere", "--population", "x"]);
+        let wrong = parsed(&["function", "sphere", "--population-size", "x"]);
         let error = JobFile::of_command(wrong.name, wrong.job_file).unwrap_err();
         assert!(error.message.contains("evoring function:"), "{error}");
     }

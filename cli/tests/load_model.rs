@@ -68,12 +68,12 @@ fn model() -> Value {
     let wide = [FILTERS, height, width];
     let small = [FILTERS, POOLED[0], POOLED[1]];
     let layers = json!([
-        {"index": 0, "kind": "conv", "input": IMAGE, "output": wide, "kernel": KERNEL, "padding": KERNEL / 2, "full_filters": 4, "kept": [0, 1, 3]},
+        {"index": 0, "kind": "conv", "input": IMAGE, "output": wide, "kernel_size": KERNEL, "padding": KERNEL / 2, "full_filters": 4, "kept": [0, 1, 3]},
         {"index": 1, "kind": "batch-norm", "input": wide, "output": wide},
         {"index": 2, "kind": "relu", "input": wide, "output": wide},
-        {"index": 3, "kind": "max-pool", "input": wide, "output": small, "size": POOL},
+        {"index": 3, "kind": "max-pool", "input": wide, "output": small, "kernel_size": POOL},
         {"index": 4, "kind": "flatten", "input": small, "output": [FLAT]},
-        {"index": 5, "kind": "dropout", "input": [FLAT], "output": [FLAT], "percent": 50},
+        {"index": 5, "kind": "dropout", "input": [FLAT], "output": [FLAT], "p": 0.5},
         {"index": 6, "kind": "dense", "input": [FLAT], "output": [CLASSES]},
     ]);
     let named = tensors()
@@ -82,7 +82,7 @@ fn model() -> Value {
     json!({
         "format": "evoring-model/1", "name": "tiny", "weights": "model.safetensors",
         "input": [channels, height, width], "classes": CLASSES,
-        "pixels": {"mean": 0.5, "deviation": 0.5}, "layers": layers,
+        "pixels": {"mean": 0.5, "std": 0.5}, "layers": layers,
         "tensors": named.collect::<Vec<_>>(),
     })
 }

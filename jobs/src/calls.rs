@@ -23,7 +23,7 @@ pub struct Recipe {
     /// Passes over the training images.
     pub epochs: u32,
     /// Images of one step, over all shards.
-    pub batch: u32,
+    pub batch_size: u32,
     /// Peak learning rate.
     pub learning_rate: f64,
     /// Linear warm-up, in steps; then half a cosine down to 1 % of the peak.
@@ -33,9 +33,9 @@ pub struct Recipe {
     /// Weight decay on weights of convolutions and dense layers (not on biases or batch norm).
     pub weight_decay: f64,
     /// Mirror each image left to right with probability ½.
-    pub flip: bool,
+    pub horizontal_flip: bool,
     /// Shift each image by up to this many pixels in each direction, zeros outside.
-    pub shift_pixels: u32,
+    pub crop_padding: u32,
 }
 
 /// How parameters follow their gradients, in PyTorch's formulas.
@@ -152,16 +152,20 @@ impl TrainCall {
         let left_out = self.left_out.unwrap_or_default();
         let images = self.data.enter(found, &left_out)?;
         self.fit_network()?;
-        if left_out.batch {
+        if left_out.batch_size {
             let most = (images / EPOCH_STEPS).max(SMALL_BATCH).min(images);
             // Batch norm needs two values of each channel in every shard.
             let least = if self.network.is_normalised() { 2 } else { 1 };
             let shards = self.shards.max(1);
             let most = (most / shards).max(least) * shards;
-            self.recipe.batch = self.recipe.batch.min(most);
+            self.recipe.batch_size = self.recipe.batch_size.min(most);
         }
-        check_batch("train", self.recipe.batch, images)?;
-        check_batch("finetune", left_out.finetune_batch.unwrap_or(0), images)
+        check_batch("train", self.recipe.batch_size, images)?;
+        check_batch(
+            "finetune",
+            left_out.finetune_batch_size.unwrap_or(0),
+            images,
+        )
     }
 
     /// Gives the network the shape and the classes of the data.
@@ -172,7 +176,7 @@ impl TrainCall {
         let Classifier::Layers(network) = &mut self.network else {
             return Ok(());
         };
-        *network = network.for_images(self.data.shape, self.data.classes);
+        *network = network.for_images(self.data.shape, self.data.num_classes);
         let checked = network.validate();
         checked.map_err(|error| format!("the network does not fit the images: {error}"))
     }
@@ -184,7 +188,7 @@ fn check_batch(section: &str, batch: u32, images: u32) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "{section}.batch: expected at most {images}, the images that are left for training, got {batch}"
+        "{section}.batch_size: expected at most {images}, the images that are left for training, got {batch}"
     ))
 }
 
@@ -209,13 +213,13 @@ pub struct TrainResult {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Scored {
     /// On the selection images after the last epoch.
-    pub selection: Score,
+    pub validation: Score,
     /// On the test images.
     pub test: Score,
     /// Blob with a loss and a score for each epoch, as the kind of job reads it.
     pub history: Digest,
     /// Blob with the answers for the test images, likewise.
-    pub answers: Digest,
+    pub predictions: Digest,
 }
 
 /// Correct answers.
@@ -242,7 +246,7 @@ pub struct EvaluateCall {
     /// Images; the test part is read.
     pub data: DataSpec,
     /// Images in one forward pass.
-    pub batch: u32,
+    pub batch_size: u32,
 }
 
 /// Item of [`EVALUATE_CLASSIFY`].

@@ -59,13 +59,13 @@ pub struct DataSpec {
     /// are reduced by a whole number (IDX; see [`reduction`]), refused (NPZ) or resized (folders).
     pub shape: [u32; 3],
     /// Number of classes.
-    pub classes: u32,
+    pub num_classes: u32,
     /// Seed of the cut.
     pub split_seed: u64,
     /// Train-side images for fitness.
     pub fitness_images: u32,
     /// Further train-side images that no fitness sees, for choosing the final individual.
-    pub selection_images: u32,
+    pub validation_images: u32,
     /// Train-side images to train on; `None` = all that are left.
     pub train_images: Option<u32>,
     /// Content of the train side: images as they are decoded, and labels. `None` until a worker has
@@ -144,18 +144,18 @@ pub const STRIPES: &str = "stripes";
 /// Fields about images that a job file leaves out: they follow the images, once a worker has read them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct LeftOut {
-    /// `data.classes`: as many as there are.
-    pub classes: bool,
-    /// `network.input`: three channels instead of one if a picture has colours.
+    /// `data.num_classes`: as many as there are.
+    pub num_classes: bool,
+    /// `network.input_size`: three channels instead of one if a picture has colours.
     pub channels: bool,
     /// `data.fitness_images`: [`default_parts`].
     pub fitness_images: bool,
-    /// `data.selection_images`: [`default_parts`].
-    pub selection_images: bool,
-    /// `train.batch`: smaller where an epoch would have only a few steps.
-    pub batch: bool,
-    /// `finetune.batch`, where the job file has one: it is checked before the first training, too.
-    pub finetune_batch: Option<u32>,
+    /// `data.validation_images`: [`default_parts`].
+    pub validation_images: bool,
+    /// `train.batch_size`: smaller where an epoch would have only a few steps.
+    pub batch_size: bool,
+    /// `finetune.batch_size`, where the job file has one: it is checked before the first training, too.
+    pub finetune_batch_size: Option<u32>,
 }
 
 /// What a worker found when it read a whole data set.
@@ -187,7 +187,7 @@ pub enum Part {
     /// For fitness.
     Fitness,
     /// For choosing the final individual.
-    Selection,
+    Validation,
     /// The test split: networks see it once, at the end.
     Test,
 }
@@ -198,15 +198,15 @@ impl DataSpec {
     /// # Errors
     /// If the parts do not fit, with the fields to change.
     pub fn enter(&mut self, found: &DataFacts, left_out: &LeftOut) -> Result<u32, String> {
-        self.classes = found.classes;
+        self.num_classes = found.classes;
         self.shape[0] = found.channels;
         self.digest = Some(found.digest);
         let [fitness, selection] = default_parts(found.images);
         if left_out.fitness_images {
             self.fitness_images = fitness;
         }
-        if left_out.selection_images {
-            self.selection_images = selection;
+        if left_out.validation_images {
+            self.validation_images = selection;
         }
         self.training_images(found.images)
     }
@@ -216,13 +216,13 @@ impl DataSpec {
     /// # Errors
     /// As for [`DataSpec::enter`].
     pub fn training_images(&self, train_side_images: u32) -> Result<u32, String> {
-        let others = u64::from(self.fitness_images) + u64::from(self.selection_images);
+        let others = u64::from(self.fitness_images) + u64::from(self.validation_images);
         let wanted = others + u64::from(self.train_images.unwrap_or(1));
         if wanted > u64::from(train_side_images) {
             return Err(format!(
-                "data: fitness_images ({}), selection_images ({}) and train_images ({}): expected at most {train_side_images} together, the images that are not for testing (what is left out follows them), got {wanted}",
+                "data: fitness_images ({}), validation_images ({}) and train_images ({}): expected at most {train_side_images} together, the images that are not for testing (what is left out follows them), got {wanted}",
                 self.fitness_images,
-                self.selection_images,
+                self.validation_images,
                 self.train_images
                     .map_or("at least 1".to_owned(), |images| images.to_string()),
             ));
@@ -238,14 +238,14 @@ impl DataSpec {
         let mut order: Vec<u32> = (0..train_side_images).collect();
         Stream::new(self.split_seed, Purpose::Split, 0, 0).shuffle(&mut order);
         let fitness_end = self.fitness_images as usize;
-        let selection_end = fitness_end.checked_add(self.selection_images as usize)?;
+        let selection_end = fitness_end.checked_add(self.validation_images as usize)?;
         let train_end = match self.train_images {
             Some(images) => selection_end.checked_add(images as usize)?,
             None => order.len(),
         };
         let range = match part {
             Part::Fitness => 0..fitness_end,
-            Part::Selection => fitness_end..selection_end,
+            Part::Validation => fitness_end..selection_end,
             Part::Train => selection_end..train_end,
             Part::Test => return None,
         };

@@ -171,7 +171,7 @@ mod tests {
     use crate::made_up::compute;
     use evoring_protocol::DemandId;
 
-    const JOB: &str = "name = \"x\"\nkind = \"evolve.function\"\n[function]\nname = \"sphere\"\n[search]\npopulation = 8\ngenerations = 5\n";
+    const JOB: &str = "name = \"x\"\nkind = \"evolve.function\"\n[function]\nname = \"sphere\"\n[search]\npopulation_size = 8\ngenerations = 5\n";
 
     /// The pieces of a search that ran to its end.
     fn recorded() -> Vec<(String, Vec<u8>)> {

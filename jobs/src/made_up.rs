@@ -24,14 +24,14 @@ kind = "evolve.prune"
 seed = 7
 [data]
 folder = "/images"
-classes = 3
+num_classes = 3
 fitness_images = 500
-selection_images = 900
+validation_images = 900
 [network]
-input = [1, 8, 8]
+input_size = [1, 8, 8]
 layers = [
-    { type = "conv", filters = 12, kernel = 3 },
-    { type = "max-pool", size = 2 },
+    { type = "conv", filters = 12, kernel_size = 3 },
+    { type = "max-pool", kernel_size = 2 },
     { type = "relu" },
     { type = "flatten" },
     { type = "dense", units = 110 },
@@ -39,10 +39,10 @@ layers = [
     { type = "dense", units = 3 },
 ]
 [search]
-population = 16
+population_size = 16
 generations = 6
 min_compression = 4
-finalists = 8
+num_finalists = 8
 [baselines]
 l1_allocations = 10
 "#;
@@ -94,7 +94,7 @@ pub fn compute(kernel: &KernelName, payload: &[u8], item: &[u8]) -> Result<Vec<u
         kernel if *kernel == EVALUATE => {
             let call: PruneEvaluateCall = decode(payload).map_err(malformed)?;
             let images = match call.part {
-                Part::Selection => call.data.selection_images,
+                Part::Validation => call.data.validation_images,
                 _ => call.data.fitness_images,
             };
             let genome = decode(item).map_err(malformed)?;
@@ -156,17 +156,17 @@ pub fn trained(payload: &[u8]) -> Vec<u8> {
         final_loss: 0.25,
         data: TRAIN_DATA,
         found: found.map(|call| DataFacts {
-            classes: call.data.classes,
+            classes: call.data.num_classes,
             channels: call.data.shape[0],
             images: TRAIN_SIDE_IMAGES,
             digest: TRAIN_DATA,
             class_names: Digest::of(b"[]"),
         }),
         scored: is_scored.then(|| Scored {
-            selection: test,
+            validation: test,
             test,
             history: Digest::of(b"history"),
-            answers: Digest::of(b"answers"),
+            predictions: Digest::of(b"answers"),
         }),
     })
 }
@@ -228,7 +228,7 @@ fn score(network: &NetworkSpec, genome: &Chromosome, images: u32, part: Part) ->
         share *= 0.4 + 0.6 * kept.map(importance).sum::<f64>() / all;
     }
     let noise = match part {
-        Part::Selection => 0,
+        Part::Validation => 0,
         _ => genome.count(0..genome.len()) % 3,
     };
     Score {

@@ -36,7 +36,7 @@ pub enum Layer {
         /// Filters = output channels.
         filters: u32,
         /// Side of the square kernel.
-        kernel: u32,
+        kernel_size: u32,
         /// Zeros on each side.
         padding: u32,
     },
@@ -47,7 +47,7 @@ pub enum Layer {
     /// Maximum over `size` × `size` windows at stride `size`; rests at the border are dropped.
     MaxPool {
         /// Side and stride of the window.
-        size: u32,
+        kernel_size: u32,
     },
     /// `[channels, height, width]` to `[channels · height · width]`, channel-major.
     Flatten,
@@ -64,7 +64,7 @@ pub enum Layer {
     /// Mean over `size` × `size` windows at stride `size`; rests at the border are dropped.
     AveragePool {
         /// Side and stride of the window.
-        size: u32,
+        kernel_size: u32,
     },
 }
 

@@ -91,7 +91,7 @@ DASHBOARDS = {
         panel("Loss", "Mean loss since the last report.", "short", progress("loss")),
         panel("Accuracy", "Test accuracy, for jobs that evaluate during training.", "percent", progress("accuracy")),
         panel("Throughput", "Images per second and rank. Multiply by the world size for the total.", "short", progress("images/s")),
-        panel("Communication time", "Fraction of time that a rank spends in all-reduce, including waiting for other ranks.", "percent", progress("exchanging %")),
+        panel("Communication time", "Fraction of time that a rank spends in all-reduce, including waiting for other ranks.", "percent", progress("communication %")),
         panel("Steps", "Completed and total steps.", "short", progress("done|total")),
         panel("Gang starts", "Gangs started, and gangs interrupted by a lost rank or resizing.", "short", (f"max(increase(evoring_coordinator_gang_starts_total{{{C}}}[$__rate_interval]))", "started"), (f"max(increase(evoring_coordinator_gang_interruptions_total{{{C}}}[$__rate_interval]))", "interrupted")),
         panel("Checkpoints", "Committed checkpoints.", "short", (f"max(increase(evoring_coordinator_checkpoints_total{{{C}}}[$__rate_interval]))", "checkpoints")),

@@ -58,16 +58,16 @@ TRAINING = example("machines", 20)
 WAITS = TRAINING.replace('"1..4"', "4")
 SEARCH = """
 [search]
-population = 6
+population_size = 6
 generations = 3
-finalists = 2
+num_finalists = 2
 [baselines]
-l1_widths = false
+l1_same_widths = false
 l1_allocations = 0
-random = false
-full_extra = false
+random_search = false
+full_finetuned = false
 """
-PRUNING = example("machines", 1).replace("train.classify", "evolve.prune").replace('"shapes"\n\n', '"shapes"\nfitness_images = 100\nselection_images = 100\n\n') + SEARCH
+PRUNING = example("machines", 1).replace("train.classify", "evolve.prune").replace('"shapes"\n\n', '"shapes"\nfitness_images = 100\nvalidation_images = 100\n\n') + SEARCH
 # Its program never says how good a genome is.
 FAILS = """name = "fails"
 kind = "evolve.command"
@@ -76,7 +76,7 @@ command = ["false"]
 [genome]
 x = { real = [0, 1] }
 [search]
-population = 4
+population_size = 4
 evaluations = 8
 """
 

@@ -26,11 +26,11 @@ set = "fashion-mnist"
 ranks = {ranks}
 shards = {ranks}
 epochs = 2
-batch = 512
+batch_size = 512
 """
 NETWORKS = {
     "lenet": 'name = "lenet"',
-    "wide": """input = [1, 28, 28]
+    "wide": """input_size = [1, 28, 28]
 layers = [{ type = "flatten" }, { type = "dense", units = 4096 }, { type = "relu" }, { type = "dense", units = 4096 },
     { type = "relu" }, { type = "dense", units = 10 }]""",
 }

@@ -10,7 +10,7 @@ import json
 
 from common import compare, each, example, parser, run, spread
 
-NETWORK, COUNTED, GIVEN = "graph network", "co-occurrence", "none (given objects alone)"
+NETWORK, COUNTED, GIVEN = "graph network", "co-occurrence", "none (input objects only)"
 
 
 def main():
@@ -20,20 +20,20 @@ def main():
         folder, report = run(arguments, f"rooms-{seed}", example("enrich-rooms.toml", seed=seed))
         scores = json.loads((folder / "scores.json").read_text())
         print(f"seed {seed}: {report['run']['job_seconds']:.0f} s")
-        found.append({row["name"]: row for row in scores["found"]})
-        legal.append(100 * scores["legal"])
+        found.append({row["name"]: row for row in scores["methods"]})
+        legal.append(100 * scores["valid_relations"])
 
     def values(name, measure):
         return [100 * seed[name][measure] for seed in found]
 
-    for measure, title in (("recall", "Removed objects among the first three proposals, %"), ("room", "Room recognised, %")):
+    for measure, title in (("recall", "Removed objects among the first three proposals, %"), ("room_accuracy", "Room recognised, %")):
         print(f"\n| {title} | Mean ± deviation | each seed |\n|---|---|---|")
         for name, row in found[0].items():
             if row[measure] is not None:
                 print(f"| {name} | {spread(values(name, measure))} | {each(values(name, measure))} |")
     print(f"\nPossible among the proposed relations, %: {each(legal)}")
     pairs = [(f"found, graph network − {COUNTED}", values(NETWORK, "recall"), values(COUNTED, "recall"))]
-    pairs += [(f"room, graph network − {GIVEN}", values(NETWORK, "room"), values(GIVEN, "room"))]
+    pairs += [(f"room, graph network − {GIVEN}", values(NETWORK, "room_accuracy"), values(GIVEN, "room_accuracy"))]
     compare("Difference, points", pairs)
 
 

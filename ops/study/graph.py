@@ -13,8 +13,8 @@ from common import example, parser, run, sign_flip, spread
 
 JOBS = {
     "few labels": {},
-    "all labels": {"labelled": 1.0},
-    "point clouds": {"set": "solids", "labelled": 1.0},
+    "all labels": {"label_rate": 1.0},
+    "point clouds": {"set": "solids", "label_rate": 1.0},
 }
 
 
@@ -27,12 +27,12 @@ def main():
             scores = json.loads((folder / "scores.json").read_text())
             labels = next(row["scores"] for row in scores["methods"] if row["name"] == "labels only")
             print(f"\n{name}, seeds {scores['seeds'][0]} to {scores['seeds'][-1]}, {report['run']['job_seconds']:.0f} s\n")
-            print(f"| Network | {scores['measure']}, % | Over labels only | positive | sign-flip p | KL |\n|---|---|---|---|---|---|")
+            print(f"| Network | {scores['metric']}, % | Over labels only | positive | sign-flip p | KL |\n|---|---|---|---|---|---|")
             for row in scores["methods"]:
                 gaps = [a - b for a, b in zip(row["scores"], labels)]
                 positive = f"{sum(gap > 0 for gap in gaps)} of {len(gaps)}"
                 compared = f"{spread(gaps, 2)} | {positive} | {sign_flip(gaps):.3f}" if any(gaps) else " | | "
-                print(f"| {row['name']} | {spread(row['scores'], 2)} | {compared} | {statistics.mean(row['divergences']):.3f} |")
+                print(f"| {row['name']} | {spread(row['scores'], 2)} | {compared} | {statistics.mean(row['kl_divergences']):.3f} |")
 
 
 if __name__ == "__main__":

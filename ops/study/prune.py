@@ -14,7 +14,7 @@ from common import compare, each, example, parser, run, spread
 PRESETS = {
     "default": {},
     # The paper's row is reported, not compared after fine-tuning: no rivals.
-    "paper": {"l1_widths": False, "l1_allocations": 0, "random": False, "full_extra": False},
+    "paper": {"l1_same_widths": False, "l1_allocations": 0, "random_search": False, "full_finetuned": False},
 }
 
 
@@ -37,14 +37,14 @@ def table(preset, runs):
 def differences(runs):
     accuracy = lambda name: [100 * run[name]["accuracy"] for run in runs]
     better_l1, better_tuned = (
-        [max(pair) for pair in zip(accuracy(f"l1_widths_{when}"), accuracy(f"l1_best_{when}"))] for when in ("before", "after")
+        [max(pair) for pair in zip(accuracy(f"l1_same_widths_{when}"), accuracy(f"l1_best_{when}"))] for when in ("before", "after")
     )
     questions = [
         ("before fine-tuning: evolved − better L1", accuracy("compressed_before"), better_l1),
         ("before fine-tuning: evolved − random search", accuracy("compressed_before"), accuracy("random_before")),
         ("after: evolved − full net", accuracy("compressed_after"), accuracy("full")),
-        ("after: evolved − full net with the same extra epochs", accuracy("compressed_after"), accuracy("full_extra")),
-        ("after: evolved − L1 at its widths", accuracy("compressed_after"), accuracy("l1_widths_after")),
+        ("after: evolved − full net with the same extra epochs", accuracy("compressed_after"), accuracy("full_finetuned")),
+        ("after: evolved − L1 at its widths", accuracy("compressed_after"), accuracy("l1_same_widths_after")),
         ("after: evolved − L1 at the best allocation", accuracy("compressed_after"), accuracy("l1_best_after")),
         ("after: evolved − better L1 of each seed", accuracy("compressed_after"), better_tuned),
     ]

@@ -13,15 +13,15 @@ from pathlib import Path
 
 from common import compare, each, parser, run, spread
 
-DRAWN = {"source": {"set": "drawn"}}
-NOISE = {"clusters": {"flipped": 0.2}}
-HARD = {"objective": {"gate": False, "soft": 0.0}}
+DRAWN = {"source": {"set": "synthetic"}}
+NOISE = {"clusters": {"label_noise": 0.2}}
+HARD = {"objective": {"agreement_filter": False, "distill_weight": 0.0}}
 # Name, and what differs from the defaults.
 ROWS = {
     "clusters": {},
-    "clusters, half CE": {"objective": {"entropy": 0.5}},
+    "clusters, half CE": {"objective": {"ce_weight": 0.5}},
     "SCC": {"": {"method": "scc"}},
-    "given labels": {"": {"method": "labels"}},
+    "given labels": {"": {"method": "supervised"}},
     "SSKD": {"": {"method": "sskd"}, **DRAWN},
     "SSKD, 20 % flipped": {"": {"method": "sskd"}, **DRAWN, **NOISE},
     "source, then clusters": {"": {"method": "sskd"}, **DRAWN, **HARD},
@@ -37,11 +37,11 @@ PAIRS = [
 
 
 def job(row, seed, folder):
-    data = {"folder": str(folder / str(seed))} if folder else {"set": "drawn"}
+    data = {"folder": str(folder / str(seed))} if folder else {"set": "synthetic"}
     sections = {"": {"name": "study", "kind": "reid.train", "seed": seed}, "data": data}
     if folder:
         sections["encoder"] = {"height": 32, "width": 16}
-        sections["clusters"] = {"neighbours": 16, "averaged": 3, "distance": 0.45}
+        sections["clusters"] = {"k1": 16, "k2": 3, "eps": 0.45}
     for section, fields in ROWS[row].items():
         sections[section] = {**sections.get(section, {}), **fields}
     lines = []

@@ -41,9 +41,9 @@ workdir = "{HERE}"
 [genome]
 x = {{ real = [{bounds[0]}, {bounds[1]}], count = {dimensions} }}
 [search]
-population = {POPULATION}
+population_size = {POPULATION}
 evaluations = {EVALUATIONS}
-goals = {json.dumps(["min"] * goals)}
+directions = {json.dumps(["min"] * goals)}
 """
 
 

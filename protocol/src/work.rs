@@ -245,7 +245,7 @@ pub struct HeldRank {
 pub const SHARD_MS: &str = "shard ms";
 /// Value of a rank's progress: the part of the time that its exchanges with other ranks take, in percent; mostly
 /// waiting for them.
-pub const EXCHANGING: &str = "exchanging %";
+pub const EXCHANGING: &str = "communication %";
 
 /// How far something has come, with the values that people watch. Each value is a curve in the command
 /// line and a gauge in `/metrics`.

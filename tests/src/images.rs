@@ -131,7 +131,7 @@ kind = "evolve.prune"
 [data]
 idx = "{}"
 fitness_images = 60
-selection_images = 60
+validation_images = 60
 
 [network]
 name = "lenet"
@@ -139,18 +139,18 @@ name = "lenet"
 [train]
 ranks = "1..4"
 epochs = 1
-batch = 20
+batch_size = 20
 
 [search]
-population = 4
+population_size = 4
 generations = 1
-finalists = 2
+num_finalists = 2
 
 [baselines]
-l1_widths = false
+l1_same_widths = false
 l1_allocations = 0
-random = false
-full_extra = false
+random_search = false
+full_finetuned = false
 "#,
         place.display()
     )

@@ -5,11 +5,11 @@ use crate::images;
 /// Rows of the final table with every baseline on, in order.
 pub const ROWS: [&str; 10] = [
     "full",
-    "full_extra",
+    "full_finetuned",
     "compressed_before",
     "compressed_after",
-    "l1_widths_before",
-    "l1_widths_after",
+    "l1_same_widths_before",
+    "l1_same_widths_after",
     "l1_best_before",
     "l1_best_after",
     "random_before",
@@ -77,7 +77,7 @@ seed = {seed}
 [data]
 idx = "{}"
 fitness_images = 4_000
-selection_images = 300
+validation_images = 300
 train_images = 1600
 
 [network]
@@ -87,25 +87,25 @@ name = "lenet"
 ranks = "{ranks}"
 shards = 4
 epochs = {epochs}
-batch = 64
+batch_size = 64
 checkpoint_steps = 10
 
 [search]
-population = 12
+population_size = 12
 generations = {generations}
-finalists = 4
+num_finalists = 4
 
 [baselines]
-l1_widths = true
+l1_same_widths = true
 l1_allocations = {l1_allocations}
-random = {every_row}
-full_extra = {every_row}
+random_search = {every_row}
+full_finetuned = {every_row}
 
 [finetune]
 epochs = {finetune_epochs}
 
 [evaluate]
-batch = 100
+batch_size = 100
 "#,
             images::fashion().display()
         )

@@ -29,10 +29,10 @@ seed = 1
 [function]
 name = "sphere"
 dimensions = 3
-milliseconds = 10
+delay_ms = 10
 
 [search]
-population = 10
+population_size = 10
 generations = 10_000
 "#;
 
@@ -159,7 +159,7 @@ fn plots_show_the_results() {
             ],
         ),
         (
-            "front",
+            "pareto",
             vec![
                 "tiny: size and accuracy".to_owned(),
                 format!(

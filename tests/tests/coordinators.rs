@@ -107,8 +107,8 @@ fn a_struck_search_counts_each_evaluation_once() {
     let _alone = alone();
     let cluster = Cluster::start_group(3, 3);
     let job = cluster.submit(
-        "name = \"struck\"\nkind = \"evolve.function\"\n[function]\nname = \"rastrigin\"\nmilliseconds = 20\n\
-         [search]\npopulation = 40\ngenerations = 49\nasynchronous = true\n",
+        "name = \"struck\"\nkind = \"evolve.function\"\n[function]\nname = \"rastrigin\"\ndelay_ms = 20\n\
+         [search]\npopulation_size = 40\ngenerations = 49\nasynchronous = true\n",
     );
     for worker in 0..2 {
         let process = cluster.wait_for("all workers", || {

@@ -19,8 +19,8 @@ const GENES: usize = 570;
 /// What a quick run has less of.
 const LESS: [(&str, &str); 5] = [
     (
-        "selection_images = 8_000",
-        "selection_images = 8_000\ntrain_images = 16_000",
+        "validation_images = 8_000",
+        "validation_images = 8_000\ntrain_images = 16_000",
     ),
     ("epochs = 6", "epochs = 1"),
     ("generations = 50", "generations = 8"),
@@ -66,7 +66,7 @@ fn the_example_job_keeps_its_promises() {
     let compressed = row(&report, "compressed_after");
     assert_eq!(model["parameters"], compressed["parameters"]);
     tensors(&out.join("full.safetensors"));
-    let selection = json(&out.join("selection.json"));
+    let selection = json(&out.join("finalists.json"));
     assert!(!array(&selection["finalists"]).is_empty(), "{selection}");
     check_pictures(&out);
 }

@@ -12,7 +12,7 @@ fn report(options: &[&str]) -> Value {
     let folder = tempfile::TempDir::new().expect("a temporary folder");
     let run = binaries::evoring(folder.path())
         .args(["function", "onemax", "--dimensions", "16"])
-        .args(["--population", "12", "--generations", "60"])
+        .args(["--population-size", "12", "--generations", "60"])
         .args(options)
         .args(["--out", "out"])
         .output()
@@ -34,7 +34,7 @@ fn workers_do_not_change_the_numbers() {
 #[test]
 fn all_evaluations_without_generations() {
     let _alone = alone();
-    let report = report(&["--asynchronous", "true", "--milliseconds", "1"]);
+    let report = report(&["--asynchronous", "true", "--delay-ms", "1"]);
     let metrics = &report["result"]["metrics"];
     assert_eq!(metrics["evaluations"], 12.0 * 61.0, "{report}");
     assert_eq!(metrics["best"], 0.0, "{report}");

@@ -109,18 +109,18 @@ const REID: &str = r#"
 name = "people"
 kind = "reid.train"
 [data]
-set = "drawn"
+set = "synthetic"
 [encoder]
 height = 16
 width = 16
 [train]
 ranks = "1..4"
 epochs = 1
-steps = 4
-people = 4
-pictures = 4
-views = 1
-norm_pictures = 4
+steps_per_epoch = 4
+num_identities = 4
+num_instances = 4
+num_views = 1
+ghost_batch_size = 4
 "#;
 
 /// Claim: however four ranks are spread over two machines, `reid.train` and `evolve.prune` make the files that one
@@ -248,13 +248,13 @@ kind = "train.classify"
 [data]
 set = "fashion-mnist"
 train_images = 640
-selection_images = 200
+validation_images = 200
 [network]
-input = [1, 28, 28]
+input_size = [1, 28, 28]
 layers = [{ type = "flatten" }, { type = "dense", units = 16 }, { type = "relu" }, { type = "dense", units = 10 }]
 [train]
 epochs = 1
-batch = 64
+batch_size = 64
 shards = 2
 "#;
     let file = machines.path("named.toml");

@@ -383,7 +383,7 @@ for line in sys.stdin:
     );
     let job = |search: &str| {
         format!(
-            "name = \"x\"\nkind = \"evolve.command\"\n[program]\ncommand = [\"python3\", \"train.py\"]\nstart = \"once\"\nworkdir = \".\"\n[genome]\nrate = {{ real = [0.0, 2.0] }}\n[search]\npopulation = 20\n{search}\n"
+            "name = \"x\"\nkind = \"evolve.command\"\n[program]\ncommand = [\"python3\", \"train.py\"]\nstart = \"once\"\nworkdir = \".\"\n[genome]\nrate = {{ real = [0.0, 2.0] }}\n[search]\npopulation_size = 20\n{search}\n"
         )
     };
     write("first.toml", &job("evaluations = 3000"));
@@ -399,9 +399,9 @@ for line in sys.stdin:
     assert!(value.expect("a value") < 1e-9, "{}", lines[0]);
     write("third.toml", &job("evaluations = 100\nearly_stop = 2"));
     let (result, lines) = run_file(folder.path(), "third.toml");
-    let ended = lines.iter().filter(|line| !line["ended_early"].is_null());
+    let ended = lines.iter().filter(|line| !line["stopped_early"].is_null());
     let ended = ended.count();
     assert!((10..80).contains(&ended), "{ended} ended early");
-    assert_eq!(result["ended_early"], ended);
+    assert_eq!(result["stopped_early"], ended);
     assert_eq!(result["failed"], 0);
 }

@@ -98,7 +98,7 @@ fn broken_data_fails_the_job_at_once() {
     for (number, broken) in cases.iter().enumerate() {
         let place = cluster.scratch().join(format!("broken-{number}"));
         let file = images::write_damaged(&place, broken.file, broken.damage);
-        let text = images::job(&place).replace("[data]", "[data]\nclasses = 10");
+        let text = images::job(&place).replace("[data]", "[data]\nnum_classes = 10");
         let job = cluster.submit(&text);
         let view = cluster.wait_for_end(job);
         assert_eq!(view["status"], "failed", "{view}\n{}", cluster.logs());
@@ -137,10 +137,10 @@ fn wrong_fields_are_named() {
     // What is written instead of which line, and what is said about it.
     let cases = [
         (
-            "population = 12",
+            "population_size = 12",
             "populaton = 12",
-            "search.populaton: unknown field; [search] may have fitness, preset, population, ",
-            "did you mean \"population\"?",
+            "search.populaton: unknown field; [search] may have fitness, preset, population_size, ",
+            "did you mean \"population_size\"?",
         ),
         (
             "epochs = 2",
@@ -155,15 +155,15 @@ fn wrong_fields_are_named() {
             "did you mean \"lenet\"?",
         ),
         (
-            "finalists = 4",
-            "finalists = 4\nmutation = \"bitflip\"",
-            "search.mutation: expected \"segment\", \"bit-flip\" or \"exchange\", got \"bitflip\"",
+            "num_finalists = 4",
+            "num_finalists = 4\nmutation = \"bitflip\"",
+            "search.mutation: expected \"segment\", \"bit-flip\" or \"swap\", got \"bitflip\"",
             "did you mean \"bit-flip\"?",
         ),
         (
-            "population = 12",
-            "population = 0",
-            "search.population: expected an integer from 1 to 4096, got 0",
+            "population_size = 12",
+            "population_size = 0",
+            "search.population_size: expected an integer from 1 to 4096, got 0",
             "",
         ),
         (
@@ -198,10 +198,10 @@ fn wrong_fields_are_named() {
     }
     let all = right
         .replacen("epochs = 2", "epochs = -1", 1)
-        .replacen("population = 12", "population = 0", 1)
+        .replacen("population_size = 12", "population_size = 0", 1)
         .replacen("ranks = \"1..4\"", "ranks = \"0..4\"", 1);
     let said = stderr(&with_job(folder.path(), "submit", &all));
-    let fields: Vec<usize> = ["train.ranks", "train.epochs", "search.population"]
+    let fields: Vec<usize> = ["train.ranks", "train.epochs", "search.population_size"]
         .iter()
         .filter_map(|field| said.find(field))
         .collect();

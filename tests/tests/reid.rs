@@ -14,7 +14,7 @@ const JOB: &str = r#"
 name = "people"
 kind = "reid.train"
 [data]
-set = "drawn"
+set = "synthetic"
 [train]
 epochs = 8
 checkpoint_steps = 10
@@ -82,12 +82,12 @@ fn people_are_found_whatever_dies() {
     write_people(&people);
     let search = binaries::evoring(folder.path())
         .args(["reid", "search", "model", "people/0003_c1.png", "people"])
-        .args(["--results", "3", "--out", "out"])
+        .args(["--top-k", "3", "--out", "out"])
         .output()
         .expect("evoring starts");
     let said = String::from_utf8_lossy(&search.stderr);
     assert_eq!(search.status.code(), Some(0), "{said}");
-    let found = std::fs::read(folder.path().join("out/found.json")).expect("what was found");
+    let found = std::fs::read(folder.path().join("out/matches.json")).expect("what was found");
     let found: Value = serde_json::from_slice(&found).expect("JSON");
     assert_eq!(found[0]["file"], "0003_c2.png", "{found}");
     assert_eq!(found.as_array().map(Vec::len), Some(3));

@@ -16,7 +16,7 @@ use std::path::Path;
 /// The file.
 pub const RESULTS: &str = "results.jsonl";
 /// Folder of the pieces among a job's artifacts.
-const PIECES: &str = "answers/";
+const PIECES: &str = "results/";
 /// Folder for files that programs left, with one for each item.
 const FILES: &str = "files";
 /// Blobs with long answers that are in memory at once.

@@ -14,7 +14,7 @@ pub fn number(value: f64) -> String {
     match () {
         () if !value.is_finite() => value.to_string(),
         () if size >= 1e15 || (size > 0.0 && size < 1e-3) => format!("{value:.1e}"),
-        () if size >= 1_000.0 || (size == rounded && size >= 2.0) => {
+        () if size >= 1_000.0 || size == rounded => {
             let sign = if value < 0.0 { "-" } else { "" };
             format!("{sign}{}", thousands(rounded as u64))
         }
@@ -50,16 +50,21 @@ pub fn evaluation_speed(pace: &Pace) -> Option<String> {
     })
 }
 
-/// "generation 3/51: best fitness 1.2000, mean fitness 1.0000".
+/// Formats a progress line: "generation 3/51: best fitness 1.2000", or "32/200 done, 0 failed" for a map.
 pub fn progress(title: &str, progress: &Progress) -> String {
     let total = match progress.total {
         0 => String::new(),
         total => format!("/{}", thousands(total)),
     };
+    let done = thousands(progress.done);
+    if let [(name, failed)] = &progress.values[..]
+        && name == "failed"
+    {
+        return format!("{done}{total} done, {} failed", number(*failed));
+    }
     let values = progress.values.iter();
     let values = values.map(|(name, value)| format!("{name} {}", number(*value)));
     let values = values.collect::<Vec<_>>().join(", ");
-    let done = thousands(progress.done);
     match values.is_empty() {
         true => format!("{title}: {done}{total}"),
         false => format!("{title} {done}{total}: {values}"),
@@ -116,9 +121,9 @@ mod tests {
     #[test]
     fn numbers() {
         let cases = [
-            (0.0, "0.0000"),
+            (0.0, "0"),
             (0.213_54, "0.2135"),
-            (1.0, "1.0000"),
+            (1.0, "1"),
             (8.0, "8"),
             (783.583_4, "783.6"),
             (53_000.4, "53,000"),
@@ -129,5 +134,22 @@ mod tests {
         for (value, text) in cases {
             assert_eq!(number(value), text);
         }
+    }
+
+    #[test]
+    fn counts_print_as_integers() {
+        let line = |title, name: &str, value| {
+            let values = vec![(name.to_owned(), value)];
+            progress(
+                title,
+                &Progress {
+                    done: 32,
+                    total: 200,
+                    values,
+                },
+            )
+        };
+        assert_eq!(line("item", "failed", 0.0), "32/200 done, 0 failed");
+        assert_eq!(line("epoch", "outliers", 1.0), "epoch 32/200: outliers 1");
     }
 }

@@ -28,7 +28,7 @@ impl MapKernel for Evaluate {
             ))
         })?;
         // It computes as long as it was asked to, as a real evaluation does.
-        while begin.elapsed() < Duration::from_millis(call.milliseconds.into()) {
+        while begin.elapsed() < Duration::from_millis(call.delay_ms.into()) {
             std::hint::spin_loop();
         }
         Ok(Output::of(&value))

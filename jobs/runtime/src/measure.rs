@@ -1,4 +1,4 @@
-//! Kernel of `measure.sums`.
+//! Kernel of `benchmark.allreduce`.
 
 use crate::KernelError;
 use crate::checkpoint::State;
@@ -46,7 +46,7 @@ impl GangKernel for Sum {
 
 impl Task for SumTask {
     fn steps(&self) -> u64 {
-        u64::from(self.call.repeats) + 1
+        u64::from(self.call.iterations) + 1
     }
 
     fn checkpoint_steps(&self) -> u64 {

@@ -81,7 +81,7 @@ pub fn breed(
     let mut ranking: Vec<u32> = (0..parents.len() as u32).collect();
     ranking.sort_by(|a, b| order(&parents[*a as usize], &parents[*b as usize]).then(a.cmp(b)));
     let fitness: Vec<f64> = parents.iter().map(|parent| parent.fitness).collect();
-    let wheel = Wheel::new(&fitness, breeding.scaling);
+    let wheel = Wheel::new(&fitness, breeding.fitness_scaling);
     let mut next = elites(breeding, parents, &ranking);
     let breeder = Breeder {
         breeding,
@@ -91,7 +91,7 @@ pub fn breed(
         ranking,
         wheel,
     };
-    let size = breeding.population as usize;
+    let size = breeding.population_size as usize;
     while next.len() < size {
         let slot = next.len() as u64;
         let mut stream = Stream::new(seed, Purpose::Breeding, u64::from(generation), slot);
@@ -117,14 +117,14 @@ impl Breeder<'_> {
     fn children(&self, stream: &mut Stream) -> Vec<Individual> {
         let breeding = self.breeding;
         let draw = stream.uniform();
-        if draw < breeding.copy_rate {
+        if draw < breeding.reproduction_rate {
             let parent = self.pick(stream);
             vec![Individual::new(
                 self.genome(parent),
                 Operator::Copy,
                 vec![parent],
             )]
-        } else if draw < breeding.copy_rate + breeding.crossover_rate {
+        } else if draw < breeding.reproduction_rate + breeding.crossover_rate {
             self.siblings(stream)
         } else {
             let parent = self.pick(stream);
@@ -143,7 +143,7 @@ impl Breeder<'_> {
             Crossover::Uniform => swap_uniformly(&mut a, &mut b, stream),
         }
         let mut finish = |mut child: Chromosome| {
-            if stream.uniform() < self.breeding.child_mutation {
+            if stream.uniform() < self.breeding.offspring_mutation_prob {
                 self.mutate(&mut child, stream);
             }
             self.mend(&mut child, stream);
@@ -175,11 +175,11 @@ impl Breeder<'_> {
     }
 
     fn mutate(&self, genome: &mut Chromosome, stream: &mut Stream) {
-        let mean = self.breeding.mutation_genes;
+        let mean = self.breeding.genes_per_mutation;
         match self.breeding.mutation {
             Mutation::Segment => drop(invert_segment(genome, stream)),
             Mutation::BitFlip => flip(genome, mean, stream),
-            Mutation::Exchange => exchange(genome, self.layers, mean, stream),
+            Mutation::Swap => exchange(genome, self.layers, mean, stream),
         }
     }
 }
@@ -189,7 +189,7 @@ fn elites(breeding: &Breeding, parents: &[Individual], ranking: &[u32]) -> Vec<I
     let mut elites: Vec<Individual> = Vec::new();
     for index in ranking {
         let parent = &parents[*index as usize];
-        if elites.len() >= breeding.elites.min(breeding.population) as usize {
+        if elites.len() >= breeding.num_elites.min(breeding.population_size) as usize {
             break;
         }
         if elites.iter().all(|elite| elite.genome != parent.genome) {
@@ -211,20 +211,20 @@ pub(super) mod tests {
 
     pub(in super::super) fn settings() -> Breeding {
         Breeding {
-            population: 32,
-            start: Start::Bernoulli,
+            population_size: 32,
+            init: Start::Bernoulli,
             keep_rates: [0.7, 0.95],
             selection: Selection::Roulette,
             tournament_size: 2,
-            scaling: Scaling::Raw,
-            copy_rate: 0.2,
+            fitness_scaling: Scaling::Raw,
+            reproduction_rate: 0.2,
             crossover_rate: 0.7,
             mutation_rate: 0.1,
             crossover: Crossover::TwoPoint,
             mutation: Mutation::Segment,
-            mutation_genes: 4.0,
-            child_mutation: 0.0,
-            elites: 1,
+            genes_per_mutation: 4.0,
+            offspring_mutation_prob: 0.0,
+            num_elites: 1,
         }
     }
 
@@ -318,11 +318,11 @@ pub(super) mod tests {
     #[test]
     fn best_fitness_never_decreases() {
         for selection in [Selection::Roulette, Selection::Tournament] {
-            for mutation in [Mutation::Segment, Mutation::BitFlip, Mutation::Exchange] {
+            for mutation in [Mutation::Segment, Mutation::BitFlip, Mutation::Swap] {
                 let breeding = Breeding {
                     selection,
                     mutation,
-                    scaling: Scaling::Windowed,
+                    fitness_scaling: Scaling::Windowed,
                     ..settings()
                 };
                 let mut generation = first_generation(&breeding, &LAYERS, &[], &[], 5);
@@ -369,7 +369,7 @@ pub(super) mod tests {
             }));
         }
         let alone = Breeding {
-            population: 1,
+            population_size: 1,
             ..settings()
         };
         let next = breed(&alone, &tiny, None, &parents[..1], (1, 1));

@@ -41,7 +41,7 @@ pub enum Mutation {
     /// Flip each gene with the same small probability.
     BitFlip,
     /// Exchange kept filters for removed ones of the same layer: widths stay.
-    Exchange,
+    Swap,
 }
 
 /// First generation.
@@ -62,9 +62,9 @@ pub enum Start {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Breeding {
     /// Individuals of a generation.
-    pub population: u32,
+    pub population_size: u32,
     /// First generation.
-    pub start: Start,
+    pub init: Start,
     /// Range of keep rates of the first generation, 0 to 1.
     pub keep_rates: [f64; 2],
     /// Who becomes a parent.
@@ -72,9 +72,9 @@ pub struct Breeding {
     /// Individuals of one tournament.
     pub tournament_size: u32,
     /// What the roulette sees.
-    pub scaling: Scaling,
+    pub fitness_scaling: Scaling,
     /// Share of slots filled by a copy (s1).
-    pub copy_rate: f64,
+    pub reproduction_rate: f64,
     /// Share of slots filled by crossover (s2).
     pub crossover_rate: f64,
     /// Share of slots filled by mutation (s3); the three add up to 1.
@@ -84,9 +84,9 @@ pub struct Breeding {
     /// How one parent makes one child.
     pub mutation: Mutation,
     /// Mean number of genes that a bit flip changes, or of filters that an exchange replaces.
-    pub mutation_genes: f64,
+    pub genes_per_mutation: f64,
     /// Probability that a child of a crossover is mutated too; 0 in the paper.
-    pub child_mutation: f64,
+    pub offspring_mutation_prob: f64,
     /// Best individuals copied unchanged as the first members.
-    pub elites: u32,
+    pub num_elites: u32,
 }

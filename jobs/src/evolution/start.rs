@@ -30,7 +30,7 @@ pub fn first_generation(
     let genes = layers.last().map_or(0, |last| last.end);
     let individual = |index: u32| {
         let mut stream = Stream::new(seed, Purpose::FirstGeneration, 0, u64::from(index));
-        let genome = match breeding.start {
+        let genome = match breeding.init {
             Start::KeepRates | Start::L1 | Start::L1Target if index == 0 => Chromosome::ones(genes),
             Start::KeepRates => {
                 let rate = between(breeding.keep_rates, &mut stream);
@@ -57,7 +57,7 @@ pub fn first_generation(
         repair(&mut genome, layers, &mut stream);
         Individual::new(genome, Operator::Initial, Vec::new())
     };
-    (0..breeding.population).map(individual).collect()
+    (0..breeding.population_size).map(individual).collect()
 }
 
 fn between([low, high]: [f64; 2], stream: &mut Stream) -> f64 {
@@ -90,7 +90,7 @@ mod tests {
     #[test]
     fn first_generation_starts_from_high_keep_rates() {
         let breeding = Breeding {
-            start: Start::KeepRates,
+            init: Start::KeepRates,
             keep_rates: [0.7, 0.95],
             ..settings()
         };
@@ -112,7 +112,7 @@ mod tests {
     #[test]
     fn other_starts_do_as_they_say() {
         let breeding = Breeding {
-            start: Start::L1,
+            init: Start::L1,
             keep_rates: [0.15, 0.95],
             ..settings()
         };
@@ -132,7 +132,7 @@ mod tests {
             }
         }
         let breeding = Breeding {
-            start: Start::Bernoulli,
+            init: Start::Bernoulli,
             ..settings()
         };
         let generation = first_generation(&breeding, &LAYERS, &l1(), &[], 1);

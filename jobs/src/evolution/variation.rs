@@ -307,7 +307,7 @@ mod tests {
     }
 
     /// Claim: a segment covers a third of the genes on average (which makes it a jump), a bit flip
-    /// `mutation_genes`. Method: means of 10,000 draws at 570 genes.
+    /// `genes_per_mutation`. Method: means of 10,000 draws at 570 genes.
     #[test]
     fn mutations_have_their_mean_size() {
         let mut stream = Stream::new(2, Purpose::Breeding, 0, 0);

@@ -26,21 +26,21 @@ pub(crate) fn read(section: &mut Section<'_>, seed: u64, has_search: bool) -> Op
     let classes = known.map_or(10, |set| set.class_names.len() as u32);
     let is_left_out = |name| known.is_none() && section.find(name).is_none();
     let left_out = LeftOut {
-        classes: is_left_out("classes"),
+        num_classes: is_left_out("num_classes"),
         channels: false,
         fitness_images: has_search && is_left_out("fitness_images"),
-        selection_images: is_left_out("selection_images"),
+        validation_images: is_left_out("validation_images"),
         ..LeftOut::default()
     };
     let spec = DataSpec {
         shape: [0; 3],
-        classes: section.count("classes", classes, 2..=16_384),
+        num_classes: section.count("num_classes", classes, 2..=16_384),
         split_seed: section.integer("split_seed", seed, 0..=i64::MAX as u64),
         fitness_images: match has_search {
             true => section.count("fitness_images", fitness, 1..=MAX_IMAGES),
             false => 0,
         },
-        selection_images: section.count("selection_images", selection, 1..=MAX_IMAGES),
+        validation_images: section.count("validation_images", selection, 1..=MAX_IMAGES),
         train_images: section.count_if_given("train_images", 1..=MAX_IMAGES),
         digest: None,
         source: source?,
@@ -56,8 +56,8 @@ pub(crate) fn fit(section: &Section<'_>, data: Data, expected: &Expected) -> Opt
     } = data;
     spec.shape = expected.shape;
     if let Some(classes) = expected.classes {
-        spec.classes = classes;
-        left_out.classes = false;
+        spec.num_classes = classes;
+        left_out.num_classes = false;
     }
     let has_pictures = matches!(spec.source, DataSource::Folder(_));
     left_out.channels = has_pictures && expected.has_usual_shape && spec.shape[0] == 1;
@@ -81,8 +81,11 @@ pub(crate) fn fit(section: &Section<'_>, data: Data, expected: &Expected) -> Opt
     );
     let classes = known.class_names.len();
     expect(
-        spec.classes as usize == classes,
-        format!("data: {name} has {classes} classes, got {}", spec.classes),
+        spec.num_classes as usize == classes,
+        format!(
+            "data: {name} has {classes} classes, got {}",
+            spec.num_classes
+        ),
     );
     let parts = spec.training_images(known.train_side_images);
     expect(parts.is_ok(), parts.err().unwrap_or_default());

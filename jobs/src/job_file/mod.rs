@@ -10,6 +10,8 @@ mod paths;
 pub(crate) mod training;
 
 #[cfg(test)]
+mod suggestion_tests;
+#[cfg(test)]
 mod tests;
 #[cfg(test)]
 mod trust_tests;
@@ -27,8 +29,8 @@ use evoring_protocol::numerics::GpuNeed;
 use reader::{Lines, Reader};
 use toml_parser::lexer::{Token, TokenKind};
 
+pub use evoring_jobs_api::job_file::did_you_mean;
 pub use reader::Section;
-pub use words::did_you_mean;
 
 /// Tokens (words, texts, signs and line ends) of one job file. The parser takes up to 1,100
 /// bytes for each, far more than for a letter, so this bounds what a file can make a coordinator hold;

@@ -1,7 +1,7 @@
 //! `[network]`.
 
 use super::reader::Section;
-use super::words::show;
+use super::words::{number, show};
 use crate::network::{Backbone, Layer, NetworkSpec, PRESET_NAMES};
 use toml_edit::{Item, TableLike, Value};
 
@@ -44,7 +44,7 @@ pub(crate) fn read(section: &mut Section<'_>, classes: Option<u32>) -> Option<Ne
             let layers = read_layers(section, field.value, field.line)?;
             let Some(input) = input? else {
                 section.missing(
-                    "input",
+                    "input_size",
                     "[channels, height, width] beside layers",
                     "nothing",
                 );
@@ -73,7 +73,7 @@ pub(crate) fn read(section: &mut Section<'_>, classes: Option<u32>) -> Option<Ne
     check(section, &network, classes, line)?;
     let images = Expected {
         shape: network.input,
-        has_usual_shape: layers.is_none() && section.find("input").is_none(),
+        has_usual_shape: layers.is_none() && section.find("input_size").is_none(),
         classes: layers.map(|_| network.classes()),
     };
     Some(Network {
@@ -82,17 +82,16 @@ pub(crate) fn read(section: &mut Section<'_>, classes: Option<u32>) -> Option<Ne
     })
 }
 
-/// Weights that a backbone begins with: a file, or those with this name; `None` for new ones, which have
-/// the name `without`.
+/// Returns the path of the initial weights: `weights` if given, else the ImageNet checkpoint if `pretrained`
+/// (default: `is_usual`), else `None`.
 pub(crate) fn weights(
     section: &mut Section<'_>,
     backbone: Backbone,
-    without: &'static str,
     is_usual: bool,
 ) -> Option<String> {
     let field = section.field("weights");
     let file = field.and_then(|field| section.as_path("weights", field));
-    let is_trained = section.choice("start", is_usual, &[(without, false), ("imagenet", true)]);
+    let is_trained = section.boolean("pretrained", is_usual);
     let name = Backbone::NAMES.iter().find(|(_, known)| *known == backbone);
     // Relative paths are looked up in the folder of the data sets that set-up fetches.
     let known = name.filter(|_| is_trained);
@@ -120,7 +119,7 @@ fn check(
     }
     if let Some(classes) = classes.filter(|classes| *classes != network.classes()) {
         report(format!(
-            "expected {classes} units in the last layer, as data.classes says, got {}",
+            "expected {classes} units in the last layer, as data.num_classes says, got {}",
             network.classes()
         ));
         return None;
@@ -130,7 +129,7 @@ fn check(
 
 /// `Some(None)` where nothing is given.
 pub(crate) fn input(section: &mut Section<'_>) -> Option<Option<[u32; 3]>> {
-    let Some(field) = section.field("input") else {
+    let Some(field) = section.field("input_size") else {
         return Some(None);
     };
     let size = |value: &Value| {
@@ -146,7 +145,7 @@ pub(crate) fn input(section: &mut Section<'_>) -> Option<Option<[u32; 3]>> {
         Some([channels, height, width]) => Some(Some([*channels, *height, *width])),
         _ => {
             section.wrong(
-                "input",
+                "input_size",
                 field,
                 "[channels, height, width], each from 1 to 16384",
             );
@@ -168,7 +167,7 @@ fn read_layers(section: &mut Section<'_>, item: &Item, line: usize) -> Option<Ve
     };
     let Some(tables) = tables.filter(|tables| tables.len() <= 256) else {
         let message = format!(
-            "{}: expected at most 256 layers like {{ type = \"conv\", filters = 20, kernel = 5 }}, got {}",
+            "{}: expected at most 256 layers like {{ type = \"conv\", filters = 20, kernel_size = 5 }}, got {}",
             section.path_of("layers"),
             show(item)
         );
@@ -203,25 +202,40 @@ fn read_layer(mut section: Section<'_>) -> Option<Layer> {
     let layer = match kind {
         "conv" => Layer::Conv {
             filters: section.required("filters", wide)?,
-            kernel: section.required("kernel", 1..=31)?,
+            kernel_size: section.required("kernel_size", 1..=31)?,
             padding: section.count("padding", 0, 0..=30),
         },
         "batch-norm" => Layer::BatchNorm,
         "relu" => Layer::Relu,
         "max-pool" => Layer::MaxPool {
-            size: section.required("size", 1..=31)?,
+            kernel_size: section.required("kernel_size", 1..=31)?,
         },
         "average-pool" => Layer::AveragePool {
-            size: section.required("size", 1..=31)?,
+            kernel_size: section.required("kernel_size", 1..=31)?,
         },
         "flatten" => Layer::Flatten,
         "dense" => Layer::Dense {
             units: section.required("units", wide)?,
         },
         _ => Layer::Dropout {
-            percent: section.required("percent", 0..=90)?,
+            percent: dropout_percent(&mut section)?,
         },
     };
     section.finish();
     Some(layer)
+}
+
+/// Reads the dropout probability `p`, which layers store in whole percent.
+fn dropout_percent(section: &mut Section<'_>) -> Option<u32> {
+    let expected = "a multiple of 0.01 from 0 to 0.9";
+    let Some(field) = section.field("p") else {
+        section.missing("p", expected, "nothing");
+        return None;
+    };
+    let p = number(field.value);
+    let percent = (0..=90).find(|percent| p == Some(f64::from(*percent) / 100.0));
+    if percent.is_none() {
+        section.wrong("p", field, expected);
+    }
+    percent
 }

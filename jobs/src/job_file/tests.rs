@@ -68,11 +68,11 @@ fn smallest_job_has_the_defaults() {
     assert_eq!(job.network.genes(), 570);
     assert_eq!(job.data.shape, [1, 28, 28]);
     assert_eq!(
-        (job.data.fitness_images, job.data.selection_images),
+        (job.data.fitness_images, job.data.validation_images),
         (2_000, 8_000)
     );
     assert_eq!(
-        (job.search.breeding.population, job.search.generations),
+        (job.search.breeding.population_size, job.search.generations),
         (32, 50)
     );
     assert_eq!((job.shards, job.train.ranks), (4, [1, 4]));
@@ -85,13 +85,13 @@ fn smallest_job_has_the_defaults() {
         let job = super::tests::job(&format!("{SMALLEST}[search]\npreset = \"{preset}\"\n"));
         let breeding = job.search.breeding;
         let rates = [
-            breeding.copy_rate,
+            breeding.reproduction_rate,
             breeding.crossover_rate,
             breeding.mutation_rate,
         ];
         assert_eq!(rates, [0.2, 0.7, 0.1]);
         assert_eq!(job.search.lambda, 0.3);
-        let is_paper = (breeding.elites, breeding.child_mutation) == (1, 0.0);
+        let is_paper = (breeding.num_elites, breeding.offspring_mutation_prob) == (1, 0.0);
         assert_eq!(is_paper, preset == "paper");
     }
 }
@@ -120,24 +120,24 @@ fn defects_are_named() {
             "search",
             "populaton = 32",
             "job.toml:8: search.populaton: unknown field; [search] may have fitness, preset, ",
-            "; did you mean \"population\"?",
+            "; did you mean \"population_size\"?",
         ),
         (
             "search",
-            "population = \"32\"",
-            "job.toml:8: search.population: expected an integer from 1 to 4096",
+            "population_size = \"32\"",
+            "job.toml:8: search.population_size: expected an integer from 1 to 4096",
             "got \"32\"",
         ),
         (
             "search",
-            "population = 0",
-            "job.toml:8: search.population: expected an integer from 1 to 4096",
+            "population_size = 0",
+            "job.toml:8: search.population_size: expected an integer from 1 to 4096",
             "got 0",
         ),
         (
             "search",
-            "\n\npopulation = -1",
-            "job.toml:10: search.population",
+            "\n\npopulation_size = -1",
+            "job.toml:10: search.population_size",
             "got -1",
         ),
         (
@@ -154,20 +154,20 @@ fn defects_are_named() {
         ),
         (
             "search",
-            "copy_rate = 1.5",
-            "search.copy_rate: expected a number from 0 to 1",
+            "reproduction_rate = 1.5",
+            "search.reproduction_rate: expected a number from 0 to 1",
             "got 1.5",
         ),
         (
             "search",
-            "copy_rate = 0.5",
-            "search: expected copy_rate + crossover_rate + mutation_rate = 1",
+            "reproduction_rate = 0.5",
+            "search: expected reproduction_rate + crossover_rate + mutation_rate = 1",
             "",
         ),
         (
             "search",
-            "elites = 40",
-            "search.elites: expected at most the population (32)",
+            "num_elites = 40",
+            "search.num_elites: expected at most the population (32)",
             "got 40",
         ),
         (
@@ -214,26 +214,26 @@ fn defects_are_named() {
         ),
         (
             "train",
-            "batch = 126",
-            "train.batch: expected a multiple of shards (4)",
+            "batch_size = 126",
+            "train.batch_size: expected a multiple of shards (4)",
             "got 126",
         ),
         (
             "train",
-            "batch = 50004",
-            "job.toml:8: train.batch: expected at most 50000, the images that are left for training",
+            "batch_size = 50004",
+            "job.toml:8: train.batch_size: expected at most 50000, the images that are left for training",
             "got 50004",
         ),
         (
             "data",
             "train_images = 127",
-            "job.toml:4: train.batch: expected at most 127, the images that are left for training",
+            "job.toml:4: train.batch_size: expected at most 127, the images that are left for training",
             "got 128",
         ),
         (
             "finetune",
-            "batch = 50004",
-            "job.toml:8: finetune.batch: expected at most 50000",
+            "batch_size = 50004",
+            "job.toml:8: finetune.batch_size: expected at most 50000",
             "got 50004",
         ),
         (
@@ -244,8 +244,8 @@ fn defects_are_named() {
         ),
         (
             "train",
-            "flip = 1",
-            "train.flip: expected true or false",
+            "horizontal_flip = 1",
+            "train.horizontal_flip: expected true or false",
             "got 1",
         ),
         (
@@ -262,7 +262,7 @@ fn defects_are_named() {
         ),
         (
             "data",
-            "classes = 5",
+            "num_classes = 5",
             "data: fashion-mnist has 10 classes",
             "got 5",
         ),
@@ -270,7 +270,7 @@ fn defects_are_named() {
             "serach",
             "",
             "job.toml:7: serach: unknown field; the file may have name, kind, seed",
-            "did you mean \"search\"?",
+            "did you mean the section [search]?",
         ),
     ];
     for (section, lines, start, end) in cases {
@@ -313,14 +313,15 @@ fn defects_are_named() {
 /// Claim: jobs whose steps would take the coordinator more than its 10 ms are refused.
 #[test]
 fn sizes_of_steps_are_bounded() {
-    let message = message("search", "population = 2000");
+    let message = message("search", "population_size = 2000");
     assert!(
-        message.ends_with("search.population: expected at most 1269 with 570 filters, got 2000"),
+        message
+            .ends_with("search.population_size: expected at most 1269 with 570 filters, got 2000"),
         "{message}"
     );
-    let convolution = "{ type = \"conv\", filters = 1, kernel = 1 },";
+    let convolution = "{ type = \"conv\", filters = 1, kernel_size = 1 },";
     let deep = format!(
-        "input = [1, 28, 28]\nlayers = [{}{{ type = \"flatten\" }}, {{ type = \"dense\", units = 10 }}]",
+        "input_size = [1, 28, 28]\nlayers = [{}{{ type = \"flatten\" }}, {{ type = \"dense\", units = 10 }}]",
         convolution.repeat(250)
     );
     let text = SMALLEST.replace("name = \"lenet\"", &deep) + "[baselines]\nl1_allocations = 21\n";
@@ -333,10 +334,10 @@ fn sizes_of_steps_are_bounded() {
 /// Claim: a job whose shards no host could hold is refused before anything runs.
 #[test]
 fn shards_are_bounded_by_the_network() {
-    let wide = "input = [1, 100, 100]\nlayers = [{ type = \"flatten\" }, { type = \"dense\", units = 10000 }, { type = \"dense\", units = 10 }]";
+    let wide = "input_size = [1, 100, 100]\nlayers = [{ type = \"flatten\" }, { type = \"dense\", units = 10000 }, { type = \"dense\", units = 10 }]";
     let text = |shards: u32| {
         let network = own_images("name = \"lenet\"", wide);
-        format!("{network}[train]\nshards = {shards}\nbatch = 64\n")
+        format!("{network}[train]\nshards = {shards}\nbatch_size = 64\n")
     };
     assert_eq!(
         messages(&text(64)),
@@ -347,20 +348,20 @@ fn shards_are_bounded_by_the_network() {
     assert_eq!(job(&text(32)).shards, 32);
 }
 
-/// Claim: as many finalists are refused as would make `selection.json` larger than a step of the
+/// Claim: as many finalists are refused as would make `finalists.json` larger than a step of the
 /// driver may write, and one fewer is not.
 #[test]
 fn finalists_are_bounded_by_their_genes() {
-    let wide = "input = [1, 8, 8]\nlayers = [{ type = \"flatten\" }, { type = \"dense\", units = 16000 }, { type = \"dense\", units = 10 }]";
+    let wide = "input_size = [1, 8, 8]\nlayers = [{ type = \"flatten\" }, { type = \"dense\", units = 16000 }, { type = \"dense\", units = 10 }]";
     let text = |finalists| {
         let network = own_images("name = \"lenet\"", wide);
-        format!("{network}[search]\nfinalists = {finalists}\n")
+        format!("{network}[search]\nnum_finalists = {finalists}\n")
     };
     assert_eq!(
         messages(&text(64)),
-        ["job.toml:9: search.finalists: expected at most 63 with 16000 filters, got 64"]
+        ["job.toml:9: search.num_finalists: expected at most 63 with 16000 filters, got 64"]
     );
-    assert_eq!(job(&text(63)).search.finalists, 63);
+    assert_eq!(job(&text(63)).search.num_finalists, 63);
 }
 
 /// The smallest job about data of unknown size, with `from` replaced by `to`.
@@ -375,8 +376,9 @@ fn own_images(from: &str, to: &str) -> String {
 #[test]
 fn batch_norm_gets_two_values_of_a_channel() {
     let text = |layers: &str, sections: &str| {
-        let network =
-            format!("input = [1, 3, 3]\nlayers = [{layers} {{ type = \"dense\", units = 10 }}]");
+        let network = format!(
+            "input_size = [1, 3, 3]\nlayers = [{layers} {{ type = \"dense\", units = 10 }}]"
+        );
         own_images("name = \"lenet\"", &network) + sections
     };
     let dense =
@@ -384,16 +386,16 @@ fn batch_norm_gets_two_values_of_a_channel() {
     let reason = "batch norm in layer 2 needs 2 values of each channel in every shard";
     let cases = [
         (
-            "[train]\nshards = 8\nbatch = 8\n",
-            "job.toml:10: train.batch: expected at least 16 with 8 shards, got 8",
+            "[train]\nshards = 8\nbatch_size = 8\n",
+            "job.toml:10: train.batch_size: expected at least 16 with 8 shards, got 8",
         ),
         (
             "[train]\nshards = 128\n",
-            "job.toml:9: train.batch: expected at least 256 with 128 shards, got 128",
+            "job.toml:9: train.batch_size: expected at least 256 with 128 shards, got 128",
         ),
         (
-            "[finetune]\nbatch = 4\n",
-            "job.toml:9: finetune.batch: expected at least 8 with 4 shards, got 4",
+            "[finetune]\nbatch_size = 4\n",
+            "job.toml:9: finetune.batch_size: expected at least 8 with 4 shards, got 4",
         ),
     ];
     for (sections, expected) in cases {
@@ -402,20 +404,23 @@ fn batch_norm_gets_two_values_of_a_channel() {
             [format!("{expected}: {reason}")]
         );
     }
-    job(&text(dense, "[train]\nbatch = 8\n"));
+    job(&text(dense, "[train]\nbatch_size = 8\n"));
     let conv = |kernel| {
         format!(
-            "{{ type = \"conv\", filters = 2, kernel = {kernel} }}, {{ type = \"batch-norm\" }}, {{ type = \"flatten\" }},"
+            "{{ type = \"conv\", filters = 2, kernel_size = {kernel} }}, {{ type = \"batch-norm\" }}, {{ type = \"flatten\" }},"
         )
     };
-    job(&text(&conv(2), "[train]\nbatch = 4\n"));
-    assert_eq!(messages(&text(&conv(3), "[train]\nbatch = 4\n")).len(), 1);
+    job(&text(&conv(2), "[train]\nbatch_size = 4\n"));
+    assert_eq!(
+        messages(&text(&conv(3), "[train]\nbatch_size = 4\n")).len(),
+        1
+    );
 }
 
 /// Claim: all defects are reported at once, in the order of lines, and their number is bounded.
 #[test]
 fn all_defects_at_once() {
-    let text = "kind = \"evolve.prune\"\nsed = 1\nname = \"-\"\n[search]\npopulation = 0\n[data]\nset = 4\n[network]\nname = 1\n[train]\nranks = {}\n";
+    let text = "kind = \"evolve.prune\"\nsed = 1\nname = \"-\"\n[search]\npopulation_size = 0\n[data]\nset = 4\n[network]\nname = 1\n[train]\nranks = {}\n";
     let found = messages(text);
     let lines: Vec<&str> = found
         .iter()
@@ -460,22 +465,22 @@ fn size_and_depth_are_bounded() {
 fn networks_layer_by_layer() {
     let inline = SMALLEST.replace(
         "name = \"lenet\"",
-        "input = [1, 28, 28]\nlayers = [\n{ type = \"conv\", filters = 4, kernel = 3, padding = 1 },\n{ type = \"max-pool\", size = 2 },\n{ type = \"flatten\" },\n{ type = \"dense\", units = 10 },\n]",
+        "input_size = [1, 28, 28]\nlayers = [\n{ type = \"conv\", filters = 4, kernel_size = 3, padding = 1 },\n{ type = \"max-pool\", kernel_size = 2 },\n{ type = \"flatten\" },\n{ type = \"dense\", units = 10 },\n]",
     );
     let tables = SMALLEST.replace(
         "name = \"lenet\"",
-        "input = [1, 28, 28]\n[[network.layers]]\ntype = \"conv\"\nfilters = 4\nkernel = 3\npadding = 1\n[[network.layers]]\ntype = \"max-pool\"\nsize = 2\n[[network.layers]]\ntype = \"flatten\"\n[[network.layers]]\ntype = \"dense\"\nunits = 10\n",
+        "input_size = [1, 28, 28]\n[[network.layers]]\ntype = \"conv\"\nfilters = 4\nkernel_size = 3\npadding = 1\n[[network.layers]]\ntype = \"max-pool\"\nkernel_size = 2\n[[network.layers]]\ntype = \"flatten\"\n[[network.layers]]\ntype = \"dense\"\nunits = 10\n",
     );
     assert_eq!(job(&inline).network, job(&tables).network);
     assert_eq!(job(&inline).network.genes(), 4);
     let cases = [
         (
-            inline.replace("kernel = 3, ", ""),
-            "job.toml:8: network.layers[0].kernel: expected an integer from 1 to 31, got nothing",
+            inline.replace("kernel_size = 3, ", ""),
+            "job.toml:8: network.layers[0].kernel_size: expected an integer from 1 to 31, got nothing",
         ),
         (
-            inline.replace("size", "sizes"),
-            "job.toml:9: network.layers[1].size: expected an integer",
+            inline.replace("kernel_size = 2", "kernel_sizes = 2"),
+            "job.toml:9: network.layers[1].kernel_size: expected an integer",
         ),
         (
             inline.replace("max-pool", "maxpool"),
@@ -486,16 +491,16 @@ fn networks_layer_by_layer() {
             "network: expected 10 units in the last layer",
         ),
         (
-            inline.replace("kernel = 3", "kernel = 31"),
+            inline.replace("kernel_size = 3", "kernel_size = 31"),
             "network: layer 0: conv: nothing is left",
         ),
         (
-            inline.replace("input = [1, 28, 28]\n", ""),
-            "network.input: expected [channels, height, width] beside layers",
+            inline.replace("input_size = [1, 28, 28]\n", ""),
+            "network.input_size: expected [channels, height, width] beside layers",
         ),
         (
             inline.replace("[1, 28, 28]", "[28, 28]"),
-            "network.input: expected [channels, height, width]",
+            "network.input_size: expected [channels, height, width]",
         ),
     ];
     for (text, expected) in cases {
@@ -536,7 +541,7 @@ fn every_field_is_documented() {
     let page = include_str!("../../../docs/job-file.md");
     let layers = SMALLEST.replace(
         "name = \"lenet\"",
-        "layers = [{ type = \"conv\", filters = 1, kernel = 1 }, { type = \"max-pool\", size = 1 }, { type = \"dropout\", percent = 1 }, { type = \"dense\", units = 2 }]",
+        "layers = [{ type = \"conv\", filters = 1, kernel_size = 1 }, { type = \"max-pool\", kernel_size = 1 }, { type = \"dropout\", p = 0.01 }, { type = \"dense\", units = 2 }]",
     );
     let mut fields = parse_with_fields("job.toml", SMALLEST).1;
     fields.extend(parse_with_fields("job.toml", &layers).1);
@@ -583,16 +588,16 @@ fn fields_of_other_kinds_are_documented() {
     let page = include_str!("../../../docs/job-file.md");
     for text in [
         include_str!("../../../examples/function.toml"),
-        include_str!("../../../examples/measure-sums.toml"),
+        include_str!("../../../examples/benchmark-allreduce.toml"),
         "name = \"x\"\nkind = \"reid.train\"\nmethod = \"sskd\"\n[data]\nset = \"drawn\"\n[source]\nset = \"drawn\"\n",
         include_str!("../../../examples/enrich-rooms.toml"),
         include_str!("../../../examples/graph-lsp.toml"),
         "name = \"x\"\nkind = \"graph.lsp\"\n[data]\nedges = \"a\"\nlabels = \"b\"\n",
         "name = \"x\"\nkind = \"graph.lsp\"\n[data]\npoints = \"a\"\nlabels = \"b\"\n",
-        "name = \"x\"\nkind = \"explain.rules\"\n[explain]\nmodel = \"a\"\npictures = \"b\"\n",
+        "name = \"x\"\nkind = \"attribution.maps\"\n[attribution]\nmodel = \"a\"\nimages = \"b\"\n",
         "name = \"x\"\nkind = \"enrich.gce\"\n[data]\nfile = \"a\"\n",
         "name = \"x\"\nkind = \"enrich.propose\"\n[enrich]\nmodel = \"a\"\nscene = \"b\"\n",
-        "name = \"x\"\nkind = \"predict.classify\"\n[predict]\nmodel = \"a\"\npictures = \"b\"\n",
+        "name = \"x\"\nkind = \"predict.classify\"\n[predict]\nmodel = \"a\"\nimages = \"b\"\n",
         "name = \"x\"\nkind = \"reid.search\"\n[search]\nmodel = \"a\"\nquery = \"b\"\ngallery = \"c\"\n",
         "name = \"x\"\nkind = \"map.command\"\n[program]\ncommand = [\"a\"]\n[items]\narray = \"1-2\"\n",
         "name = \"x\"\nkind = \"map.calls\"\n[program]\ncommand = [\"a\"]\n",
@@ -695,8 +700,9 @@ fn wrong_needs() {
         (GPU_JOB.replace("20 GB", "much"), "gpu_memory: expected"),
         (section, "program.gpus: expected"),
         (
-            "name = \"x\"\ngpus = 1\nkind = \"measure.sums\"\n[sums]\nranks = 2\n".to_owned(),
-            "gpus: expected 0, as jobs of kind measure.sums compute on processors",
+            "name = \"x\"\ngpus = 1\nkind = \"benchmark.allreduce\"\n[allreduce]\nranks = 2\n"
+                .to_owned(),
+            "gpus: expected 0, as jobs of kind benchmark.allreduce compute on processors",
         ),
     ] {
         let error = parse("x.toml", &text).unwrap_err().to_string();

@@ -35,14 +35,14 @@ pub(crate) fn check_shards(section: &Section<'_>, shards: u32, values: u64) {
 
 /// A batch that is larger than the images.
 pub(crate) fn check_batch(section: &Section<'_>, training: &Training, images: Option<Images>) {
-    let batch = training.recipe.batch;
+    let batch = training.recipe.batch_size;
     if let Some((images, line)) = images
         && batch > images
     {
-        let own_line = section.find("batch").map(|field| field.line);
+        let own_line = section.find("batch_size").map(|field| field.line);
         let message = format!(
             "{}: expected at most {images}, the images that are left for training, got {batch}",
-            section.path_of("batch")
+            section.path_of("batch_size")
         );
         section.reader.report(own_line.unwrap_or(line), message);
     }
@@ -55,9 +55,9 @@ pub(crate) fn check_norm(
     shards: u32,
     network: Option<&NetworkSpec>,
 ) {
-    let batch = training.recipe.batch;
-    let name = section.path_of("batch");
-    let own_line = section.find("batch").map(|field| field.line);
+    let batch = training.recipe.batch_size;
+    let name = section.path_of("batch_size");
+    let own_line = section.find("batch_size").map(|field| field.line);
     let each = batch / shards;
     let is_starved = |(layer, shape): (&Layer, &Shape)| {
         let places = match shape {
@@ -113,13 +113,13 @@ pub(crate) fn training(section: &mut Section<'_>, shards: u32, defaults: &Traini
         ranks: ranks(section, shards, defaults.ranks),
         recipe: Recipe {
             epochs: section.count("epochs", recipe.epochs, 1..=10_000),
-            batch: batch(section, shards, recipe.batch),
+            batch_size: batch(section, shards, recipe.batch_size),
             learning_rate: section.number("learning_rate", recipe.learning_rate, 1e-9..=100.0),
             warmup_steps: section.count("warmup_steps", recipe.warmup_steps, 0..=1_000_000),
             momentum: section.number("momentum", recipe.momentum, 0.0..=0.999_999),
             weight_decay: section.number("weight_decay", recipe.weight_decay, 0.0..=1.0),
-            flip: section.boolean("flip", recipe.flip),
-            shift_pixels: section.count("shift_pixels", recipe.shift_pixels, 0..=64),
+            horizontal_flip: section.boolean("horizontal_flip", recipe.horizontal_flip),
+            crop_padding: section.count("crop_padding", recipe.crop_padding, 0..=64),
         },
         checkpoint_steps: section.count(
             "checkpoint_steps",
@@ -132,7 +132,7 @@ pub(crate) fn training(section: &mut Section<'_>, shards: u32, defaults: &Traini
 /// Images of one step; every shard gets the same number.
 fn batch(section: &mut Section<'_>, shards: u32, default: u32) -> u32 {
     let default = default.div_ceil(shards) * shards;
-    let Some(field) = section.field("batch") else {
+    let Some(field) = section.field("batch_size") else {
         return default;
     };
     let batch = field
@@ -143,7 +143,7 @@ fn batch(section: &mut Section<'_>, shards: u32, default: u32) -> u32 {
         Some(batch) if (1..=65_536).contains(&batch) && batch % shards == 0 => batch,
         _ => {
             section.wrong(
-                "batch",
+                "batch_size",
                 field,
                 &format!("a multiple of shards ({shards}) from {shards} to 65536"),
             );

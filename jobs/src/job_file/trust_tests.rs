@@ -13,8 +13,8 @@ const JOBS: &[(&str, &str)] = &[
         "evolve.prune",
         "[data]\nnpz = @\n[network]\nname = \"lenet\"",
     ),
-    ("predict.classify", "[predict]\nmodel = @\npictures = @"),
-    ("explain.rules", "[explain]\nmodel = @\npictures = @"),
+    ("predict.classify", "[predict]\nmodel = @\nimages = @"),
+    ("attribution.maps", "[attribution]\nmodel = @\nimages = @"),
     ("enrich.gce", "[data]\nfile = @"),
     ("enrich.propose", "[enrich]\nmodel = @\nscene = \"bed\""),
     (
@@ -73,7 +73,7 @@ fn dataset_names_cannot_escape() {
 
 #[test]
 fn only_operators_may_use_torchscript() {
-    for kind in ["train.classify", "explain.rules"] {
+    for kind in ["train.classify", "attribution.maps"] {
         let keys = "[data]\nset = \"shapes\"\n[network]\nscript = @";
         assert_operators_only(&job(kind, keys, &uploaded("net.pt")));
     }

@@ -119,14 +119,16 @@ fn check(layer: &Layer, input: Shape) -> Result<Shape, String> {
         }
         Layer::Conv {
             filters,
-            kernel,
+            kernel_size,
             padding,
         } => {
             range("filters", filters, 1, MAX_WIDTH)?;
-            range("kernel", kernel, 1, 31)?;
-            range("padding", padding, 0, kernel - 1)?;
+            range("kernel_size", kernel_size, 1, 31)?;
+            range("padding", padding, 0, kernel_size - 1)?;
         }
-        Layer::MaxPool { size } | Layer::AveragePool { size } => range("size", size, 1, 31)?,
+        Layer::MaxPool { kernel_size } | Layer::AveragePool { kernel_size } => {
+            range("kernel_size", kernel_size, 1, 31)?
+        }
         Layer::Dense { units } => range("units", units, 1, MAX_WIDTH)?,
         Layer::Dropout { percent } => range("percent", percent, 0, 90)?,
         Layer::BatchNorm | Layer::Relu | Layer::Flatten => {}

@@ -268,7 +268,7 @@ mod tests {
         let dense = |units| Layer::Dense { units };
         let conv = |filters, kernel, padding| Layer::Conv {
             filters,
-            kernel,
+            kernel_size: kernel,
             padding,
         };
         let cases = [
@@ -289,15 +289,15 @@ mod tests {
             ),
             (
                 vec![conv(4, 0, 0), Layer::Flatten, dense(10)],
-                "expected kernel from 1",
+                "expected kernel_size from 1",
             ),
             (
                 vec![conv(4, 3, 3), Layer::Flatten, dense(10)],
                 "expected padding from 0 to 2",
             ),
             (
-                vec![Layer::MaxPool { size: 0 }, Layer::Flatten, dense(10)],
-                "expected size from 1",
+                vec![Layer::MaxPool { kernel_size: 0 }, Layer::Flatten, dense(10)],
+                "expected kernel_size from 1",
             ),
             (
                 vec![Layer::Flatten, conv(4, 3, 0)],

@@ -106,11 +106,18 @@ impl NetworkSpec {
             let channels = u64::from(input.channels());
             match *layer {
                 Layer::Conv {
-                    filters, kernel, ..
+                    filters,
+                    kernel_size,
+                    ..
                 } => {
                     push(
                         "weight",
-                        vec![filters.into(), channels, kernel.into(), kernel.into()],
+                        vec![
+                            filters.into(),
+                            channels,
+                            kernel_size.into(),
+                            kernel_size.into(),
+                        ],
                     );
                     push("bias", vec![filters.into()]);
                 }
@@ -142,11 +149,13 @@ impl NetworkSpec {
                 let channels = u64::from(input.channels());
                 sum.saturating_add(match *layer {
                     Layer::Conv {
-                        filters, kernel, ..
+                        filters,
+                        kernel_size,
+                        ..
                     } => {
                         let weights = channels
-                            .saturating_mul(u64::from(kernel))
-                            .saturating_mul(u64::from(kernel));
+                            .saturating_mul(u64::from(kernel_size))
+                            .saturating_mul(u64::from(kernel_size));
                         u64::from(filters).saturating_mul(weights.saturating_add(1))
                     }
                     Layer::Dense { units } => {
@@ -177,8 +186,8 @@ impl NetworkSpec {
             .zip(self.input_shapes())
             .fold(0, |sum, (layer, input)| {
                 sum.saturating_add(match *layer {
-                    Layer::Conv { kernel, .. } => {
-                        let window = u64::from(kernel).saturating_mul(u64::from(kernel));
+                    Layer::Conv { kernel_size, .. } => {
+                        let window = u64::from(kernel_size).saturating_mul(u64::from(kernel_size));
                         let each = u64::from(input.channels()).saturating_mul(window);
                         output(layer, input).values().saturating_mul(each)
                     }
@@ -197,7 +206,7 @@ pub(super) fn output(layer: &Layer, input: Shape) -> Shape {
         (
             Layer::Conv {
                 filters,
-                kernel,
+                kernel_size,
                 padding,
             },
             Shape::Image([_, height, width]),
@@ -206,15 +215,15 @@ pub(super) fn output(layer: &Layer, input: Shape) -> Shape {
                 let padded = side
                     .saturating_add(padding.saturating_mul(2))
                     .saturating_add(1);
-                padded.saturating_sub(*kernel)
+                padded.saturating_sub(*kernel_size)
             };
             Shape::Image([*filters, side(height), side(width)])
         }
         (
-            Layer::MaxPool { size } | Layer::AveragePool { size },
+            Layer::MaxPool { kernel_size } | Layer::AveragePool { kernel_size },
             Shape::Image([channels, height, width]),
         ) => {
-            let side = |side: u32| side.checked_div(*size).unwrap_or(0);
+            let side = |side: u32| side.checked_div(*kernel_size).unwrap_or(0);
             Shape::Image([channels, side(height), side(width)])
         }
         (Layer::Flatten, Shape::Image(_)) => {

@@ -15,11 +15,11 @@ struct Model<'a> {
     classes: u32,
     /// File with their names, a list by label.
     class_names: &'static str,
-    /// The network reads `(value / 255 − mean) / deviation` for pixel values 0 to 255.
+    /// The network reads `(value / 255 − mean) / std` for pixel values 0 to 255.
     pixels: Pixels,
     parameters: u64,
     full_parameters: u64,
-    multiplications: u64,
+    macs: u64,
     layers: Vec<LayerEntry>,
     tensors: Vec<Tensor>,
 }
@@ -27,7 +27,7 @@ struct Model<'a> {
 #[derive(Serialize)]
 struct Pixels {
     mean: f32,
-    deviation: f32,
+    std: f32,
 }
 
 /// One layer; fields that a kind does not have are left out.
@@ -38,13 +38,11 @@ struct LayerEntry {
     input: Vec<u32>,
     output: Vec<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    kernel: Option<u32>,
+    kernel_size: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     padding: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    size: Option<u32>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    percent: Option<u32>,
+    p: Option<f64>,
     /// Filters or units of this layer in the full net.
     #[serde(skip_serializing_if = "Option::is_none")]
     full_filters: Option<u32>,
@@ -72,19 +70,22 @@ pub(crate) fn model_file(full: &NetworkSpec, genome: &Chromosome) -> Vec<u8> {
             kind: layer.kind(),
             input: sizes(input),
             output: sizes(output),
-            kernel: None,
+            kernel_size: None,
             padding: None,
-            size: None,
-            percent: None,
+            p: None,
             full_filters: place.map(|place| prunable[place].filters),
             kept: place.map(|place| kept[place].clone()),
         };
         match layer {
             Layer::Conv {
-                kernel, padding, ..
-            } => (entry.kernel, entry.padding) = (Some(*kernel), Some(*padding)),
-            Layer::MaxPool { size } | Layer::AveragePool { size } => entry.size = Some(*size),
-            Layer::Dropout { percent } => entry.percent = Some(*percent),
+                kernel_size,
+                padding,
+                ..
+            } => (entry.kernel_size, entry.padding) = (Some(*kernel_size), Some(*padding)),
+            Layer::MaxPool { kernel_size } | Layer::AveragePool { kernel_size } => {
+                entry.kernel_size = Some(*kernel_size)
+            }
+            Layer::Dropout { percent } => entry.p = Some(f64::from(*percent) / 100.0),
             Layer::BatchNorm | Layer::Relu | Layer::Flatten | Layer::Dense { .. } => {}
         }
         entry
@@ -98,11 +99,11 @@ pub(crate) fn model_file(full: &NetworkSpec, genome: &Chromosome) -> Vec<u8> {
         class_names: "classes.json",
         pixels: Pixels {
             mean: PIXEL_MEAN,
-            deviation: PIXEL_DEVIATION,
+            std: PIXEL_DEVIATION,
         },
         parameters: small.parameters(),
         full_parameters: full.parameters(),
-        multiplications: small.multiplications(),
+        macs: small.multiplications(),
         layers: small
             .layers
             .iter()

@@ -22,7 +22,7 @@ impl NetworkSpec {
     pub fn lenet(classes: u32) -> Self {
         let conv = |filters| Layer::Conv {
             filters,
-            kernel: 5,
+            kernel_size: 5,
             padding: 0,
         };
         Self {
@@ -30,10 +30,10 @@ impl NetworkSpec {
             input: [1, 28, 28],
             layers: vec![
                 conv(20),
-                Layer::MaxPool { size: 2 },
+                Layer::MaxPool { kernel_size: 2 },
                 Layer::Relu,
                 conv(50),
-                Layer::MaxPool { size: 2 },
+                Layer::MaxPool { kernel_size: 2 },
                 Layer::Relu,
                 Layer::Flatten,
                 Layer::Dense { units: 500 },
@@ -52,14 +52,14 @@ impl NetworkSpec {
                 layers.extend([
                     Layer::Conv {
                         filters,
-                        kernel: 3,
+                        kernel_size: 3,
                         padding: 1,
                     },
                     Layer::BatchNorm,
                     Layer::Relu,
                 ]);
             }
-            layers.push(Layer::MaxPool { size: 2 });
+            layers.push(Layer::MaxPool { kernel_size: 2 });
         }
         layers.extend([
             Layer::Flatten,

@@ -70,8 +70,8 @@ impl NetworkSpec {
         let mut block = 1;
         for (layer, input) in self.layers.iter().zip(self.input_shapes()) {
             match (layer, input) {
-                (Layer::Conv { kernel, .. }, _) => {
-                    let window = u64::from(*kernel).saturating_mul(u64::from(*kernel));
+                (Layer::Conv { kernel_size, .. }, _) => {
+                    let window = u64::from(*kernel_size).saturating_mul(u64::from(*kernel_size));
                     formula.terms.push(Term {
                         per_input: window,
                         per_output: 1,
@@ -107,13 +107,13 @@ mod tests {
         let image = prop_oneof![
             (1u32..9, 1u32..4).prop_map(|(filters, kernel)| Layer::Conv {
                 filters,
-                kernel,
+                kernel_size: kernel,
                 padding: kernel / 2
             }),
             Just(Layer::BatchNorm),
             Just(Layer::Relu),
-            Just(Layer::MaxPool { size: 2 }),
-            Just(Layer::AveragePool { size: 2 }),
+            Just(Layer::MaxPool { kernel_size: 2 }),
+            Just(Layer::AveragePool { kernel_size: 2 }),
         ];
         let flat = prop_oneof![
             (1u32..9).prop_map(|units| Layer::Dense { units }),

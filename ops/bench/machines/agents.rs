@@ -17,11 +17,11 @@ const AGENTS: usize = 1_000;
 /// Jobs that have ended before the metrics are read, and how often they are.
 const JOBS: u64 = 1_000;
 const SCRAPES: usize = 100;
-const SHORT_JOB: &str = "name = \"short\"\nkind = \"evolve.function\"\n[function]\nname = \"sphere\"\n[search]\ngenerations = 1\npopulation = 4\n";
+const SHORT_JOB: &str = "name = \"short\"\nkind = \"evolve.function\"\n[function]\nname = \"sphere\"\n[search]\ngenerations = 1\npopulation_size = 4\n";
 /// How long each state is measured.
 const MEASURED: Duration = Duration::from_secs(20);
 /// 1,000 evaluations in each generation: with several such jobs nobody waits for work for long.
-const JOB: &str = "name = \"agents\"\nkind = \"evolve.function\"\n[function]\nname = \"sphere\"\n[search]\npopulation = 1000\n";
+const JOB: &str = "name = \"agents\"\nkind = \"evolve.function\"\n[function]\nname = \"sphere\"\n[search]\npopulation_size = 1000\n";
 const LONG_JOBS: u8 = 5;
 
 #[tokio::main]

@@ -19,15 +19,15 @@ import time
 from network import ADDRESSES, WIRES, Cluster, network, received, start
 
 HERE = pathlib.Path(__file__).parent
-SUMS = 'name = "sums"\nkind = "measure.sums"\n[sums]\nmegabytes = [1, 16, 100]\nranks = 2\n'
+SUMS = 'name = "sums"\nkind = "benchmark.allreduce"\n[allreduce]\nsizes_mb = [1, 16, 100]\nranks = 2\n'
 # Long enough to be killed again and again.
 SHAPES = """name = "shapes"
 kind = "train.classify"
 [data]
 set = "shapes"
 [network]
-input = [1, 24, 24]
-layers = [{ type = "conv", filters = 16, kernel = 3 }, { type = "relu" }, { type = "max-pool", size = 2 },
+input_size = [1, 24, 24]
+layers = [{ type = "conv", filters = 16, kernel_size = 3 }, { type = "relu" }, { type = "max-pool", kernel_size = 2 },
     { type = "flatten" }, { type = "dense", units = 6 }]
 [train]
 """
@@ -37,11 +37,11 @@ kind = "train.classify"
 [data]
 npz = "FILE"
 [network]
-input = [3, 32, 32]
+input_size = [3, 32, 32]
 layers = [{ type = "flatten" }, { type = "dense", units = 2048 }, { type = "relu" }, { type = "dense", units = 2048 },
     { type = "relu" }, { type = "dense", units = 500 }]
 [train]
-batch = 32
+batch_size = 32
 shards = 2
 epochs = 1
 """

@@ -4,7 +4,7 @@
     OMP_NUM_THREADS=1 ddp.py RANKS HEIGHT WIDTH      (needs `pip install torch`)
 
 64 pictures a rank and step, random ones that are made once, the triplet loss on each rank's own pictures,
-Adam. Beside it: `evoring run` of a job with `method = "labels"`, the same sizes and `views = 1`; its progress
+Adam. Beside it: `evoring run` of a job with `method = "supervised"`, the same sizes and `num_views = 1`; its progress
 shows images a second, with pictures that are drawn, changed and compared over all ranks.
 """
 

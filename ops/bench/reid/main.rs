@@ -102,11 +102,11 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     let rows = features(&folder.join("features.f32"), FEATURES)?;
     let settings = Clusters {
-        neighbours: 30,
-        averaged: 6,
-        distance: 0.6,
-        min_pictures: 4,
-        flipped: 0.0,
+        k1: 30,
+        k2: 6,
+        eps: 0.6,
+        min_samples: 4,
+        label_noise: 0.0,
     };
     peak_megabytes()?;
     let before = peak_megabytes()?;
@@ -140,8 +140,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         "same_clusters": agreement(&labels, &labelled),
         "rank_seconds": rank_seconds,
         "rank_times_faster": usual("rank_seconds") / rank_seconds,
-        "mAP_difference": f64::from(scores.mean_precision) - usual("mAP"),
-        "rank_1_difference": f64::from(scores.ranks[0]) - usual("rank_1"),
+        "mAP_difference": f64::from(scores.mean_ap) - usual("mAP"),
+        "rank_1_difference": f64::from(scores.cmc[0]) - usual("rank_1"),
     });
     println!("{result}");
     Ok(())

@@ -117,7 +117,7 @@ fn training(number: u64) -> JobSpec {
 
 /// Runs the day; the searches are on the last pool.
 fn day(pools: &mut [Pool]) {
-    let search = "name = \"s\"\nkind = \"evolve.function\"\n[function]\nname = \"sphere\"\n[search]\npopulation = 60\ngenerations = 900\n";
+    let search = "name = \"s\"\nkind = \"evolve.function\"\n[function]\nname = \"sphere\"\n[search]\npopulation_size = 60\ngenerations = 900\n";
     let search = evoring_jobs::job_file::parse("job.toml", search).unwrap();
     let last = pools.len() - 1;
     for number in 0..SEARCHES {

@@ -8,7 +8,7 @@ const ITEM_MS: u64 = 1_000;
 /// Placements that are measured, after each worker has had one.
 const PLACED: u64 = 200_000;
 /// 50 evaluations each: with 1,000 in the queue every owner has a job, with 1,000,000 a thousand.
-const JOB: &str = "name = \"many\"\nkind = \"evolve.function\"\n[function]\nname = \"sphere\"\ndimensions = 2\n[search]\npopulation = 50\ngenerations = 0\n";
+const JOB: &str = "name = \"many\"\nkind = \"evolve.function\"\n[function]\nname = \"sphere\"\ndimensions = 2\n[search]\npopulation_size = 50\ngenerations = 0\n";
 const JOB_ITEMS: u64 = 50;
 const OWNERS: u64 = 20;
 /// Figures are medians over so many rounds, in which both queues take turns.

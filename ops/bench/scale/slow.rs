@@ -23,7 +23,7 @@ struct Run {
 
 fn run(with_copies: bool) -> Run {
     let text = format!(
-        "name = \"s\"\nkind = \"evolve.function\"\n[function]\nname = \"sphere\"\n[search]\npopulation = 100\ngenerations = {GENERATIONS}\n"
+        "name = \"s\"\nkind = \"evolve.function\"\n[function]\nname = \"sphere\"\n[search]\npopulation_size = 100\ngenerations = {GENERATIONS}\n"
     );
     let spec = evoring_jobs::job_file::parse("job.toml", &text).unwrap();
     let (begun, number) = (Rc::new(Cell::new(0)), Cell::new(0));

@@ -23,7 +23,7 @@ HERE = pathlib.Path(__file__).parent
 def built_in(program, coordinators, asynchronous):
     """Evaluations a second of a test function that takes no time, each durable."""
     with tempfile.TemporaryDirectory() as folder:
-        size = ["--population", "1000", "--generations", "400", "--dimensions", "8"]
+        size = ["--population-size", "1000", "--generations", "400", "--dimensions", "8"]
         cluster = ["--coordinators", str(coordinators), "--out", folder, "--json"]
         command = [program, "function", "onemax", "--asynchronous", str(asynchronous).lower(), *size, *cluster]
         lines = subprocess.run(command, capture_output=True, check=True, text=True).stdout.splitlines()

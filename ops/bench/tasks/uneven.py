@@ -46,7 +46,7 @@ start = "once"
 [genome]
 x = {{ real = [-5, 5], count = 5 }}
 [search]
-population = {POPULATION}
+population_size = {POPULATION}
 evaluations = {EVALUATIONS}
 asynchronous = {str(asynchronous).lower()}
 """)

@@ -21,14 +21,14 @@ kind = "evolve.prune"
 seed = {seed}
 [data]
 folder = "/images"
-classes = 3
+num_classes = 3
 fitness_images = 500
-selection_images = 900
+validation_images = 900
 [network]
-input = [1, 8, 8]
+input_size = [1, 8, 8]
 layers = [
-    {{ type = "conv", filters = 4, kernel = 3 }},
-    {{ type = "max-pool", size = 2 }},
+    {{ type = "conv", filters = 4, kernel_size = 3 }},
+    {{ type = "max-pool", kernel_size = 2 }},
     {{ type = "relu" }},
     {{ type = "flatten" }},
     {{ type = "dense", units = 24 }},
@@ -36,10 +36,10 @@ layers = [
     {{ type = "dense", units = 3 }},
 ]
 [search]
-population = 8
+population_size = 8
 generations = {generations}
 min_compression = 2
-finalists = 2
+num_finalists = 2
 [baselines]
 l1_allocations = 2
 "#
@@ -49,7 +49,7 @@ l1_allocations = 2
 /// A search with one open map, which goes on with each result.
 fn open_job_file(generations: u64) -> String {
     format!(
-        "name = \"open\"\nkind = \"evolve.function\"\n[function]\nname = \"sphere\"\n[search]\npopulation = 8\ngenerations = {generations}\nasynchronous = true\n"
+        "name = \"open\"\nkind = \"evolve.function\"\n[function]\nname = \"sphere\"\n[search]\npopulation_size = 8\ngenerations = {generations}\nasynchronous = true\n"
     )
 }
 

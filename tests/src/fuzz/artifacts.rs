@@ -71,9 +71,9 @@ impl Files for Parts {
         // Several kinds have files of their own.
         let index = match name {
             "population.json" | "history.json" | "scores.json" | "curve.json" => 0,
-            "result.json" | "answers.json" | "proposals.json" | "graph.json" => 1,
+            "result.json" | "test_predictions.json" | "proposals.json" | "graph.json" => 1,
             "measured.json" | "classes.json" | "scene.json" => 2,
-            "found.json" | "predictions.json" => 3,
+            "matches.json" | "predictions.json" => 3,
             _ if name.ends_with("model.json") => 3,
             _ => return None,
         };

@@ -18,22 +18,22 @@ name = "fuzzed"
 kind = "evolve.prune"
 [data]
 folder = "/images"
-classes = 2
+num_classes = 2
 fitness_images = 9
-selection_images = 9
+validation_images = 9
 [network]
-input = [1, 6, 6]
+input_size = [1, 6, 6]
 layers = [
-    { type = "conv", filters = 4, kernel = 3 },
+    { type = "conv", filters = 4, kernel_size = 3 },
     { type = "relu" },
     { type = "flatten" },
     { type = "dense", units = 3 },
     { type = "dense", units = 2 },
 ]
 [search]
-population = 4
+population_size = 4
 generations = 2
-finalists = 2
+num_finalists = 2
 [baselines]
 l1_allocations = 2
 "#;
@@ -146,17 +146,17 @@ fn trained(call: &Call, source: &mut Source<'_>) -> Vec<u8> {
         final_loss: f64::from(source.byte()) - 100.0,
         data,
         found: call.left_out.map(|_| DataFacts {
-            classes: call.data.classes,
+            classes: call.data.num_classes,
             channels: call.data.shape[0],
             images: 100 * u32::from(source.byte()),
             digest: data,
             class_names: data,
         }),
         scored: call.is_scored.then_some(Scored {
-            selection: score,
+            validation: score,
             test: score,
             history: data,
-            answers: data,
+            predictions: data,
         }),
     })
 }
@@ -178,7 +178,7 @@ fn result(call: &Call, item: &[u8], source: &mut Source<'_>) -> Vec<u8> {
                 calls::decode(&call.payload).expect("the driver's own call");
             let images = match call.part {
                 Part::Fitness => call.data.fitness_images,
-                _ => call.data.selection_images,
+                _ => call.data.validation_images,
             };
             calls::encode(&score(images, source))
         }

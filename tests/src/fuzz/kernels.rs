@@ -28,10 +28,10 @@ fn read(source: DataSource, shape: [u32; 3]) {
     let spec = DataSpec {
         source,
         shape,
-        classes: 2,
+        num_classes: 2,
         split_seed: 1,
         fitness_images: 1,
-        selection_images: 1,
+        validation_images: 1,
         train_images: None,
         digest: None,
     };
@@ -118,7 +118,7 @@ pub fn network() -> NetworkSpec {
         layers: vec![
             Layer::Conv {
                 filters: 2,
-                kernel: 2,
+                kernel_size: 2,
                 padding: 0,
             },
             Layer::BatchNorm,

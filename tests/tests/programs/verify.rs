@@ -61,7 +61,7 @@ fn wrong_values_leave_a_search() {
         let script = wrong_on_w1(&cluster, "echo -1", "echo 1");
         let job = format!(
             "name = 'x'\nkind = 'evolve.command'\nverify = 0.25\n[program]\ncommand = ['sh', '-c', {script:?}]\n\
-             [genome]\nx = {{ bits = 30 }}\n[search]\npopulation = 12\nevaluations = 300\nasynchronous = {asynchronous}\n"
+             [genome]\nx = {{ bits = 30 }}\n[search]\npopulation_size = 12\nevaluations = 300\nasynchronous = {asynchronous}\n"
         );
         let job = cluster.submit(&job);
         let ended = cluster.wait_for_end(job);

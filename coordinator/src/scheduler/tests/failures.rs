@@ -732,7 +732,7 @@ fn a_search_outlives_workers_and_leaders() {
         sim.worker(&format!("w{number}"), spec);
     }
     let job = sim.submit(
-        "name = \"x\"\nkind = \"evolve.function\"\n[function]\nname = \"sphere\"\n[search]\npopulation = 30\ngenerations = 20\nasynchronous = true\n",
+        "name = \"x\"\nkind = \"evolve.function\"\n[function]\nname = \"sphere\"\n[search]\npopulation_size = 30\ngenerations = 20\nasynchronous = true\n",
     );
     sim.until("work", 10_000, |sim| sim.view(job).evaluated > 100);
     for worker in ["w1", "w4", "w7"] {

@@ -11,7 +11,7 @@ use evoring_protocol::work::{FailureCause, WorkError};
 
 fn function(generations: u32) -> String {
     format!(
-        "name = \"x\"\nkind = \"evolve.function\"\n[function]\nname = \"sphere\"\n[search]\npopulation = 40\ngenerations = {generations}\n"
+        "name = \"x\"\nkind = \"evolve.function\"\n[function]\nname = \"sphere\"\n[search]\npopulation_size = 40\ngenerations = {generations}\n"
     )
 }
 

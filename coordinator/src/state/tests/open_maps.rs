@@ -11,7 +11,7 @@ kind = "evolve.function"
 name = "sphere"
 dimensions = 3
 [search]
-population = 8
+population_size = 8
 generations = 4
 asynchronous = true
 "#;

@@ -2,6 +2,8 @@
 
 pub mod input;
 pub mod reader;
+mod suggest;
 pub mod words;
 
 pub use reader::Section;
+pub use suggest::did_you_mean;

@@ -1,7 +1,8 @@
 //! Reading fields out of TOML tables, collecting every defect with its line.
 
 use super::input::{Input, Trust};
-use super::words::{did_you_mean, number, one_of, shorten, show, value_number};
+use super::suggest::{UnknownKey, ValidKey, did_you_mean};
+use super::words::{number, one_of, shorten, show, value_number};
 use std::cell::{Cell, RefCell};
 use std::ops::RangeInclusive;
 use toml_edit::{Item, TableLike, Value};
@@ -36,10 +37,10 @@ pub struct Reader<'a> {
     file: &'a str,
     lines: Lines,
     /// The first defects by line, and how many more there were.
-    messages: RefCell<Vec<(usize, String)>>,
+    messages: RefCell<Vec<(usize, String, Option<UnknownKey>)>>,
     left_off: Cell<usize>,
     /// Every field that was looked for.
-    fields: RefCell<Vec<String>>,
+    fields: RefCell<Vec<ValidKey>>,
     /// Keys read so far that name files.
     pub inputs: RefCell<Vec<Input>>,
     pub(super) trust: Trust,
@@ -77,9 +78,15 @@ impl<'a> Reader<'a> {
 
     /// Records an error at `line`.
     pub fn report(&self, line: usize, message: String) {
+        self.record(line, message, None);
+    }
+
+    /// Stores an error. The hint for an `unknown` key is added by [`Reader::finish`], when the keys of
+    /// all sections are known.
+    fn record(&self, line: usize, message: String, unknown: Option<UnknownKey>) {
         let mut messages = self.messages.borrow_mut();
         if messages.len() < MAX_MESSAGES {
-            messages.push((line, message));
+            messages.push((line, message, unknown));
         } else {
             self.left_off.set(self.left_off.get() + 1);
         }
@@ -130,15 +137,29 @@ impl<'a> Reader<'a> {
     /// The defects, one line each, in the order of the file; and the fields that were looked for.
     pub fn finish(self) -> (Vec<String>, Vec<String>) {
         let mut messages = self.messages.into_inner();
-        messages.sort_by_key(|(line, _)| *line);
+        let valid = self.fields.into_inner();
+        messages.sort_by_key(|(line, ..)| *line);
         let mut lines: Vec<String> = messages
             .into_iter()
-            .map(|(line, message)| format!("{}:{line}: {message}", self.file))
+            .map(|(line, message, unknown)| {
+                let hint = unknown.map(|key| key.hint(&valid)).unwrap_or_default();
+                format!("{}:{line}: {message}{hint}", self.file)
+            })
             .collect();
         if self.left_off.get() > 0 {
             lines.push(format!("{}: and {} more", self.file, self.left_off.get()));
         }
-        (lines, self.fields.into_inner())
+        let fields = valid.iter().filter(|key| !key.is_table);
+        let paths = fields.map(|key| join(&key.section, key.name));
+        (lines, paths.collect())
+    }
+}
+
+/// Returns the dotted path of the key `name` in `section`.
+fn join(section: &str, name: &str) -> String {
+    match section {
+        "" => name.to_owned(),
+        _ => format!("{section}.{name}"),
     }
 }
 
@@ -167,7 +188,7 @@ pub struct Section<'r> {
 impl<'r> Section<'r> {
     /// A table inside this one.
     pub fn section(&mut self, name: &'static str) -> Section<'r> {
-        self.asked.push(name);
+        self.accept(name, true);
         let path = self.path_of(name);
         let mut section = Section {
             reader: self.reader,
@@ -205,9 +226,20 @@ impl<'r> Section<'r> {
 
     /// A field, if it is there.
     pub fn field(&mut self, name: &'static str) -> Option<Field<'r>> {
-        self.asked.push(name);
-        self.reader.fields.borrow_mut().push(self.path_of(name));
+        self.accept(name, false);
         self.find(name)
+    }
+
+    /// Registers `name` as a valid key of this table.
+    fn accept(&mut self, name: &'static str, is_table: bool) {
+        self.asked.push(name);
+        let section = self.path.clone();
+        let key = ValidKey {
+            section,
+            name,
+            is_table,
+        };
+        self.reader.fields.borrow_mut().push(key);
     }
 
     /// A field that was looked for already.
@@ -220,11 +252,7 @@ impl<'r> Section<'r> {
 
     /// Returns the dotted path of the field `name`, for error messages.
     pub fn path_of(&self, name: &str) -> String {
-        if self.path.is_empty() {
-            name.to_owned()
-        } else {
-            format!("{}.{name}", self.path)
-        }
+        join(&self.path, name)
     }
 
     /// Reports a field of the wrong type or value.
@@ -463,7 +491,11 @@ impl<'r> Section<'r> {
                 .and_then(|key| key.span())
                 .or_else(|| item.span());
             let line = span.map_or(self.line, |span| self.reader.line(span.start));
-            let hint = did_you_mean(name, self.asked.iter().copied());
+            let unknown = UnknownKey {
+                section: self.path.clone(),
+                name: shorten(name),
+                is_table: item.is_table_like(),
+            };
             let place = if self.path.is_empty() {
                 "the file".to_owned()
             } else {
@@ -471,9 +503,10 @@ impl<'r> Section<'r> {
             };
             let known = self.asked.join(", ");
             let name = self.path_of(&shorten(name));
-            self.reader.report(
+            self.reader.record(
                 line,
-                format!("{name}: unknown field; {place} may have {known}{hint}"),
+                format!("{name}: unknown field; {place} may have {known}"),
+                Some(unknown),
             );
         }
     }

@@ -1,4 +1,4 @@
-//! How messages show values and find the nearest valid name.
+//! Formatting of values in error messages.
 
 use toml_edit::{Item, Value};
 
@@ -59,35 +59,4 @@ pub fn one_of<'w>(words: impl Iterator<Item = &'w str>) -> String {
         Some((last, others)) => format!("{} or {last}", others.join(", ")),
         None => String::new(),
     }
-}
-
-/// `; did you mean "…"?` where a valid name is near.
-pub fn did_you_mean<'w>(name: &str, words: impl Iterator<Item = &'w str>) -> String {
-    let near =
-        |word: &str| Some(distance(name, word)?).filter(|distance| *distance <= 1 + word.len() / 3);
-    let nearest = words.filter_map(|word| Some((near(word)?, word))).min();
-    nearest.map_or_else(String::new, |(_, word)| format!("; did you mean {word:?}?"))
-}
-
-/// Insertions, deletions, replacements and exchanges of neighbours that turn `a` into `b`;
-/// `None` for long names.
-fn distance(a: &str, b: &str) -> Option<usize> {
-    let (a, b): (Vec<char>, Vec<char>) = (a.chars().collect(), b.chars().collect());
-    if a.len() > 64 || b.len() > 64 {
-        return None;
-    }
-    let mut rows: Vec<Vec<usize>> = vec![(0..=b.len()).collect()];
-    for i in 1..=a.len() {
-        let mut row = vec![i];
-        for j in 1..=b.len() {
-            let replaced = rows[i - 1][j - 1] + usize::from(a[i - 1] != b[j - 1]);
-            let mut least = replaced.min(rows[i - 1][j] + 1).min(row[j - 1] + 1);
-            if i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1] {
-                least = least.min(rows[i - 2][j - 2] + 1);
-            }
-            row.push(least);
-        }
-        rows.push(row);
-    }
-    rows.last()?.last().copied()
 }

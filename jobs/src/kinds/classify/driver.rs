@@ -117,7 +117,7 @@ impl Driver for ClassifyDriver {
                 job.enter(found).map_err(error)?;
                 list_network(&job, &trained, found, step);
                 step.artifact("history.json", scored.history);
-                step.artifact("answers.json", scored.answers);
+                step.artifact("test_predictions.json", scored.predictions);
                 let metrics = report::metrics(&trained, scored);
                 step.result_file("train.classify/1", &job, &metrics);
                 Ok(metrics)
@@ -167,7 +167,7 @@ mod tests {
                 "classes.json",
                 "model.json",
                 "history.json",
-                "answers.json",
+                "test_predictions.json",
                 "result.json"
             ]
         );

@@ -12,13 +12,13 @@ pub struct Epoch {
     pub score: Score,
 }
 
-/// `answers.json`: what the trained network says about the test images.
+/// `test_predictions.json`: what the trained network says about the test images.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Answers {
     /// `[label, prediction, images]`, without those that no image has.
-    pub counts: Vec<[u32; 3]>,
+    pub confusion: Vec<[u32; 3]>,
     /// The most certain wrong answers, the most certain first.
-    pub mistakes: Vec<Mistake>,
+    pub misclassified: Vec<Mistake>,
 }
 
 /// A wrong answer.

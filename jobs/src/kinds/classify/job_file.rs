@@ -42,7 +42,7 @@ pub(in crate::kinds) fn read(top: &mut Section<'_>) -> Option<(TrainCall, [u32; 
         }
         Some(Classifier::Script(_)) | None => {}
     }
-    let has_usual_batch = images.is_none() && section.find("batch").is_none();
+    let has_usual_batch = images.is_none() && section.find("batch_size").is_none();
     section.finish();
 
     let Data { spec, left_out } = data?;
@@ -51,7 +51,7 @@ pub(in crate::kinds) fn read(top: &mut Section<'_>) -> Option<(TrainCall, [u32; 
         chromosome: None,
         data: spec,
         left_out: Some(LeftOut {
-            batch: has_usual_batch,
+            batch_size: has_usual_batch,
             ..left_out
         }),
         recipe: train.recipe,
@@ -68,8 +68,8 @@ fn classifier(section: &mut Section<'_>, data: Option<&Data>) -> Option<(Classif
     let name = section.find("name").and_then(|field| field.value.as_str());
     let is_preset = name.is_some_and(|name| PRESET_NAMES.contains(&name));
     if is_preset || section.find("layers").is_some() {
-        let classes = data.filter(|data| !data.left_out.classes);
-        let network = network::read(section, classes.map(|data| data.spec.classes))?;
+        let classes = data.filter(|data| !data.left_out.num_classes);
+        let network = network::read(section, classes.map(|data| data.spec.num_classes))?;
         return Some((Classifier::Layers(network.spec), network.images));
     }
     let input = network::input(section);
@@ -83,7 +83,7 @@ fn classifier(section: &mut Section<'_>, data: Option<&Data>) -> Option<(Classif
         .collect();
     names.extend(PRESET_NAMES.map(|name| (name, None)));
     let name = section.choice("name", Some(Backbone::MobileNetV2), &names)?;
-    let weights = network::weights(section, name, "random", true);
+    let weights = network::weights(section, name, true);
     let known = data.and_then(|data| data.spec.source.known());
     let input = input?;
     let images = Expected {
@@ -94,11 +94,15 @@ fn classifier(section: &mut Section<'_>, data: Option<&Data>) -> Option<(Classif
     let Some(field) = script else {
         return Some((Classifier::Backbone { name, weights }, images));
     };
-    if ["name", "weights", "start"]
+    if ["name", "weights", "pretrained"]
         .iter()
         .any(|other| section.find(other).is_some())
     {
-        section.wrong("script", field, "a script, or else name, weights and start");
+        section.wrong(
+            "script",
+            field,
+            "a script, or else name, weights and pretrained",
+        );
         return None;
     }
     let path = section.as_torchscript("script", field)?;
@@ -116,13 +120,13 @@ fn defaults(network: Option<&Classifier>) -> Training {
         ranks: [1, 4],
         recipe: Recipe {
             epochs: 10,
-            batch: if is_new { 128 } else { 32 },
+            batch_size: if is_new { 128 } else { 32 },
             learning_rate: if is_new { 0.05 } else { 0.01 },
             warmup_steps: 20,
             momentum: 0.9,
             weight_decay: 5e-4,
-            flip: false,
-            shift_pixels: 0,
+            horizontal_flip: false,
+            crop_padding: 0,
         },
         checkpoint_steps: 100,
     }
@@ -148,7 +152,7 @@ mod tests {
         let own = "[data]\nfolder = \"/x\"\n[network]\n";
         let known =
             "[data]\nset = \"fashion-mnist\"\n[network]\nname = \"resnet18\"\nstart = \"random\"\n";
-        let layers = "layers = [{ type = \"conv\", filters = 2, kernel = 3 }, { type = \"flatten\" }, { type = \"dense\", units = 3 }]\n";
+        let layers = "layers = [{ type = \"conv\", filters = 2, kernel_size = 3 }, { type = \"flatten\" }, { type = \"dense\", units = 3 }]\n";
         let backbone = |name, weights: Option<&str>| Classifier::Backbone {
             name,
             weights: weights.map(str::to_owned),
@@ -166,7 +170,7 @@ mod tests {
                 [1, 28, 28],
             ),
             (
-                format!("{own}script = \"/a.pt\"\ninput = [1, 8, 9]\n"),
+                format!("{own}script = \"/a.pt\"\ninput_size = [1, 8, 9]\n"),
                 Classifier::Script("/a.pt".to_owned()),
                 [1, 8, 9],
             ),
@@ -177,7 +181,7 @@ mod tests {
         }
         let found = call(&format!("{own}input = [3, 4, 4]\n{layers}")).unwrap();
         assert_eq!(found.network.layers().unwrap().classes(), 3);
-        assert_eq!(found.data.classes, 3);
+        assert_eq!(found.data.num_classes, 3);
     }
 
     /// Claim: what does not fit together is refused with its field.
@@ -195,8 +199,8 @@ mod tests {
                 "network.script: expected a script, or else",
             ),
             (
-                "[train]\nbatch = 4\n",
-                "train.batch: expected at least 8 with 4 shards",
+                "[train]\nbatch_size = 4\n",
+                "train.batch_size: expected at least 8 with 4 shards",
             ),
         ] {
             let error = call(&format!("{own}{rest}")).unwrap_err();

@@ -31,7 +31,7 @@ const COMMAND: JobCommand = JobCommand {
             default: None,
         },
         JobOption {
-            name: "pictures",
+            name: "images",
             help: "Folder of PNG or JPEG pictures, folders in it included",
             default: None,
         },
@@ -44,7 +44,7 @@ const COMMAND: JobCommand = JobCommand {
         // A path may have any character, which TOML wants to be escaped.
         let [model, pictures] = [model, pictures].map(toml_edit::Value::from);
         format!(
-            "name = \"predict\"\nkind = \"predict.classify\"\n\n[predict]\nmodel = {model}\npictures = {pictures}\n"
+            "name = \"predict\"\nkind = \"predict.classify\"\n\n[predict]\nmodel = {model}\nimages = {pictures}\n"
         )
     },
 };
@@ -55,7 +55,7 @@ pub struct PredictCall {
     /// Folder with the results of a training.
     pub model: String,
     /// Folder of pictures.
-    pub pictures: String,
+    pub images: String,
     /// Privileges of the submitter, which decide whether the model may be TorchScript.
     pub trust: Trust,
 }
@@ -66,7 +66,7 @@ pub struct PredictResult {
     /// `predictions.json`, a list of [`Prediction`].
     pub predictions: Digest,
     /// Pictures that were found.
-    pub pictures: u32,
+    pub num_images: u32,
 }
 
 /// What the network says about a picture.
@@ -95,13 +95,13 @@ impl Kind for PredictDriver {
 
     fn read(file: &mut Section<'_>, _: &str) -> Option<Self> {
         let mut section = file.section("predict");
-        let (model, pictures) = (section.path("model"), section.path("pictures"));
+        let (model, images) = (section.path("model"), section.path("images"));
         section.finish();
-        let (model, pictures) = (model?, pictures?);
+        let (model, images) = (model?, images?);
         Some(Self {
             call: PredictCall {
                 model,
-                pictures,
+                images,
                 trust: file.trust(),
             },
             gang: Sequence::default(),
@@ -123,17 +123,14 @@ impl Kind for PredictDriver {
 fn classes(all: &[Prediction]) -> Table {
     let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
     for prediction in all {
-        let class = prediction
-            .prediction
-            .as_deref()
-            .unwrap_or("(cannot be read)");
+        let class = prediction.prediction.as_deref().unwrap_or("(unreadable)");
         *counts.entry(class).or_default() += 1;
     }
     let row = |(class, count): (&str, u32)| vec![class.to_owned(), count.to_string()];
     Table {
-        columns: vec![("class", false), ("pictures", true)],
+        columns: vec![("class", false), ("images", true)],
         rows: counts.into_iter().map(row).collect(),
-        note: "predictions.json has every picture\n".to_owned(),
+        note: "predictions.json has every image\n".to_owned(),
     }
 }
 
@@ -151,12 +148,12 @@ fn pictures(mut all: Vec<Prediction>) -> Table {
     };
     Table {
         columns: vec![
-            ("picture", false),
+            ("image", false),
             ("prediction", false),
             ("probability", true),
         ],
         rows: all.into_iter().take(SHOWN).map(row).collect(),
-        note: "the predictions with the lowest probability\n".to_owned(),
+        note: "least confident predictions\n".to_owned(),
     }
 }
 
@@ -169,7 +166,7 @@ impl Driver for PredictDriver {
         let job = &self.call;
         let gang = Gang {
             stage: STAGE,
-            title: "looking at all pictures",
+            title: "inference",
             ranks: 1..=PREDICT_SHARDS,
             kernel: PREDICT,
             call: job,
@@ -177,7 +174,7 @@ impl Driver for PredictDriver {
         self.gang
             .on_gang(event, gang, |found: PredictResult, step| {
                 step.artifact("predictions.json", found.predictions);
-                let metrics = vec![("pictures".to_owned(), f64::from(found.pictures))];
+                let metrics = vec![("images".to_owned(), f64::from(found.num_images))];
                 step.result_file("predict.classify/1", job, &metrics);
                 Ok(metrics)
             })

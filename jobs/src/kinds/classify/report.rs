@@ -41,17 +41,17 @@ struct ModelFile {
     pixels: Pixels,
 }
 
-/// The network reads `(value / 255 − mean) / deviation` for pixel values 0 to 255.
+/// The network reads `(value / 255 − mean) / std` for pixel values 0 to 255.
 #[derive(Serialize)]
 struct Pixels {
     mean: [f32; 3],
-    deviation: [f32; 3],
+    std: [f32; 3],
 }
 
 /// `model.json`: what the weights are to be loaded into.
 pub(super) fn model(job: &TrainCall) -> Vec<u8> {
     let [channels, height, width] = job.data.shape;
-    let (name, input, mean, deviation) = match &job.network {
+    let (name, input, mean, std) = match &job.network {
         Classifier::Layers(network) => {
             return model_file(network, &Chromosome::ones(network.genes()));
         }
@@ -77,9 +77,9 @@ pub(super) fn model(job: &TrainCall) -> Vec<u8> {
         name,
         weights: job.network.file(),
         input,
-        classes: job.data.classes,
+        classes: job.data.num_classes,
         class_names: "classes.json",
-        pixels: Pixels { mean, deviation },
+        pixels: Pixels { mean, std },
     })
 }
 
@@ -87,7 +87,7 @@ pub(super) fn model(job: &TrainCall) -> Vec<u8> {
 pub(super) fn metrics(trained: &TrainResult, scored: &Scored) -> Vec<(String, f64)> {
     [
         ("accuracy", 100.0 * scored.test.accuracy()),
-        ("selection accuracy", 100.0 * scored.selection.accuracy()),
+        ("validation accuracy", 100.0 * scored.validation.accuracy()),
         ("training loss", trained.final_loss),
     ]
     .map(|(name, value)| (name.to_owned(), value))
@@ -96,7 +96,7 @@ pub(super) fn metrics(trained: &TrainResult, scored: &Scored) -> Vec<(String, f6
 
 /// Right answers by class, the most certain wrong ones, and accuracy over the epochs.
 pub(super) fn report(title: &str, files: &dyn Files) -> Result<Report, ReportError> {
-    let Some(answers) = read_json::<Answers>(files, "answers.json")? else {
+    let Some(answers) = read_json::<Answers>(files, "test_predictions.json")? else {
         return Ok(Report::default());
     };
     let names = read_json::<Vec<String>>(files, "classes.json")?.unwrap_or_default();
@@ -105,7 +105,7 @@ pub(super) fn report(title: &str, files: &dyn Files) -> Result<Report, ReportErr
         name.unwrap_or_else(|| class.to_string())
     };
     let mut tables = vec![classes(&answers, &name)];
-    if !answers.mistakes.is_empty() {
+    if !answers.misclassified.is_empty() {
         tables.push(mistakes(&answers, &name));
     }
     let history: Vec<Epoch> = read_json(files, "history.json")?.unwrap_or_default();
@@ -122,7 +122,7 @@ fn classes(answers: &Answers, name: &dyn Fn(u32) -> String) -> Table {
         wrong: Option<(u64, u32)>,
     }
     let mut classes: BTreeMap<u32, Class> = BTreeMap::new();
-    for [label, prediction, images] in &answers.counts {
+    for [label, prediction, images] in &answers.confusion {
         let (entry, images) = (classes.entry(*label).or_default(), u64::from(*images));
         entry.images += images;
         if label == prediction {
@@ -149,24 +149,22 @@ fn classes(answers: &Answers, name: &dyn Fn(u32) -> String) -> Table {
     };
     let left_out = match count.saturating_sub(SHOWN) {
         0 => String::new(),
-        more => format!("\n{more} classes with fewer wrong answers are left out"),
+        more => format!("\n{more} classes with fewer errors are not shown"),
     };
     Table {
         columns: vec![
             ("class", false),
             ("test images", true),
-            ("right", true),
-            ("most often taken for", false),
+            ("accuracy", true),
+            ("most confused with", false),
         ],
         rows: rows.into_iter().take(SHOWN).map(row).collect(),
-        note: format!(
-            "{right} of {images} test images are right; the training never saw them{left_out}\n"
-        ),
+        note: format!("{right} of {images} test images classified correctly{left_out}\n"),
     }
 }
 
 fn mistakes(answers: &Answers, name: &dyn Fn(u32) -> String) -> Table {
-    let rows = answers.mistakes.iter().map(|mistake| {
+    let rows = answers.misclassified.iter().map(|mistake| {
         vec![
             mistake.image.clone(),
             name(mistake.label),
@@ -177,13 +175,12 @@ fn mistakes(answers: &Answers, name: &dyn Fn(u32) -> String) -> Table {
     Table {
         columns: vec![
             ("test image", false),
-            ("is", false),
+            ("label", false),
             ("prediction", false),
             ("probability", true),
         ],
         rows: rows.collect(),
-        note: "the wrong predictions with the highest probability; some images may be in the wrong folder\n"
-            .to_owned(),
+        note: "most confident errors; some of these images may be mislabeled\n".to_owned(),
     }
 }
 
@@ -193,18 +190,18 @@ fn accuracy(title: &str, history: &[Epoch]) -> Picture {
     Picture {
         name: "accuracy",
         title: format!("{title}: accuracy"),
-        subtitle: "on images that are kept from training".to_owned(),
+        subtitle: "on the validation set".to_owned(),
         drawing: Drawing::Chart(Chart {
             x: Axis {
                 title: "epoch",
                 scale: Scale::Whole,
             },
             y: Axis {
-                title: "accuracy in %",
+                title: "accuracy (%)",
                 scale: Scale::Linear(0),
             },
             series: vec![Series {
-                name: "selection images",
+                name: "validation set",
                 style: Style::Line,
                 points: points.collect(),
                 label: None,

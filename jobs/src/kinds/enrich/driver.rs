@@ -27,10 +27,10 @@ impl Kind for EnrichDriver {
         let seed = file.integer("seed", 1, 0..=i64::MAX as u64);
         let mut section = file.section("data");
         let scenes = scenes(&mut section, seed);
-        let words = match &scenes {
+        let vocabulary_sizes = match &scenes {
             Some(Scenes::File(_)) => [
-                section.count("classes", 150, 2..=1_000),
-                section.count("predicates", 50, 1..=200),
+                section.count("num_classes", 150, 2..=1_000),
+                section.count("num_predicates", 50, 1..=200),
             ],
             _ => [0; 2],
         };
@@ -39,9 +39,9 @@ impl Kind for EnrichDriver {
         let shards = training::shards(&mut section);
         let call = TrainCall {
             scenes: scenes?,
-            words,
+            vocabulary_sizes,
             epochs: section.count("epochs", 80, 1..=10_000),
-            batch: section.count("batch", 128, 1..=4_096),
+            batch_size: section.count("batch_size", 128, 1..=4_096),
             learning_rate: section.number("learning_rate", 0.01, 1e-9..=1.0),
             seed,
             shards,
@@ -88,12 +88,12 @@ fn scenes(section: &mut Section<'_>, seed: u64) -> Option<Scenes> {
 fn metrics(trained: &TrainResult) -> Vec<(String, f64)> {
     let all = [
         ("recall@3", Some(trained.recall)),
-        ("recall@3 of co-occurrence", Some(trained.counted)),
-        ("recall@3, best possible", trained.possible),
-        ("legal relations", trained.legal),
-        ("room recognised", trained.rooms.map(|rooms| rooms.enriched)),
+        ("recall@3, co-occurrence", Some(trained.cooccurrence_recall)),
+        ("recall@3, upper bound", trained.recall_upper_bound),
+        ("valid relations", trained.valid_relations),
+        ("room accuracy", trained.rooms.map(|rooms| rooms.enriched)),
         (
-            "room recognised, given objects alone",
+            "room accuracy, input objects only",
             trained.rooms.map(|rooms| rooms.given),
         ),
     ];
@@ -109,28 +109,31 @@ fn found(scores: &Scores) -> Table {
     let percent = |share: Option<f64>| {
         share.map_or_else(String::new, |share| format!("{:.1} %", 100.0 * share))
     };
-    let is_drawn = scores.found.iter().any(|found| found.room.is_some());
-    let mut columns = vec![("proposals by", false), ("found", true)];
+    let is_drawn = scores
+        .methods
+        .iter()
+        .any(|found| found.room_accuracy.is_some());
+    let mut columns = vec![("method", false), ("recall@3", true)];
     let mut note =
-        "found: removed objects of test scenes that are among the first three proposals\n"
+        "recall@3: fraction of the objects removed from test scenes in the top 3 proposals\n"
             .to_owned();
     if is_drawn {
-        columns.push(("room recognised", true));
-        note += "room recognised: from a picture of the given objects and as many proposed ones as were\nremoved\n";
+        columns.push(("room accuracy", true));
+        note += "room accuracy: room type classified from the input objects plus one proposal\nfor each removed object\n";
     }
-    if let Some(legal) = scores.legal {
+    if let Some(legal) = scores.valid_relations {
         let legal = 100.0 * legal;
-        note += &format!("{legal:.1} % of the relations that the network proposes are possible\n");
+        note += &format!("{legal:.1} % of the proposed relations are valid\n");
     }
     let row = |found: &Found| {
         let cells = [
             found.name.clone(),
             percent(found.recall),
-            percent(found.room),
+            percent(found.room_accuracy),
         ];
         cells.into_iter().take(columns.len()).collect()
     };
-    let rows = scores.found.iter().map(row).collect();
+    let rows = scores.methods.iter().map(row).collect();
     Table {
         columns,
         rows,
@@ -148,7 +151,7 @@ fn examples(scores: &Scores) -> Table {
     Table {
         columns: vec![("given", false), ("removed", false), ("proposed", false)],
         rows: rows.collect(),
-        note: "test scenes, from which one to three objects were removed\n".to_owned(),
+        note: "test scenes with one to three objects removed\n".to_owned(),
     }
 }
 
@@ -159,8 +162,8 @@ fn scenes_painted(scores: &Scores) -> Picture {
     };
     Picture {
         name: "scenes",
-        title: "Test scenes, before and after".to_owned(),
-        subtitle: "objects were removed from them; the network proposes as many".to_owned(),
+        title: "Test scenes before and after enrichment".to_owned(),
+        subtitle: "the model proposes one object for each removed object".to_owned(),
         drawing: Drawing::Boxes(
             (1..).zip(&scores.examples).flat_map(pair).collect(),
             ["proposed", "given"],

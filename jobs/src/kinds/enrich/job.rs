@@ -37,11 +37,11 @@ pub struct TrainCall {
     /// Scenes.
     pub scenes: Scenes,
     /// Classes and predicates that a file's scenes keep, the most frequent ones.
-    pub words: [u32; 2],
+    pub vocabulary_sizes: [u32; 2],
     /// Passes over the scenes; each removes other objects.
     pub epochs: u32,
     /// Scenes of a step.
-    pub batch: u32,
+    pub batch_size: u32,
     /// Peak learning rate of Adam.
     pub learning_rate: f64,
     /// Seed of weights, order and removed objects.
@@ -64,11 +64,11 @@ pub struct TrainResult {
     /// Share of removed objects that the network finds with three proposals.
     pub recall: f64,
     /// The same by counting which classes come together.
-    pub counted: f64,
+    pub cooccurrence_recall: f64,
     /// The same by the exact posterior, where there is a grammar.
-    pub possible: Option<f64>,
+    pub recall_upper_bound: Option<f64>,
     /// Share of the proposed relations that the grammar allows.
-    pub legal: Option<f64>,
+    pub valid_relations: Option<f64>,
     /// Share of test scenes whose room is recognised from a picture, where there is a grammar.
     pub rooms: Option<Rooms>,
 }
@@ -95,9 +95,9 @@ pub struct ModelFile {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Scores {
     /// Each way to find them.
-    pub found: Vec<Found>,
+    pub methods: Vec<Found>,
     /// Share of the proposed relations that the grammar allows, where there is one.
-    pub legal: Option<f64>,
+    pub valid_relations: Option<f64>,
     /// Some scenes, to judge by eye.
     pub examples: Vec<Example>,
 }
@@ -111,7 +111,7 @@ pub struct Found {
     /// proposed.
     pub recall: Option<f64>,
     /// Share of scenes whose room is recognised from a picture with its proposals, where there is a grammar.
-    pub room: Option<f64>,
+    pub room_accuracy: Option<f64>,
 }
 
 /// A test scene.
@@ -142,7 +142,7 @@ pub struct ProposeCall {
     /// `bed, lamp on table`: objects, and relations between them.
     pub scene: String,
     /// Objects to propose.
-    pub results: u32,
+    pub top_k: u32,
 }
 
 /// Result of [`PROPOSE`].
@@ -164,5 +164,5 @@ pub struct Proposal {
     /// Its likeliest relations to given objects.
     pub relations: Vec<String>,
     /// The given object without which it would be least likely, and by how much.
-    pub because: Option<(String, f64)>,
+    pub evidence: Option<(String, f64)>,
 }

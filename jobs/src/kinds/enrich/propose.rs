@@ -32,7 +32,7 @@ const COMMAND: JobCommand = JobCommand {
         },
     ],
     options: &[JobOption {
-        name: "results",
+        name: "top-k",
         help: "Objects to propose, the likeliest first",
         default: Some("5"),
     }],
@@ -43,7 +43,7 @@ const COMMAND: JobCommand = JobCommand {
         // A text may have any character, which TOML wants to be escaped.
         let [model, scene] = [model, scene].map(toml_edit::Value::from);
         format!(
-            "name = \"enrich\"\nkind = \"enrich.propose\"\n\n[enrich]\nmodel = {model}\nscene = {scene}\nresults = {results}\n"
+            "name = \"enrich\"\nkind = \"enrich.propose\"\n\n[enrich]\nmodel = {model}\nscene = {scene}\ntop_k = {results}\n"
         )
     },
 };
@@ -70,12 +70,12 @@ impl Kind for ProposeDriver {
                 None
             }
         };
-        let results = section.count("results", 5, 1..=100);
+        let top_k = section.count("top_k", 5, 1..=100);
         section.finish();
         let call = ProposeCall {
             model: model?,
             scene: scene?.to_owned(),
-            results,
+            top_k,
         };
         let gang = Sequence::default();
         Some(Self { call, gang })
@@ -86,7 +86,7 @@ impl Kind for ProposeDriver {
             return Ok(Report::default());
         };
         let row = |found: Proposal| {
-            let because = found.because.map_or_else(String::new, |(object, share)| {
+            let because = found.evidence.map_or_else(String::new, |(object, share)| {
                 format!("{object} (+{:.0} %)", 100.0 * share)
             });
             vec![
@@ -98,19 +98,19 @@ impl Kind for ProposeDriver {
         };
         let table = Table {
             columns: vec![
-                ("missing", false),
+                ("object", false),
                 ("probability", true),
-                ("because of", false),
+                ("evidence", false),
                 ("relations", false),
             ],
             rows: found.into_iter().map(row).collect(),
-            note: "probability that the object is among three missing ones; without the object that\nspeaks most for it, it would be less by what stands behind that\n"
+            note: "probability: that the object is one of three missing objects; evidence: the\ninput object that raises this probability most, and by how much\n"
                 .to_owned(),
         };
         let picture = |scene: Enriched| Picture {
             name: "scene",
-            title: "The scene, before and after".to_owned(),
-            subtitle: "objects stand as their relations say".to_owned(),
+            title: "Scene before and after enrichment".to_owned(),
+            subtitle: "objects are placed according to their relations".to_owned(),
             drawing: Drawing::Boxes(
                 paint(&scene, ["given", "enriched"].map(str::to_owned)).into(),
                 ["proposed", "given"],
@@ -133,7 +133,7 @@ impl Driver for ProposeDriver {
         let job = &self.call;
         let gang = Gang {
             stage: STAGE,
-            title: "looking for what is missing",
+            title: "proposing objects",
             ranks: 1..=1,
             kernel: PROPOSE,
             call: job,

@@ -27,13 +27,13 @@ const COMMAND: JobCommand = JobCommand {
             default: None,
         },
         JobOption {
-            name: "pictures",
+            name: "images",
             help: "Folder of PNG or JPEG pictures, folders in it included",
             default: None,
         },
     ],
     options: &[JobOption {
-        name: "images",
+        name: "max-images",
         help: "Pictures to explain, at most",
         default: Some("100"),
     }],
@@ -44,7 +44,7 @@ const COMMAND: JobCommand = JobCommand {
         // A path may have any character, which TOML wants to be escaped.
         let [model, pictures] = [model, pictures].map(toml_edit::Value::from);
         format!(
-            "name = \"attribute\"\nkind = \"explain.rules\"\n\n[explain]\nmodel = {model}\npictures = {pictures}\nimages = {images}\n"
+            "name = \"attribute\"\nkind = \"attribution.maps\"\n\n[attribution]\nmodel = {model}\nimages = {pictures}\nmax_images = {images}\n"
         )
     },
 };
@@ -61,18 +61,18 @@ pub struct ExplainDriver {
 }
 
 impl Kind for ExplainDriver {
-    const NAME: &'static str = "explain.rules";
+    const NAME: &'static str = "attribution.maps";
     const VERSION: u16 = 1;
     const COMMAND: Option<JobCommand> = Some(COMMAND);
 
     fn read(file: &mut Section<'_>, _: &str) -> Option<Self> {
-        let mut section = file.section("explain");
-        let [model, pictures] = ["model", "pictures"].map(|name| {
+        let mut section = file.section("attribution");
+        let [model, image_folder] = ["model", "images"].map(|name| {
             let field = section.field(name)?;
             Some(section.as_path(name, field))
         });
-        let images = section.count("images", 100, 1..=10_000);
-        let compared = section.count("compared", 20, 1..=1_000);
+        let max_images = section.count("max_images", 100, 1..=10_000);
+        let compared = section.count("num_compared", 20, 1..=1_000);
         let steps = section.count("steps", 40, 1..=10_000);
         section.finish();
         let (network, ranks) = match model {
@@ -82,16 +82,16 @@ impl Kind for ExplainDriver {
                 (Explained::Trained(Box::new(call)), Some(ranks))
             }
         };
-        let pictures = match pictures {
-            Some(pictures) => Some(pictures?),
+        let image_folder = match image_folder {
+            Some(image_folder) => Some(image_folder?),
             None => None,
         };
         Some(Self {
             call: ExplainCall {
                 network,
-                pictures,
-                images,
-                compared: compared.min(images),
+                image_folder,
+                max_images,
+                num_compared: compared.min(max_images),
                 steps,
             },
             accuracy: None,
@@ -141,19 +141,19 @@ fn explained(
 ) -> Result<Vec<(String, f64)>, DriverError> {
     let explained: ExplainResult = only_result(MAPS, answer)?;
     step.artifact("maps.zip", explained.maps);
-    step.artifact("sheet.png", explained.sheet);
+    step.artifact("overview.png", explained.overview);
     step.artifact("scores.json", explained.scores);
     let mut metrics = vec![
         ("insertion - deletion", explained.faithfulness[0]),
-        ("best other map", explained.faithfulness[1]),
-        ("pictures", f64::from(explained.pictures)),
+        ("best baseline", explained.faithfulness[1]),
+        ("images", f64::from(explained.num_images)),
     ];
     metrics.extend(accuracy.map(|accuracy| ("accuracy", accuracy)));
     let metrics = metrics.into_iter();
     let metrics: Vec<_> = metrics
         .map(|(name, value)| (name.to_owned(), value))
         .collect();
-    step.result_file("explain.rules/1", call, &metrics);
+    step.result_file("attribution.maps/1", call, &metrics);
     step.finish_stage(MAPS);
     Ok(metrics)
 }
@@ -193,7 +193,7 @@ impl Driver for ExplainDriver {
             };
             let maps = Gang {
                 stage: MAPS,
-                title: "learning what each answer rests on",
+                title: "computing attribution maps",
                 ranks: 1..=EXPLAIN_SHARDS,
                 kernel: EXPLAIN,
                 call: &*call,
@@ -229,10 +229,10 @@ mod tests {
     fn ended(driver: &mut JobDriver, demand: DemandId) -> (Vec<String>, Vec<(String, f64)>) {
         let result = encode(&ExplainResult {
             maps: Digest([1; 32]),
-            sheet: Digest([2; 32]),
+            overview: Digest([2; 32]),
             scores: Digest([3; 32]),
             faithfulness: [0.7, 0.6],
-            pictures: 9,
+            num_images: 9,
         });
         let actions = driver.on(&DriverEvent::GangFinished { demand, result });
         let (mut names, mut numbers) = (Vec::new(), Vec::new());
@@ -252,7 +252,7 @@ mod tests {
     /// the folder of a model asks for the maps at once. Method: made-up results.
     #[test]
     fn a_training_comes_first_unless_there_is_a_model() {
-        let text = include_str!("../../../../examples/explain-shapes.toml");
+        let text = include_str!("../../../../examples/attribution-shapes.toml");
         let mut driver = crate::job_file::parse("x.toml", text).unwrap().driver;
         let actions = driver.on(&DriverEvent::Start).unwrap();
         let (demand, call) = asked(&actions);
@@ -265,7 +265,7 @@ mod tests {
         let actions = actions.unwrap();
         let (demand, call) = asked(&actions);
         assert_eq!((&call.kernel, &call.inputs[..]), (&EXPLAIN, &[weights][..]));
-        let files = ["maps.zip", "sheet.png", "scores.json", "result.json"];
+        let files = ["maps.zip", "overview.png", "scores.json", "result.json"];
         let (names, metrics) = ended(&mut driver, demand);
         assert_eq!(names, files);
         assert_eq!(metrics.last().unwrap(), &("accuracy".to_owned(), 90.0));

@@ -7,7 +7,7 @@ use evoring_protocol::work::KernelName;
 use serde::{Deserialize, Serialize};
 
 /// Makes and compares attribution maps (gang): [`ExplainCall`], [`ExplainResult`].
-pub const EXPLAIN: KernelName = KernelName::new("explain.rules/1");
+pub const EXPLAIN: KernelName = KernelName::new("attribution.maps/1");
 /// Parts that the pictures of a step are cut into; fixes the arithmetic.
 pub const EXPLAIN_SHARDS: u32 = 4;
 
@@ -28,11 +28,11 @@ pub struct ExplainCall {
     /// The network.
     pub network: Explained,
     /// Folder of pictures; `None` = the test images of the training.
-    pub pictures: Option<String>,
+    pub image_folder: Option<String>,
     /// Pictures to explain, at most; of more, as many at equal distances.
-    pub images: u32,
+    pub max_images: u32,
     /// Pictures of these on which all maps are compared.
-    pub compared: u32,
+    pub num_compared: u32,
     /// Steps in which the rules of a picture are learned.
     pub steps: u32,
 }
@@ -42,14 +42,14 @@ pub struct ExplainCall {
 pub struct ExplainResult {
     /// `maps.zip`: for each picture the map over it as PNG, and the map as `.npy` `[height, width]`.
     pub maps: Digest,
-    /// `sheet.png`: some pictures with all maps.
-    pub sheet: Digest,
+    /// `overview.png`: some pictures with all maps.
+    pub overview: Digest,
     /// `scores.json`: [`Scores`].
     pub scores: Digest,
     /// Insertion minus deletion of the first map, and the most of any other.
     pub faithfulness: [f64; 2],
     /// Pictures that were explained.
-    pub pictures: u32,
+    pub num_images: u32,
 }
 
 /// `scores.json`.
@@ -58,7 +58,7 @@ pub struct Scores {
     /// Each kind of map; the first is the one that the job is about.
     pub maps: Vec<MapScores>,
     /// What the network says about each picture.
-    pub pictures: Vec<PictureAnswer>,
+    pub predictions: Vec<PictureAnswer>,
 }
 
 /// How pixels get their numbers.
@@ -70,13 +70,13 @@ pub enum MapKind {
     /// Gradient of the class (Simonyan et al. 2013).
     Gradient,
     /// Gradient × input.
-    GradientInput,
+    InputXGradient,
     /// As that, with positive signals alone (Springenberg et al., *Striving for Simplicity*, 2014).
-    Guided,
+    GuidedBackprop,
     /// As that, with the strongest signals of each activation alone (Kim et al., *RectGrad*, 2019).
     RectGrad,
     /// Mean gradient on the way from the mean colour to the picture, × input (Sundararajan et al. 2017).
-    Integrated,
+    IntegratedGradients,
     /// Mean gradient under noise (Smilkov et al. 2017).
     SmoothGrad,
     /// Last feature maps by their mean gradient (Selvaraju et al. 2017).
@@ -89,10 +89,10 @@ impl MapKind {
         match self {
             Self::LearnedRules => "learned rules",
             Self::Gradient => "gradient",
-            Self::GradientInput => "gradient x input",
-            Self::Guided => "guided",
+            Self::InputXGradient => "input x gradient",
+            Self::GuidedBackprop => "guided backprop",
             Self::RectGrad => "RectGrad",
-            Self::Integrated => "integrated",
+            Self::IntegratedGradients => "integrated gradients",
             Self::SmoothGrad => "SmoothGrad",
             Self::GradCam => "Grad-CAM",
         }
@@ -107,7 +107,7 @@ pub struct MapScores {
     /// See there.
     pub curves: Curves,
     /// Of drawn pictures: share of the map that lies on the shape, and on the stripes.
-    pub places: Option<[f64; 2]>,
+    pub relevance_mass: Option<[f64; 2]>,
 }
 
 /// Probability of the predicted class while pixels change in the order of the map, the highest first, in equal

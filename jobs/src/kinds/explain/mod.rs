@@ -1,4 +1,4 @@
-//! Attribution maps: `explain.rules` shows which pixels a network's answers rest on.
+//! Attribution maps: `attribution.maps` shows which pixels a network's answers rest on.
 
 mod driver;
 mod job;

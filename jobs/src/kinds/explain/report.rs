@@ -13,11 +13,11 @@ pub(super) fn report(title: &str, files: &dyn Files) -> Result<Report, ReportErr
     let [insertion, deletion] = [
         (
             "insertion",
-            "pixels come in, the highest of the map first: the higher, the better",
+            "pixels are inserted in order of attribution (higher is better)",
         ),
         (
             "deletion",
-            "pixels are taken away, the highest of the map first: the lower, the better",
+            "pixels are deleted in order of attribution (lower is better)",
         ),
     ]
     .map(|(name, subtitle)| curves(title, name, subtitle, &scores.maps));
@@ -28,9 +28,9 @@ pub(super) fn report(title: &str, files: &dyn Files) -> Result<Report, ReportErr
 }
 
 fn table(scores: &Scores) -> Table {
-    let has_places = scores.maps.iter().any(|map| map.places.is_some());
+    let has_places = scores.maps.iter().any(|map| map.relevance_mass.is_some());
     let mut columns = vec![
-        ("map", false),
+        ("method", false),
         ("insertion", true),
         ("deletion", true),
         ("difference", true),
@@ -50,7 +50,7 @@ fn table(scores: &Scores) -> Table {
         ];
         let mut row = vec![map.kind.name().to_owned()];
         row.extend(areas.map(|area| format!("{area:.3}")));
-        let places = map.places.iter().flatten();
+        let places = map.relevance_mass.iter().flatten();
         row.extend(places.map(|share| format!("{:.1} %", 100.0 * share)));
         // A damaged file may have places for some maps only.
         row.resize(columns.len(), String::new());
@@ -60,7 +60,7 @@ fn table(scores: &Scores) -> Table {
     Table {
         columns,
         rows,
-        note: "insertion, deletion: mean probability of the predicted class while the map's highest\npixels come in, or are taken away; the difference says how well a map names what\nthe network looks at. sheet.png shows the maps in this order, maps.zip has those of\nthe first kind for each picture\n"
+        note: "insertion, deletion: area under the curve of the predicted class probability as\npixels are inserted or deleted in order of attribution; a larger difference is\nmore faithful. overview.png shows the methods in this order; maps.zip has the\nmaps of the first method for every image\n"
             .to_owned(),
     }
 }
@@ -92,11 +92,11 @@ fn curves(title: &str, name: &'static str, subtitle: &str, maps: &[MapScores]) -
         subtitle: subtitle.to_owned(),
         drawing: Drawing::Chart(Chart {
             x: Axis {
-                title: "pixels in %",
+                title: "pixels changed (%)",
                 scale: Scale::Linear(0),
             },
             y: Axis {
-                title: "probability of the predicted class in %",
+                title: "probability of the predicted class (%)",
                 scale: Scale::Linear(0),
             },
             series: shown

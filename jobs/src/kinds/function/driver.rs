@@ -34,7 +34,7 @@ const COMMAND: JobCommand = JobCommand {
             default: Some("10"),
         },
         JobOption {
-            name: "population",
+            name: "population-size",
             help: "Points that are kept",
             default: Some("50"),
         },
@@ -44,7 +44,7 @@ const COMMAND: JobCommand = JobCommand {
             default: Some("300"),
         },
         JobOption {
-            name: "milliseconds",
+            name: "delay-ms",
             help: "Time that each evaluation takes at least",
             default: Some("0"),
         },
@@ -76,7 +76,7 @@ fn job_file(values: &[String]) -> String {
         return String::new();
     };
     format!(
-        "name = \"{function}\"\nkind = \"evolve.function\"\nseed = {seed}\n\n[function]\nname = \"{function}\"\ndimensions = {dimensions}\nmilliseconds = {milliseconds}\n\n[search]\npopulation = {population}\ngenerations = {generations}\nasynchronous = {asynchronous}\n"
+        "name = \"{function}\"\nkind = \"evolve.function\"\nseed = {seed}\n\n[function]\nname = \"{function}\"\ndimensions = {dimensions}\ndelay_ms = {milliseconds}\n\n[search]\npopulation_size = {population}\ngenerations = {generations}\nasynchronous = {asynchronous}\n"
     )
 }
 
@@ -114,7 +114,7 @@ impl FunctionDriver {
     fn ask(&mut self, indices: Range<u32>) -> Vec<Vec<u8>> {
         let mut items = Vec::new();
         for index in indices {
-            let place = (index % self.job.population) as usize;
+            let place = (index % self.job.population_size) as usize;
             let candidate = self.population.candidate(&self.job, place);
             items.push(encode(&candidate));
             self.candidates.insert(ItemIndex(index), (place, candidate));
@@ -135,7 +135,10 @@ impl FunctionDriver {
         }
         self.population.enter(&self.job, place, point, value);
         self.evaluated += 1;
-        if self.evaluated.is_multiple_of(self.job.population.into()) {
+        if self
+            .evaluated
+            .is_multiple_of(self.job.population_size.into())
+        {
             let best = self.population.best().map_or(0.0, |(_, value)| *value);
             self.history.push((best, self.population.mean()));
         }
@@ -143,7 +146,7 @@ impl FunctionDriver {
     }
 
     fn run(&mut self) -> Vec<DriverAction> {
-        let items = self.ask(0..self.job.population);
+        let items = self.ask(0..self.job.population_size);
         let what = Demand::Map {
             items,
             call: call(EVALUATE, &self.job.call, Vec::new()),

@@ -72,7 +72,7 @@ pub struct FunctionCall {
     pub function: Function,
     /// Time that each evaluation takes at least, in milliseconds: how a cluster does with work of this
     /// length.
-    pub milliseconds: u32,
+    pub delay_ms: u32,
 }
 
 /// A job of kind `evolve.function`.
@@ -83,7 +83,7 @@ pub struct FunctionJob {
     /// Numbers or bits of a point.
     pub dimensions: u32,
     /// Points that are kept.
-    pub population: u32,
+    pub population_size: u32,
     /// Rounds after the first; each tries as many points as the population has.
     pub generations: u32,
     /// Whether a new point is tried as soon as a result comes, without waiting for the slowest of a
@@ -100,14 +100,14 @@ impl FunctionJob {
         let mut section = file.section("function");
         let function = section.choice_without_default("name", &Function::NAMES);
         let dimensions = section.count("dimensions", 10, 1..=1_000);
-        let milliseconds = section.count("milliseconds", 0, 0..=60_000);
+        let delay_ms = section.count("delay_ms", 0, 0..=60_000);
         section.finish();
         let mut section = file.section("search");
-        let population = section.count("population", 50, 4..=1_000);
+        let population_size = section.count("population_size", 50, 4..=1_000);
         let generations = section.count("generations", 100, 0..=10_000);
         let asynchronous = section.boolean("asynchronous", false);
         // An open map has all its items under one number each.
-        let most = MAP_ITEMS as u32 / population - 1;
+        let most = MAP_ITEMS as u32 / population_size - 1;
         if asynchronous
             && generations > most
             && let Some(field) = section.find("generations")
@@ -119,10 +119,10 @@ impl FunctionJob {
         Some(Self {
             call: FunctionCall {
                 function: function?,
-                milliseconds,
+                delay_ms,
             },
             dimensions,
-            population,
+            population_size,
             generations,
             asynchronous,
             seed,
@@ -131,7 +131,7 @@ impl FunctionJob {
 
     /// Evaluations in all.
     pub(super) fn evaluations(&self) -> u64 {
-        u64::from(self.population) * (u64::from(self.generations) + 1)
+        u64::from(self.population_size) * (u64::from(self.generations) + 1)
     }
 }
 

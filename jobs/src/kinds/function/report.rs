@@ -58,7 +58,7 @@ pub(super) fn report(title: &str, files: &dyn Files) -> Result<Report, ReportErr
             thousands(result.job.evaluations()),
             format!("{best:.3e}"),
         ]],
-        note: "the least value that there is: 0\n".to_owned(),
+        note: "global minimum: 0\n".to_owned(),
     };
     let curve = |value: fn(&(f64, f64)) -> f64| {
         let points = result.history.iter().enumerate();
@@ -73,10 +73,10 @@ pub(super) fn report(title: &str, files: &dyn Files) -> Result<Report, ReportErr
         label: None,
     };
     let picture = Picture {
-        name: "values",
-        title: format!("{title}: values"),
+        name: "convergence",
+        title: format!("{title}: convergence"),
         subtitle: format!(
-            "{name} in {} dimensions; less is better",
+            "{name} in {} dimensions; lower is better",
             result.job.dimensions
         ),
         drawing: Drawing::Chart(Chart {

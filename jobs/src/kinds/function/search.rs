@@ -27,7 +27,7 @@ impl Population {
         let mut stream = Stream::new(job.seed, Purpose::Breeding, self.made, 0);
         self.made += 1;
         let is_bits = job.call.function == Function::OneMax;
-        if self.members.len() < job.population as usize {
+        if self.members.len() < job.population_size as usize {
             let uniform = |stream: &mut Stream| LIMIT * (2.0 * stream.uniform() - 1.0);
             return match is_bits {
                 true => Point::Bits(bits(job.dimensions, |_| stream.uniform() < 0.5)),
@@ -79,7 +79,7 @@ impl Population {
 
     /// Enters a candidate with its value.
     pub(super) fn enter(&mut self, job: &FunctionJob, place: usize, point: Point, value: f64) {
-        if self.members.len() < job.population as usize {
+        if self.members.len() < job.population_size as usize {
             self.members.push((point, value));
         } else if value <= self.members[place].1 {
             self.members[place] = (point, value);

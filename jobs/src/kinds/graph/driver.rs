@@ -10,7 +10,7 @@ use crate::report::{Files, Report, ReportError, json};
 use crate::step::{Sequence, call, error, results};
 use serde::{Deserialize, Serialize};
 
-const STAGE: &str = "distil";
+const STAGE: &str = "distill";
 
 /// The driver: one map over seeds.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -71,7 +71,7 @@ fn check(job: &DistilCall, seeds: &[u64], results: &[DistilResult]) -> Result<()
         let is_whole = |values: &Vec<f32>| {
             values.len() == METHODS.len() && values.iter().all(|value| value.is_finite())
         };
-        if !is_whole(&result.scores) || !is_whole(&result.divergences) {
+        if !is_whole(&result.scores) || !is_whole(&result.kl_divergences) {
             let count = METHODS.len();
             return Err(error(format!(
                 "seed {seed}: expected {count} finite scores, got {result:?}"

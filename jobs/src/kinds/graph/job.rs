@@ -5,7 +5,7 @@ use evoring_protocol::work::KernelName;
 use serde::{Deserialize, Serialize};
 
 /// Trains a teacher and its students for one seed (map): [`DistilCall`], [`DistilItem`], [`DistilResult`].
-pub const DISTIL: KernelName = KernelName::new("graph.distil/1");
+pub const DISTIL: KernelName = KernelName::new("graph.distill/1");
 
 /// A network of the comparison.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,7 +45,7 @@ pub const METHODS: [(Method, &str); 8] = [
 #[serde(rename_all = "kebab-case")]
 pub enum Source {
     /// Drawn graphs of five communities: 8 to train on, 8 to test; each seed draws others.
-    Blocks,
+    Sbm,
     /// Drawn point clouds of eight solids: 160 to train on, 400 to test; each seed draws others.
     Solids,
     /// An archive of numpy with `edges`, `labels`, and `features` if nodes have some.
@@ -73,7 +73,7 @@ pub enum Source {
 impl Source {
     /// Whether each seed draws graphs of its own.
     pub fn is_drawn(&self) -> bool {
-        matches!(self, Self::Blocks | Self::Solids)
+        matches!(self, Self::Sbm | Self::Solids)
     }
 
     /// Whether these are point clouds, whose neighbours the network finds by itself.
@@ -86,7 +86,7 @@ impl Source {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkSize {
     /// Features of each hidden layer, and of each head.
-    pub widths: Vec<u32>,
+    pub hidden_channels: Vec<u32>,
     /// Attention heads; 1 for point clouds.
     pub heads: u32,
 }
@@ -95,15 +95,15 @@ pub struct NetworkSize {
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Distillation {
     /// Of the teacher's answers.
-    pub logits: f64,
+    pub kd_weight: f64,
     /// Of its features.
-    pub fitnet: f64,
+    pub fitnet_weight: f64,
     /// Of their strength.
-    pub attention: f64,
+    pub attention_weight: f64,
     /// Of the local structure.
-    pub lsp: f64,
+    pub lsp_weight: f64,
     /// Factor on similarities before the softmax over a node's neighbours.
-    pub sharpness: f64,
+    pub inverse_temperature: f64,
     /// Width of the radial basis function, in units of the root of the mean squared distance over edges.
     pub sigma: f64,
 }
@@ -118,7 +118,7 @@ pub struct DistilCall {
     /// The small one.
     pub student: NetworkSize,
     /// Share of the training nodes (or clouds) whose labels students see.
-    pub labelled: f64,
+    pub label_rate: f64,
     /// Fewest steps of each training; batches come in turn.
     pub steps: u32,
     /// Fewest passes over the training side.
@@ -150,7 +150,7 @@ pub struct DistilResult {
     pub scores: Vec<f32>,
     /// How far each network's local structure is from the teacher's there: Kullback–Leibler divergence, mean
     /// over nodes.
-    pub divergences: Vec<f32>,
+    pub kl_divergences: Vec<f32>,
     /// If the item wanted them.
     pub kept: Option<Kept>,
 }

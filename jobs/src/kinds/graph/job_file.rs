@@ -16,7 +16,7 @@ const EPOCHS: u32 = 10;
 struct Defaults {
     teacher: (&'static [u32], u32),
     student: (&'static [u32], u32),
-    labelled: f64,
+    label_rate: f64,
     steps: u32,
     learning_rate: f64,
     weight_decay: f64,
@@ -27,16 +27,16 @@ struct Defaults {
 const GRAPHS: Defaults = Defaults {
     teacher: (&[32, 32], 4),
     student: (&[4, 4], 2),
-    labelled: 0.1,
+    label_rate: 0.1,
     steps: 240,
     learning_rate: 0.02,
     weight_decay: 0.003,
     distillation: Distillation {
-        logits: 10.0,
-        fitnet: 0.3,
-        attention: 1.0,
-        lsp: 1.0,
-        sharpness: 10.0,
+        kd_weight: 10.0,
+        fitnet_weight: 0.3,
+        attention_weight: 1.0,
+        lsp_weight: 1.0,
+        inverse_temperature: 10.0,
         sigma: 1.0,
     },
 };
@@ -45,16 +45,16 @@ const GRAPHS: Defaults = Defaults {
 const CLOUDS: Defaults = Defaults {
     teacher: (&[32, 32, 64], 1),
     student: (&[16, 16, 16], 1),
-    labelled: 1.0,
+    label_rate: 1.0,
     steps: 200,
     learning_rate: 0.01,
     weight_decay: 0.0,
     distillation: Distillation {
-        logits: 1.0,
-        fitnet: 0.3,
-        attention: 1.0,
-        lsp: 0.1,
-        sharpness: 10.0,
+        kd_weight: 1.0,
+        fitnet_weight: 0.3,
+        attention_weight: 1.0,
+        lsp_weight: 0.1,
+        inverse_temperature: 10.0,
         sigma: 1.0,
     },
 };
@@ -71,10 +71,10 @@ pub(super) fn read(file: &mut Section<'_>) -> Option<(DistilCall, u32)> {
     section.finish();
     let mut section = file.section("student");
     let student = size(&mut section, defaults.student, is_clouds);
-    let labelled = section.number("labelled", defaults.labelled, 0.001..=1.0);
+    let label_rate = section.number("label_rate", defaults.label_rate, 0.001..=1.0);
     section.finish();
     let mut section = file.section("train");
-    let seeds = section.count("seeds", 10, 1..=MAX_SEEDS);
+    let seeds = section.count("num_seeds", 10, 1..=MAX_SEEDS);
     // A large set of clouds has more batches than the usual steps.
     let epochs = if section.find("steps").is_some() {
         0
@@ -88,11 +88,19 @@ pub(super) fn read(file: &mut Section<'_>) -> Option<(DistilCall, u32)> {
     let usual = defaults.distillation;
     let mut section = file.section("distillation");
     let distillation = Distillation {
-        logits: section.number("logits", usual.logits, 0.0..=10_000.0),
-        fitnet: section.number("fitnet", usual.fitnet, 0.0..=10_000.0),
-        attention: section.number("attention", usual.attention, 0.0..=10_000.0),
-        lsp: section.number("lsp", usual.lsp, 0.0..=10_000.0),
-        sharpness: section.number("sharpness", usual.sharpness, 0.01..=MAX_SHARPNESS),
+        kd_weight: section.number("kd_weight", usual.kd_weight, 0.0..=10_000.0),
+        fitnet_weight: section.number("fitnet_weight", usual.fitnet_weight, 0.0..=10_000.0),
+        attention_weight: section.number(
+            "attention_weight",
+            usual.attention_weight,
+            0.0..=10_000.0,
+        ),
+        lsp_weight: section.number("lsp_weight", usual.lsp_weight, 0.0..=10_000.0),
+        inverse_temperature: section.number(
+            "inverse_temperature",
+            usual.inverse_temperature,
+            0.01..=MAX_SHARPNESS,
+        ),
         sigma: section.number("sigma", usual.sigma, 0.01..=100.0),
     };
     section.finish();
@@ -100,7 +108,7 @@ pub(super) fn read(file: &mut Section<'_>) -> Option<(DistilCall, u32)> {
         source: source?,
         teacher,
         student,
-        labelled,
+        label_rate,
         steps,
         epochs,
         learning_rate,
@@ -127,10 +135,10 @@ fn source(section: &mut Section<'_>) -> Option<Source> {
         return None;
     };
     if name == "set" {
-        let sets = [("blocks", true), ("solids", false)];
+        let sets = [("sbm", true), ("solids", false)];
         let is_blocks = section.chosen("set", field, &sets)?;
         return Some(if is_blocks {
-            Source::Blocks
+            Source::Sbm
         } else {
             Source::Solids
         });
@@ -163,9 +171,9 @@ fn source(section: &mut Section<'_>) -> Option<Source> {
     }
 }
 
-/// `widths`, and `heads` where there is attention.
+/// `hidden_channels`, and `heads` where there is attention.
 fn size(section: &mut Section<'_>, usual: (&[u32], u32), is_clouds: bool) -> NetworkSize {
-    let widths = section.field("widths").and_then(|field| {
+    let hidden_channels = section.field("hidden_channels").and_then(|field| {
         let width = |value: &toml_edit::Value| {
             let width = u32::try_from(value.as_integer()?).ok()?;
             (1..=1_024).contains(&width).then_some(width)
@@ -174,30 +182,34 @@ fn size(section: &mut Section<'_>, usual: (&[u32], u32), is_clouds: bool) -> Net
             .value
             .as_array()
             .filter(|array| (1..=16).contains(&array.len()));
-        let widths: Option<Vec<u32>> = array.and_then(|array| array.iter().map(width).collect());
-        if widths.is_none() {
+        let hidden_channels: Option<Vec<u32>> =
+            array.and_then(|array| array.iter().map(width).collect());
+        if hidden_channels.is_none() {
             section.wrong(
-                "widths",
+                "hidden_channels",
                 field,
                 "a list of 1 to 16 widths, each from 1 to 1024",
             );
         }
-        widths
+        hidden_channels
     });
-    let widths = widths.unwrap_or_else(|| usual.0.to_vec());
+    let hidden_channels = hidden_channels.unwrap_or_else(|| usual.0.to_vec());
     let heads = match is_clouds {
         true => 1,
         false => section.count("heads", usual.1, 1..=64),
     };
-    let pairs = widths.windows(2);
+    let pairs = hidden_channels.windows(2);
     let pairs = pairs.map(|pair| u64::from(pair[0]) * u64::from(pair[1]));
     let weights = 2 * u64::from(heads).pow(2) * pairs.sum::<u64>();
     if weights > MAX_WEIGHTS {
         let message = format!(
             "{}: expected at most {MAX_WEIGHTS} weights between layers, got {weights}",
-            section.path_of("widths")
+            section.path_of("hidden_channels")
         );
         section.reader.report(section.line, message);
     }
-    NetworkSize { widths, heads }
+    NetworkSize {
+        hidden_channels,
+        heads,
+    }
 }

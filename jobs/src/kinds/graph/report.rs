@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Scores {
     /// `F1` or `accuracy`.
-    measure: String,
+    metric: String,
     /// Seeds, in the order of all scores.
     seeds: Vec<u64>,
     methods: Vec<Row>,
@@ -21,7 +21,7 @@ struct Row {
     /// In percent, on the test side.
     scores: Vec<f64>,
     /// Divergence of the local structure from the teacher's.
-    divergences: Vec<f64>,
+    kl_divergences: Vec<f64>,
 }
 
 impl Scores {
@@ -37,11 +37,11 @@ impl Scores {
             Row {
                 name: (*name).to_owned(),
                 scores: of(|result| &result.scores),
-                divergences: of(|result| &result.divergences),
+                kl_divergences: of(|result| &result.kl_divergences),
             }
         };
         Self {
-            measure: if source.is_clouds() { "accuracy" } else { "F1" }.to_owned(),
+            metric: if source.is_clouds() { "accuracy" } else { "F1" }.to_owned(),
             seeds: seeds.to_vec(),
             methods: METHODS.iter().enumerate().map(row).collect(),
         }
@@ -86,27 +86,27 @@ impl Scores {
                 ],
                 None => [const { String::new() }; 3],
             });
-            cells.push(format!("{:.3}", mean(&row.divergences)));
+            cells.push(format!("{:.3}", mean(&row.kl_divergences)));
             cells
         };
-        let measure = if self.measure == "F1" {
-            "F1, %"
+        let measure = if self.metric == "F1" {
+            "F1 (%)"
         } else {
-            "accuracy, %"
+            "accuracy (%)"
         };
         Table {
             columns: vec![
-                ("network", false),
+                ("model", false),
                 (measure, true),
-                ("± sd", true),
-                ("over labels", true),
-                ("better in", true),
+                ("std", true),
+                ("gain", true),
+                ("wins", true),
                 ("p", true),
                 ("KL", true),
             ],
             rows: self.methods.iter().map(row).collect(),
             note: format!(
-                "on the test side, {seeds} seeds; \"over labels\" is the mean difference to the student that\nlearns from labels only, p that of an exact two-sided sign-flip test, KL how far\nthe local structure of the test graphs is from the teacher's\n"
+                "test set, {seeds} seeds; gain: mean difference from the labels-only student;\np: exact two-sided sign-flip test; KL: divergence of the local structure from\nthe teacher on the test graphs\n"
             ),
         }
     }
@@ -118,12 +118,12 @@ pub(super) fn report(title: &str, files: &dyn Files) -> Result<Report, ReportErr
     let picture = graph.map(|graph| Picture {
         name: "agreement",
         title: format!("{title}: where students agree with the teacher"),
-        subtitle: "a part of a test graph, first seed".to_owned(),
+        subtitle: "subgraph of a test graph, first seed".to_owned(),
         drawing: Drawing::Graph(Graph {
             nodes: graph.nodes,
             edges: graph.edges,
             shares: graph.agreement,
-            meaning: "as the teacher",
+            meaning: "agreement with teacher",
         }),
     });
     Ok(Report {

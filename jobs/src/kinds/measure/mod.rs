@@ -1,4 +1,4 @@
-//! `measure.sums`: how long the ranks of a gang take to add up values, on the machines that it gets. What other
+//! `benchmark.allreduce`: how long the ranks of a gang take to add up values, on the machines that it gets. What other
 //! clusters use `all_reduce_perf` for, before a training and when one is slow.
 
 use crate::driver::{Driver, DriverAction, DriverError, DriverEvent};
@@ -11,15 +11,15 @@ use evoring_protocol::limits::GANG_RANKS;
 use evoring_protocol::work::KernelName;
 use serde::{Deserialize, Serialize};
 
-const STAGE: &str = "measure";
-const FILE: &str = "sums.json";
+const STAGE: &str = "benchmark";
+const FILE: &str = "allreduce.json";
 /// Sizes of one job.
 const SIZES: usize = 8;
 /// Bytes of a megabyte.
 const MEGABYTE: f64 = 1e6;
 
 /// Times of sums (gang): [`SumCall`], its result is [`Sums`].
-pub const SUM: KernelName = KernelName::new("measure.sum/1");
+pub const SUM: KernelName = KernelName::new("benchmark.allreduce/1");
 
 /// Argument of [`SUM`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,7 +29,7 @@ pub struct SumCall {
     /// 32-bit floats of each part.
     pub values: u32,
     /// Sums that are timed, after a first one that is not.
-    pub repeats: u32,
+    pub iterations: u32,
 }
 
 /// What came out.
@@ -46,7 +46,7 @@ pub struct Sums {
 /// A row of the table.
 #[derive(Debug, Serialize, Deserialize)]
 struct Row {
-    megabytes: f64,
+    size_mb: f64,
     ranks: u32,
     hosts: u32,
     /// Median time of a sum.
@@ -69,7 +69,7 @@ impl SumsDriver {
             let mut seconds = sums.seconds.clone();
             seconds.sort_by(f32::total_cmp);
             Row {
-                megabytes: f64::from(call.values) * 4.0 / MEGABYTE,
+                size_mb: f64::from(call.values) * 4.0 / MEGABYTE,
                 ranks: sums.ranks,
                 hosts: sums.hosts,
                 seconds: seconds
@@ -83,29 +83,29 @@ impl SumsDriver {
 }
 
 impl Kind for SumsDriver {
-    const NAME: &'static str = "measure.sums";
+    const NAME: &'static str = "benchmark.allreduce";
     const VERSION: u16 = 1;
 
     fn read(file: &mut Section<'_>, _: &str) -> Option<Self> {
-        let mut section = file.section("sums");
-        let sizes = section.ascending("megabytes", 16.0, SIZES, 0.001..=1000.0);
-        let repeats = section.count("repeats", 20, 1..=10_000);
+        let mut section = file.section("allreduce");
+        let sizes = section.ascending("sizes_mb", 16.0, SIZES, 0.001..=1000.0);
+        let iterations = section.count("iterations", 20, 1..=10_000);
         let ranks = training::ranks(&mut section, GANG_RANKS, [2, 2]);
         let shards = ranks[1].next_power_of_two();
         let values = |megabytes: &f64| (megabytes * MEGABYTE / 4.0) as u32;
         let largest = sizes.iter().map(values).max().unwrap_or_default();
         let most = EXCHANGE_VALUES / u64::from(shards);
         if u64::from(largest) > most
-            && let Some(field) = section.find("megabytes")
+            && let Some(field) = section.find("sizes_mb")
         {
             let expected = format!("at most {} with so many ranks", most * 4 / MEGABYTE as u64);
-            section.wrong("megabytes", field, &expected);
+            section.wrong("sizes_mb", field, &expected);
         }
         section.finish();
         let call = |megabytes| SumCall {
             shards,
             values: values(megabytes),
-            repeats,
+            iterations,
         };
         Some(Self {
             ranks,
@@ -125,18 +125,18 @@ impl Kind for SumsDriver {
         };
         let texts = |row: &Row| {
             vec![
-                format!("{}", row.megabytes),
+                format!("{}", row.size_mb),
                 row.ranks.to_string(),
                 row.hosts.to_string(),
                 format!("{:.2}", row.seconds * 1e3),
-                format!("{:.2}", row.megabytes / 1e3 / row.seconds),
+                format!("{:.2}", row.size_mb / 1e3 / row.seconds),
             ]
         };
-        let names = ["MB", "ranks", "machines", "ms a sum", "GB/s"];
+        let names = ["size (MB)", "ranks", "nodes", "time (ms)", "GB/s"];
         let table = Table {
             columns: names.map(|name| (name, true)).to_vec(),
             rows: rows.iter().map(texts).collect(),
-            note: "medians; every rank ends with the sum of all\n".to_owned(),
+            note: "median over all iterations\n".to_owned(),
         };
         Ok(Report {
             tables: vec![table],
@@ -160,7 +160,7 @@ impl Driver for SumsDriver {
                 step.gang(
                     Gang {
                         stage: STAGE,
-                        title: "sums",
+                        title: "all-reduce",
                         ranks: self.ranks[0]..=self.ranks[1],
                         kernel: SUM,
                         call,
@@ -172,7 +172,7 @@ impl Driver for SumsDriver {
             let rows = self.rows();
             step.store(FILE, json(&rows));
             step.finish_stage(STAGE);
-            let metric = |row: &Row| (format!("{} MB, ms", row.megabytes), row.seconds * 1e3);
+            let metric = |row: &Row| (format!("{} MB, ms", row.size_mb), row.seconds * 1e3);
             Ok(Some(rows.iter().map(metric).collect()))
         });
         self.gangs = gangs;
@@ -200,7 +200,7 @@ mod tests {
     /// Method: a whole job with made-up times.
     #[test]
     fn a_row_for_each_size() {
-        let text = include_str!("../../../../examples/measure-sums.toml");
+        let text = include_str!("../../../../examples/benchmark-allreduce.toml");
         let mut driver = parse("job.toml", text).unwrap().driver;
         let (mut events, mut file, mut gangs) = (vec![DriverEvent::Start], None, 0);
         while let Some(event) = events.pop() {
@@ -232,6 +232,6 @@ mod tests {
             .replace("ranks = 2", "ranks = 64")
             .replace("100", "1000");
         let error = parse("job.toml", &large).unwrap_err().to_string();
-        assert!(error.contains("megabytes"), "{error}");
+        assert!(error.contains("sizes_mb"), "{error}");
     }
 }

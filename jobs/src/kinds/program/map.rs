@@ -302,7 +302,7 @@ mod tests {
             let DriverAction::Store { name, bytes } = action else {
                 continue;
             };
-            if !name.starts_with("answers/") {
+            if !name.starts_with("results/") {
                 continue;
             }
             for line in String::from_utf8(bytes.clone()).unwrap().lines() {

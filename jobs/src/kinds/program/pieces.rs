@@ -81,13 +81,13 @@ impl Answer {
 }
 
 impl Pieces {
-    /// Adds a line: `item` and `value`, `error` or `ended_early`, or where its text is `stored`; `more` are further fields.
+    /// Adds a line: `item` and `value`, `error` or `stopped_early`, or where its text is `stored`; `more` are further fields.
     /// Gives what is to be stored.
     pub(super) fn add(&mut self, item: i64, more: &str, said: &Answer) -> Option<DriverAction> {
         let field = match said.kind {
             AnswerKind::Value => "value",
             AnswerKind::Error | AnswerKind::Timeout => "error",
-            AnswerKind::EndedEarly => "ended_early",
+            AnswerKind::EndedEarly => "stopped_early",
         };
         let lines = &mut self.lines;
         lines.extend_from_slice(format!("{{\"item\":{item},{more}").as_bytes());
@@ -126,7 +126,7 @@ impl Pieces {
     }
 
     fn store(&mut self) -> DriverAction {
-        let name = format!("answers/{:03}.jsonl", self.stored);
+        let name = format!("results/{:03}.jsonl", self.stored);
         self.stored += 1;
         let bytes = std::mem::take(&mut self.lines);
         DriverAction::Store { name, bytes }

@@ -81,7 +81,7 @@ impl Driver for TrainDriver {
             let result: TrainResult = only_result(STAGE, answer)?;
             if let Some(files) = result.files {
                 let line = format!("{{\"item\":0,\"value\":null,\"files\":\"{files}\"}}\n");
-                step.store("answers/000.jsonl", line.into_bytes());
+                step.store("results/000.jsonl", line.into_bytes());
             }
             step.finish_stage(STAGE);
             Ok(Some(Vec::new()))

@@ -71,8 +71,8 @@ enum Track {
 fn rival_allocations(job: &PruneJob, budget: u64) -> Vec<Vec<u32>> {
     let count = job.baselines.l1_allocations;
     let mut all = allocations(job, Purpose::Allocation, &Shares::EVEN, budget, count);
-    if job.search.breeding.start == Start::L1Target {
-        let shares = &job.search.start_shares;
+    if job.search.breeding.init == Start::L1Target {
+        let shares = &job.search.width_ratios;
         let of_start = allocations(job, Purpose::FirstGeneration, shares, budget, count);
         let new: Vec<Vec<u32>> = of_start
             .into_iter()
@@ -98,7 +98,7 @@ impl Comparison {
             random: Track::Off,
             wanted: different,
             made: 0,
-            shortlist: Shortlist::new(job.search.finalists, u64::MAX),
+            shortlist: Shortlist::new(job.search.num_finalists, u64::MAX),
         };
         if job.baselines.l1_allocations > 0 {
             let layers = job.layers();
@@ -114,7 +114,7 @@ impl Comparison {
                 step,
             );
         }
-        if job.baselines.random {
+        if job.baselines.random_search {
             comparison.random = comparison.draw(job, base, best, step);
         }
         comparison
@@ -264,7 +264,7 @@ fn select(
     title: &str,
     step: &mut Step<'_>,
 ) -> Track {
-    let (demand, genomes) = evaluate(job, base, Part::Selection, genomes, title.to_owned(), step);
+    let (demand, genomes) = evaluate(job, base, Part::Validation, genomes, title.to_owned(), step);
     Track::Selection { demand, genomes }
 }
 
@@ -275,7 +275,7 @@ fn choose(
     genomes: &[Chromosome],
     results: &[Vec<u8>],
 ) -> Result<Track, DriverError> {
-    let scores = scores(what, results, genomes.len(), job.data.selection_images)?;
+    let scores = scores(what, results, genomes.len(), job.data.validation_images)?;
     let formula = job.network.size_formula();
     let sized = |genome: &Chromosome| {
         (

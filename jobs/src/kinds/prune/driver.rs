@@ -230,7 +230,7 @@ fn on_gang(
             let evaluate = EvaluateCall {
                 network: job.network.clone(),
                 data: job.data.clone(),
-                batch: job.evaluate_batch,
+                batch_size: job.evaluate_batch_size,
             };
             let items = rows.iter().map(|row| encode(&row.item)).collect();
             let what = Demand::Map {
@@ -313,7 +313,7 @@ fn on_map(
                 job,
                 found,
                 winner,
-                rivals,
+                baselines: rivals,
                 contestants,
                 rows,
                 results,
@@ -342,13 +342,13 @@ fn on_selection(
     answers: &Answers<'_>,
     step: &mut Step<'_>,
 ) -> Result<Phase, DriverError> {
-    let images = job.data.selection_images;
+    let images = job.data.validation_images;
     let scores = scores("selection", answers.results, finalists.len(), images)?;
     let sized = |each: &Candidate| (each.genome.clone(), each.parameters);
     let sized: Vec<(Chromosome, u64)> = finalists.iter().map(sized).collect();
     let place = winner(&sized, &scores).ok_or_else(|| error("selection: no finalists"))?;
     step.store(
-        "selection.json",
+        "finalists.json",
         results::selection(finalists, &scores, place),
     );
     let winner = Winner {
@@ -437,7 +437,7 @@ fn on_generation(
     let finalists = shortlist.finalists();
     let genomes = finalists.iter().map(|each| each.genome.clone()).collect();
     let title = format!("choosing among the {} best", finalists.len());
-    evaluate(job, &base, Part::Selection, genomes, title, step);
+    evaluate(job, &base, Part::Validation, genomes, title, step);
     let found = Found {
         base,
         trained,
@@ -469,12 +469,12 @@ fn compared(
     step.start_stage("finetune");
     let genome = &winner.candidate.genome;
     let mut nets = vec![(Role::Compressed, Some(genome.clone()))];
-    if job.baselines.full_extra {
-        nets.insert(0, (Role::FullExtra, None));
+    if job.baselines.full_finetuned {
+        nets.insert(0, (Role::FullFinetuned, None));
     }
-    if job.baselines.l1_widths {
+    if job.baselines.l1_same_widths {
         let same_widths = strongest(&job.layers(), &found.base.l1, &job.network.widths(genome));
-        nets.push((Role::L1Widths, Some(same_widths)));
+        nets.push((Role::L1SameWidths, Some(same_widths)));
     }
     for (role, rival) in [Role::L1Best, Role::Random].into_iter().zip(&rivals) {
         nets.extend(rival.iter().map(|rival| (role, Some(rival.genome.clone()))));

@@ -28,10 +28,10 @@ pub struct Search {
     /// Operators and rates.
     pub breeding: Breeding,
     /// Widths of a first generation of the wanted size ([`crate::evolution::Start::L1Target`]).
-    pub start_shares: Shares,
+    pub width_ratios: Shares,
     /// Whether children are brought to N / [`Search::min_compression`] parameters
     /// ([`crate::evolution::Fit`]).
-    pub fit: bool,
+    pub repair: bool,
     /// λ: weight of the size term beside the accuracy.
     pub lambda: f64,
     /// Size term.
@@ -39,20 +39,20 @@ pub struct Search {
     /// The final individual has at most N / this many parameters.
     pub min_compression: f64,
     /// Best individuals that are compared on the selection images.
-    pub finalists: u32,
+    pub num_finalists: u32,
 }
 
 /// What the compressed net is compared with.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Baselines {
     /// L1-norm pruning at the winner's layer widths.
-    pub l1_widths: bool,
+    pub l1_same_widths: bool,
     /// Width allocations tried for the best L1-norm pruning of at most the winner's size; 0 = none.
     pub l1_allocations: u32,
     /// Random search at the winner's widths: as many chromosomes as the search evaluated.
-    pub random: bool,
+    pub random_search: bool,
     /// The full net with the same extra epochs.
-    pub full_extra: bool,
+    pub full_finetuned: bool,
 }
 
 /// A job of kind `evolve.prune`.
@@ -77,7 +77,7 @@ pub struct PruneJob {
     /// Comparison.
     pub baselines: Baselines,
     /// Images of one forward pass on the test part.
-    pub evaluate_batch: u32,
+    pub evaluate_batch_size: u32,
 }
 
 impl PruneJob {
@@ -103,10 +103,10 @@ impl PruneJob {
     pub fn enter(&mut self, found: &DataFacts, left_out: LeftOut) -> Result<(), String> {
         let mut call = self.train_call(left_out);
         call.enter(found)?;
-        if left_out.finetune_batch.is_none() {
-            self.finetune.recipe.batch = call.recipe.batch;
+        if left_out.finetune_batch_size.is_none() {
+            self.finetune.recipe.batch_size = call.recipe.batch_size;
         }
-        let images = (call.data.shape, call.data.classes);
+        let images = (call.data.shape, call.data.num_classes);
         self.network = self.network.for_images(images.0, images.1);
         (self.data, self.train.recipe) = (call.data, call.recipe);
         Ok(())
@@ -205,28 +205,31 @@ mod tests {
         };
         let job = with_images("", &found).unwrap();
         assert_eq!((job.network.input, job.network.classes()), ([3, 28, 28], 7));
-        assert_eq!((job.data.shape, job.data.classes), ([3, 28, 28], 7));
+        assert_eq!((job.data.shape, job.data.num_classes), ([3, 28, 28], 7));
         assert_eq!(
-            (job.data.fitness_images, job.data.selection_images),
+            (job.data.fitness_images, job.data.validation_images),
             (20, 20)
         );
-        assert_eq!([&job.train, &job.finetune].map(|t| t.recipe.batch), [16; 2]);
+        assert_eq!(
+            [&job.train, &job.finetune].map(|t| t.recipe.batch_size),
+            [16; 2]
+        );
         let grey = with_images(
-            "input = [1, 28, 28]",
+            "input_size = [1, 28, 28]",
             &DataFacts {
                 channels: 1,
                 ..found.clone()
             },
         );
         assert_eq!(grey.unwrap().data.shape, [1, 28, 28]);
-        let error = with_images("[train]\nbatch = 64", &found).unwrap_err();
+        let error = with_images("[train]\nbatch_size = 64", &found).unwrap_err();
         assert!(
-            error.contains("train.batch: expected at most 60"),
+            error.contains("train.batch_size: expected at most 60"),
             "{error}"
         );
-        let error = with_images("[finetune]\nbatch = 64", &found).unwrap_err();
+        let error = with_images("[finetune]\nbatch_size = 64", &found).unwrap_err();
         assert!(
-            error.contains("finetune.batch: expected at most 60"),
+            error.contains("finetune.batch_size: expected at most 60"),
             "{error}"
         );
         let few = DataFacts { images: 2, ..found };

@@ -19,7 +19,7 @@ const GENERATION_BYTES: u64 = 1 << 20;
 pub(super) const ALLOCATION_LAYERS: usize = 10_000;
 /// Bytes of an individual beside its genes.
 const INDIVIDUAL_BYTES: u64 = 256;
-/// Bytes of `selection.json`, estimated: finalists × (genes + [`FINALIST_BYTES`]). Far below what a
+/// Bytes of `finalists.json`, estimated: finalists × (genes + [`FINALIST_BYTES`]). Far below what a
 /// driver may store, and keeps the step that writes it within its 10 ms.
 const SELECTION_BYTES: u64 = 1 << 20;
 
@@ -46,8 +46,8 @@ pub(super) fn full_net(top: &mut Section<'_>) -> FullNet {
     let network = network::read(
         &mut network_section,
         data.as_ref()
-            .filter(|data| !data.left_out.classes)
-            .map(|data| data.spec.classes),
+            .filter(|data| !data.left_out.num_classes)
+            .map(|data| data.spec.num_classes),
     );
     network_section.finish();
     let data = data
@@ -67,7 +67,7 @@ pub(super) fn full_net(top: &mut Section<'_>) -> FullNet {
         training::check_batch(&section, &train, images);
         training::check_norm(&section, &train, shards, Some(network));
     }
-    let has_usual_batch = images.is_none() && section.find("batch").is_none();
+    let has_usual_batch = images.is_none() && section.find("batch_size").is_none();
     section.finish();
     FullNet {
         seed,
@@ -100,9 +100,14 @@ pub(super) fn read(
     if let Some(network) = &network {
         check_generation_bytes(&section, &search, network.genes());
         check_finalists(&section, &search, network.genes());
-        if search.breeding.start == Start::L1Target {
+        if search.breeding.init == Start::L1Target {
             let layers = network.prunable().len();
-            check_allocations(&section, "population", search.breeding.population, layers);
+            check_allocations(
+                &section,
+                "population_size",
+                search.breeding.population_size,
+                layers,
+            );
         }
     }
     section.finish();
@@ -112,21 +117,24 @@ pub(super) fn read(
     let mut section = top.section("finetune");
     let finetune = training::training(&mut section, shards, &finetune_defaults(&train));
     // A batch that it takes over from [train] was checked there.
-    if let Some(network) = network.as_ref().filter(|_| section.find("batch").is_some()) {
+    if let Some(network) = network
+        .as_ref()
+        .filter(|_| section.find("batch_size").is_some())
+    {
         training::check_batch(&section, &finetune, images);
         training::check_norm(&section, &finetune, shards, Some(network));
     }
-    let has_own_batch = section.find("batch").is_some();
+    let has_own_batch = section.find("batch_size").is_some();
     section.finish();
 
     let mut section = top.section("evaluate");
-    let evaluate_batch = section.count("batch", 250, 1..=65_536);
+    let evaluate_batch_size = section.count("batch_size", 250, 1..=65_536);
     section.finish();
 
     let Data { spec, left_out } = data?;
     let left_out = LeftOut {
-        batch: has_usual_batch,
-        finetune_batch: has_own_batch.then_some(finetune.recipe.batch),
+        batch_size: has_usual_batch,
+        finetune_batch_size: has_own_batch.then_some(finetune.recipe.batch_size),
         ..left_out
     };
     let job = PruneJob {
@@ -139,7 +147,7 @@ pub(super) fn read(
         search,
         finetune,
         baselines,
-        evaluate_batch,
+        evaluate_batch_size,
     };
     Some((job, left_out))
 }
@@ -150,14 +158,14 @@ fn baselines(
     network: Option<&NetworkSpec>,
 ) -> Baselines {
     let baselines = Baselines {
-        l1_widths: section.boolean("l1_widths", true),
+        l1_same_widths: section.boolean("l1_same_widths", true),
         l1_allocations: section.count("l1_allocations", 48, 0..=1_000),
-        random: section.boolean("random", true),
-        full_extra: section.boolean("full_extra", true),
+        random_search: section.boolean("random_search", true),
+        full_finetuned: section.boolean("full_finetuned", true),
     };
     if let Some(network) = network {
         // As many again are drawn where the search starts from L1-norm prunings.
-        let draws = 1 + usize::from(search.breeding.start == Start::L1Target);
+        let draws = 1 + usize::from(search.breeding.init == Start::L1Target);
         let layers = draws * network.prunable().len();
         check_allocations(&section, "l1_allocations", baselines.l1_allocations, layers);
     }
@@ -168,13 +176,13 @@ fn baselines(
 fn train_defaults() -> Training {
     let recipe = Recipe {
         epochs: 6,
-        batch: 128,
+        batch_size: 128,
         learning_rate: 0.05,
         warmup_steps: 100,
         momentum: 0.9,
         weight_decay: 5e-4,
-        flip: false,
-        shift_pixels: 0,
+        horizontal_flip: false,
+        crop_padding: 0,
     };
     Training {
         ranks: [1, 4],
@@ -202,32 +210,32 @@ fn paper() -> Search {
     Search {
         generations: 50,
         breeding: Breeding {
-            population: 32,
-            start: Start::KeepRates,
+            population_size: 32,
+            init: Start::KeepRates,
             keep_rates: [0.7, 0.95],
             selection: Selection::Roulette,
             tournament_size: 3,
-            scaling: Scaling::Raw,
-            copy_rate: 0.2,
+            fitness_scaling: Scaling::Raw,
+            reproduction_rate: 0.2,
             crossover_rate: 0.7,
             mutation_rate: 0.1,
             crossover: Crossover::TwoPoint,
             mutation: Mutation::Segment,
-            mutation_genes: 6.0,
-            child_mutation: 0.0,
-            elites: 1,
+            genes_per_mutation: 6.0,
+            offspring_mutation_prob: 0.0,
+            num_elites: 1,
         },
         // Convolutions first: after fine-tuning, nets of one size are the better the more of their
         // parameters are in convolutions.
-        start_shares: Shares {
+        width_ratios: Shares {
             conv: [0.5, 1.0],
             dense: [0.05, 0.3],
         },
-        fit: false,
+        repair: false,
         lambda: 0.3,
         size_term: SizeTerm::Linear,
         min_compression: 8.0,
-        finalists: 50,
+        num_finalists: 50,
     }
 }
 
@@ -237,14 +245,14 @@ fn default() -> Search {
     let paper = paper();
     Search {
         breeding: Breeding {
-            start: Start::L1Target,
+            init: Start::L1Target,
             selection: Selection::Tournament,
             mutation: Mutation::BitFlip,
-            child_mutation: 0.5,
-            elites: 2,
+            offspring_mutation_prob: 0.5,
+            num_elites: 2,
             ..paper.breeding
         },
-        fit: true,
+        repair: true,
         size_term: SizeTerm::Target,
         ..paper
     }
@@ -258,15 +266,15 @@ fn search(section: &mut Section<'_>) -> Search {
     Search {
         generations: section.count("generations", preset.generations, 0..=999),
         breeding,
-        start_shares: Shares {
-            conv: section.interval("conv_shares", preset.start_shares.conv, 0.001..=1.0),
-            dense: section.interval("dense_shares", preset.start_shares.dense, 0.001..=1.0),
+        width_ratios: Shares {
+            conv: section.interval("conv_width_ratios", preset.width_ratios.conv, 0.001..=1.0),
+            dense: section.interval("dense_width_ratios", preset.width_ratios.dense, 0.001..=1.0),
         },
-        fit: section.boolean("fit", preset.fit),
+        repair: section.boolean("repair", preset.repair),
         lambda: section.number("lambda", preset.lambda, 0.0..=100.0),
         size_term: section.choice("size_term", preset.size_term, &size_terms),
         min_compression: section.number("min_compression", preset.min_compression, 1.0..=10_000.0),
-        finalists: section.count("finalists", preset.finalists, 1..=1_000),
+        num_finalists: section.count("num_finalists", preset.num_finalists, 1..=1_000),
     }
 }
 
@@ -289,37 +297,46 @@ fn breeding(section: &mut Section<'_>, preset: &Breeding) -> Breeding {
     let mutations = [
         ("segment", Mutation::Segment),
         ("bit-flip", Mutation::BitFlip),
-        ("exchange", Mutation::Exchange),
+        ("swap", Mutation::Swap),
     ];
-    let population = section.count("population", preset.population, 1..=4_096);
+    let population = section.count("population_size", preset.population_size, 1..=4_096);
     let breeding = Breeding {
-        population,
-        start: section.choice("init", preset.start, &starts),
+        population_size: population,
+        init: section.choice("init", preset.init, &starts),
         keep_rates: section.interval("keep_rates", preset.keep_rates, 0.0..=1.0),
         selection: section.choice("selection", preset.selection, &selections),
         tournament_size: section.count("tournament_size", preset.tournament_size, 1..=64),
-        scaling: section.choice("scaling", preset.scaling, &scalings),
-        copy_rate: section.number("copy_rate", preset.copy_rate, 0.0..=1.0),
+        fitness_scaling: section.choice("fitness_scaling", preset.fitness_scaling, &scalings),
+        reproduction_rate: section.number("reproduction_rate", preset.reproduction_rate, 0.0..=1.0),
         crossover_rate: section.number("crossover_rate", preset.crossover_rate, 0.0..=1.0),
         mutation_rate: section.number("mutation_rate", preset.mutation_rate, 0.0..=1.0),
         crossover: section.choice("crossover", preset.crossover, &crossovers),
         mutation: section.choice("mutation", preset.mutation, &mutations),
-        mutation_genes: section.number("mutation_genes", preset.mutation_genes, 0.0..=65_536.0),
-        child_mutation: section.number("child_mutation", preset.child_mutation, 0.0..=1.0),
-        elites: section.count("elites", preset.elites.min(population), 1..=4_096),
+        genes_per_mutation: section.number(
+            "genes_per_mutation",
+            preset.genes_per_mutation,
+            0.0..=65_536.0,
+        ),
+        offspring_mutation_prob: section.number(
+            "offspring_mutation_prob",
+            preset.offspring_mutation_prob,
+            0.0..=1.0,
+        ),
+        num_elites: section.count("num_elites", preset.num_elites.min(population), 1..=4_096),
     };
-    let sum = breeding.copy_rate + breeding.crossover_rate + breeding.mutation_rate;
+    let sum = breeding.reproduction_rate + breeding.crossover_rate + breeding.mutation_rate;
     if (sum - 1.0).abs() > 1e-6 {
-        let message =
-            format!("search: expected copy_rate + crossover_rate + mutation_rate = 1, got {sum}");
+        let message = format!(
+            "search: expected reproduction_rate + crossover_rate + mutation_rate = 1, got {sum}"
+        );
         section.reader.report(section.line, message);
     }
     if let Some(field) = section
-        .find("elites")
-        .filter(|_| breeding.elites > population)
+        .find("num_elites")
+        .filter(|_| breeding.num_elites > population)
     {
         section.wrong(
-            "elites",
+            "num_elites",
             field,
             &format!("at most the population ({population})"),
         );
@@ -330,13 +347,13 @@ fn breeding(section: &mut Section<'_>, preset: &Breeding) -> Breeding {
 fn check_generation_bytes(section: &Section<'_>, search: &Search, genes: u32) {
     let individual = u64::from(genes) + INDIVIDUAL_BYTES;
     let most = GENERATION_BYTES / individual;
-    if u64::from(search.breeding.population) > most {
-        let population = search.breeding.population;
+    if u64::from(search.breeding.population_size) > most {
+        let population = search.breeding.population_size;
         let line = section
-            .find("population")
+            .find("population_size")
             .map_or(section.line, |field| field.line);
         let message = format!(
-            "search.population: expected at most {most} with {genes} filters, got {population}"
+            "search.population_size: expected at most {most} with {genes} filters, got {population}"
         );
         section.reader.report(line, message);
     }
@@ -356,12 +373,12 @@ fn check_allocations(section: &Section<'_>, name: &str, count: u32, layers: usiz
 
 fn check_finalists(section: &Section<'_>, search: &Search, genes: u32) {
     let most = SELECTION_BYTES / (u64::from(genes) + FINALIST_BYTES);
-    if u64::from(search.finalists) > most {
-        let line = section.find("finalists").map(|field| field.line);
+    if u64::from(search.num_finalists) > most {
+        let line = section.find("num_finalists").map(|field| field.line);
         let message = format!(
             "{}: expected at most {most} with {genes} filters, got {}",
-            section.path_of("finalists"),
-            search.finalists
+            section.path_of("num_finalists"),
+            search.num_finalists
         );
         section.reader.report(line.unwrap_or(section.line), message);
     }

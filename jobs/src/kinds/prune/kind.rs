@@ -35,7 +35,7 @@ impl Kind for PruneKind {
     fn read(file: &mut Section<'_>, name: &str) -> Option<Self> {
         let full = job_file::full_net(file);
         let mut search = file.section("search");
-        if search.choice("fitness", false, &[("as-cut", false), ("trained", true)]) {
+        if search.choice("fitness", false, &[("one-shot", false), ("trained", true)]) {
             let job = trained::read(file, search, full)?;
             return Some(Self::Trained(Box::new(TrainedDriver::new(job))));
         }

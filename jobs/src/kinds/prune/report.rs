@@ -22,7 +22,7 @@ struct ResultFile {
 struct Row {
     name: String,
     parameters: u64,
-    multiplications: u64,
+    macs: u64,
     bytes: u64,
     correct: u64,
     total: u64,
@@ -110,12 +110,14 @@ pub(super) fn report(title: &str, files: &dyn Files) -> Result<Report, ReportErr
 fn row_title(name: &str) -> &str {
     match name {
         "full" => "full net",
-        "full_extra" => "full, extra epochs",
+        "full_finetuned" => "full, extra epochs",
         "compressed_before" => "evolved",
-        "l1_widths_before" => "L1, same widths",
+        "l1_same_widths_before" => "L1, same widths",
         "l1_best_before" => "L1, best widths",
         "random_before" => "random search",
-        "compressed_after" | "l1_widths_after" | "l1_best_after" | "random_after" => "  fine-tuned",
+        "compressed_after" | "l1_same_widths_after" | "l1_best_after" | "random_after" => {
+            "  fine-tuned"
+        }
         other => other,
     }
 }
@@ -130,7 +132,7 @@ fn table(result: &ResultFile, measured: Option<&MeasuredFile>) -> Table {
             row_title(&row.name).to_owned(),
             thousands(row.parameters),
             format!("{:.1} x", row.compression),
-            thousands(row.multiplications),
+            thousands(row.macs),
             thousands(row.bytes),
             time.map_or_else(|| "-".to_owned(), milliseconds),
             format!("{:.2} %", percent(row.correct, row.total)),
@@ -138,10 +140,10 @@ fn table(result: &ResultFile, measured: Option<&MeasuredFile>) -> Table {
     };
     let images = thousands(result.rows.first().map_or(0, |row| row.total));
     let columns = [
-        ("net", false),
+        ("model", false),
         ("params", true),
-        ("smaller", true),
-        ("mults", true),
+        ("ratio", true),
+        ("MACs", true),
         ("bytes", true),
         ("ms/image", true),
         ("accuracy", true),
@@ -150,7 +152,7 @@ fn table(result: &ResultFile, measured: Option<&MeasuredFile>) -> Table {
         columns: columns.to_vec(),
         rows: result.rows.iter().map(row).collect(),
         note: format!(
-            "params: parameters; mults: multiplications for one image; ms/image: processor\ntime of one thread, fastest of several batches; accuracy: on {images} test images\n"
+            "ratio: compression ratio; MACs: multiply-accumulates per image; ms/image: CPU\ntime on one thread, fastest of several batches; accuracy: on {images} test images\n"
         ),
     }
 }
@@ -249,13 +251,13 @@ fn comparison(title: &str, result: &ResultFile) -> Picture {
             Style::Square,
             points(&|name| name.starts_with("full")),
         ),
-        series("pruned in other ways", Style::Dots, points(&is_other)),
+        series("baselines", Style::Dots, points(&is_other)),
         Series {
             label,
             ..series("evolved", Style::Triangle, evolved)
         },
     ];
-    let subtitle = "the nets of the final table, fine-tuned, on the test images";
+    let subtitle = "after fine-tuning, on the test set";
     size_and_accuracy("comparison", title, subtitle, drawn)
 }
 
@@ -273,7 +275,7 @@ fn front(
     let points: Vec<(f64, f64)> = nets.iter().copied().map(point).collect();
     let front = pareto(&points);
     let mut drawn = vec![
-        series("evaluated net", Style::Dots, points),
+        series("candidate", Style::Dots, points),
         series("Pareto front", Style::Steps, front),
     ];
     let full_size = model.map(|model| model.full_parameters);
@@ -286,11 +288,11 @@ fn front(
         let size_text = thousands(winner.parameters);
         Series {
             label: Some(format!("{size_text} parameters, {accuracy:.2} %")),
-            ..series("final pick", Style::Triangle, vec![(size, accuracy)])
+            ..series("selected", Style::Triangle, vec![(size, accuracy)])
         }
     }));
-    let subtitle = "every net of the search, before fine-tuning, measured on the fitness images";
-    size_and_accuracy("front", title, subtitle, drawn)
+    let subtitle = "all candidates before fine-tuning, on the fitness set";
+    size_and_accuracy("pareto", title, subtitle, drawn)
 }
 
 pub(super) fn size_and_accuracy(
@@ -305,11 +307,11 @@ pub(super) fn size_and_accuracy(
         subtitle: subtitle.to_owned(),
         drawing: Drawing::Chart(Chart {
             x: Axis {
-                title: "parameters (logarithmic)",
+                title: "parameters (log scale)",
                 scale: Scale::Logarithmic,
             },
             y: Axis {
-                title: "accuracy in %",
+                title: "accuracy (%)",
                 scale: Scale::Linear(1),
             },
             series,

@@ -20,7 +20,7 @@ pub(super) struct Findings<'a> {
     pub(super) job: &'a PruneJob,
     pub(super) found: Found,
     pub(super) winner: Winner,
-    pub(super) rivals: [Option<Rival>; 2],
+    pub(super) baselines: [Option<Rival>; 2],
     pub(super) contestants: Vec<Contestant>,
     pub(super) rows: Vec<Row>,
     pub(super) results: Vec<EvaluateResult>,
@@ -36,7 +36,7 @@ struct ResultFile<'a> {
     test_digest: Option<Digest>,
     rows: Vec<ResultRow<'a>>,
     winner: WinnerEntry,
-    rivals: Vec<RivalEntry>,
+    baselines: Vec<RivalEntry>,
     search: SearchEntry,
     weights: Vec<WeightsEntry>,
 }
@@ -46,7 +46,7 @@ struct ResultFile<'a> {
 struct ResultRow<'a> {
     name: &'a str,
     parameters: u64,
-    multiplications: u64,
+    macs: u64,
     bytes: u64,
     correct: u32,
     total: u32,
@@ -65,8 +65,8 @@ struct WinnerEntry {
     fitness: f64,
     fitness_correct: u32,
     fitness_total: u32,
-    selection_correct: u32,
-    selection_total: u32,
+    validation_correct: u32,
+    validation_total: u32,
 }
 
 #[derive(Serialize)]
@@ -76,7 +76,7 @@ struct RivalEntry {
     widths: Vec<u32>,
     parameters: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    selection_correct: Option<u32>,
+    validation_correct: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     candidates: Option<u64>,
 }
@@ -86,7 +86,7 @@ struct SearchEntry {
     /// Individuals of all generations.
     individuals: u64,
     /// Different chromosomes among them.
-    different: u64,
+    unique: u64,
 }
 
 #[derive(Serialize)]
@@ -143,8 +143,8 @@ struct FinalistEntry {
     fitness: f64,
     fitness_correct: u32,
     fitness_total: u32,
-    selection_correct: u32,
-    selection_total: u32,
+    validation_correct: u32,
+    validation_total: u32,
 }
 
 impl Findings<'_> {
@@ -168,10 +168,10 @@ impl Findings<'_> {
             test_digest: self.results.first().map(|result| result.data),
             rows: self.rows(),
             winner: self.winner(),
-            rivals: self.rivals(),
+            baselines: self.baselines(),
             search: SearchEntry {
                 individuals: self.found.counts.individuals,
-                different: self.found.counts.different,
+                unique: self.found.counts.different,
             },
             weights: [full].into_iter().chain(tuned).filter_map(entry).collect(),
         })
@@ -238,7 +238,7 @@ impl Findings<'_> {
         ResultRow {
             name,
             parameters: network.parameters(),
-            multiplications: network.multiplications(),
+            macs: network.multiplications(),
             bytes: network.bytes(),
             correct: score.correct,
             total: score.total,
@@ -263,16 +263,16 @@ impl Findings<'_> {
             fitness: candidate.fitness,
             fitness_correct: candidate.score.correct,
             fitness_total: candidate.score.total,
-            selection_correct: selection.correct,
-            selection_total: selection.total,
+            validation_correct: selection.correct,
+            validation_total: selection.total,
         }
     }
 
-    fn rivals(&self) -> Vec<RivalEntry> {
+    fn baselines(&self) -> Vec<RivalEntry> {
         let chosen = |role: Role| match role {
-            Role::L1Best => self.rivals[0].as_ref(),
-            Role::Random => self.rivals[1].as_ref(),
-            Role::FullExtra | Role::Compressed | Role::L1Widths => None,
+            Role::L1Best => self.baselines[0].as_ref(),
+            Role::Random => self.baselines[1].as_ref(),
+            Role::FullFinetuned | Role::Compressed | Role::L1SameWidths => None,
         };
         let entry = |contestant: &Contestant| {
             let genome = contestant.genome.as_ref()?;
@@ -283,7 +283,7 @@ impl Findings<'_> {
                 genome: genome.to_string(),
                 parameters: self.job.network.with_widths(&widths).parameters(),
                 widths,
-                selection_correct: rival
+                validation_correct: rival
                     .and_then(|rival| rival.selection)
                     .map(|score| score.correct),
                 candidates: rival.map(|rival| rival.candidates),
@@ -300,7 +300,7 @@ impl Findings<'_> {
 /// Bytes of a finalist in [`selection`] beside its genome, at most.
 pub(crate) const FINALIST_BYTES: u64 = 448;
 
-/// `selection.json`: the finalists on both parts of the data.
+/// `finalists.json`: the finalists on both parts of the data.
 pub(super) fn selection(finalists: &[Candidate], scores: &[Score], winner: usize) -> Vec<u8> {
     let entry = |(candidate, score): (&Candidate, &Score)| FinalistEntry {
         genome: candidate.genome.to_string(),
@@ -309,8 +309,8 @@ pub(super) fn selection(finalists: &[Candidate], scores: &[Score], winner: usize
         fitness: candidate.fitness,
         fitness_correct: candidate.score.correct,
         fitness_total: candidate.score.total,
-        selection_correct: score.correct,
-        selection_total: score.total,
+        validation_correct: score.correct,
+        validation_total: score.total,
     };
     let finalists = finalists.iter().zip(scores).map(entry).collect();
     json(&SelectionFile {

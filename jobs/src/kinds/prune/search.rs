@@ -54,13 +54,13 @@ impl SearchState {
     /// Generation 0.
     pub(super) fn new(job: &PruneJob, l1: &[Vec<u32>]) -> Self {
         let breeding = &job.search.breeding;
-        let allocations = match breeding.start {
+        let allocations = match breeding.init {
             Start::L1Target => {
-                let others = breeding.population.saturating_sub(1);
+                let others = breeding.population_size.saturating_sub(1);
                 allocations(
                     job,
                     Purpose::FirstGeneration,
-                    &job.search.start_shares,
+                    &job.search.width_ratios,
                     job.parameter_budget(),
                     others,
                 )
@@ -70,7 +70,7 @@ impl SearchState {
         Self {
             generation: 0,
             population: first_generation(breeding, &job.layers(), l1, &allocations, job.seed),
-            shortlist: Shortlist::new(job.search.finalists, job.parameter_budget()),
+            shortlist: Shortlist::new(job.search.num_finalists, job.parameter_budget()),
             seen: BTreeSet::new(),
             counts: Counts::default(),
         }
@@ -204,7 +204,7 @@ impl SearchState {
         self.population = breed(
             &job.search.breeding,
             &job.layers(),
-            job.search.fit.then_some(Fit {
+            job.search.repair.then_some(Fit {
                 formula: &job.network.size_formula(),
                 budget: job.parameter_budget(),
                 weakness: &weakness(l1),

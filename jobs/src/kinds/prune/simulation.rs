@@ -24,16 +24,16 @@ kind = "evolve.prune"
 seed = 7
 [data]
 folder = "/images"
-classes = 3
+num_classes = 3
 fitness_images = 500
-selection_images = 900
+validation_images = 900
 [network]
-input = [1, 8, 8]
+input_size = [1, 8, 8]
 layers = [
-    { type = "conv", filters = 12, kernel = 3 },
+    { type = "conv", filters = 12, kernel_size = 3 },
     { type = "batch-norm" },
-    { type = "conv", filters = 16, kernel = 3 },
-    { type = "max-pool", size = 2 },
+    { type = "conv", filters = 16, kernel_size = 3 },
+    { type = "max-pool", kernel_size = 2 },
     { type = "relu" },
     { type = "flatten" },
     { type = "dense", units = 110 },
@@ -41,10 +41,10 @@ layers = [
     { type = "dense", units = 3 },
 ]
 [search]
-population = 16
+population_size = 16
 generations = 12
 min_compression = 4
-finalists = 8
+num_finalists = 8
 [baselines]
 l1_allocations = 10
 "#;
@@ -293,10 +293,10 @@ fn a_whole_job() {
         .for_each(|steps| expected.extend(steps.iter().map(String::as_str)));
     *expected.last_mut().unwrap() = "run search: choosing among the 8 best";
     expected.extend([
-        "store selection.json",
+        "store finalists.json",
         "run search: L1-norm pruning: width allocations",
     ]);
-    let different = record.json("result.json")["search"]["different"]
+    let different = record.json("result.json")["search"]["unique"]
         .as_u64()
         .unwrap();
     let random = format!("run search: random search: {different} of {different} chromosomes");
@@ -361,7 +361,7 @@ fn choices_never_read_the_test_part() {
         record
             .asked
             .iter()
-            .all(|(part, _)| matches!(part, Part::Fitness | Part::Selection))
+            .all(|(part, _)| matches!(part, Part::Fitness | Part::Validation))
     );
     let reads = record
         .steps
@@ -395,10 +395,10 @@ fn rivals_are_fair() {
 
     let [
         ..,
-        (Part::Selection, finalists),
-        (Part::Selection, l1),
+        (Part::Validation, finalists),
+        (Part::Validation, l1),
         (Part::Fitness, random),
-        (Part::Selection, best),
+        (Part::Validation, best),
     ] = &record.asked[..]
     else {
         panic!("unexpected order of evaluations");
@@ -424,7 +424,7 @@ fn rivals_are_fair() {
     }
     assert_eq!(
         random.len() as u64,
-        result["search"]["different"].as_u64().unwrap()
+        result["search"]["unique"].as_u64().unwrap()
     );
     assert!(
         random
@@ -461,11 +461,11 @@ fn files_hold_what_came_out() {
         .collect();
     let expected = [
         "full",
-        "full_extra",
+        "full_finetuned",
         "compressed_before",
         "compressed_after",
-        "l1_widths_before",
-        "l1_widths_after",
+        "l1_same_widths_before",
+        "l1_same_widths_after",
     ];
     assert_eq!(
         names,
@@ -488,7 +488,7 @@ fn files_hold_what_came_out() {
         network.pruned(&Chromosome::parse(result["winner"]["genome"].as_str().unwrap()).unwrap());
     for name in ["compressed_before", "compressed_after"] {
         assert_eq!(row(name)["parameters"], small.parameters());
-        assert_eq!(row(name)["multiplications"], small.multiplications());
+        assert_eq!(row(name)["macs"], small.multiplications());
         assert_eq!(row(name)["bytes"], small.bytes());
     }
     assert_eq!(
@@ -558,7 +558,8 @@ fn an_unreached_size_is_said() {
 /// Claim: comparisons that are switched off cost nothing and leave no row.
 #[test]
 fn baselines_can_be_switched_off() {
-    let off = "l1_widths = false\nrandom = false\nfull_extra = false\nl1_allocations = 0";
+    let off =
+        "l1_same_widths = false\nrandom_search = false\nfull_finetuned = false\nl1_allocations = 0";
     let record = run(&JOB.replace("l1_allocations = 10", off), Order::First, None);
     let rows = record.json("result.json")["rows"]
         .as_array()

@@ -15,11 +15,11 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "snake_case")]
 pub(super) enum Role {
     /// The full net with the same extra epochs.
-    FullExtra,
+    FullFinetuned,
     /// The search's.
     Compressed,
     /// L1-norm pruning at the search's widths.
-    L1Widths,
+    L1SameWidths,
     /// L1-norm pruning at the best of many allocations.
     L1Best,
     /// The best random chromosome of the search's widths.
@@ -30,9 +30,9 @@ impl Role {
     /// Name in files.
     pub(super) fn name(self) -> &'static str {
         match self {
-            Self::FullExtra => "full_extra",
+            Self::FullFinetuned => "full_finetuned",
             Self::Compressed => "compressed",
-            Self::L1Widths => "l1_widths",
+            Self::L1SameWidths => "l1_same_widths",
             Self::L1Best => "l1_best",
             Self::Random => "random",
         }
@@ -41,9 +41,9 @@ impl Role {
     /// Name for people.
     pub(super) fn title(self) -> &'static str {
         match self {
-            Self::FullExtra => "full net, extra epochs",
+            Self::FullFinetuned => "full net, extra epochs",
             Self::Compressed => "compressed net",
-            Self::L1Widths => "L1-norm pruning at the same widths",
+            Self::L1SameWidths => "L1-norm pruning at the same widths",
             Self::L1Best => "L1-norm pruning at the best widths",
             Self::Random => "random search",
         }

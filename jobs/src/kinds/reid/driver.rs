@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum StageName {
     /// First weights, from drawn patterns.
-    Begin,
+    Pretrain,
     /// Labelled pictures of others.
     Source,
     /// What the job is about.
@@ -25,7 +25,7 @@ pub(super) enum StageName {
 impl StageName {
     fn name(self) -> &'static str {
         match self {
-            Self::Begin => "begin",
+            Self::Pretrain => "pretrain",
             Self::Source => "source",
             Self::Train => "train",
         }
@@ -33,8 +33,8 @@ impl StageName {
 
     fn title(self) -> &'static str {
         match self {
-            Self::Begin => "first weights, from drawn patterns",
-            Self::Source => "training on labelled pictures of others",
+            Self::Pretrain => "pretraining on synthetic patterns",
+            Self::Source => "training on the source domain",
             Self::Train => "training the encoder",
         }
     }

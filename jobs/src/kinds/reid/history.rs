@@ -25,9 +25,9 @@ pub struct Found {
     /// Scores.
     pub scores: Option<Scores>,
     /// Pairs of pictures of one person by two cameras, by squared distance of their features.
-    pub same: Vec<u32>,
+    pub positive_histogram: Vec<u32>,
     /// Pairs of pictures of two people, likewise.
-    pub others: Vec<u32>,
+    pub negative_histogram: Vec<u32>,
 }
 
 /// Labels of an epoch, and what came of them.
@@ -39,7 +39,7 @@ pub struct Epoch {
     pub outliers: u32,
     /// Adjusted Rand index of clusters and people, where these are known: for people to see, never used in
     /// training.
-    pub agreement: Option<f64>,
+    pub ari: Option<f64>,
     /// Mean loss.
     pub loss: f64,
 }

@@ -18,7 +18,7 @@ pub const SEARCH: KernelName = KernelName::new("reid.search/1");
 #[serde(rename_all = "kebab-case")]
 pub enum People {
     /// Drawn people, seen by drawn cameras: 40 to train on and 40 others to find.
-    Drawn {
+    Synthetic {
         /// Which world.
         world: World,
         /// Another seed draws other people and cameras.
@@ -65,17 +65,17 @@ pub struct Recipe {
     /// Times that labels are made anew.
     pub epochs: u32,
     /// Steps of an epoch.
-    pub steps: u32,
+    pub steps_per_epoch: u32,
     /// People of a step.
-    pub people: u32,
+    pub num_identities: u32,
     /// Pictures of each of them.
-    pub pictures: u32,
+    pub num_instances: u32,
     /// Times that each picture is seen in a step, changed differently: 1 or 2.
-    pub views: u32,
+    pub num_views: u32,
     /// Pictures that batch norm takes its statistics over.
-    pub norm_pictures: u32,
+    pub ghost_batch_size: u32,
     /// How parameters follow their gradients.
-    pub rule: Rule,
+    pub optimizer: Rule,
     /// Peak learning rate.
     pub learning_rate: f64,
     /// Linear warm-up, in steps; then half a cosine down to 1 % of the peak.
@@ -83,20 +83,20 @@ pub struct Recipe {
     /// Weight decay.
     pub weight_decay: f64,
     /// How pictures are changed.
-    pub changes: Changes,
+    pub augmentation: Changes,
 }
 
 /// Random changes of a picture.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Changes {
     /// Mirror left to right with probability ½.
-    pub flip: bool,
+    pub horizontal_flip: bool,
     /// Shift by up to this many pixels in each direction.
-    pub shift_pixels: u32,
+    pub crop_padding: u32,
     /// Deviation of the logarithm of each colour's gain.
-    pub colour: f64,
+    pub color_jitter: f64,
     /// Probability that a rectangle is erased.
-    pub erase: f64,
+    pub random_erasing_prob: f64,
 }
 
 /// Where the labels of the training come from.
@@ -104,7 +104,7 @@ pub struct Changes {
 #[serde(rename_all = "kebab-case")]
 pub enum Labels {
     /// From the names of the pictures.
-    Given,
+    GroundTruth,
     /// From clusters of the features, made anew in each epoch.
     Clusters(Clusters),
 }
@@ -113,15 +113,15 @@ pub enum Labels {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Clusters {
     /// Neighbours that are compared (k₁).
-    pub neighbours: u32,
+    pub k1: u32,
     /// Neighbours whose sets are averaged (k₂).
-    pub averaged: u32,
+    pub k2: u32,
     /// Largest Jaccard distance of neighbours in a cluster (ε).
-    pub distance: f64,
+    pub eps: f64,
     /// Neighbours, itself included, that make a picture the core of a cluster.
-    pub min_pictures: u32,
+    pub min_samples: u32,
     /// Share of the labels that are replaced by wrong ones, to see what noise does.
-    pub flipped: f64,
+    pub label_noise: f64,
 }
 
 /// What is learned from a batch. The triplet loss on the farthest picture of the same person and the
@@ -129,24 +129,24 @@ pub struct Clusters {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Objective {
     /// Weight of the cross-entropy with the label.
-    pub entropy: f64,
+    pub ce_weight: f64,
     /// Weight of the cross-entropy with what the slow copy of the encoder says about the other view.
-    pub soft: f64,
+    pub distill_weight: f64,
     /// Use a label only where the slow copy says the same.
-    pub gate: bool,
+    pub agreement_filter: bool,
     /// Share of the slow copy that stays in each step.
-    pub momentum: f64,
+    pub ema_decay: f64,
 }
 
 impl Objective {
     /// Whether it needs the slow copy.
     pub fn has_slow_copy(&self) -> bool {
-        self.soft > 0.0 || self.gate
+        self.distill_weight > 0.0 || self.agreement_filter
     }
 
     /// Whether it needs a classifier.
     pub fn has_classifier(&self) -> bool {
-        self.entropy > 0.0 || self.has_slow_copy()
+        self.ce_weight > 0.0 || self.has_slow_copy()
     }
 }
 
@@ -154,9 +154,9 @@ impl Objective {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TrainCall {
     /// Pictures.
-    pub people: People,
+    pub dataset: People,
     /// Leave out pictures that cannot be read, instead of failing.
-    pub skip_broken: bool,
+    pub skip_corrupt: bool,
     /// File with the weights to begin with, unless an input has them: a path that workers see, or one below
     /// the folder of their data sets.
     pub weights: Option<String>,
@@ -184,11 +184,13 @@ pub struct TrainCall {
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
 pub struct Scores {
     /// Mean average precision.
-    pub mean_precision: f32,
+    #[serde(rename = "mAP")]
+    pub mean_ap: f32,
     /// Queries whose first, whose first five, and whose first ten results have the person.
-    pub ranks: [f32; 3],
+    pub cmc: [f32; 3],
     /// Mean inverse negative penalty (Ye et al. 2021, §4.3): how far down the last picture of a person is.
-    pub mean_last: f32,
+    #[serde(rename = "mINP")]
+    pub mean_inp: f32,
     /// Queries that have an answer.
     pub queries: u32,
 }
@@ -216,16 +218,16 @@ pub struct SearchCall {
     /// Folder of pictures.
     pub gallery: String,
     /// Results to show.
-    pub results: u32,
+    pub top_k: u32,
 }
 
 /// Result of [`SEARCH`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SearchResult {
-    /// `found.json`: the most similar pictures.
-    pub found: Digest,
+    /// `matches.json`: the most similar pictures.
+    pub matches: Digest,
     /// `gallery.png`: the same to look at.
     pub gallery: Digest,
     /// Pictures that were looked at; those that cannot be read are not.
-    pub pictures: u32,
+    pub num_images: u32,
 }

@@ -18,32 +18,32 @@ const BEFORE_STEPS: u32 = 200;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Method {
     /// Clusters of features as labels.
-    Clusters,
+    PseudoLabel,
     /// The same, and two views of a picture must look alike to a slow copy (Li et al. 2020).
     Scc,
     /// First on labelled pictures of others; labels count where the slow copy confirms them (Yin et al.
     /// 2020).
     Sskd,
     /// Given labels.
-    Labels,
+    Supervised,
 }
 
 /// Reads the whole job: its stages, and how many ranks each may have. `None` where a defect was reported.
 pub(super) fn read(top: &mut Section<'_>) -> Option<(Vec<Stage>, [u32; 2])> {
     let seed = top.integer("seed", 1, 0..=i64::MAX as u64);
     let methods = [
-        ("clusters", Method::Clusters),
+        ("pseudo-label", Method::PseudoLabel),
         ("scc", Method::Scc),
         ("sskd", Method::Sskd),
-        ("labels", Method::Labels),
+        ("supervised", Method::Supervised),
     ];
-    let method = top.choice("method", Method::Clusters, &methods);
+    let method = top.choice("method", Method::PseudoLabel, &methods);
 
     let mut section = top.section("data");
     let people = people(&mut section, World::Target, seed);
-    let skip_broken = section.boolean("skip_broken", false);
+    let skip_corrupt = section.boolean("skip_corrupt", false);
     section.finish();
-    let is_drawn = matches!(people, Some(People::Drawn { .. }));
+    let is_drawn = matches!(people, Some(People::Synthetic { .. }));
 
     let mut section = top.section("source");
     let source = match method {
@@ -64,17 +64,17 @@ pub(super) fn read(top: &mut Section<'_>) -> Option<(Vec<Stage>, [u32; 2])> {
     let clusters = clusters(top.section("clusters"), is_drawn);
     let objective = objective(top.section("objective"), method);
 
-    let mut section = top.section("score");
+    let mut section = top.section("evaluate");
     let rerank = section.boolean("rerank", false);
     section.finish();
 
     let labels = match method {
-        Method::Labels => Labels::Given,
+        Method::Supervised => Labels::GroundTruth,
         _ => Labels::Clusters(clusters),
     };
     let call = TrainCall {
-        people: people?,
-        skip_broken,
+        dataset: people?,
+        skip_corrupt,
         weights: weights.clone(),
         encoder,
         recipe,
@@ -89,7 +89,7 @@ pub(super) fn read(top: &mut Section<'_>) -> Option<(Vec<Stage>, [u32; 2])> {
     let mut stages = Vec::new();
     if weights.is_none() {
         let call = supervised(&call, People::Patterns { seed });
-        stages.push(Stage::new(StageName::Begin, call));
+        stages.push(Stage::new(StageName::Pretrain, call));
     }
     if let Some(source) = source {
         let source = source?;
@@ -103,19 +103,19 @@ pub(super) fn read(top: &mut Section<'_>) -> Option<(Vec<Stage>, [u32; 2])> {
 }
 
 /// A short training on labelled pictures before the one that the job is about.
-fn supervised(call: &TrainCall, people: People) -> TrainCall {
+fn supervised(call: &TrainCall, dataset: People) -> TrainCall {
     TrainCall {
-        people,
+        dataset,
         weights: None,
         recipe: Recipe {
             epochs: 1,
-            steps: BEFORE_STEPS,
+            steps_per_epoch: BEFORE_STEPS,
             // Two pictures for each shard at least.
-            people: (call.shards / 2).max(16),
-            pictures: 4,
-            views: 1,
-            norm_pictures: MOST_PICTURES,
-            rule: Rule::Adam,
+            num_identities: (call.shards / 2).max(16),
+            num_instances: 4,
+            num_views: 1,
+            ghost_batch_size: MOST_PICTURES,
+            optimizer: Rule::Adam,
             // What has learned on ImageNet is not to be forgotten at once.
             learning_rate: match call.weights {
                 Some(_) => call.recipe.learning_rate,
@@ -124,12 +124,12 @@ fn supervised(call: &TrainCall, people: People) -> TrainCall {
             warmup_steps: BEFORE_STEPS / 3,
             ..call.recipe.clone()
         },
-        labels: Labels::Given,
+        labels: Labels::GroundTruth,
         objective: Objective {
-            entropy: 0.0,
-            soft: 0.0,
-            gate: false,
-            momentum: 0.0,
+            ce_weight: 0.0,
+            distill_weight: 0.0,
+            agreement_filter: false,
+            ema_decay: 0.0,
         },
         is_scored: false,
         ..call.clone()
@@ -142,13 +142,13 @@ fn people(section: &mut Section<'_>, world: World, seed: u64) -> Option<People> 
     let seed = section.integer("seed", seed, 0..=i64::MAX as u64);
     match (set, folder) {
         (Some(field), None) => {
-            let set = section.chosen("set", field, &[("drawn", ())]);
-            set.map(|()| People::Drawn { world, seed })
+            let set = section.chosen("set", field, &[("synthetic", ())]);
+            set.map(|()| People::Synthetic { world, seed })
         }
         (None, Some(field)) => section.as_path("folder", field).map(People::Folder),
         (set, _) => {
             let got = if set.is_some() { "both" } else { "nothing" };
-            section.missing("set", "set = \"drawn\" or folder = \"PATH\"", got);
+            section.missing("set", "set = \"synthetic\" or folder = \"PATH\"", got);
             None
         }
     }
@@ -166,7 +166,7 @@ fn encoder(mut section: Section<'_>, is_drawn: bool) -> (Encoder, Option<String>
         height: section.count("height", height, Encoder::SIDES),
         width: section.count("width", width, Encoder::SIDES),
     };
-    let weights = network::weights(&mut section, backbone, "patterns", false);
+    let weights = network::weights(&mut section, backbone, false);
     section.finish();
     (encoder, weights)
 }
@@ -174,44 +174,67 @@ fn encoder(mut section: Section<'_>, is_drawn: bool) -> (Encoder, Option<String>
 fn recipe(section: &mut Section<'_>, encoder: &Encoder, shards: u32) -> Recipe {
     let sgd = Rule::Sgd { momentum: 0.9 };
     let rules = [("adam", Rule::Adam), ("adamw", Rule::AdamW), ("sgd", sgd)];
+    let num_instances = section.count("num_instances", 4, 2..=256);
     let recipe = Recipe {
         epochs: section.count("epochs", 15, 0..=10_000),
-        steps: section.count("steps", 16, 1..=1_000_000),
-        people: section.count("people", 16, 2..=4_096),
-        pictures: section.count("pictures", 4, 2..=256),
-        views: section.count("views", 2, 1..=2),
-        norm_pictures: section.count("norm_pictures", 32, 2..=65_536),
-        rule: section.choice("optimizer", Rule::Adam, &rules),
+        steps_per_epoch: section.count("steps_per_epoch", 16, 1..=1_000_000),
+        num_identities: num_identities(section, num_instances),
+        num_instances,
+        num_views: section.count("num_views", 2, 1..=2),
+        ghost_batch_size: section.count("ghost_batch_size", 32, 2..=65_536),
+        optimizer: section.choice("optimizer", Rule::Adam, &rules),
         learning_rate: section.number("learning_rate", 2e-3, 1e-9..=1.0),
         warmup_steps: section.count("warmup_steps", 0, 0..=1_000_000),
         weight_decay: section.number("weight_decay", 5e-4, 0.0..=1.0),
-        changes: Changes {
-            flip: section.boolean("flip", true),
-            shift_pixels: section.count("shift_pixels", encoder.height.div_ceil(24), 0..=64),
-            colour: section.number("colour", 0.2, 0.0..=1.0),
-            erase: section.number("erase", 0.5, 0.0..=1.0),
+        augmentation: Changes {
+            horizontal_flip: section.boolean("horizontal_flip", true),
+            crop_padding: section.count("crop_padding", encoder.height.div_ceil(24), 0..=64),
+            color_jitter: section.number("color_jitter", 0.2, 0.0..=1.0),
+            random_erasing_prob: section.number("random_erasing_prob", 0.5, 0.0..=1.0),
         },
     };
-    let batch = recipe.people * recipe.pictures;
-    let each = batch * recipe.views / shards;
+    let batch = recipe.num_identities * recipe.num_instances;
+    let each = batch * recipe.num_views / shards;
     if batch > MOST_PICTURES {
-        let message =
-            format!("train: people × pictures: expected at most {MOST_PICTURES}, got {batch}");
+        let message = format!(
+            "train: num_identities × num_instances: expected at most {MOST_PICTURES}, got {batch}"
+        );
         section.reader.report(section.line, message);
     } else if !batch.is_multiple_of(shards) || each < 2 {
         let message = format!(
-            "train: people × pictures: expected a multiple of shards ({shards}) that gives each two pictures at least, got {batch}"
+            "train: num_identities × num_instances: expected a multiple of shards ({shards}) that gives each two pictures at least, got {batch}"
         );
         section.reader.report(section.line, message);
-    } else if each % recipe.norm_pictures == 1 {
+    } else if each % recipe.ghost_batch_size == 1 {
         // Batch norm has no variance of one picture.
         let message = format!(
-            "train.norm_pictures: a shard has {each} pictures, which leaves one alone; got {}",
-            recipe.norm_pictures
+            "train.ghost_batch_size: a shard has {each} pictures, which leaves one alone; got {}",
+            recipe.ghost_batch_size
         );
         section.reader.report(section.line, message);
     }
     recipe
+}
+
+/// Reads the identities per batch, given directly or as `batch_size = num_identities × num_instances`.
+fn num_identities(section: &mut Section<'_>, num_instances: u32) -> u32 {
+    let given = section.count_if_given("num_identities", 2..=4_096);
+    let batch_size = section.count_if_given("batch_size", 2 * num_instances..=MOST_PICTURES);
+    let derived = batch_size.map(|size| size / num_instances);
+    let identities = given.or(derived).unwrap_or(16);
+    if let Some(field) = section.find("batch_size")
+        && batch_size != Some(identities * num_instances)
+    {
+        let expected = match given {
+            Some(_) => format!(
+                "num_identities × num_instances = {}",
+                identities * num_instances
+            ),
+            None => format!("a multiple of num_instances ({num_instances})"),
+        };
+        section.wrong("batch_size", field, &expected);
+    }
+    identities
 }
 
 /// For real pictures the choice of SpCL (Ge et al. 2020, §4.2); people of the drawn world have 16 pictures.
@@ -222,11 +245,11 @@ fn clusters(mut section: Section<'_>, is_drawn: bool) -> Clusters {
         (30, 6, 0.6)
     };
     let clusters = Clusters {
-        neighbours: section.count("neighbours", neighbours, 2..=1_000),
-        averaged: section.count("averaged", averaged, 1..=1_000),
-        distance: section.number("distance", distance, 0.0..=0.999),
-        min_pictures: section.count("min_pictures", 4, 1..=1_000),
-        flipped: section.number("flipped", 0.0, 0.0..=1.0),
+        k1: section.count("k1", neighbours, 2..=1_000),
+        k2: section.count("k2", averaged, 1..=1_000),
+        eps: section.number("eps", distance, 0.0..=0.999),
+        min_samples: section.count("min_samples", 4, 1..=1_000),
+        label_noise: section.number("label_noise", 0.0, 0.0..=1.0),
     };
     section.finish();
     clusters
@@ -234,15 +257,15 @@ fn clusters(mut section: Section<'_>, is_drawn: bool) -> Clusters {
 
 fn objective(mut section: Section<'_>, method: Method) -> Objective {
     let (entropy, soft, gate) = match method {
-        Method::Clusters | Method::Labels => (0.0, 0.0, false),
+        Method::PseudoLabel | Method::Supervised => (0.0, 0.0, false),
         Method::Scc => (0.5, SOFT[1], false),
         Method::Sskd => (0.0, SOFT[0], true),
     };
     let objective = Objective {
-        entropy: section.number("entropy", entropy, 0.0..=100.0),
-        soft: section.number("soft", soft, 0.0..=100.0),
-        gate: section.boolean("gate", gate),
-        momentum: section.number("momentum", 0.9, 0.0..=0.999_999),
+        ce_weight: section.number("ce_weight", entropy, 0.0..=100.0),
+        distill_weight: section.number("distill_weight", soft, 0.0..=100.0),
+        agreement_filter: section.boolean("agreement_filter", gate),
+        ema_decay: section.number("ema_decay", 0.9, 0.0..=0.999_999),
     };
     section.finish();
     objective
@@ -266,9 +289,9 @@ mod tests {
         let source = "[source]\nset = \"drawn\"\n";
         let weights = "[encoder]\nstart = \"imagenet\"\nname = \"mobilenetv2\"\n";
         for (method, rest, trainings, objective) in [
-            ("clusters", "", 2, (0.0, 0.0, false)),
-            ("clusters", weights, 1, (0.0, 0.0, false)),
-            ("labels", "", 2, (0.0, 0.0, false)),
+            ("pseudo-label", "", 2, (0.0, 0.0, false)),
+            ("pseudo-label", weights, 1, (0.0, 0.0, false)),
+            ("supervised", "", 2, (0.0, 0.0, false)),
             ("scc", "", 2, (0.5, 0.5, false)),
             ("sskd", source, 3, (0.0, 0.15, true)),
         ] {
@@ -279,11 +302,15 @@ mod tests {
             let last = calls[trainings - 1];
             let found = &last.objective;
             assert_eq!(
-                (found.entropy, found.soft, found.gate),
+                (
+                    found.ce_weight,
+                    found.distill_weight,
+                    found.agreement_filter
+                ),
                 objective,
                 "{method}"
             );
-            assert_eq!(last.labels == Labels::Given, method == "labels");
+            assert_eq!(last.labels == Labels::GroundTruth, method == "supervised");
             assert!(last.is_scored && calls[..trainings - 1].iter().all(|call| !call.is_scored));
             assert_eq!(calls[0].weights.is_some(), rest == weights);
         }
@@ -295,19 +322,27 @@ mod tests {
     fn what_cannot_run_is_refused() {
         for (rest, expected) in [
             (
-                "[train]\npeople = 3\npictures = 3\n",
+                "[train]\nnum_identities = 3\nnum_instances = 3\n",
                 "expected a multiple of shards (4)",
             ),
             (
-                "[train]\nnorm_pictures = 31\n",
-                "train.norm_pictures: a shard has 32 pictures",
+                "[train]\nghost_batch_size = 31\n",
+                "train.ghost_batch_size: a shard has 32 pictures",
+            ),
+            (
+                "[train]\nbatch_size = 66\n",
+                "train.batch_size: expected a multiple of num_instances (4), got 66",
+            ),
+            (
+                "[train]\nbatch_size = 64\nnum_identities = 8\n",
+                "train.batch_size: expected num_identities × num_instances = 32, got 64",
             ),
             (
                 "folder = \"/x\"\n",
-                "data.set: expected set = \"drawn\" or folder = \"PATH\", got both",
+                "data.set: expected set = \"synthetic\" or folder = \"PATH\", got both",
             ),
         ] {
-            let error = parse("x.toml", &text("clusters", rest))
+            let error = parse("x.toml", &text("pseudo-label", rest))
                 .unwrap_err()
                 .to_string();
             assert!(error.contains(expected), "{error}");

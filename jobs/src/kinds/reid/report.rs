@@ -53,13 +53,13 @@ impl ModelFile {
 
 /// Names and values of scores, in percent.
 fn named(scores: &Scores) -> [(&'static str, f64); 5] {
-    let [first, fifth, tenth] = scores.ranks;
+    let [first, fifth, tenth] = scores.cmc;
     [
-        ("mAP", scores.mean_precision),
+        ("mAP", scores.mean_ap),
         ("rank-1", first),
         ("rank-5", fifth),
         ("rank-10", tenth),
-        ("mINP", scores.mean_last),
+        ("mINP", scores.mean_inp),
     ]
     .map(|(name, value)| (name, 100.0 * f64::from(value)))
 }
@@ -110,11 +110,11 @@ fn table(history: &History) -> Table {
             std::iter::once(name.to_owned()).chain(values).collect()
         })
         .collect();
-    let sheet = "gallery.png: left whom to look for (blue), then the most similar pictures";
+    let sheet = "gallery.png: each query (blue), followed by its top-ranked gallery images";
     if let (Some(_), Some(after)) = (rows.first(), &history.after) {
         let queries = after.scores.map_or(0, |scores| scores.queries);
         let note = format!(
-            "{queries} people looked for in pictures of other cameras, by the rule of Market-1501\n{sheet}\n(green: the same person; orange: another)\n"
+            "{queries} queries, cross-camera evaluation (Market-1501 protocol)\n{sheet}\n(green: same identity; orange: different identity)\n"
         );
         let columns = [
             ("encoder", false),
@@ -135,7 +135,7 @@ fn table(history: &History) -> Table {
         columns: vec![("clusters", true), ("outliers", true)],
         rows: vec![vec![last.clusters.to_string(), last.outliers.to_string()]],
         note: format!(
-            "the pictures' names do not say who is on them, so nothing can be scored\n{sheet}\n"
+            "file names have no identity labels, so mAP and CMC cannot be computed\n{sheet}\n"
         ),
     }
 }
@@ -156,15 +156,14 @@ fn clusters(title: &str, history: &History) -> Picture {
     Picture {
         name: "clusters",
         title: format!("{title}: clusters"),
-        subtitle: "people that the training believes in, and pictures that it leaves out"
-            .to_owned(),
+        subtitle: "pseudo-label clusters and unclustered images per epoch".to_owned(),
         drawing: Drawing::Chart(Chart {
             x: Axis {
                 title: "epoch",
                 scale: Scale::Whole,
             },
             y: Axis {
-                title: "number",
+                title: "count",
                 scale: Scale::Linear(0),
             },
             series: vec![
@@ -177,7 +176,11 @@ fn clusters(title: &str, history: &History) -> Picture {
 
 fn distances(title: &str, before: &Found, after: &Found) -> Picture {
     // What is empty on the right is not drawn.
-    let all = [&before.same, &after.same, &after.others];
+    let all = [
+        &before.positive_histogram,
+        &after.positive_histogram,
+        &after.negative_histogram,
+    ];
     let last = |counts: &&Vec<u32>| counts.iter().rposition(|count| *count > 0);
     let shown = all.iter().filter_map(last).max().map_or(0, |last| last + 1);
     let shares = |counts: &[u32]| {
@@ -197,21 +200,32 @@ fn distances(title: &str, before: &Found, after: &Found) -> Picture {
     Picture {
         name: "distances",
         title: format!("{title}: distances"),
-        subtitle: "pairs of pictures by two cameras; the less both curves overlap, the better"
-            .to_owned(),
+        subtitle: "cross-camera image pairs (less overlap is better)".to_owned(),
         drawing: Drawing::Chart(Chart {
             x: Axis {
-                title: "squared distance of the features",
+                title: "squared embedding distance",
                 scale: Scale::Linear(1),
             },
             y: Axis {
-                title: "share of the pairs, %",
+                title: "pairs (%)",
                 scale: Scale::Linear(0),
             },
             series: vec![
-                series("one person, before training", Style::Dots, &before.same),
-                series("one person, after", Style::Line, &after.same),
-                series("two people, after", Style::Dashes, &after.others),
+                series(
+                    "positive pairs, before training",
+                    Style::Dots,
+                    &before.positive_histogram,
+                ),
+                series(
+                    "positive pairs, after",
+                    Style::Line,
+                    &after.positive_histogram,
+                ),
+                series(
+                    "negative pairs, after",
+                    Style::Dashes,
+                    &after.negative_histogram,
+                ),
             ],
         }),
     }

@@ -35,7 +35,7 @@ const COMMAND: JobCommand = JobCommand {
         },
     ],
     options: &[JobOption {
-        name: "results",
+        name: "top-k",
         help: "Pictures to show, the most similar first",
         default: Some("10"),
     }],
@@ -46,12 +46,12 @@ const COMMAND: JobCommand = JobCommand {
         // A path may have any character, which TOML wants to be escaped.
         let [model, query, gallery] = [model, query, gallery].map(toml_edit::Value::from);
         format!(
-            "name = \"search\"\nkind = \"reid.search\"\n\n[search]\nmodel = {model}\nquery = {query}\ngallery = {gallery}\nresults = {results}\n"
+            "name = \"search\"\nkind = \"reid.search\"\n\n[search]\nmodel = {model}\nquery = {query}\ngallery = {gallery}\ntop_k = {results}\n"
         )
     },
 };
 
-/// `found.json`: the most similar pictures.
+/// `matches.json`: the most similar pictures.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FoundPicture {
     /// Path below the gallery's folder.
@@ -79,20 +79,20 @@ impl Kind for SearchDriver {
             section.path("query"),
             section.path("gallery"),
         );
-        let results = section.count("results", 10, 1..=100);
+        let top_k = section.count("top_k", 10, 1..=100);
         section.finish();
         let call = SearchCall {
             model: model?,
             query: query?,
             gallery: gallery?,
-            results,
+            top_k,
         };
         let gang = Sequence::default();
         Some(Self { call, gang })
     }
 
     fn report(_: &str, files: &dyn Files) -> Result<Report, ReportError> {
-        let Some(found) = read_json::<Vec<FoundPicture>>(files, "found.json")? else {
+        let Some(found) = read_json::<Vec<FoundPicture>>(files, "matches.json")? else {
             return Ok(Report::default());
         };
         let row = |(place, found): (usize, FoundPicture)| {
@@ -100,10 +100,11 @@ impl Kind for SearchDriver {
             vec![(place + 1).to_string(), similarity, found.file]
         };
         let table = Table {
-            columns: vec![("place", true), ("similarity", true), ("picture", false)],
+            columns: vec![("rank", true), ("similarity", true), ("image", false)],
             rows: found.into_iter().enumerate().map(row).collect(),
-            note: "1: the same features; gallery.png shows them, left whom you looked for\n"
-                .to_owned(),
+            note:
+                "cosine similarity of the embeddings; gallery.png shows the query and its matches\n"
+                    .to_owned(),
         };
         let pictures = Vec::new();
         Ok(Report {
@@ -122,16 +123,16 @@ impl Driver for SearchDriver {
         let job = &self.call;
         let gang = Gang {
             stage: STAGE,
-            title: "looking at all pictures",
+            title: "embedding the gallery",
             ranks: 1..=RANKS,
             kernel: SEARCH,
             call: job,
         };
         self.gang
             .on_gang(event, gang, |searched: SearchResult, step| {
-                step.artifact("found.json", searched.found);
+                step.artifact("matches.json", searched.matches);
                 step.artifact("gallery.png", searched.gallery);
-                let metrics = vec![("pictures".to_owned(), f64::from(searched.pictures))];
+                let metrics = vec![("images".to_owned(), f64::from(searched.num_images))];
                 step.result_file("reid.search/1", job, &metrics);
                 Ok(metrics)
             })

@@ -70,7 +70,7 @@ pub fn classify(model: &Model, pixels: &[f32], data: &DataSpec) -> Result<Vec<f3
     let [channels, height, width] = data.shape.map(i64::from);
     let images = Tensor::from_slice(pixels).view([-1, channels, height, width]);
     let output = model.evaluate(&images)?;
-    check_output(&output, images.size()[0], data.classes)?;
+    check_output(&output, images.size()[0], data.num_classes)?;
     let (probability, class) = output.softmax(-1, Kind::Float).max_dim(1, false);
     let classes: Vec<i64> = Vec::try_from(class).map_err(torch_error)?;
     let classes = classes.iter().map(|class| f32::from_bits(*class as u32));
@@ -103,7 +103,7 @@ pub fn score(answers: &[Answer]) -> Score {
     }
 }
 
-/// The answers for the test images, as `answers.json` has them. Images without a name have a number.
+/// The answers for the test images, as `test_predictions.json` has them. Images without a name have a number.
 pub fn summary(answers: &[Answer], names: &[String]) -> Answers {
     let mut counts = BTreeMap::new();
     for each in answers {
@@ -123,9 +123,9 @@ pub fn summary(answers: &[Answer], names: &[String]) -> Answers {
     };
     let counts = counts.into_iter();
     Answers {
-        counts: counts
+        confusion: counts
             .map(|((label, prediction), images)| [label, prediction, images])
             .collect(),
-        mistakes: wrong.iter().take(MISTAKES).map(mistake).collect(),
+        misclassified: wrong.iter().take(MISTAKES).map(mistake).collect(),
     }
 }

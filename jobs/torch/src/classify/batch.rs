@@ -43,7 +43,7 @@ impl BatchMaker {
     pub fn new(call: Arc<TrainCall>) -> Result<Self, KernelError> {
         let loaded = load(&call.data, Side::Train)?;
         let indices = part_indices(&call.data, Part::Train, loaded.images.count())?;
-        let (batch, shards) = (call.recipe.batch, call.shards);
+        let (batch, shards) = (call.recipe.batch_size, call.shards);
         if !shards.is_power_of_two()
             || batch == 0
             || batch % shards != 0
@@ -77,7 +77,7 @@ impl BatchMaker {
 
     /// Steps of one epoch; the images that do not fill a batch wait for the next order.
     pub fn steps_per_epoch(&self) -> u64 {
-        self.indices.len() as u64 / u64::from(self.call.recipe.batch)
+        self.indices.len() as u64 / u64::from(self.call.recipe.batch_size)
     }
 
     /// Part `shard` of step `step`.
@@ -88,9 +88,9 @@ impl BatchMaker {
             Stream::new(self.call.seed, Purpose::Order, epoch, 0).shuffle(&mut order);
             self.order = (epoch, order);
         }
-        let images = (self.call.recipe.batch / self.call.shards) as usize;
+        let images = (self.call.recipe.batch_size / self.call.shards) as usize;
         let first_sample = shard as usize * images;
-        let start = step_in_epoch as usize * self.call.recipe.batch as usize + first_sample;
+        let start = step_in_epoch as usize * self.call.recipe.batch_size as usize + first_sample;
         let chosen = &self.order.1[start..start + images];
         let values = image_values(&self.call.data);
         let (mut pixels, mut image) = (vec![0f32; images * values], vec![0f32; values]);
@@ -116,13 +116,13 @@ impl BatchMaker {
     /// Writes `image`, mirrored and shifted as drawn for this sample.
     fn augment(&self, image: &[f32], step: u64, sample: u64, out: &mut [f32]) {
         let recipe = &self.call.recipe;
-        if !recipe.flip && recipe.shift_pixels == 0 {
+        if !recipe.horizontal_flip && recipe.crop_padding == 0 {
             out.copy_from_slice(image);
             return;
         }
         let mut stream = Stream::new(self.call.seed, Purpose::Augmentation, step, sample);
-        let is_mirrored = stream.bits() & 1 == 1 && recipe.flip;
-        let reach = i64::from(recipe.shift_pixels);
+        let is_mirrored = stream.bits() & 1 == 1 && recipe.horizontal_flip;
+        let reach = i64::from(recipe.crop_padding);
         let mut shift = || stream.below(2 * reach as u64 + 1) as i64 - reach;
         let (down, right) = (shift(), shift());
         let [_, height, width] = self.call.data.shape.map(i64::from);

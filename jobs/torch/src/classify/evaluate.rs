@@ -50,10 +50,10 @@ fn evaluate(work: &Work<'_>, item: &EvaluateItem) -> Result<EvaluateResult, Kern
         )
     };
     let total = labels.size()[0];
-    let correct = batches(total, call.batch)
+    let correct = batches(total, call.batch_size)
         .map(|(start, count)| count_correct(&run(start, count), &labels.narrow(0, start, count)))
         .sum();
-    let images = total.min(i64::from(call.batch.max(1)));
+    let images = total.min(i64::from(call.batch_size.max(1)));
     let nanoseconds = least_nanoseconds(|| {
         let logits = run(0, images);
         // Reading a value makes sure that everything is computed.

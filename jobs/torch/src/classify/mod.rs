@@ -50,14 +50,14 @@ pub(crate) fn check_call(network: &NetworkSpec, data: &DataSpec) -> Result<(), K
     network
         .validate()
         .map_err(|error| KernelError::Unfit(error.to_string()))?;
-    if network.input != data.shape || network.classes() != data.classes {
+    if network.input != data.shape || network.classes() != data.num_classes {
         return Err(KernelError::Unfit(format!(
             "network {:?} takes {:?} and has {} classes, the data are {:?} with {} classes",
             network.name,
             network.input,
             network.classes(),
             data.shape,
-            data.classes
+            data.num_classes
         )));
     }
     Ok(())

@@ -78,7 +78,7 @@ fn check_evaluates(model: &Model, data: &DataSpec, path: &Path) -> Result<(), Ke
     let output = |other: f64| {
         let batch = Tensor::cat(&[image(0.5), image(other)], 0);
         let output = model.evaluate(&batch)?;
-        check_output(&output, 2, data.classes)?;
+        check_output(&output, 2, data.num_classes)?;
         Ok::<Vec<f32>, KernelError>(float_values(&output.get(0)))
     };
     let (one, other) = (output(-0.5)?, output(0.9)?);
@@ -133,7 +133,7 @@ pub fn with_classes(name: Backbone, data: &DataSpec) -> Result<Vec<Module>, Kern
     modules.push(Module::Dense {
         name: last.to_owned(),
         inputs: name.features(),
-        units: data.classes,
+        units: data.num_classes,
     });
     Ok(modules)
 }

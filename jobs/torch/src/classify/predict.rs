@@ -43,8 +43,8 @@ impl GangKernel for Predict {
         };
         Ok(Box::new(Predicting {
             network,
-            pictures: pictures_below(Path::new(&call.pictures))?,
-            folder: call.pictures.into(),
+            pictures: pictures_below(Path::new(&call.images))?,
+            folder: call.images.into(),
             found,
         }))
     }
@@ -126,7 +126,7 @@ impl Task for Predicting {
         self.found.truncate(start);
         self.found
             .extend(answers.map(|each| (each[0].to_bits(), each[1])));
-        Ok(vec![("pictures", self.found.len() as f64)])
+        Ok(vec![("images", self.found.len() as f64)])
     }
 
     fn finish(self: Box<Self>, work: &Work<'_>) -> Result<Output, KernelError> {
@@ -144,7 +144,7 @@ impl Task for Predicting {
         let bytes = json(&all.collect::<Vec<_>>());
         let result = PredictResult {
             predictions: files.write("predictions.json", &bytes)?,
-            pictures: self.found.len() as u32,
+            num_images: self.found.len() as u32,
         };
         Ok(files.finish(&result))
     }

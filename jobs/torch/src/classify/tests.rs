@@ -27,7 +27,7 @@ use tempfile::TempDir;
 fn network() -> NetworkSpec {
     let conv = |filters, kernel, padding| Layer::Conv {
         filters,
-        kernel,
+        kernel_size: kernel,
         padding,
     };
     NetworkSpec {
@@ -37,7 +37,7 @@ fn network() -> NetworkSpec {
             conv(6, 3, 1),
             Layer::BatchNorm,
             Layer::Relu,
-            Layer::MaxPool { size: 2 },
+            Layer::MaxPool { kernel_size: 2 },
             conv(7, 3, 0),
             Layer::Relu,
             Layer::Flatten,
@@ -70,22 +70,22 @@ fn fixture() -> Fixture {
     let data = DataSpec {
         source,
         shape: [1, 10, 10],
-        classes: 3,
+        num_classes: 3,
         split_seed: 1,
         fitness_images: 40,
-        selection_images: 40,
+        validation_images: 40,
         train_images: None,
         digest: None,
     };
     let recipe = Recipe {
         epochs: 4,
-        batch: 32,
+        batch_size: 32,
         learning_rate: 0.1,
         warmup_steps: 4,
         momentum: 0.9,
         weight_decay: 1e-3,
-        flip: true,
-        shift_pixels: 1,
+        horizontal_flip: true,
+        crop_padding: 1,
     };
     let call = TrainCall {
         network: Classifier::Layers(network()),
@@ -361,7 +361,7 @@ fn trained_nets_answer_and_small_nets_are_fine_tuned() {
     let call = PruneEvaluateCall {
         network: network(),
         data: fixture.call.data.clone(),
-        part: Part::Selection,
+        part: Part::Validation,
     };
     let (payload, digests) = (encode(&call), [result.weights]);
     let work = Work {
@@ -389,10 +389,13 @@ fn calls_that_cannot_run_are_refused() {
     (0..6).for_each(|gene| empty.set(gene, false));
     let cases = [
         (
-            recipe(|recipe| recipe.batch = 30),
+            recipe(|recipe| recipe.batch_size = 30),
             "batch of 30 for 4 shards",
         ),
-        (recipe(|recipe| recipe.batch = 400), "180 training images"),
+        (
+            recipe(|recipe| recipe.batch_size = 400),
+            "180 training images",
+        ),
         (
             recipe(|recipe| recipe.learning_rate = 1e30),
             "a lower learning_rate may help",
@@ -443,7 +446,7 @@ fn calls_that_cannot_run_are_refused() {
 fn broken_weights_are_refused() {
     let fixture = fixture();
     let mut call = fixture.call.clone();
-    (call.recipe.epochs, call.recipe.batch) = (1, 180);
+    (call.recipe.epochs, call.recipe.batch_size) = (1, 180);
     call.recipe.learning_rate = 1e39;
     let mut recorder = Recorder::default();
     let error = fixture
@@ -460,7 +463,7 @@ fn broken_weights_are_refused() {
     // One image in a shard: batch norm behind the dense layer has no variance.
     call.recipe = Recipe {
         epochs: 1,
-        batch: 4,
+        batch_size: 4,
         ..fixture.call.recipe.clone()
     };
     call.data.train_images = Some(4);

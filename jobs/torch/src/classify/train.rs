@@ -109,7 +109,7 @@ struct ScoredImages {
 
 impl ScoredImages {
     fn new(data: &DataSpec, maker: &BatchMaker) -> Result<Self, KernelError> {
-        let selection = part_indices(data, Part::Selection, maker.images().count())?;
+        let selection = part_indices(data, Part::Validation, maker.images().count())?;
         let test = load(data, Side::Test)?.images;
         let names = image_names(data, Side::Test)?;
         Ok(Self {
@@ -226,19 +226,20 @@ impl Training {
         let warmup = recipe.warmup_steps.into();
         let rate = learning_rate(recipe.learning_rate, warmup, number, self.steps);
         let (gradients, statistics) = sum.split_at(self.model.parameters().len());
-        let each = 1.0 / recipe.batch as f32;
+        let each = 1.0 / recipe.batch_size as f32;
         self.model.update(|values, stretches| {
             self.optimizer
                 .step(values, gradients, each, rate, stretches);
         });
         self.model.move_statistics(statistics, self.call.shards);
-        let loss = f64::from(sum.last().copied().unwrap_or_default()) / f64::from(recipe.batch);
+        let loss =
+            f64::from(sum.last().copied().unwrap_or_default()) / f64::from(recipe.batch_size);
         if number.is_multiple_of(self.maker.steps_per_epoch()) {
             self.epoch_loss = (0.0, 0);
         }
         self.epoch_loss = (self.epoch_loss.0 + loss, self.epoch_loss.1 + 1);
         let seconds = begin.elapsed().as_secs_f64();
-        let speed = f64::from(recipe.batch) / seconds.max(1e-9);
+        let speed = f64::from(recipe.batch_size) / seconds.max(1e-9);
         Ok(vec![("loss", loss), ("images/s", speed)])
     }
 
@@ -254,7 +255,11 @@ impl Training {
         let labels = Tensor::from_slice(&batch.labels);
         let streams = batch.streams(self.call.seed, step);
         let Forward { output, statistics } = self.model.forward(&images, streams)?;
-        check_output(&output, batch.labels.len() as i64, self.call.data.classes)?;
+        check_output(
+            &output,
+            batch.labels.len() as i64,
+            self.call.data.num_classes,
+        )?;
         let sum = tch::Reduction::Sum;
         let loss = output
             .f_cross_entropy_loss(&labels, None::<Tensor>, sum, -100, 0.0)
@@ -346,11 +351,11 @@ impl Task for Training {
         }
         let scored = match self.history.last().zip(self.scored_images.as_ref()) {
             Some((last, scored_images)) => Some(Scored {
-                selection: last.score,
+                validation: last.score,
                 test: score(&self.answers),
                 history: files.write("history.json", &json(&self.history))?,
-                answers: files.write(
-                    "answers.json",
+                predictions: files.write(
+                    "test_predictions.json",
                     &json(&summary(&self.answers, &scored_images.names)),
                 )?,
             }),

@@ -37,8 +37,12 @@ impl Trained {
         }
         let path = folder.join("classes.json");
         let classes: Vec<String> = read(&path)?;
-        if classes.len() != job.data.classes as usize {
-            let message = format!("{} names for {} classes", classes.len(), job.data.classes);
+        if classes.len() != job.data.num_classes as usize {
+            let message = format!(
+                "{} names for {} classes",
+                classes.len(),
+                job.data.num_classes
+            );
             return Err(KernelError::corrupt(&path, 0, message));
         }
         Ok(Self {

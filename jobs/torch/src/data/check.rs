@@ -13,8 +13,8 @@ pub fn complete(data: &DataSpec, left_out: &LeftOut) -> Result<DataSpec, KernelE
     if left_out.channels && folder::has_colours(&data)? {
         data.shape[0] = 3;
     }
-    if left_out.classes {
-        data.classes = count_classes(&data)?;
+    if left_out.num_classes {
+        data.num_classes = count_classes(&data)?;
     }
     Ok(data)
 }
@@ -28,7 +28,7 @@ pub fn find_out(data: &DataSpec, left_out: &LeftOut) -> Result<(DataFacts, Vec<u
     let names = class_names(&data)?;
     let names = serde_json::to_vec(&names).map_err(|e| KernelError::Unfit(e.to_string()))?;
     let facts = DataFacts {
-        classes: data.classes,
+        classes: data.num_classes,
         channels: data.shape[0],
         images: train.images.count() as u32,
         digest: train.digest,
@@ -50,7 +50,7 @@ fn count_classes(data: &DataSpec) -> Result<u32, KernelError> {
     let mut expected = (0i64..).zip(&labels);
     if let Some((missing, label)) = expected.find(|(expected, label)| expected != *label) {
         return Err(KernelError::Unfit(format!(
-            "{}: training images have label {label}, and none has label {missing}: if that is right, say how many classes there are with data.classes",
+            "{}: training images have label {label}, and none has label {missing}: if that is right, say how many classes there are with data.num_classes",
             place.display()
         )));
     }
@@ -68,6 +68,8 @@ pub fn class_names(data: &DataSpec) -> Result<Vec<String>, KernelError> {
             .iter()
             .map(|name| (*name).to_owned())
             .collect(),
-        None => (0..data.classes).map(|label| label.to_string()).collect(),
+        None => (0..data.num_classes)
+            .map(|label| label.to_string())
+            .collect(),
     })
 }

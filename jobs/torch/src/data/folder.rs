@@ -46,12 +46,12 @@ pub fn pictures(
     }
     let root = root(folder, side);
     let classes = classes(&root)?;
-    if classes.len() != spec.classes as usize {
+    if classes.len() != spec.num_classes as usize {
         let message = format!(
-            "{}: {} class folders, expected {} as data.classes or the units of the last layer say",
+            "{}: {} class folders, expected {} as data.num_classes or the units of the last layer say",
             root.display(),
             classes.len(),
-            spec.classes
+            spec.num_classes
         );
         return Err(KernelError::Unfit(message));
     }

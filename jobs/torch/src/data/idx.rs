@@ -33,7 +33,7 @@ pub fn load(folder: &Path, spec: &DataSpec, side: Side) -> Result<Images, Kernel
     let Some(factor) = reduction([1, height, width], spec.shape) else {
         let [channels, rows, columns] = spec.shape;
         let message = format!(
-            "images of 1 × {height} × {width}, expected {channels} × {rows} × {columns} (network.input) or a whole multiple of both sides"
+            "images of 1 × {height} × {width}, expected {channels} × {rows} × {columns} (network.input_size) or a whole multiple of both sides"
         );
         return Err(images.corrupt(8, message));
     };
@@ -50,7 +50,7 @@ pub fn load(folder: &Path, spec: &DataSpec, side: Side) -> Result<Images, Kernel
     let pixels = images.rest(u64::from(count) * u64::from(height) * u64::from(width))?;
     let (start, numbers) = (labels.offset, labels.rest(count.into())?);
     let wide = numbers.iter().map(|label| i64::from(*label));
-    if let Some((index, message)) = wrong_label(wide, spec.classes) {
+    if let Some((index, message)) = wrong_label(wide, spec.num_classes) {
         return Err(labels.corrupt(start + index, message));
     }
     Ok(Images {

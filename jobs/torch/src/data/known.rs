@@ -67,7 +67,7 @@ impl Origin {
         Ok(Self {
             source: spec.source.clone(),
             shape: spec.shape,
-            classes: spec.classes,
+            classes: spec.num_classes,
             side,
             files: files?,
         })

@@ -233,7 +233,7 @@ fn wrong_label(labels: impl IntoIterator<Item = i64>, classes: u32) -> Option<(u
     let (index, label) = (0..).zip(labels).find(is_wrong)?;
     let last = classes - 1;
     let message = format!(
-        "image {index} has label {label}, expected 0 to {last} (data.classes = {classes}; without it, the training labels are counted)"
+        "image {index} has label {label}, expected 0 to {last} (data.num_classes = {classes}; without it, the training labels are counted)"
     );
     Some((index, message))
 }

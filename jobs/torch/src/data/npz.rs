@@ -68,7 +68,7 @@ pub fn load(path: &Path, spec: &DataSpec, side: Side) -> Result<Images, KernelEr
     let labels = array
         .integers()
         .ok_or_else(|| fail("expected integers".to_owned()))?;
-    if let Some((index, message)) = wrong_label(labels.iter().copied(), spec.classes) {
+    if let Some((index, message)) = wrong_label(labels.iter().copied(), spec.num_classes) {
         let offset = array.start + index * array.kind.bytes() as u64;
         return Err(fail(format!("at byte {offset} of the member: {message}")));
     }
@@ -111,7 +111,7 @@ fn order(array: &Array<'_>, spec: &DataSpec) -> Result<Order, String> {
         Some(shape) if shape == [height, width] && channels == 1 => Ok(Order::ChannelsFirst),
         Some(shape) if shape == [height, width, channels] => Ok(Order::ChannelsLast),
         _ => Err(format!(
-            "shape {:?}, expected images of {channels} × {height} × {width} (network.input), channels first or last",
+            "shape {:?}, expected images of {channels} × {height} × {width} (network.input_size), channels first or last",
             array.shape
         )),
     }

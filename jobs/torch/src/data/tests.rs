@@ -66,14 +66,14 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
     encoder.finish().unwrap()
 }
 
-fn spec(source: DataSource, shape: [u32; 3], classes: u32) -> DataSpec {
+fn spec(source: DataSource, shape: [u32; 3], num_classes: u32) -> DataSpec {
     DataSpec {
         source,
         shape,
-        classes,
+        num_classes,
         split_seed: 1,
         fitness_images: 1,
-        selection_images: 1,
+        validation_images: 1,
         train_images: None,
         digest: None,
     }
@@ -538,7 +538,7 @@ fn a_check_finds_out_everything() {
     std::fs::write(folder.path().join("desktop.ini"), "junk").unwrap();
     let data = spec(DataSource::Folder(text(folder.path())), [1, 4, 4], 10);
     let left_out = LeftOut {
-        classes: true,
+        num_classes: true,
         channels: true,
         ..LeftOut::default()
     };
@@ -579,7 +579,7 @@ fn broken_folders_are_refused() {
     let message = |spec: &DataSpec| read(spec, Side::Train).unwrap_err().to_string();
     assert!(
         message(&DataSpec {
-            classes: 3,
+            num_classes: 3,
             ..two.clone()
         })
         .contains("2 class folders, expected 3")
@@ -626,7 +626,7 @@ fn other_layouts_are_explained() {
         }
         let data = spec(DataSource::Folder(text(folder.path())), [1, 4, 4], 10);
         let left_out = LeftOut {
-            classes: true,
+            num_classes: true,
             ..LeftOut::default()
         };
         let error = find_out(&data, &left_out).unwrap_err();
@@ -677,11 +677,11 @@ fn parts_are_disjoint() {
     );
     let spec = DataSpec {
         fitness_images: 10,
-        selection_images: 15,
+        validation_images: 15,
         train_images: Some(20),
         ..spec(source, [1, 6, 6], 3)
     };
-    let parts = [Part::Train, Part::Fitness, Part::Selection]
+    let parts = [Part::Train, Part::Fitness, Part::Validation]
         .map(|part| part_indices(&spec, part, 50).unwrap());
     assert_eq!(parts.each_ref().map(Vec::len), [20, 10, 15]);
     assert_eq!(parts.iter().flatten().collect::<BTreeSet<_>>().len(), 45);

@@ -18,9 +18,9 @@ pub const NETWORK: &str = "graph network";
 /// See [`NETWORK`].
 pub const COUNTS: &str = "co-occurrence";
 /// See [`NETWORK`].
-pub const EXACT: &str = "exact posterior (the best possible)";
+pub const EXACT: &str = "exact posterior (upper bound)";
 /// What is shown without proposals: what was left of a scene, and all of it.
-pub const GIVEN: &str = "none (given objects alone)";
+pub const GIVEN: &str = "none (input objects only)";
 const COMPLETE: &str = "none (complete scene)";
 /// Proposals that count.
 const PROPOSALS: usize = 3;
@@ -105,8 +105,8 @@ pub fn evaluate(
         let (first, own) = (own.start, &puzzles[own]);
         Ok(answers(network, own, first, grammar, seed))
     };
-    let found = by_shard(puzzles.len(), gang, compute)?;
-    let rows: Vec<&[f32]> = found.chunks_exact(classes + 2).collect();
+    let methods = by_shard(puzzles.len(), gang, compute)?;
+    let rows: Vec<&[f32]> = methods.chunks_exact(classes + 2).collect();
 
     let counts = Counts::new(&set.train, classes);
     let of_all = |score: &dyn Fn(&Puzzle) -> Vec<f64>| puzzles.iter().map(score).collect();
@@ -121,24 +121,24 @@ pub fn evaluate(
         let exact = |puzzle: &Puzzle| grammar.posterior(&puzzle.given, puzzle.removed.len());
         ways.push((EXACT, of_all(&exact)));
     }
-    let mut found: Vec<Found> = ways
+    let mut methods: Vec<Found> = ways
         .iter()
         .map(|(name, scores)| Found {
             name: (*name).to_owned(),
             recall: Some(recall(&puzzles, scores)),
-            room: None,
+            room_accuracy: None,
         })
         .collect();
     if let Some(rooms) = &set.rooms {
         let recognised = recognise(set, rooms, &puzzles, &ways, seed, gang)?;
-        for (found, share) in found.iter_mut().zip(&recognised) {
-            found.room = Some(*share);
+        for (methods, share) in methods.iter_mut().zip(&recognised) {
+            methods.room_accuracy = Some(*share);
         }
         let more = [GIVEN, COMPLETE].into_iter().zip(&recognised[ways.len()..]);
-        found.extend(more.map(|(name, share)| Found {
+        methods.extend(more.map(|(name, share)| Found {
             name: name.to_owned(),
             recall: None,
-            room: Some(*share),
+            room_accuracy: Some(*share),
         }));
     }
     let sum = |place: usize| {
@@ -156,8 +156,8 @@ pub fn evaluate(
     };
     let own = puzzles.iter().zip(&ways[2].1);
     Ok(Scores {
-        found,
-        legal: grammar.map(|_| sum(0) / sum(1).max(1.0)),
+        methods,
+        valid_relations: grammar.map(|_| sum(0) / sum(1).max(1.0)),
         examples: own.take(EXAMPLES).map(example).collect(),
     })
 }

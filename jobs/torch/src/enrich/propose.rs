@@ -43,7 +43,7 @@ impl GangKernel for Propose {
             network: Network::new(&words, Some(&weights), 0),
             words,
             scene,
-            count: call.results as usize,
+            count: call.top_k as usize,
             found: Vec::new(),
             enriched: Enriched::default(),
         }))
@@ -179,7 +179,7 @@ impl Task for Proposing {
                 object: self.words.classes[class].clone(),
                 probability: all[class],
                 relations: relations.map(relation).collect(),
-                because: most
+                evidence: most
                     .filter(|(_, gain)| *gain > 0.0)
                     .map(|(object, gain)| (self.name(object).to_owned(), gain)),
             }

@@ -32,9 +32,9 @@ fn any_number_of_ranks_finds_missing_objects() {
     let folder = tempfile::tempdir().unwrap();
     let payload = encode(&TrainCall {
         scenes: Scenes::Rooms { seed: 5 },
-        words: [0; 2],
+        vocabulary_sizes: [0; 2],
         epochs: 12,
-        batch: 128,
+        batch_size: 128,
         learning_rate: 0.01,
         seed: 5,
         shards: 4,
@@ -62,7 +62,8 @@ fn any_number_of_ranks_finds_missing_objects() {
     let (one, checkpoints) = run(1, None);
     assert!(one.recall > 0.27, "{one:?}");
     assert!(
-        one.possible.unwrap() > one.counted && one.legal.unwrap() > 0.8,
+        one.recall_upper_bound.unwrap() > one.cooccurrence_recall
+            && one.valid_relations.unwrap() > 0.8,
         "{one:?}"
     );
     assert_eq!(run(4, None).0, one);
@@ -78,7 +79,7 @@ fn proposals_say_what_they_rest_on(model: &Path) {
     let payload = encode(&ProposeCall {
         model: model.display().to_string(),
         scene: "bed, lamp on table".to_owned(),
-        results: 4,
+        top_k: 4,
     });
     let scratch = model.join("proposals");
     let work = work(&payload, &scratch);
@@ -104,7 +105,7 @@ fn proposals_say_what_they_rest_on(model: &Path) {
         let names_given = |text: &String| given.iter().any(|name| text.ends_with(name));
         assert!(proposal.relations.iter().all(names_given), "{proposal:?}");
     }
-    let because = proposals.iter().filter_map(|one| one.because.as_ref());
+    let because = proposals.iter().filter_map(|one| one.evidence.as_ref());
     let because: Vec<_> = because.collect();
     assert!(!because.is_empty(), "{proposals:?}");
     assert!(

@@ -25,7 +25,7 @@ pub(super) struct Train;
 /// At least as many words as the scenes have: a large file takes longer to read than ranks wait for each other.
 fn most_words(call: &TrainCall) -> Vocabulary {
     let names = |count: u32| (0..count).map(|name| name.to_string()).collect();
-    let [classes, predicates] = call.words;
+    let [classes, predicates] = call.vocabulary_sizes;
     match call.scenes {
         Scenes::Rooms { .. } => Grammar::vocabulary(),
         Scenes::File(_) => Vocabulary {
@@ -49,13 +49,13 @@ impl GangKernel for Train {
 
     fn begin(&self, work: &Work<'_>, state: Option<State>) -> Result<Box<dyn Task>, KernelError> {
         let call: TrainCall = work.call()?;
-        let set = read(&call.scenes, call.words)?;
-        if call.batch as usize > set.train.len() || call.batch < call.shards {
+        let set = read(&call.scenes, call.vocabulary_sizes)?;
+        if call.batch_size as usize > set.train.len() || call.batch_size < call.shards {
             let message = format!(
-                "train.batch: expected from {} (shards) to {} (scenes to train on), got {}",
+                "train.batch_size: expected from {} (shards) to {} (scenes to train on), got {}",
                 call.shards,
                 set.train.len(),
-                call.batch
+                call.batch_size
             );
             return Err(KernelError::Unfit(message));
         }
@@ -94,7 +94,7 @@ struct Training {
 
 impl Training {
     fn steps_per_epoch(&self) -> u64 {
-        self.set.train.len() as u64 / u64::from(self.call.batch)
+        self.set.train.len() as u64 / u64::from(self.call.batch_size)
     }
 
     /// Steps before the last one, which looks for objects.
@@ -107,7 +107,7 @@ impl Training {
         let (epoch, place) = (step / self.steps_per_epoch(), step % self.steps_per_epoch());
         let mut order: Vec<usize> = (0..self.set.train.len()).collect();
         Stream::new(self.call.seed, Purpose::Order, epoch, 0).shuffle(&mut order);
-        let batch = self.call.batch as usize;
+        let batch = self.call.batch_size as usize;
         let chosen = order[place as usize * batch..].iter().take(batch).zip(0..);
         let puzzle = |(scene, sample): (&usize, u64)| {
             let mut stream =
@@ -183,9 +183,9 @@ impl Task for Training {
             vocabulary: self.set.vocabulary.clone(),
         };
         let mut files = work.output();
-        let find = |name: &str| self.scores.found.iter().find(|found| found.name == name);
+        let find = |name: &str| self.scores.methods.iter().find(|found| found.name == name);
         let recall = |name: &str| find(name).and_then(|found| found.recall);
-        let room = |name: &str| find(name).and_then(|found| found.room);
+        let room = |name: &str| find(name).and_then(|found| found.room_accuracy);
         let result = TrainResult {
             weights: files.write(
                 "model.safetensors",
@@ -194,9 +194,9 @@ impl Task for Training {
             model: files.write("model.json", &json(&model))?,
             scores: files.write("scores.json", &json(&self.scores))?,
             recall: recall(NETWORK).unwrap_or_default(),
-            counted: recall(COUNTS).unwrap_or_default(),
-            possible: recall(EXACT),
-            legal: self.scores.legal,
+            cooccurrence_recall: recall(COUNTS).unwrap_or_default(),
+            recall_upper_bound: recall(EXACT),
+            valid_relations: self.scores.valid_relations,
             rooms: room(GIVEN)
                 .zip(room(NETWORK))
                 .map(|(given, enriched)| Rooms { given, enriched }),

@@ -1,4 +1,4 @@
-//! Kernel `explain.rules`: the maps of all pictures, compared on some of them.
+//! Kernel `attribution.maps`: the maps of all pictures, compared on some of them.
 
 use super::draw::{Seen, png, sheet};
 use super::maps::{ExplainedBatch, values};
@@ -53,7 +53,7 @@ impl GangKernel for Explain {
                 let network = Trained::open(Path::new(folder), *trust)?;
                 // The dataset's path comes from the uploaded report, which the coordinator never saw.
                 let reads_worker_path =
-                    call.pictures.is_none() && !network.job.data.source.is_confined();
+                    call.image_folder.is_none() && !network.job.data.source.is_confined();
                 if reads_worker_path && *trust != Trust::Operator {
                     let message = "the model's dataset is a path on the workers, which only operators may use; name a folder of images in the job, or ask an operator to submit it";
                     return Err(KernelError::Unfit(message.to_owned()));
@@ -62,7 +62,7 @@ impl GangKernel for Explain {
             }
             Explained::Trained(job) => Trained::new((**job).clone(), work.input(0)?.0)?,
         };
-        let pictures = match &call.pictures {
+        let pictures = match &call.image_folder {
             Some(folder) => {
                 network.check_takes_pictures()?;
                 let paths = pictures_below(Path::new(folder))?;
@@ -83,16 +83,16 @@ impl GangKernel for Explain {
             Some(mut state) => decode(&state.take_bytes("found")?)?,
             None => Vec::new(),
         };
-        let numbers = spread(pictures.count(), call.images as usize);
+        let numbers = spread(pictures.count(), call.max_images as usize);
         let [_, height, width] = network.job.data.shape.map(|side| side as usize);
         let most = MOST_PIXELS / (height * width).max(1);
         if numbers.len() > most {
             return Err(KernelError::Unfit(format!(
-                "explain.images: {} pictures of {height} × {width} pixels, expected at most {most} of this size",
+                "attribution.max_images: {} pictures of {height} × {width} pixels, expected at most {most} of this size",
                 numbers.len()
             )));
         }
-        let compared = spread(numbers.len(), call.compared as usize);
+        let compared = spread(numbers.len(), call.num_compared as usize);
         let shown = spread(compared.len(), SHOWN);
         Ok(Box::new(Explaining {
             shown: shown.into_iter().map(|place| compared[place]).collect(),
@@ -191,7 +191,7 @@ struct Found {
 struct Compared {
     kind: MapKind,
     curves: Curves,
-    /// See [`MapScores::places`].
+    /// See [`MapScores::relevance_mass`].
     places: Option<[f64; 2]>,
     /// The map, where it is shown.
     map: Vec<f32>,
@@ -248,7 +248,7 @@ impl Explaining {
         let [channels, height, width] = data.shape.map(i64::from);
         let images = Tensor::from_slice(&pixels).view([-1, channels, height, width]);
         let batch = self.batch(&read, images)?;
-        check_output(&batch.answer, read.len() as i64, data.classes)?;
+        check_output(&batch.answer, read.len() as i64, data.num_classes)?;
         let maps = batch.map(batch.kinds()[0], self.call.steps)?;
         for ((place, map), row) in read.iter().zip(values(&maps)).zip(0..) {
             let (probability, class) = batch.answer.get(row).exp().max_dim(0, false);
@@ -308,7 +308,7 @@ impl Explaining {
     /// Of drawn pictures, the shares of a map that lie on the shape and on the stripes.
     fn shares(&self, place: usize, map: &[f32]) -> Option<[f64; 2]> {
         let data = &self.network.job.data;
-        let is_drawn = self.call.pictures.is_none()
+        let is_drawn = self.call.image_folder.is_none()
             && drawn(&data.source).is_some()
             && data.shape[1] as usize == shapes::SIDE;
         let drawn = is_drawn.then(|| Drawn::new(Side::Test, self.numbers[place] as u64))?;
@@ -342,7 +342,7 @@ impl Explaining {
                     insertion: curve(|curves| &curves.insertion),
                     deletion: curve(|curves| &curves.deletion),
                 },
-                places: places.try_into().ok(),
+                relevance_mass: places.try_into().ok(),
             }
         };
         let pictures = self.found.iter().zip(&self.numbers).map(|(found, number)| {
@@ -359,7 +359,7 @@ impl Explaining {
         });
         Scores {
             maps: (0..kinds).map(map).collect(),
-            pictures: pictures.collect(),
+            predictions: pictures.collect(),
         }
     }
 
@@ -367,7 +367,7 @@ impl Explaining {
     fn draw(&self, scores: &Scores) -> Result<(Vec<u8>, Vec<u8>), KernelError> {
         let shape = self.network.job.data.shape;
         let (mut members, mut rows) = (Vec::new(), Vec::new());
-        for (place, (found, answer)) in self.found.iter().zip(&scores.pictures).enumerate() {
+        for (place, (found, answer)) in self.found.iter().zip(&scores.predictions).enumerate() {
             let Some(pixels) = found.answer.and_then(|_| self.pixels(place)) else {
                 continue;
             };
@@ -395,7 +395,7 @@ impl Explaining {
             }
         }
         let kinds = scores.maps.iter().map(|map| map.kind.name());
-        let headings: Vec<&str> = std::iter::once("picture").chain(kinds).collect();
+        let headings: Vec<&str> = std::iter::once("image").chain(kinds).collect();
         Ok((zip::write(&members)?, sheet(&headings, &rows)?))
     }
 }
@@ -443,7 +443,7 @@ impl Task for Explaining {
         })?;
         self.found.truncate(start);
         self.found.extend(found);
-        Ok(vec![("pictures", self.found.len() as f64)])
+        Ok(vec![("images", self.found.len() as f64)])
     }
 
     fn finish(self: Box<Self>, work: &Work<'_>) -> Result<Output, KernelError> {
@@ -461,10 +461,10 @@ impl Task for Explaining {
         let mut files = work.output();
         let result = ExplainResult {
             maps: files.write("maps.zip", &maps)?,
-            sheet: files.write("sheet.png", &sheet)?,
+            overview: files.write("overview.png", &sheet)?,
             scores: files.write("scores.json", &json(&scores))?,
             faithfulness: [first.curves.faithfulness(), others.fold(-1.0, f64::max)],
-            pictures: self
+            num_images: self
                 .found
                 .iter()
                 .filter(|found| found.answer.is_some())

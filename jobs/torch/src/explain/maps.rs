@@ -64,13 +64,13 @@ impl<'a> ExplainedBatch<'a> {
 
     /// Maps that this network allows, that by learned rules first.
     pub fn kinds(&self) -> Vec<MapKind> {
-        let inputs_alone = [MapKind::Integrated, MapKind::SmoothGrad];
-        let gradients = [MapKind::GradientInput, MapKind::Gradient];
+        let inputs_alone = [MapKind::IntegratedGradients, MapKind::SmoothGrad];
+        let gradients = [MapKind::InputXGradient, MapKind::Gradient];
         let kinds: &[&[MapKind]] = match self.trace {
             Some(_) => &[
                 &[MapKind::LearnedRules],
                 &gradients,
-                &[MapKind::Guided, MapKind::RectGrad],
+                &[MapKind::GuidedBackprop, MapKind::RectGrad],
                 &inputs_alone,
                 &[MapKind::GradCam],
             ],
@@ -87,11 +87,13 @@ impl<'a> ExplainedBatch<'a> {
         let values = match (kind, &self.trace) {
             (MapKind::LearnedRules, Some(trace)) => return learned(self, trace, steps),
             (MapKind::GradCam, Some(trace)) => return Ok(self.grad_cam(trace)),
-            (MapKind::Guided, Some(trace)) => self.inputs() * self.by_rule(trace, &|_, r| r.relu()),
+            (MapKind::GuidedBackprop, Some(trace)) => {
+                self.inputs() * self.by_rule(trace, &|_, r| r.relu())
+            }
             (MapKind::RectGrad, Some(trace)) => {
                 self.inputs() * self.by_rule(trace, &|output, r| strongest(output, r))
             }
-            (MapKind::Integrated, _) => {
+            (MapKind::IntegratedGradients, _) => {
                 let point = |sample: u32| {
                     let share = (f64::from(sample) + 0.5) / f64::from(SAMPLES);
                     &self.fillings[0] + self.inputs() * share

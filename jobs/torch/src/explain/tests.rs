@@ -21,23 +21,23 @@ use std::path::{Path, PathBuf};
 /// Tells drawn images apart by their stripes.
 const JOB: &str = r#"
 name = "stripes"
-kind = "explain.rules"
+kind = "attribution.maps"
 [data]
 set = "stripes"
 [network]
-input = [1, 24, 24]
+input_size = [1, 24, 24]
 layers = [
-  { type = "conv", filters = 8, kernel = 3, padding = 1 },
+  { type = "conv", filters = 8, kernel_size = 3, padding = 1 },
   { type = "relu" },
-  { type = "max-pool", size = 2 },
-  { type = "conv", filters = 16, kernel = 3, padding = 1 },
+  { type = "max-pool", kernel_size = 2 },
+  { type = "conv", filters = 16, kernel_size = 3, padding = 1 },
   { type = "relu" },
-  { type = "average-pool", size = 12 },
+  { type = "average-pool", kernel_size = 12 },
   { type = "flatten" },
   { type = "dense", units = 4 },
 ]
 [train]
-batch = 64
+batch_size = 64
 warmup_steps = 10
 "#;
 
@@ -106,9 +106,9 @@ fn maps_follow_what_the_network_looks_at() {
     let (training, weights) = trained(folder.path());
     let call = ExplainCall {
         network: Explained::Trained(Box::new(training)),
-        pictures: None,
-        images: 300,
-        compared: 40,
+        image_folder: None,
+        max_images: 300,
+        num_compared: 40,
         steps: 20,
     };
     let (one, scratch, checkpoints) = run(folder.path(), &call, &weights, 1, None);
@@ -116,8 +116,8 @@ fn maps_follow_what_the_network_looks_at() {
     let scores: Scores = serde_json::from_slice(&scores).unwrap();
     let of = |kind: MapKind| scores.maps.iter().find(|map| map.kind == kind).unwrap();
     let learned = of(MapKind::LearnedRules);
-    let [shape, stripes] = learned.places.unwrap();
-    let [_, unlearned] = of(MapKind::GradientInput).places.unwrap();
+    let [shape, stripes] = learned.relevance_mass.unwrap();
+    let [_, unlearned] = of(MapKind::InputXGradient).relevance_mass.unwrap();
     assert!(stripes > 0.7 && shape < 0.15, "{shape} {stripes}");
     assert!(stripes > unlearned, "{stripes} {unlearned}");
     let [learned, gradient] = [learned, of(MapKind::Gradient)].map(|map| map.curves.faithfulness());
@@ -144,18 +144,21 @@ fn a_broken_picture_costs_only_itself() {
     picture(&pictures.join("wide.png"), 60, 40, [200, 90, 10]);
     let call = ExplainCall {
         network: Explained::Trained(Box::new(training)),
-        pictures: Some(pictures.display().to_string()),
-        images: 10,
-        compared: 10,
+        image_folder: Some(pictures.display().to_string()),
+        max_images: 10,
+        num_compared: 10,
         steps: 2,
     };
     let (result, scratch, _) = run(folder.path(), &call, &weights, 1, None);
-    assert_eq!(result.pictures, 1);
+    assert_eq!(result.num_images, 1);
     let scores = std::fs::read(scratch.join("scores.json")).unwrap();
     let scores: Scores = serde_json::from_slice(&scores).unwrap();
-    let is_read = scores.pictures.iter().map(|one| one.prediction.is_some());
+    let is_read = scores
+        .predictions
+        .iter()
+        .map(|one| one.prediction.is_some());
     assert_eq!(is_read.collect::<Vec<_>>(), [false, true]);
-    assert_eq!(scores.maps[0].places, None);
+    assert_eq!(scores.maps[0].relevance_mass, None);
 }
 
 /// Claim: of a TorchScript file, whose layers cannot be reached, the maps that need input gradients alone are
@@ -171,15 +174,15 @@ fn scripts_have_the_maps_of_input_gradients() {
     std::fs::write(model.join("model.pt"), script).unwrap();
     std::fs::write(model.join("classes.json"), r#"["a","b","c"]"#).unwrap();
     training.network = Classifier::Script("net.pt".to_owned());
-    (training.data.shape, training.data.classes) = ([1, 10, 10], 3);
+    (training.data.shape, training.data.num_classes) = ([1, 10, 10], 3);
     let report = serde_json::json!({"result": {"format": "", "metrics": {}, "job": training}});
     std::fs::write(model.join("report.json"), report.to_string()).unwrap();
     picture(&pictures.join("one.png"), 10, 10, [200, 90, 10]);
     let call = ExplainCall {
         network: Explained::Folder(model.display().to_string(), Trust::Operator),
-        pictures: Some(pictures.display().to_string()),
-        images: 10,
-        compared: 10,
+        image_folder: Some(pictures.display().to_string()),
+        max_images: 10,
+        num_compared: 10,
         steps: 2,
     };
     let (_, scratch, _) = run(folder.path(), &call, &weights, 1, None);
@@ -189,9 +192,9 @@ fn scripts_have_the_maps_of_input_gradients() {
     assert_eq!(
         kinds,
         [
-            MapKind::Integrated,
+            MapKind::IntegratedGradients,
             MapKind::SmoothGrad,
-            MapKind::GradientInput,
+            MapKind::InputXGradient,
             MapKind::Gradient
         ]
     );
@@ -213,9 +216,9 @@ fn uploaded_models_grant_submitters_no_scripts_or_worker_paths() {
         std::fs::write(model.join("report.json"), report.to_string()).unwrap();
         let payload = encode(&ExplainCall {
             network: Explained::Folder(model.display().to_string(), Trust::Submitter),
-            pictures: None,
-            images: 1,
-            compared: 1,
+            image_folder: None,
+            max_images: 1,
+            num_compared: 1,
             steps: 1,
         });
         let task = Explain.begin(&work(&payload, &[], &[], model), None);

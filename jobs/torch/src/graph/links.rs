@@ -90,7 +90,7 @@ impl Links {
         }
         let mean = distances.iter().sum::<f32>() / distances.len().max(1) as f32;
         let scale = 1.0 / (2.0 * (settings.sigma * settings.sigma) as f32 * mean.max(1e-12));
-        let sharpness = settings.sharpness as f32;
+        let sharpness = settings.inverse_temperature as f32;
         let value = |distance: &f32| sharpness * libm::expf(-distance * scale);
         let values: Vec<f32> = distances.iter().map(value).collect();
         let mut logs = values.clone();
@@ -180,11 +180,11 @@ mod tests {
     use super::*;
 
     const SETTINGS: Distillation = Distillation {
-        logits: 1.0,
-        fitnet: 1.0,
-        attention: 1.0,
-        lsp: 1.0,
-        sharpness: 3.0,
+        kd_weight: 1.0,
+        fitnet_weight: 1.0,
+        attention_weight: 1.0,
+        lsp_weight: 1.0,
+        inverse_temperature: 3.0,
         sigma: 0.8,
     };
 

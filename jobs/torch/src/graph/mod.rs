@@ -66,7 +66,7 @@ impl MapKernel for Distil {
         let result = DistilResult {
             data: digest(&sides),
             scores: of(0),
-            divergences: of(1),
+            kl_divergences: of(1),
             kept,
         };
         Ok(files.finish(&result))
@@ -75,9 +75,9 @@ impl MapKernel for Distil {
 
 /// Graphs of a job, with the labels that students see.
 fn sides(call: &DistilCall, seed: u64) -> Result<Sides, KernelError> {
-    let labelled = call.labelled;
+    let labelled = call.label_rate;
     match &call.source {
-        Source::Blocks => Ok(drawn::blocks(seed, labelled)),
+        Source::Sbm => Ok(drawn::blocks(seed, labelled)),
         Source::Solids => Ok(drawn::solids(seed, labelled)),
         Source::Npz(path) => tables::archive(path.as_ref(), seed, labelled),
         Source::Tables {

@@ -74,7 +74,7 @@ impl Network {
         seed: u64,
     ) -> Self {
         let (mut modules, mut inputs) = (Vec::new(), features);
-        let widths = size.widths.iter().map(|width| *width as usize);
+        let widths = size.hidden_channels.iter().map(|width| *width as usize);
         let (body, hidden) = if is_clouds {
             let mut layers = Vec::new();
             for (number, width) in widths.clone().enumerate() {

@@ -36,9 +36,9 @@ fn students_learn_structure() {
     let found = run(lines, folder.path()).unwrap();
     let [labels, lsp] = [Method::Labels, Method::Lsp].map(|method| method as usize);
     assert!(found.scores[0] > found.scores[labels] + 5.0, "{found:?}");
-    assert!(found.divergences[0] == 0.0, "{found:?}");
+    assert!(found.kl_divergences[0] == 0.0, "{found:?}");
     assert!(
-        found.divergences[lsp] < 0.7 * found.divergences[labels],
+        found.kl_divergences[lsp] < 0.7 * found.kl_divergences[labels],
         "{found:?}"
     );
     let picture = std::fs::read(folder.path().join("graph.json")).unwrap();
@@ -106,7 +106,7 @@ fn gradients_of_attention_are_those_of_the_loss() {
     let sides = drawn::blocks(5, 0.5);
     let batch = &sides.train[0];
     let size = evoring_jobs::kinds::graph::NetworkSize {
-        widths: vec![3, 2],
+        hidden_channels: vec![3, 2],
         heads: 2,
     };
     let mut network = Network::new(&size, [16, 10], false, Some(3), 1);

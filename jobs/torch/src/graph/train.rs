@@ -181,22 +181,22 @@ impl<'a> Study<'a> {
     ) -> Tensor {
         let weights = &self.call.distillation;
         let teacher = &output.seen;
-        let logits = || weights.logits * self.answer_loss(&seen.logits, &teacher.logits);
+        let logits = || weights.kd_weight * self.answer_loss(&seen.logits, &teacher.logits);
         let lsp = |is_shuffled: bool| {
             let (_, gradient) = self.divergence(batch, output, seen, is_shuffled.then_some(step));
             // A function with this gradient.
             let gradient = Tensor::from_slice(&gradient).view_as(&seen.hidden);
-            weights.lsp * (&seen.hidden * gradient).sum(Kind::Float)
+            weights.lsp_weight * (&seen.hidden * gradient).sum(Kind::Float)
         };
         match method {
             Method::Teacher | Method::Labels => Tensor::from(0f32),
             Method::Logits => logits(),
             Method::FitNet => {
-                weights.fitnet * seen.adapted.mse_loss(&teacher.hidden, Reduction::Mean)
+                weights.fitnet_weight * seen.adapted.mse_loss(&teacher.hidden, Reduction::Mean)
             }
             Method::Attention => {
                 let difference = energy(&seen.hidden) - energy(&teacher.hidden);
-                weights.attention * difference.square().sum(Kind::Float)
+                weights.attention_weight * difference.square().sum(Kind::Float)
             }
             Method::Lsp => lsp(false),
             Method::Shuffled => lsp(true),

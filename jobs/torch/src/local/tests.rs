@@ -28,15 +28,15 @@ name = "tiny"
 kind = "evolve.prune"
 [data]
 SOURCE
-classes = 3
+num_classes = 3
 fitness_images = 12
-selection_images = 12
+validation_images = 12
 [network]
-input = [3, 8, 8]
+input_size = [3, 8, 8]
 layers = [
-    { type = "conv", filters = 4, kernel = 3 },
+    { type = "conv", filters = 4, kernel_size = 3 },
     { type = "batch-norm" },
-    { type = "max-pool", size = 2 },
+    { type = "max-pool", kernel_size = 2 },
     { type = "relu" },
     { type = "flatten" },
     { type = "dense", units = 6 },
@@ -45,14 +45,14 @@ layers = [
 ]
 [train]
 shards = 2
-batch = 8
+batch_size = 8
 epochs = 4
 warmup_steps = 2
 [search]
-population = 6
+population_size = 6
 generations = 3
 min_compression = 2
-finalists = 3
+num_finalists = 3
 [baselines]
 l1_allocations = 4
 "#;
@@ -218,8 +218,8 @@ fn equal_images_give_equal_results() {
     assert_eq!(first.populations().len(), 4);
     assert_eq!(first.populations(), second.populations());
     assert_eq!(
-        first.stores["selection.json"],
-        second.stores["selection.json"]
+        first.stores["finalists.json"],
+        second.stores["finalists.json"]
     );
 }
 
@@ -291,10 +291,10 @@ fn vgg_small_trains_and_is_evaluated() {
     let data = DataSpec {
         source: DataSource::Npz(file.to_str().unwrap().to_owned()),
         shape: network.input,
-        classes: 10,
+        num_classes: 10,
         split_seed: 1,
         fitness_images: 8,
-        selection_images: 8,
+        validation_images: 8,
         train_images: None,
         digest: None,
     };
@@ -305,13 +305,13 @@ fn vgg_small_trains_and_is_evaluated() {
         left_out: None,
         recipe: Recipe {
             epochs: 1,
-            batch: 8,
+            batch_size: 8,
             learning_rate: 0.01,
             warmup_steps: 0,
             momentum: 0.9,
             weight_decay: 5e-4,
-            flip: true,
-            shift_pixels: 2,
+            horizontal_flip: true,
+            crop_padding: 2,
         },
         seed: 3,
         shards: 2,

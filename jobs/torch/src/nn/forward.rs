@@ -53,8 +53,10 @@ pub fn apply<'a>(layer: &Layer, x: &Tensor, tensor: impl Fn(&str) -> &'a Tensor)
             1,
         ),
         Layer::Relu => x.relu(),
-        Layer::MaxPool { size } => x.max_pool2d(i64::from(size), i64::from(size), 0, 1, false),
-        Layer::AveragePool { size } => average(x, size),
+        Layer::MaxPool { kernel_size } => {
+            x.max_pool2d(i64::from(kernel_size), i64::from(kernel_size), 0, 1, false)
+        }
+        Layer::AveragePool { kernel_size } => average(x, kernel_size),
         Layer::Flatten => x.flatten(1, -1),
         Layer::Dense { .. } => x.linear(tensor("weight"), Some(tensor("bias"))),
         Layer::BatchNorm | Layer::Dropout { .. } => {

@@ -142,7 +142,7 @@ pub fn layers(spec: &NetworkSpec) -> Vec<Module> {
         match *layer {
             Layer::Conv {
                 filters,
-                kernel,
+                kernel_size: kernel,
                 padding,
             } => Module::Conv {
                 name,
@@ -156,12 +156,12 @@ pub fn layers(spec: &NetworkSpec) -> Vec<Module> {
             },
             Layer::BatchNorm => Module::BatchNorm { name, channels },
             Layer::Relu => Module::Relu,
-            Layer::MaxPool { size } => Module::MaxPool {
+            Layer::MaxPool { kernel_size: size } => Module::MaxPool {
                 size,
                 stride: size,
                 padding: 0,
             },
-            Layer::AveragePool { size } => Module::AverageWindows { size },
+            Layer::AveragePool { kernel_size: size } => Module::AverageWindows { size },
             Layer::Flatten => Module::Flatten,
             Layer::Dense { units } => Module::Dense {
                 name,

@@ -37,15 +37,15 @@ fn fixture() -> Fixture {
     let layers = vec![
         Layer::Conv {
             filters: 9,
-            kernel: 3,
+            kernel_size: 3,
             padding: 1,
         },
         Layer::BatchNorm,
         Layer::Relu,
-        Layer::MaxPool { size: 2 },
+        Layer::MaxPool { kernel_size: 2 },
         Layer::Conv {
             filters: 120,
-            kernel: 3,
+            kernel_size: 3,
             padding: 0,
         },
         Layer::Relu,
@@ -69,10 +69,10 @@ fn fixture() -> Fixture {
             },
         ),
         shape: [1, 10, 10],
-        classes: 3,
+        num_classes: 3,
         split_seed: 2,
         fitness_images: 50,
-        selection_images: 30,
+        validation_images: 30,
         train_images: None,
         digest: None,
     };
@@ -150,7 +150,7 @@ fn scores_are_those_of_the_masked_net() {
     let backwards: Vec<Vec<u8>> = items.iter().rev().cloned().collect();
     let inputs = std::slice::from_ref(&fixture.input);
     let mut kernels = map_kernels();
-    for part in [Part::Fitness, Part::Selection, Part::Fitness] {
+    for part in [Part::Fitness, Part::Validation, Part::Fitness] {
         let payload = fixture.evaluate_call(part);
         let results = run(&mut kernels, EVALUATE, &payload, inputs, &items);
         let mut other = run(&mut kernels, EVALUATE, &payload, inputs, &backwards);
@@ -228,7 +228,7 @@ fn cut_and_small_nets_score_alike() {
     let payload = encode(&EvaluateCall {
         network: fixture.network.clone(),
         data: fixture.data.clone(),
-        batch: 32,
+        batch_size: 32,
     });
     let items = [
         (0, None, false),
@@ -274,13 +274,13 @@ fn pruned_nets_learn() {
         left_out: None,
         recipe: Recipe {
             epochs: 1,
-            batch: 20,
+            batch_size: 20,
             learning_rate: 0.05,
             warmup_steps: 100,
             momentum: 0.9,
             weight_decay: 0.0,
-            flip: false,
-            shift_pixels: 0,
+            horizontal_flip: false,
+            crop_padding: 0,
         },
         seed: 1,
         shards: 1,
@@ -398,7 +398,7 @@ fn items_that_cannot_run_are_refused_one_by_one() {
         data: fixture.data.clone(),
         part: Part::Fitness,
     };
-    other.data.classes = 4;
+    other.data.num_classes = 4;
     let message = |kernel, payload: &[u8], inputs: &[PathBuf]| {
         run(&mut map_kernels(), kernel, payload, inputs, &items[3..])[0]
             .clone()

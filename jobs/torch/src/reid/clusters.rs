@@ -232,14 +232,14 @@ pub fn cluster(
     settings: &Clusters,
     gang: &mut dyn ProcessGroup,
 ) -> Result<Vec<Option<usize>>, KernelError> {
-    let sets = Sets::new(features, settings.neighbours, settings.averaged, gang)?;
+    let sets = Sets::new(features, settings.k1, settings.k2, gang)?;
     let near = Sparse::by_shard(features.size()[0] as usize, gang, |own, rows| {
         sets.distances(own, |_, all| {
-            let is_near = |(_, distance): &(u32, f32)| f64::from(*distance) <= settings.distance;
+            let is_near = |(_, distance): &(u32, f32)| f64::from(*distance) <= settings.eps;
             rows.push(all.filter(is_near));
         });
     })?;
-    Ok(dbscan(&near, settings.min_pictures as usize))
+    Ok(dbscan(&near, settings.min_samples as usize))
 }
 
 /// DBSCAN over lists of near rows, itself included. A row that is near to cores of several clusters belongs

@@ -50,7 +50,7 @@ pub struct Features {
 pub fn features(
     model: &Model,
     pictures: &Pictures,
-    skip_broken: bool,
+    skip_corrupt: bool,
     gang: &mut dyn ProcessGroup,
 ) -> Result<Features, KernelError> {
     let [_, height, width] = pictures.shape();
@@ -62,7 +62,7 @@ pub fn features(
             for (row, index) in (start..own.end.min(start + at_once)).enumerate() {
                 match plain(pictures, index) {
                     Ok(picture) => values.extend(picture),
-                    Err(error) if !skip_broken => return Err(error),
+                    Err(error) if !skip_corrupt => return Err(error),
                     Err(_) => {
                         broken.push(row);
                         values.resize(values.len() + picture_values(pictures), 0.0);
@@ -86,7 +86,7 @@ pub fn features(
         let pictures = (0..count).collect();
         return Ok(Features { rows, pictures });
     }
-    if read.is_empty() || !skip_broken {
+    if read.is_empty() || !skip_corrupt {
         let first = pictures.file(0).display();
         let message = format!(
             "none of {count} pictures has features ({first} is the first): either none can be read, or the encoder's weights are no numbers, where a lower train.learning_rate may help"
@@ -107,7 +107,7 @@ pub fn features(
 pub fn recalibrate(
     model: &mut Model,
     pictures: &Pictures,
-    skip_broken: bool,
+    skip_corrupt: bool,
     gang: &mut dyn ProcessGroup,
 ) -> Result<(), KernelError> {
     // Neighbours in the list often show one person.
@@ -120,7 +120,7 @@ pub fn recalibrate(
             let mut values = Vec::new();
             for index in batch {
                 match plain(pictures, *index) {
-                    Err(error) if !skip_broken => return Err(error),
+                    Err(error) if !skip_corrupt => return Err(error),
                     picture => values.extend(picture.unwrap_or_default()),
                 }
             }

@@ -70,16 +70,16 @@ pub fn members(labels: &[Option<usize>]) -> Members {
 pub fn useless(labels: &[Option<usize>], source: &Labels) -> KernelError {
     let (pictures, labelled) = (labels.len(), labels.iter().flatten().count());
     KernelError::Unfit(match source {
-        Labels::Given => {
+        Labels::GroundTruth => {
             format!("expected pictures of two people at least, all {pictures} show the same one")
         }
         Labels::Clusters(settings) if 2 * labelled < pictures => format!(
-            "only {labelled} of {pictures} pictures are in a cluster: raise clusters.distance (now {}), or lower clusters.min_pictures (now {})",
-            settings.distance, settings.min_pictures
+            "only {labelled} of {pictures} pictures are in a cluster: raise clusters.eps (now {}), or lower clusters.min_samples (now {})",
+            settings.eps, settings.min_samples
         ),
         Labels::Clusters(settings) => format!(
-            "{labelled} of {pictures} pictures are in one cluster: lower clusters.distance (now {}) or clusters.neighbours (now {})",
-            settings.distance, settings.neighbours
+            "{labelled} of {pictures} pictures are in one cluster: lower clusters.eps (now {}) or clusters.k1 (now {})",
+            settings.eps, settings.k1
         ),
     })
 }

@@ -31,7 +31,7 @@ pub fn look<'a>(
         (0..shown).map(move |row| row * count / shown + turn * row)
     };
     let (Some(wanted), Some(seen)) = (set.query.people(), set.gallery.people()) else {
-        let own = features(model, &set.train, call.skip_broken, gang)?;
+        let own = features(model, &set.train, call.skip_corrupt, gang)?;
         let features = unit(&own.rows);
         let row = |query: usize| {
             let judge = |other| match other == query {
@@ -53,8 +53,8 @@ pub fn look<'a>(
             rows(own.pictures.len()).map(row).collect(),
         ));
     };
-    let query = features(model, &set.query, call.skip_broken, gang)?;
-    let gallery = features(model, &set.gallery, call.skip_broken, gang)?;
+    let query = features(model, &set.query, call.skip_corrupt, gang)?;
+    let gallery = features(model, &set.gallery, call.skip_corrupt, gang)?;
     let people = |people: &[Person], found: &Features| -> Vec<Person> {
         found.pictures.iter().map(|index| people[*index]).collect()
     };

@@ -23,7 +23,7 @@ pub fn loss(objective: &Objective, views: &[View], slow: &[View], labels: &Tenso
         .filter_map(|view| view.logits.as_ref())
         .map(|logits| logits.softmax(-1, Kind::Float))
         .collect();
-    let trusted = (objective.gate && !answers.is_empty()).then(|| {
+    let trusted = (objective.agreement_filter && !answers.is_empty()).then(|| {
         let both = answers
             .iter()
             .fold(Tensor::from(0f32), |sum, answer| sum + answer);
@@ -33,17 +33,17 @@ pub fn loss(objective: &Objective, views: &[View], slow: &[View], labels: &Tenso
     for (number, view) in views.iter().enumerate() {
         let mut each = triplet(&view.features, labels, trusted.as_ref());
         if let Some(logits) = &view.logits {
-            if objective.entropy > 0.0 {
+            if objective.ce_weight > 0.0 {
                 let none = Reduction::None;
                 let entropy =
                     logits.cross_entropy_loss(labels, None::<Tensor>, none, -100, SMOOTHING);
-                each += objective.entropy * entropy;
+                each += objective.ce_weight * entropy;
             }
             if let Some(trusted) = &trusted {
                 each *= trusted.to_kind(Kind::Float);
             }
             // The slow copy saw the other view, where there are two.
-            if objective.soft > 0.0
+            if objective.distill_weight > 0.0
                 && let Some(answer) = answers.get(views.len() - 1 - number)
             {
                 let said = (answer * logits.log_softmax(-1, Kind::Float)).sum_dim_intlist(
@@ -51,7 +51,7 @@ pub fn loss(objective: &Objective, views: &[View], slow: &[View], labels: &Tenso
                     false,
                     Kind::Float,
                 );
-                each -= objective.soft * said;
+                each -= objective.distill_weight * said;
             }
         }
         sum += each.mean(Kind::Float);

@@ -219,7 +219,7 @@ impl PeopleSet {
 pub fn read(people: &People, encoder: &Encoder) -> Result<PeopleSet, KernelError> {
     let none = || Pictures::new(encoder, Vec::new());
     let folder = match people {
-        People::Drawn { world, seed } => {
+        People::Synthetic { world, seed } => {
             let others = drawn::people(*world, *seed, false);
             let (query, gallery) = cut(others, |drawn| drawn.person);
             return Ok(PeopleSet {
@@ -530,7 +530,7 @@ mod tests {
     #[test]
     fn drawn_worlds() {
         let world = |seed| {
-            let source = People::Drawn {
+            let source = People::Synthetic {
                 world: World::Target,
                 seed,
             };

@@ -104,15 +104,15 @@ pub fn score(
         (sum / queries.max(1) as f64) as f32
     };
     let scores = Scores {
-        mean_precision: mean(&|each| each[0].into()),
-        ranks: RANKS.map(|rank| mean(&|each| f64::from(u8::from(each[1] < rank as f32)))),
-        mean_last: mean(&|each| each[2].into()),
+        mean_ap: mean(&|each| each[0].into()),
+        cmc: RANKS.map(|rank| mean(&|each| f64::from(u8::from(each[1] < rank as f32)))),
+        mean_inp: mean(&|each| each[2].into()),
         queries: queries as u32,
     };
     Ok(Found {
         scores: Some(scores),
-        same: pairs[0].to_vec(),
-        others: pairs[1].to_vec(),
+        positive_histogram: pairs[0].to_vec(),
+        negative_histogram: pairs[1].to_vec(),
     })
 }
 
@@ -222,16 +222,16 @@ mod tests {
         };
         let found = score(ranking, false, &mut SingleProcess::new(2, 1)).unwrap();
         let expected = Scores {
-            mean_precision: (0.5 + 0.5) / 2.0,
-            ranks: [0.0, 1.0, 1.0],
-            mean_last: 0.5,
+            mean_ap: (0.5 + 0.5) / 2.0,
+            cmc: [0.0, 1.0, 1.0],
+            mean_inp: 0.5,
             queries: 1,
         };
         assert_eq!(found.scores, Some(expected));
         assert_eq!(
             (
-                found.same.iter().sum::<u32>(),
-                found.others.iter().sum::<u32>()
+                found.positive_histogram.iter().sum::<u32>(),
+                found.negative_histogram.iter().sum::<u32>()
             ),
             (2, 4)
         );

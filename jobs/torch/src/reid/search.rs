@@ -88,7 +88,7 @@ impl Task for Searching {
             true => Judgement::PassedOver,
             false => Judgement::Shown(None),
         };
-        let count = self.call.results as usize;
+        let count = self.call.top_k as usize;
         let found = most_similar(&unit(&query.rows).get(0), &unit(&all.rows), count, judge);
         self.looked_at = all.pictures.len() as u32;
         let picture = |row: usize| all.pictures[row];
@@ -96,7 +96,7 @@ impl Task for Searching {
             .iter()
             .map(|found| (picture(found.row), found.similarity))
             .collect();
-        Ok(vec![("pictures", all.pictures.len() as f64)])
+        Ok(vec![("images", all.pictures.len() as f64)])
     }
 
     fn finish(self: Box<Self>, work: &Work<'_>) -> Result<Output, KernelError> {
@@ -123,9 +123,9 @@ impl Task for Searching {
         };
         let mut files = work.output();
         let result = SearchResult {
-            found: files.write("found.json", &json(&listed))?,
+            matches: files.write("matches.json", &json(&listed))?,
             gallery: files.write("gallery.png", &sheet(&[row])?)?,
-            pictures: self.looked_at,
+            num_images: self.looked_at,
         };
         Ok(files.finish(&result))
     }

@@ -52,10 +52,7 @@ fn dense(features: &Tensor, settings: &Clusters) -> (Vec<Vec<f32>>, Vec<Option<u
             .filter(|other| near(row, *other) && near(*other, row))
             .collect()
     };
-    let (wide, narrow) = (
-        settings.neighbours as usize + 1,
-        settings.neighbours as usize / 2 + 1,
-    );
+    let (wide, narrow) = (settings.k1 as usize + 1, settings.k1 as usize / 2 + 1);
     let weights: Vec<Vec<f32>> = (0..rows)
         .map(|row| {
             let own = mutual(row, wide);
@@ -78,7 +75,7 @@ fn dense(features: &Tensor, settings: &Clusters) -> (Vec<Vec<f32>>, Vec<Option<u
     let averaged: Vec<Vec<f32>> = order
         .iter()
         .map(|order| {
-            let near = &order[..settings.averaged as usize];
+            let near = &order[..settings.k2 as usize];
             let mean = |column: usize| {
                 near.iter().map(|row| weights[*row][column]).sum::<f32>() / near.len() as f32
             };
@@ -93,9 +90,9 @@ fn dense(features: &Tensor, settings: &Clusters) -> (Vec<Vec<f32>>, Vec<Option<u
         .iter()
         .map(|a| averaged.iter().map(|b| distance(a, b)).collect())
         .collect();
-    let near = |a: usize, b: usize| f64::from(distances[a][b]) <= settings.distance;
+    let near = |a: usize, b: usize| f64::from(distances[a][b]) <= settings.eps;
     let is_core = |row: usize| {
-        (0..rows).filter(|other| near(row, *other)).count() >= settings.min_pictures as usize
+        (0..rows).filter(|other| near(row, *other)).count() >= settings.min_samples as usize
     };
     let (mut labels, mut clusters) = (vec![None; rows], 0);
     for first in 0..rows {
@@ -122,11 +119,11 @@ fn dense(features: &Tensor, settings: &Clusters) -> (Vec<Vec<f32>>, Vec<Option<u
 fn clusters_are_those_of_the_definition() {
     crate::initialise();
     let settings = Clusters {
-        neighbours: 12,
-        averaged: 4,
-        distance: 0.5,
-        min_pictures: 4,
-        flipped: 0.0,
+        k1: 12,
+        k2: 4,
+        eps: 0.5,
+        min_samples: 4,
+        label_noise: 0.0,
     };
     let (expected, labels) = dense(&features(300, 12), &settings);
     let found: std::collections::BTreeSet<_> = labels.iter().collect();
@@ -138,7 +135,7 @@ fn clusters_are_those_of_the_definition() {
     for ranks in [1, 3] {
         let results = threads::run(ranks, exchange, |gang| {
             let features = features(300, 12);
-            let sets = Sets::new(&features, settings.neighbours, settings.averaged, gang).unwrap();
+            let sets = Sets::new(&features, settings.k1, settings.k2, gang).unwrap();
             let mut distances = vec![vec![1f32; 300]; 300];
             sets.distances(0..300, |row, near| {
                 near.for_each(|(other, distance)| distances[row][other as usize] = distance);
@@ -156,7 +153,7 @@ fn clusters_are_those_of_the_definition() {
 
 /// A job with the slow copy and a classifier: two epochs of three steps on drawn people.
 fn call() -> TrainCall {
-    let text = "name = \"x\"\nkind = \"reid.train\"\nmethod = \"scc\"\n[data]\nset = \"drawn\"\n[train]\nepochs = 2\nsteps = 3\ncheckpoint_steps = 2\n[clusters]\ndistance = 0.6\n";
+    let text = "name = \"x\"\nkind = \"reid.train\"\nmethod = \"scc\"\n[data]\nset = \"drawn\"\n[train]\nepochs = 2\nsteps_per_epoch = 3\ncheckpoint_steps = 2\n[clusters]\neps = 0.6\n";
     let spec = evoring_jobs::job_file::parse("x.toml", text).unwrap();
     let driver: &reid::ReidDriver = spec.driver.downcast().unwrap();
     driver.calls().last().unwrap().clone()
@@ -250,7 +247,7 @@ fn ranks_and_interruptions_leave_the_same_bytes() {
     }
     // Another world has other names and people.
     let other = TrainCall {
-        people: People::Patterns { seed: 1 },
+        dataset: People::Patterns { seed: 1 },
         ..call
     };
     let (step, path) = &checkpoints.0[0];
@@ -266,12 +263,12 @@ fn labels_may_count_only_where_they_are_confirmed() {
     let folder = tempfile::tempdir().unwrap();
     let mut call = call();
     (
-        call.objective.entropy,
-        call.objective.gate,
+        call.objective.ce_weight,
+        call.objective.agreement_filter,
         call.recipe.epochs,
     ) = (0.0, true, 1);
     let weights = [0.0, 0.15].map(|soft| {
-        call.objective.soft = soft;
+        call.objective.distill_weight = soft;
         let (outputs, _) = run(&call, 1, folder.path(), None).unwrap();
         decode::<TrainResult>(&outputs[0].value).unwrap().weights
     });
@@ -297,8 +294,8 @@ fn broken_pictures_are_named_or_left_out() {
     let bytes = std::fs::read(&broken).unwrap();
     std::fs::write(&broken, &bytes[..60]).unwrap();
     let mut call = call();
-    call.people = People::Folder(source.display().to_string());
-    (call.labels, call.recipe.people, call.recipe.epochs) = (Labels::Given, 4, 1);
+    call.dataset = People::Folder(source.display().to_string());
+    (call.labels, call.recipe.num_identities, call.recipe.epochs) = (Labels::GroundTruth, 4, 1);
     let error = run(&call, 1, folder.path(), None).map(|_| ()).unwrap_err();
     assert!(
         error
@@ -307,7 +304,7 @@ fn broken_pictures_are_named_or_left_out() {
         "{error}"
     );
     assert!(!error.can_retry());
-    call.skip_broken = true;
+    call.skip_corrupt = true;
     let (outputs, _) = run(&call, 2, folder.path(), None).unwrap();
     let result: TrainResult = decode(&outputs[0].value).unwrap();
     assert!(result.scores.is_some() && result.weights != Digest([0; 32]));

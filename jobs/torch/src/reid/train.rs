@@ -89,7 +89,7 @@ struct Rest {
 impl Training {
     fn begin(work: &Work<'_>) -> Result<Self, KernelError> {
         let call: TrainCall = work.call()?;
-        let set = read(&call.people, &call.encoder)?;
+        let set = read(&call.dataset, &call.encoder)?;
         if call.is_scored {
             set.check_answers()?;
         }
@@ -165,7 +165,7 @@ impl Training {
 
     /// Steps between the first and the last.
     fn training_steps(&self) -> u64 {
-        u64::from(self.call.recipe.epochs) * u64::from(self.call.recipe.steps)
+        u64::from(self.call.recipe.epochs) * u64::from(self.call.recipe.steps_per_epoch)
     }
 
     /// How well people are found with the encoder as it is; after the training also a picture of it.
@@ -183,13 +183,13 @@ impl Training {
     /// Labels for an epoch. They follow from the encoder, so that a step that is taken again makes the same.
     fn label(&mut self, epoch: u64, gang: &mut dyn ProcessGroup) -> Result<(), KernelError> {
         let call = &self.call;
-        let own = features(&self.model, &self.set.train, call.skip_broken, gang)?;
+        let own = features(&self.model, &self.set.train, call.skip_corrupt, gang)?;
         let rows = unit(&own.rows);
         let found = match &call.labels {
-            Labels::Given => labels::given(&self.set.train, &own.pictures)?,
+            Labels::GroundTruth => labels::given(&self.set.train, &own.pictures)?,
             Labels::Clusters(settings) => {
                 let found = cluster(&rows, settings, gang)?;
-                labels::flipped(found, settings.flipped, call.seed, epoch)
+                labels::flipped(found, settings.label_noise, call.seed, epoch)
             }
         };
         let members = labels::members(&found);
@@ -204,7 +204,7 @@ impl Training {
         self.rest.history.epochs.push(Epoch {
             clusters: members.len() as u32,
             outliers: found.iter().filter(|label| label.is_none()).count() as u32,
-            agreement: people.map(|people| labels::agreement(&found, &people)),
+            ari: people.map(|people| labels::agreement(&found, &people)),
             loss: 0.0,
         });
         if members.len() < 2 {
@@ -230,11 +230,11 @@ impl Training {
         let (members, shards, all) = (self.rest.members.clone(), gang.shards(), gang.shard_count());
         let maker = ViewMaker {
             pictures: self.set.train.clone(),
-            changes: recipe.changes.clone(),
-            views: recipe.views,
+            changes: recipe.augmentation.clone(),
+            views: recipe.num_views,
             seed,
         };
-        let each = u64::from(recipe.steps);
+        let each = u64::from(recipe.steps_per_epoch);
         Prefetch::new(step..(step / each + 1) * each, move |step| {
             let batch = batch(&recipe, &members, seed, step);
             let values = shards.clone().map(|shard| {
@@ -261,7 +261,7 @@ impl Training {
         for values in &values {
             let images = images(values, &self.set.train);
             let (mut outputs, mut statistics) = (Vec::new(), Vec::new());
-            for group in images.split(self.call.recipe.norm_pictures.into(), 0) {
+            for group in images.split(self.call.recipe.ghost_batch_size.into(), 0) {
                 let forward = self.model.forward(&group, Vec::new())?;
                 outputs.push(forward.output);
                 statistics.push(forward.statistics);
@@ -278,7 +278,7 @@ impl Training {
 
         // The loss of the whole batch, on every rank.
         let copies = 1 + i64::from(self.slow.is_some());
-        let views = i64::from(self.call.recipe.views);
+        let views = i64::from(self.call.recipe.num_views);
         let size = [gang.shard_count().into(), copies, views, -1, self.length()];
         let all = Tensor::from_slice(&all.concat()).view(size);
         let features = all.select(1, 0).contiguous().set_requires_grad(true);
@@ -299,7 +299,7 @@ impl Training {
         let loss = loss(&self.call.objective, &seen, &slow, &labels);
         // Where only the gate uses it, it learns nothing.
         let goal = &self.call.objective;
-        let learns = goal.entropy > 0.0 || goal.soft > 0.0;
+        let learns = goal.ce_weight > 0.0 || goal.distill_weight > 0.0;
         let classifier = self.classifiers.first().filter(|_| learns);
         let leaves: Vec<&Tensor> = std::iter::once(&features)
             .chain(classifier.map(Classifier::rows))
@@ -342,7 +342,7 @@ impl Training {
         let Some(slow) = &mut self.slow else {
             return;
         };
-        let keep = (1.0 - 1.0 / (step + 1) as f64).min(self.call.objective.momentum);
+        let keep = (1.0 - 1.0 / (step + 1) as f64).min(self.call.objective.ema_decay);
         slow.follow(&self.model, keep as f32);
         if let [classifier, slow] = &mut self.classifiers[..] {
             slow.follow(classifier, keep);
@@ -355,7 +355,7 @@ fn shown(found: &Found) -> Vec<(&'static str, f64)> {
     let Some(scores) = found.scores else {
         return Vec::new();
     };
-    let shown = [("mAP", scores.mean_precision), ("rank-1", scores.ranks[0])];
+    let shown = [("mAP", scores.mean_ap), ("rank-1", scores.cmc[0])];
     shown
         .map(|(name, value)| (name, 100.0 * f64::from(value)))
         .into()
@@ -376,7 +376,7 @@ fn sums(groups: &[Vec<Tensor>]) -> Vec<Tensor> {
 
 fn optimizer(call: &TrainCall, model: &Model) -> Optimizer {
     Optimizer::new(
-        call.recipe.rule,
+        call.recipe.optimizer,
         call.recipe.weight_decay,
         model.parameters().len(),
     )
@@ -420,7 +420,7 @@ impl Task for Training {
                 recalibrate(
                     &mut self.model,
                     &self.set.train,
-                    self.call.skip_broken,
+                    self.call.skip_corrupt,
                     gang,
                 )?;
                 if let Some(slow) = &mut self.slow {
@@ -438,7 +438,7 @@ impl Task for Training {
             self.rest.history.after = Some(found);
             return Ok(values);
         }
-        let (step, steps) = (number - 1, u64::from(self.call.recipe.steps));
+        let (step, steps) = (number - 1, u64::from(self.call.recipe.steps_per_epoch));
         if step.is_multiple_of(steps) {
             self.batches = None;
             self.label(step / steps, gang)?;
@@ -450,7 +450,7 @@ impl Task for Training {
             return Err(KernelError::Unfit(message));
         }
         let recipe = &self.call.recipe;
-        let pictures = f64::from(recipe.people * recipe.pictures * recipe.views);
+        let pictures = f64::from(recipe.num_identities * recipe.num_instances * recipe.num_views);
         let speed = pictures / begin.elapsed().as_secs_f64().max(1e-9);
         let mut values = vec![("loss", loss), ("images/s", speed)];
         if let Some(epoch) = self.rest.history.epochs.last_mut() {

@@ -24,7 +24,8 @@ pub struct Batch {
 /// as far from each other as there is room, so that every shard sees many people.
 pub fn batch(recipe: &Recipe, members: &[Vec<usize>], seed: u64, step: u64) -> Batch {
     let mut stream = Stream::new(seed, Purpose::Batch, step, 0);
-    let [people, pictures] = [recipe.people, recipe.pictures].map(|count| count as usize);
+    let [people, pictures] =
+        [recipe.num_identities, recipe.num_instances].map(|count| count as usize);
     let chosen = draw(&mut stream, members.len(), people);
     let drawn: Vec<Vec<usize>> = chosen
         .iter()
@@ -117,18 +118,18 @@ impl ViewMaker {
 
     fn change(&self, pixels: &[u8], stream: &mut Stream, values: &mut Vec<f32>) {
         let Changes {
-            flip,
-            shift_pixels,
-            colour,
-            erase,
+            horizontal_flip,
+            crop_padding,
+            color_jitter,
+            random_erasing_prob,
         } = self.changes;
         let [_, height, width] = self.pictures.shape().map(|side| side as usize);
-        let is_mirrored = stream.bits() & 1 == 1 && flip;
+        let is_mirrored = stream.bits() & 1 == 1 && horizontal_flip;
         let mut shift =
-            || stream.below(2 * u64::from(shift_pixels) + 1) as isize - shift_pixels as isize;
+            || stream.below(2 * u64::from(crop_padding) + 1) as isize - crop_padding as isize;
         let [down, right] = [shift(), shift()];
-        let gains = [(); 3].map(|()| libm::exp(colour * stream.normal()) as f32);
-        let is_erased = stream.uniform() < erase;
+        let gains = [(); 3].map(|()| libm::exp(color_jitter * stream.normal()) as f32);
+        let is_erased = stream.uniform() < random_erasing_prob;
         let mut stretch = |side: usize| {
             let (middle, length) = (stream.uniform(), stream.between(ERASED[0], ERASED[1]));
             let end = |place: f64| (place.clamp(0.0, 1.0) * side as f64).round() as usize;

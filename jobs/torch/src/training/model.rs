@@ -126,7 +126,7 @@ fn run_script(script: &CModule, images: &Tensor) -> Result<Tensor, KernelError> 
     output.map(on_processor).map_err(|error| {
         let size = images.size();
         KernelError::Unfit(format!(
-            "the script (network.script) fails with images of size {size:?} (network.input): {error}"
+            "the script (network.script) fails with images of size {size:?} (network.input_size): {error}"
         ))
     })
 }

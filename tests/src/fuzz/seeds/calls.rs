@@ -16,10 +16,10 @@ fn data(network: &NetworkSpec) -> DataSpec {
     DataSpec {
         source: DataSource::Npz("/data.npz".to_owned()),
         shape: network.input,
-        classes: 2,
+        num_classes: 2,
         split_seed: 1,
         fitness_images: 10,
-        selection_images: 20,
+        validation_images: 20,
         train_images: Some(30),
         digest: Some(Digest([2; 32])),
     }
@@ -28,13 +28,13 @@ fn data(network: &NetworkSpec) -> DataSpec {
 fn train(network: &NetworkSpec, chromosome: &Chromosome) -> TrainCall {
     let recipe = Recipe {
         epochs: 2,
-        batch: 8,
+        batch_size: 8,
         learning_rate: 0.1,
         warmup_steps: 3,
         momentum: 0.9,
         weight_decay: 1e-4,
-        flip: true,
-        shift_pixels: 2,
+        horizontal_flip: true,
+        crop_padding: 2,
     };
     TrainCall {
         network: Classifier::Layers(network.clone()),
@@ -110,7 +110,7 @@ pub fn calls() -> Vec<Seed> {
             calls::encode(&EvaluateCall {
                 data: data(&network),
                 network,
-                batch: 100,
+                batch_size: 100,
             }),
         ),
         ("evaluate-item", calls::encode(&evaluate)),

@@ -18,13 +18,13 @@ pub fn job_files() -> Vec<Seed> {
 kind = "evolve.prune"
 [data]
 npz = "data.npz"
-classes = 3
+num_classes = 3
 [network]
-input = [3, 8, 8]
+input_size = [3, 8, 8]
 [[network.layers]]
 type = "conv"
 filters = 4
-kernel = 3
+kernel_size = 3
 padding = 1
 [[network.layers]]
 type = "flatten"
@@ -66,7 +66,7 @@ ranks = "0..9"
         ),
         (
             "explain",
-            include_str!("../../../../examples/explain-shapes.toml").to_owned(),
+            include_str!("../../../../examples/attribution-shapes.toml").to_owned(),
         ),
         (
             "graph",
@@ -146,7 +146,7 @@ pub fn results() -> Vec<Seed> {
         individual(9, 0.9),
         individual(8, 0.8)
     );
-    let row = r#"{"name":"full","parameters":431080,"multiplications":2293000,"bytes":1724320,"correct":9012,"total":10000,"compression":1.5}"#;
+    let row = r#"{"name":"full","parameters":431080,"macs":2293000,"bytes":1724320,"correct":9012,"total":10000,"compression":1.5}"#;
     let winner = r#"{"parameters":7,"fitness_correct":9,"fitness_total":10}"#;
     let result = format!(r#"{{"rows":[{row}],"winner":{winner}}}"#);
     let measured = r#"{"rows":[{"name":"full","nanoseconds_per_image":123456}]}"#;
@@ -158,11 +158,12 @@ pub fn results() -> Vec<Seed> {
     let all = [&*population, CUT, &result, CUT, measured, CUT, &model].concat();
     // Files of `train.classify`, and then those of `reid.train` and `reid.search`.
     let history = r#"[{"loss":0.5,"score":{"correct":7,"total":10}}]"#;
-    let answers = r#"{"counts":[[0,0,7],[0,1,3]],"mistakes":[{"image":"a/b.png","label":0,"prediction":1,"probability":0.9}]}"#;
+    let answers = r#"{"confusion":[[0,0,7],[0,1,3]],"misclassified":[{"image":"a/b.png","label":0,"prediction":1,"probability":0.9}]}"#;
     let classify = [history, CUT, answers, CUT, r#"["cat","dog"]"#, CUT].concat();
-    let scores = r#"{"mean_precision":0.5,"ranks":[0.6,0.7,0.8],"mean_last":0.1,"queries":9}"#;
-    let found = format!(r#"{{"scores":{scores},"same":[1,2],"others":[0,3]}}"#);
-    let epoch = r#"{"clusters":4,"outliers":1,"agreement":0.9,"loss":0.2}"#;
+    let scores = r#"{"mAP":0.5,"cmc":[0.6,0.7,0.8],"mINP":0.1,"queries":9}"#;
+    let found =
+        format!(r#"{{"scores":{scores},"positive_histogram":[1,2],"negative_histogram":[0,3]}}"#);
+    let epoch = r#"{"clusters":4,"outliers":1,"ari":0.9,"loss":0.2}"#;
     let history = format!(r#"{{"before":{found},"epochs":[{epoch}],"after":{found}}}"#);
     let similar = r#"[{"file":"a.png","similarity":0.9}]"#;
     let reid = [&*history, CUT, CUT, CUT, similar].concat();
@@ -188,30 +189,31 @@ fn enriched() -> String {
     let scene =
         r#"{"given":["bed"],"proposed":["lamp","rug"],"relations":[[1,"on",0],[2,"below",0]]}"#;
     let example = format!(r#"{{"scene":{scene},"removed":["lamp"]}}"#);
-    let found = r#"{"name":"exact","recall":0.5,"room":0.7}"#;
-    let scores = format!(r#"{{"found":[{found}],"legal":0.9,"examples":[{example}]}}"#);
+    let found = r#"{"name":"exact","recall":0.5,"room_accuracy":0.7}"#;
+    let scores = format!(r#"{{"methods":[{found}],"valid_relations":0.9,"examples":[{example}]}}"#);
     let proposals =
-        r#"[{"object":"lamp","probability":0.4,"relations":["on table"],"because":["bed",0.1]}]"#;
+        r#"[{"object":"lamp","probability":0.4,"relations":["on table"],"evidence":["bed",0.1]}]"#;
     [&*scores, CUT, proposals, CUT, scene].concat()
 }
 
-/// File of `explain.rules`.
+/// File of `attribution.maps`.
 fn explained() -> String {
     let map = |kind: &str| {
         let curves = r#"{"insertion":[0.1,0.9],"deletion":[0.9,0.1]}"#;
-        format!(r#"{{"kind":"{kind}","curves":{curves},"places":[0.8,0.1]}}"#)
+        format!(r#"{{"kind":"{kind}","curves":{curves},"relevance_mass":[0.8,0.1]}}"#)
     };
     let maps = ["learned-rules", "gradient"].map(map).join(",");
     let pictures = r#"[{"file":"a.png","prediction":"cat","probability":0.9}]"#;
-    format!(r#"{{"maps":[{maps}],"pictures":{pictures}}}"#)
+    format!(r#"{{"maps":[{maps}],"predictions":{pictures}}}"#)
 }
 
 /// Files of `graph.lsp`.
 fn distilled() -> String {
-    let row =
-        |name: &str| format!(r#"{{"name":"{name}","scores":[70.5,80.0],"divergences":[0.1,0.2]}}"#);
+    let row = |name: &str| {
+        format!(r#"{{"name":"{name}","scores":[70.5,80.0],"kl_divergences":[0.1,0.2]}}"#)
+    };
     let rows = ["teacher", "labels only", "LSP"].map(row).join(",");
-    let scores = format!(r#"{{"measure":"F1","seeds":[1,2],"methods":[{rows}]}}"#);
+    let scores = format!(r#"{{"metric":"F1","seeds":[1,2],"methods":[{rows}]}}"#);
     let graph =
         r#"{"nodes":[[0.1,0.2],[0.3,0.4]],"edges":[[0,1]],"agreement":[["LSP",[0.5,1.0]]]}"#;
     [&*scores, CUT, graph].concat()
@@ -220,16 +222,16 @@ fn distilled() -> String {
 /// `curve.json` of `evolve.prune` with `fitness = "trained"`.
 fn curve() -> String {
     let row = |net: &str, steps: u32| {
-        let size = r#""compression":4.0,"widths":[3,5],"parameters":7,"multiplications":9"#;
+        let size = r#""compression":4.0,"widths":[3,5],"parameters":7,"macs":9"#;
         let given = net == "evolved";
         format!(
-            r#"{{"net":"{net}",{size},"steps":{steps},"trainings":3,"accuracy":0.7,"is_result":{given}}}"#
+            r#"{{"net":"{net}",{size},"steps":{steps},"runs":3,"accuracy":0.7,"is_selected":{given}}}"#
         )
     };
     let rows = [
         row("evolved", 40),
         row("evolved", 600),
-        row("l1_even_widths", 600),
+        row("l1_uniform", 600),
     ]
     .join(",");
     format!(r#"{{"steps":[40,600],"rows":[{rows}],"losses":[[[0.9,1.0],[0.8,0.9]]]}}"#)

@@ -111,10 +111,10 @@ fn data() -> DataSpec {
     DataSpec {
         source: DataSource::Named("fashion-mnist".to_owned()),
         shape: [1, 28, 28],
-        classes: 10,
+        num_classes: 10,
         split_seed: 7,
         fitness_images: 128,
-        selection_images: 0,
+        validation_images: 0,
         train_images: Some(256),
         digest: None,
     }
@@ -123,13 +123,13 @@ fn data() -> DataSpec {
 fn train_call(checkpoint_steps: u32) -> TrainCall {
     let recipe = Recipe {
         epochs: 1,
-        batch: 32,
+        batch_size: 32,
         learning_rate: 0.05,
         warmup_steps: 2,
         momentum: 0.9,
         weight_decay: 1e-4,
-        flip: false,
-        shift_pixels: 1,
+        horizontal_flip: false,
+        crop_padding: 1,
     };
     let network = NetworkSpec::lenet(10);
     TrainCall {

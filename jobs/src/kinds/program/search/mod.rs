@@ -37,12 +37,12 @@ const DRAWS: u64 = 10;
 /// `[search]`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Settings {
-    population: u32,
+    population_size: u32,
     evaluations: u32,
     /// Whether new genomes are tried as soon as a result comes.
     asynchronous: bool,
     /// For each goal whether more is better.
-    goals: Vec<bool>,
+    maximize: Vec<bool>,
     seed: u64,
 }
 
@@ -50,7 +50,7 @@ impl Settings {
     /// The values that a program gave, all as less is better.
     fn values(&self, text: &[u8]) -> Result<Vec<f64>, String> {
         let wrong = || {
-            let expected = match self.goals.len() {
+            let expected = match self.maximize.len() {
                 1 => "a number".to_owned(),
                 several => format!("a list of {several} numbers"),
             };
@@ -63,10 +63,10 @@ impl Settings {
         };
         let values = values.iter().map(serde_json::Value::as_f64);
         let values = values.collect::<Option<Vec<f64>>>().ok_or_else(wrong)?;
-        if values.len() != self.goals.len() {
+        if values.len() != self.maximize.len() {
             return Err(wrong());
         }
-        let signed = values.iter().zip(&self.goals);
+        let signed = values.iter().zip(&self.maximize);
         Ok(signed
             .map(|(value, is_max)| if *is_max { -value } else { *value })
             .collect())
@@ -96,7 +96,7 @@ pub struct SearchDriver {
     made: u64,
     asked: u32,
     failed: u32,
-    ended_early: u32,
+    stopped_early: u32,
     first_failure: String,
     /// After each as many evaluations as the population has: their number, the best and the mean value of
     /// the first goal.
@@ -130,7 +130,7 @@ impl SearchDriver {
     }
 
     fn draw(&mut self, stream: &mut Stream) -> Genome {
-        if self.asked < self.settings.population || self.population.is_empty() {
+        if self.asked < self.settings.population_size || self.population.is_empty() {
             return self.space.random(stream);
         }
         if let Some(sibling) = self.sibling.take() {
@@ -170,7 +170,7 @@ impl SearchDriver {
     }
 
     fn start(&mut self) -> Vec<DriverAction> {
-        let items = self.ask(self.settings.population);
+        let items = self.ask(self.settings.population_size);
         let what = self.program.open_map(items, None);
         let mut step = Step {
             actions: Vec::new(),
@@ -210,7 +210,7 @@ impl SearchDriver {
                 Err(message) => said = Answer::failed(&message),
             }
         }
-        self.ended_early += u32::from(said.kind == AnswerKind::EndedEarly);
+        self.stopped_early += u32::from(said.kind == AnswerKind::EndedEarly);
         if !matches!(said.kind, AnswerKind::Value | AnswerKind::EndedEarly) {
             self.failed += 1;
             if self.first_failure.is_empty() {
@@ -227,7 +227,7 @@ impl SearchDriver {
         results: &[(ItemIndex, Vec<u8>)],
     ) -> Result<Vec<DriverAction>, DriverError> {
         let mut actions = Vec::new();
-        let rounds = self.evaluated() / self.settings.population;
+        let rounds = self.evaluated() / self.settings.population_size;
         for (index, bytes) in results {
             actions.extend(self.tell(*index, bytes)?);
         }
@@ -240,9 +240,9 @@ impl SearchDriver {
                 }
                 members.push(member);
             }
-            self.population = survive(members, self.settings.population as usize);
+            self.population = survive(members, self.settings.population_size as usize);
         }
-        if self.evaluated() / self.settings.population > rounds {
+        if self.evaluated() / self.settings.population_size > rounds {
             actions.extend(self.progress());
         }
         let evaluated = self.evaluated();
@@ -259,7 +259,7 @@ impl SearchDriver {
         }
         let wanted = match self.settings.asynchronous {
             true => results.len() as u32,
-            false if is_complete => self.settings.population,
+            false if is_complete => self.settings.population_size,
             false => 0,
         };
         let items = self.ask(wanted);
@@ -288,7 +288,7 @@ impl SearchDriver {
         }
         // Near its end fewer are open, and each result makes room for only one more.
         if self.settings.asynchronous {
-            let items = self.ask(self.settings.population - self.open.len() as u32);
+            let items = self.ask(self.settings.population_size - self.open.len() as u32);
             actions.extend((!items.is_empty()).then_some(DriverAction::Extend { demand, items }));
         }
         actions
@@ -296,7 +296,7 @@ impl SearchDriver {
 
     /// Best and mean value of the first goal, as the user means it, and how different the genomes are.
     fn progress(&mut self) -> Option<DriverAction> {
-        let sign = if self.settings.goals[0] { -1.0 } else { 1.0 };
+        let sign = if self.settings.maximize[0] { -1.0 } else { 1.0 };
         let values = self.population.iter().map(|member| member.values[0]);
         let best = values.clone().min_by(f64::total_cmp)? * sign;
         let mean = sign * values.sum::<f64>() / self.population.len() as f64;
@@ -347,15 +347,15 @@ impl Kind for SearchDriver {
         let program = ProgramSection::read(file, &[("each", Start::Each), ("once", Start::Once)]);
         let space = Space::read(file);
         let mut section = file.section("search");
-        let population = section.count("population", 100, 2..=1_000);
+        let population_size = section.count("population_size", 100, 2..=1_000);
         let settings = Settings {
-            population,
+            population_size,
             evaluations: section.count("evaluations", 10_000, 1..=MAP_ITEMS as u32),
             asynchronous: section.boolean("asynchronous", false),
-            goals: goals(&mut section),
+            maximize: goals(&mut section),
             seed,
         };
-        let early_stop = early_stop(&mut section, &settings.goals);
+        let early_stop = early_stop(&mut section, &settings.maximize);
         let start = space
             .as_ref()
             .and_then(|space| start(&mut section, space, &settings));
@@ -375,7 +375,7 @@ impl Kind for SearchDriver {
             made: 0,
             asked: 0,
             failed: 0,
-            ended_early: 0,
+            stopped_early: 0,
             first_failure: String::new(),
             history: Vec::new(),
             pieces: Pieces::default(),
@@ -388,14 +388,14 @@ impl Kind for SearchDriver {
     }
 }
 
-/// `goals`: for each whether more is better.
+/// `directions`: for each whether more is better.
 fn goals(section: &mut Section<'_>) -> Vec<bool> {
-    let Some(field) = section.field("goals") else {
+    let Some(field) = section.field("directions") else {
         return vec![false];
     };
     let goal = |value: &toml_edit::Value| match value.as_str()? {
-        "min" => Some(false),
-        "max" => Some(true),
+        "minimize" => Some(false),
+        "maximize" => Some(true),
         _ => None,
     };
     let goals = field.value.as_array();
@@ -404,9 +404,9 @@ fn goals(section: &mut Section<'_>) -> Vec<bool> {
         .filter(|goals| (1..=GOALS).contains(&goals.len()))
         .unwrap_or_else(|| {
             let expected = format!(
-                "\"min\" or \"max\" for each of 1 to {GOALS} values, as [\"min\", \"max\"]"
+                "\"minimize\" or \"maximize\" for each of 1 to {GOALS} values, as [\"minimize\", \"maximize\"]"
             );
-            section.wrong("goals", field, &expected);
+            section.wrong("directions", field, &expected);
             vec![false]
         })
 }
@@ -438,7 +438,7 @@ fn start(section: &mut Section<'_>, space: &Space, settings: &Settings) -> Optio
         let values = value.and_then(|value| settings.values(value.as_bytes()).ok());
         Some(Member {
             genome,
-            values: values.unwrap_or_else(|| vec![f64::MAX; settings.goals.len()]),
+            values: values.unwrap_or_else(|| vec![f64::MAX; settings.maximize.len()]),
             front: 0,
             crowding: 0.0,
         })
@@ -453,7 +453,7 @@ fn start(section: &mut Section<'_>, space: &Space, settings: &Settings) -> Optio
         section.wrong("warm_start", field, expected);
         return None;
     };
-    let best = survive(members, settings.population as usize);
+    let best = survive(members, settings.population_size as usize);
     Some(best.into_iter().rev().map(|member| member.genome).collect())
 }
 

@@ -24,9 +24,9 @@ pub(super) struct ResultFile {
     failed: u32,
     /// Evaluations that were ended early.
     #[serde(default)]
-    ended_early: u32,
-    /// `min` or `max` for each value.
-    goals: Vec<String>,
+    stopped_early: u32,
+    /// `minimize` or `maximize` for each value.
+    directions: Vec<String>,
     /// The best genome, or with several goals those that no other one beats in all.
     best: Vec<Solution>,
     /// Evaluations, best and mean value of the first goal.
@@ -41,7 +41,7 @@ struct Solution {
 
 impl ResultFile {
     pub(super) fn new(search: &SearchDriver) -> Self {
-        let goals = &search.settings.goals;
+        let goals = &search.settings.maximize;
         let solution = |member: &Member| {
             let values = member.values.iter().zip(goals);
             Solution {
@@ -59,10 +59,10 @@ impl ResultFile {
             format: "evolve.command/1".to_owned(),
             evaluations: search.evaluated(),
             failed: search.failed,
-            ended_early: search.ended_early,
-            goals: goals
+            stopped_early: search.stopped_early,
+            directions: goals
                 .iter()
-                .map(|is_max| if *is_max { "max" } else { "min" }.to_owned())
+                .map(|is_max| if *is_max { "maximize" } else { "minimize" }.to_owned())
                 .collect(),
             best,
             history: search.history.clone(),
@@ -71,7 +71,7 @@ impl ResultFile {
 
     /// What the job is known by.
     pub(super) fn metrics(&self) -> Vec<(String, f64)> {
-        let best = match (&self.best[..], self.goals.len()) {
+        let best = match (&self.best[..], self.directions.len()) {
             ([best, ..], 1) => ("best", best.values[0]),
             _ => ("solutions", self.best.len() as f64),
         };
@@ -105,14 +105,14 @@ pub(super) fn report(title: &str, files: &dyn Files) -> Result<Report, ReportErr
     let shown = match rows.len() == result.best.len() {
         true => String::new(),
         false => format!(
-            "{} of {} solutions that no other one beats in every goal\n",
+            "{} of {} Pareto-optimal solutions\n",
             rows.len(),
             result.best.len()
         ),
     };
-    let early = match result.ended_early {
+    let early = match result.stopped_early {
         0 => String::new(),
-        count => format!(", {} ended early", thousands(count.into())),
+        count => format!(", {} stopped early", thousands(count.into())),
     };
     let table = Table {
         columns: vec![("values", true), ("genome", false)],
@@ -124,7 +124,7 @@ pub(super) fn report(title: &str, files: &dyn Files) -> Result<Report, ReportErr
         ),
     };
     let mut pictures = vec![values(title, &result)];
-    if result.goals.len() == 2 {
+    if result.directions.len() == 2 {
         pictures.insert(0, front(title, &result));
     }
     Ok(Report {
@@ -166,9 +166,9 @@ fn values(title: &str, result: &ResultFile) -> Picture {
         series("best of the population", Style::Line, curve(|each| each.1)),
     ];
     Picture {
-        name: "values",
-        title: format!("{title}: values"),
-        subtitle: "the first goal".to_owned(),
+        name: "convergence",
+        title: format!("{title}: convergence"),
+        subtitle: "first objective".to_owned(),
         drawing: chart("evaluations", Scale::Whole, "value", drawn),
     }
 }
@@ -180,13 +180,13 @@ fn front(title: &str, result: &ResultFile) -> Picture {
         .map(|solution| (solution.values[0], solution.values[1]))
         .collect();
     Picture {
-        name: "front",
-        title: format!("{title}: solutions"),
-        subtitle: "no other genome is better in both goals".to_owned(),
+        name: "pareto",
+        title: format!("{title}: Pareto front"),
+        subtitle: "non-dominated solutions".to_owned(),
         drawing: chart(
-            "first goal",
+            "objective 1",
             Scale::Linear(3),
-            "second goal",
+            "objective 2",
             vec![series("solutions", Style::Dots, points)],
         ),
     }

@@ -114,7 +114,7 @@ fn finds_the_best_genomes() {
     ] {
         for asynchronous in ["true", "false"] {
             let search =
-                format!("population = 40\nevaluations = 5000\nasynchronous = {asynchronous}");
+                format!("population_size = 40\nevaluations = 5000\nasynchronous = {asynchronous}");
             let (_, result) = run(&job(space, &search), |genome| score(genome).to_string());
             let best = result["best"][0]["values"][0].as_f64().unwrap();
             assert!(best <= most, "{space} {asynchronous}: {best}");
@@ -132,7 +132,8 @@ fn two_goals() {
         let g = 1.0 + 9.0 * x[1..].iter().sum::<f64>() / (x.len() - 1) as f64;
         format!("[{}, {}]", x[0], g * (1.0 - (x[0] / g).sqrt()))
     };
-    let search = "population = 100\nevaluations = 20000\ngoals = [\"min\", \"min\"]";
+    let search =
+        "population_size = 100\nevaluations = 20000\ndirections = [\"minimize\", \"minimize\"]";
     let (_, result) = run(&job("x = { real = [0, 1], count = 10 }", search), zdt1);
     let best = result["best"].as_array().unwrap();
     let (mut volume, mut last) = (0.0, 1.1);
@@ -151,7 +152,8 @@ fn two_goals() {
 fn wrong_answers_and_known_genomes() {
     let start =
         "warm_start = \"\"\"{\"item\": 1, \"genome\": {\"x\": [3.0]}}\n{\"x\": [2.5]}\"\"\"";
-    let search = format!("population = 10\nevaluations = 100\ngoals = [\"max\"]\n{start}");
+    let search =
+        format!("population_size = 10\nevaluations = 100\ndirections = [\"maximize\"]\n{start}");
     let text = job("x = { real = [0, 3.14159], count = 1 }", &search);
     let (said, result) = run(&text, |genome| {
         let x = numbers(genome)[0];
@@ -162,7 +164,7 @@ fn wrong_answers_and_known_genomes() {
         }
     });
     let first = said.iter().find_map(|action| match action {
-        DriverAction::Store { name, bytes } if name == "answers/000.jsonl" => Some(bytes),
+        DriverAction::Store { name, bytes } if name == "results/000.jsonl" => Some(bytes),
         _ => None,
     });
     let lines = String::from_utf8(first.unwrap().clone()).unwrap();
@@ -192,9 +194,10 @@ fn wrong_answers_and_known_genomes() {
 /// ten steps and ends as it is told.
 #[test]
 fn bad_genomes_end_early() {
-    for (goal, sign) in [("min", 1.0), ("max", -1.0)] {
-        let search =
-            format!("population = 40\nevaluations = 2000\ngoals = [\"{goal}\"]\nearly_stop = 3");
+    for (goal, sign) in [("minimize", 1.0), ("maximize", -1.0)] {
+        let search = format!(
+            "population_size = 40\nevaluations = 2000\ndirections = [\"{goal}\"]\nearly_stop = 3"
+        );
         let text = job("x = { real = [-5, 5], count = 3 }", &search);
         let steps = std::cell::Cell::new(0);
         let (said, result) = run_watched(&text, |genome, watch| {
@@ -229,13 +232,13 @@ fn bad_genomes_end_early() {
         let best = result["best"][0]["values"][0].as_f64().unwrap();
         assert!(best.abs() < 0.01, "{best}");
         assert_eq!(result["failed"], 0);
-        let ended = result["ended_early"].as_u64().unwrap();
+        let ended = result["stopped_early"].as_u64().unwrap();
         assert!((500..1500).contains(&ended), "{ended}");
         assert!(steps.get() < 16_000, "{} steps", steps.get());
     }
     let two = job(
         "x = { bits = 3 }",
-        "goals = [\"min\", \"min\"]\nearly_stop = 3",
+        "directions = [\"minimize\", \"minimize\"]\nearly_stop = 3",
     );
     let error = parse("job.toml", &two).unwrap_err().to_string();
     assert!(error.contains("one goal"), "{error}");
@@ -245,9 +248,9 @@ fn bad_genomes_end_early() {
 /// evaluations that end early too. Method: both with results from the back and from the front.
 #[test]
 fn order_of_results_changes_nothing() {
-    let goals = "goals = [\"min\", \"min\"]";
+    let goals = "directions = [\"minimize\", \"minimize\"]";
     for more in [goals, "early_stop = 1"] {
-        let search = format!("population = 20\nevaluations = 400\n{more}");
+        let search = format!("population_size = 20\nevaluations = 400\n{more}");
         let text = job("x = { real = [-5, 5], count = 2 }", &search);
         let answer = |genome: &Value, watch: &Watch| {
             let x = numbers(genome);
@@ -300,7 +303,8 @@ fn impossible_genomes_are_refused() {
 fn retracted_values_do_not_win() {
     let demand = DemandId(1);
     for (asynchronous, wrong) in (1..20).flat_map(|wrong| [(false, wrong), (true, wrong)]) {
-        let search = format!("population = 4\nevaluations = 20\nasynchronous = {asynchronous}");
+        let search =
+            format!("population_size = 4\nevaluations = 20\nasynchronous = {asynchronous}");
         let mut driver = parse("job.toml", &job("x = { bits = 30 }", &search))
             .unwrap()
             .driver;

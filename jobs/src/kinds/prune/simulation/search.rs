@@ -39,11 +39,11 @@ fn is_filled(network: &NetworkSpec, genome: &Chromosome) -> bool {
 }
 
 /// Claim: with the preset `default`, every net of generation 0 but the full one and every child of
-/// a crossover or a mutation has the wanted size; with `fit = false` many children have not.
+/// a crossover or a mutation has the wanted size; with `repair = false` many children have not.
 #[test]
 fn children_have_the_wanted_size() {
     for is_fit in [true, false] {
-        let text = JOB.replace("[search]", &format!("[search]\nfit = {is_fit}"));
+        let text = JOB.replace("[search]", &format!("[search]\nrepair = {is_fit}"));
         let record = run(&text, Order::First, None);
         let network = record.gangs[0].network.layers().unwrap().clone();
         let first = &record.asked[0].1;

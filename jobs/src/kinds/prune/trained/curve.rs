@@ -26,9 +26,9 @@ pub enum Net {
     /// L1-norm pruning at the widths of the evolved net.
     L1EvolvedWidths,
     /// L1-norm pruning with the same share of every layer.
-    L1EvenWidths,
+    L1Uniform,
     /// The same, with the search's steps spent on fine-tuning.
-    L1LongTraining,
+    L1EqualBudget,
 }
 
 impl Net {
@@ -38,8 +38,8 @@ impl Net {
             Self::Evolved => "evolved",
             Self::L1BestWidths => "L1, best widths",
             Self::L1EvolvedWidths => "L1, evolved widths",
-            Self::L1EvenWidths => "L1, even widths",
-            Self::L1LongTraining => "L1, search's steps",
+            Self::L1Uniform => "L1, uniform",
+            Self::L1EqualBudget => "L1, equal budget",
         }
     }
 }
@@ -67,15 +67,15 @@ pub struct Row {
     /// Parameters.
     pub parameters: u64,
     /// Multiplications for one image.
-    pub multiplications: u64,
+    pub macs: u64,
     /// Steps of fine-tuning.
     pub steps: u32,
     /// Trainings, with different orders of images, of which the accuracy is the mean.
-    pub trainings: u32,
+    pub runs: u32,
     /// Share of the test images that are answered correctly.
     pub accuracy: f64,
     /// Whether it is the net that the job gives for this size: the best on the selection images.
-    pub is_result: bool,
+    pub is_selected: bool,
 }
 
 impl Row {
@@ -107,11 +107,11 @@ impl Row {
             compression: size.map_or(1.0, SizeSearch::compression),
             widths: network.widths(genome),
             parameters: small.parameters(),
-            multiplications: small.multiplications(),
+            macs: small.multiplications(),
             steps,
-            trainings: trainings.len() as u32,
+            runs: trainings.len() as u32,
             accuracy: correct as f64 / total as f64,
-            is_result: false,
+            is_selected: false,
         })
     }
 
@@ -125,7 +125,7 @@ impl Curve {
     /// Numbers that the job is known by: accuracies of the nets that it gives, then of all that were trained.
     pub(super) fn metrics(&self) -> Vec<(String, f64)> {
         let trained = || self.rows.iter().filter(|row| row.steps > 0);
-        let given = trained().filter(|row| row.is_result);
+        let given = trained().filter(|row| row.is_selected);
         let given = given.map(|row| (format!("{}x.accuracy", row.compression), row.accuracy));
         let all = trained().map(|row| {
             let title = row.net.title();
@@ -146,11 +146,11 @@ pub(in super::super) fn report(
     };
     let [short, long] = curve.steps;
     let mut pictures = vec![
-        picture("short", title, &curve, short),
+        picture("curve-short", title, &curve, short),
         picture("curve", title, &curve, long),
         losses(title, &curve),
     ];
-    let given = curve.rows.iter().find(|row| row.is_result);
+    let given = curve.rows.iter().find(|row| row.is_selected);
     if let Some(row) = given
         && let Some(model) = read_json(files, &format!("{}x/model.json", row.compression))?
     {
@@ -172,7 +172,7 @@ fn table(curve: &Curve) -> Table {
         let accuracy = |is_wanted: &dyn Fn(&Row) -> bool| {
             let row = rows.iter().find(|row| is_wanted(row));
             row.map_or_else(String::new, |row| {
-                let mark = if row.is_result { " *" } else { "" };
+                let mark = if row.is_selected { " *" } else { "" };
                 format!("{:.2} %{mark}", 100.0 * row.accuracy)
             })
         };
@@ -182,23 +182,23 @@ fn table(curve: &Curve) -> Table {
             thousands(row.parameters),
             format!("{} x", row.compression),
             accuracy(&|row| row.steps == 0),
-            accuracy(&|row| row.steps == short && row.trainings > 1),
-            accuracy(&|row| row.steps >= long && row.trainings == 1),
+            accuracy(&|row| row.steps == short && row.runs > 1),
+            accuracy(&|row| row.steps >= long && row.runs == 1),
         ]
     };
     let longest = curve.rows.iter().map(|row| row.steps).max().unwrap_or(0);
     Table {
         columns: vec![
-            ("net", false),
+            ("model", false),
             ("params", true),
-            ("smaller", true),
-            ("as cut", true),
+            ("ratio", true),
+            ("one-shot", true),
             ("short", true),
             ("long", true),
         ],
         rows: nets.map(line).collect(),
         note: format!(
-            "accuracy on the test images after no fine-tuning, after {short} steps (as long as\nthe fitness trains) and after {long}; L1, search's steps: {longest} steps, as many as the\nsearch and the fine-tuning took together; *: the net that the job gives\n"
+            "test accuracy without fine-tuning, after {short} steps (as during the search) and\nafter {long}; L1, equal budget: fine-tuned for {longest} steps, the cost of search and\nfine-tuning together; *: the selected model\n"
         ),
     }
 }
@@ -212,7 +212,7 @@ fn picture(name: &'static str, title: &str, curve: &Curve, steps: u32) -> Pictur
     };
     let of = |net| points(&|row: &Row| row.net == net && row.steps == steps);
     let mut drawn = vec![
-        series("L1, even widths", Style::Dots, of(Net::L1EvenWidths)),
+        series("L1, uniform", Style::Dots, of(Net::L1Uniform)),
         series("L1, best widths", Style::Dashes, of(Net::L1BestWidths)),
         series("evolved", Style::Line, of(Net::Evolved)),
         series(
@@ -222,8 +222,8 @@ fn picture(name: &'static str, title: &str, curve: &Curve, steps: u32) -> Pictur
         ),
     ];
     if steps == curve.steps[1] {
-        let long = points(&|row| row.net == Net::L1LongTraining);
-        drawn.push(series("L1, search's steps", Style::Triangle, long));
+        let long = points(&|row| row.net == Net::L1EqualBudget);
+        drawn.push(series("L1, equal budget", Style::Triangle, long));
     }
     let subtitle = format!("after {steps} steps of fine-tuning, on the test images");
     size_and_accuracy(name, title, &subtitle, drawn)
@@ -246,7 +246,7 @@ fn losses(title: &str, curve: &Curve) -> Picture {
         name: "fitness",
         title: format!("{title}: fitness"),
         subtitle: format!(
-            "least loss on the fitness images after {} steps of training; the smallest size",
+            "best loss on the fitness set after {} training steps, for the smallest model",
             curve.steps[0]
         ),
         drawing: Drawing::Chart(Chart {

@@ -182,7 +182,7 @@ fn on_map(
             let network = job.network()?;
             let l1 = l1_order(network, results)?;
             let size = |compression: &f64| SizeSearch::new(*compression, network.parameters());
-            let sizes = job.search.compressions.iter().map(size).collect();
+            let sizes = job.search.compression_ratios.iter().map(size).collect();
             breed(job, Full { l1, ..full }, sizes, 0, step)
         }
         Phase::Search {
@@ -296,7 +296,7 @@ fn choose(
         .flat_map(|size| size.finalists(&space, &job.search));
     let items: Vec<TuneItem> = finalists
         .flatten()
-        .map(|genome| item(job, genome, 1, Part::Selection))
+        .map(|genome| item(job, genome, 1, Part::Validation))
         .collect();
     let what = map(TUNE, &job.tune_call(), &items, vec![full.weights]);
     step.run("search", "choosing among the best".to_owned(), what);
@@ -347,7 +347,7 @@ fn on_finalists(
     step.finish_stage("search");
     step.start_stage("finetune");
     let what = map(TUNE, &job.tune_call(), &items, vec![full.weights]);
-    let title = "fine-tuning the chosen nets and their rivals";
+    let title = "fine-tuning the selected models and baselines";
     step.run("finetune", title.to_owned(), what);
     Ok(Phase::Tune {
         full,
@@ -376,12 +376,12 @@ fn size_trainings(
         is_long,
     };
     let steps = job.search_steps().saturating_add(job.long_steps);
-    let mut trainings = vec![training(Net::L1LongTraining, &even_widths, steps, 1, true)];
+    let mut trainings = vec![training(Net::L1EqualBudget, &even_widths, steps, 1, true)];
     for (net, genome) in [
         (Net::Evolved, evolved),
         (Net::L1BestWidths, random),
         (Net::L1EvolvedWidths, own_widths),
-        (Net::L1EvenWidths, even_widths),
+        (Net::L1Uniform, even_widths),
     ] {
         let short = job.search.steps;
         trainings.push(training(net, &genome, 0, 1, false));
@@ -393,7 +393,7 @@ fn size_trainings(
 
 fn training_items(job: &TrainedJob, training: &FinalTraining) -> impl Iterator<Item = TuneItem> {
     let parts = match training.is_long {
-        true => vec![Part::Test, Part::Selection],
+        true => vec![Part::Test, Part::Validation],
         false => vec![Part::Test],
     };
     let item = |order: u32| TuneItem {
@@ -460,7 +460,7 @@ fn finish(
         return Ok(());
     };
     for (size, (_, at, weights)) in sizes.iter().zip(given) {
-        rows[at].is_result = true;
+        rows[at].is_selected = true;
         give(network, size, &trainings[at], [weights, full.classes], step);
     }
     rows.sort_by(|a, b| {

@@ -33,19 +33,19 @@ pub struct TrainedJob {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TrainedSearch {
     /// The nets have at most N / this many parameters.
-    pub compressions: Vec<f64>,
+    pub compression_ratios: Vec<f64>,
     /// Steps that a candidate trains.
     pub steps: u32,
     /// Candidates of the first generation.
-    pub population: u32,
+    pub population_size: u32,
     /// Generations bred after it.
     pub generations: u32,
     /// Candidates of each of those.
-    pub children: u32,
+    pub num_offspring: u32,
     /// The best of all generations, from which they are bred.
-    pub parents: u32,
+    pub num_parents: u32,
     /// Best candidates that train again and are compared on the selection images.
-    pub finalists: u32,
+    pub num_finalists: u32,
 }
 
 impl TrainedJob {
@@ -68,8 +68,8 @@ impl TrainedJob {
     /// Steps that one size's search takes in all.
     pub(super) fn search_steps(&self) -> u32 {
         let search = &self.search;
-        let bred = search.generations.saturating_mul(search.children);
-        let trainings = search.population.saturating_add(bred) + search.finalists;
+        let bred = search.generations.saturating_mul(search.num_offspring);
+        let trainings = search.population_size.saturating_add(bred) + search.num_finalists;
         trainings.saturating_mul(search.steps)
     }
 }
@@ -93,7 +93,7 @@ pub(in super::super) fn read(
         section.reader.report(section.line, message);
     }
     let recipe = Recipe {
-        batch: section.count("batch", 64, 1..=65_536),
+        batch_size: section.count("batch_size", 64, 1..=65_536),
         learning_rate: section.number("learning_rate", 0.06, 1e-9..=100.0),
         ..full.train.recipe.clone()
     };
@@ -111,8 +111,8 @@ pub(in super::super) fn read(
         chromosome: None,
         data: data.spec,
         left_out: Some(LeftOut {
-            batch: full.has_usual_batch,
-            finetune_batch: Some(tune.recipe.batch),
+            batch_size: full.has_usual_batch,
+            finetune_batch_size: Some(tune.recipe.batch_size),
             ..data.left_out
         }),
         recipe: full.train.recipe,
@@ -138,18 +138,23 @@ fn search(section: &mut Section<'_>, network: Option<&NetworkSpec>) -> TrainedSe
         (network.parameters() as f64 / smallest.max(1) as f64).floor()
     });
     let search = TrainedSearch {
-        compressions: section.ascending("compressions", most.min(20.0), MAX_SIZES, 1.0..=most),
+        compression_ratios: section.ascending(
+            "compression_ratios",
+            most.min(20.0),
+            MAX_SIZES,
+            1.0..=most,
+        ),
         steps: section.count("steps", 40, 1..=100_000),
-        population: section.count("population", 24, 2..=1_000),
+        population_size: section.count("population_size", 24, 2..=1_000),
         generations: section.count("generations", 4, 0..=100),
-        children: section.count("children", 16, 1..=1_000),
-        parents: section.count("parents", 8, 2..=100),
-        finalists: section.count("finalists", 4, 1..=100),
+        num_offspring: section.count("num_offspring", 16, 1..=1_000),
+        num_parents: section.count("num_parents", 8, 2..=100),
+        num_finalists: section.count("num_finalists", 4, 1..=100),
     };
     // The best of the search and of random widths, and those that are trained.
-    let sizes = search.compressions.len() as u64;
-    let best = 2 * u64::from(search.parents.max(search.finalists));
-    let trained = sizes * u64::from(search.population.max(2 * search.children));
+    let sizes = search.compression_ratios.len() as u64;
+    let best = 2 * u64::from(search.num_parents.max(search.num_finalists));
+    let trained = sizes * u64::from(search.population_size.max(2 * search.num_offspring));
     let (filters, layers) = network.map_or((0, 0), |network| {
         (u64::from(network.genes()), network.prunable().len() as u64)
     });
@@ -159,7 +164,7 @@ fn search(section: &mut Section<'_>, network: Option<&NetworkSpec>) -> TrainedSe
     ] {
         if candidates * parts > most {
             let message = format!(
-                "search: {candidates} candidates with {parts} {name} at once, expected a product of at most {most}: lower population, children, or the number of compressions"
+                "search: {candidates} candidates with {parts} {name} at once, expected a product of at most {most}: lower population_size, num_offspring, or the number of compression_ratios"
             );
             section.reader.report(section.line, message);
         }

@@ -73,10 +73,10 @@ impl SizeSearch {
         [mut bred, mut drawn]: [Stream; 2],
     ) {
         let [parents, _] = &self.best;
-        let parents = &parents[..parents.len().min(search.parents as usize)];
+        let parents = &parents[..parents.len().min(search.num_parents as usize)];
         let (children, random) = match parents.len() as u64 {
-            0 => (0, search.population),
-            _ => (search.children, search.children),
+            0 => (0, search.population_size),
+            _ => (search.num_offspring, search.num_offspring),
         };
         let child = |_| {
             let count = parents.len() as u64;
@@ -94,10 +94,10 @@ impl SizeSearch {
     /// Enters what the generation came to.
     pub(super) fn enter(&mut self, search: &TrainedSearch, tuned: &[Tuned]) {
         let is_first = self.history.is_empty();
-        let size = search.parents.max(search.finalists) as usize;
+        let size = search.num_parents.max(search.num_finalists) as usize;
         let tried = std::mem::take(&mut self.tried).into_iter().zip(tuned);
         for (at, (candidate, Tuned { loss, .. })) in tried.enumerate() {
-            let is_bred = at < search.children as usize;
+            let is_bred = at < search.num_offspring as usize;
             for (best, is_own) in self.best.iter_mut().zip([is_bred, !is_bred]) {
                 if is_first || is_own {
                     let place = best.partition_point(|(other, _)| other <= loss);
@@ -114,7 +114,7 @@ impl SizeSearch {
     /// The best of the search, and of random widths.
     pub(super) fn finalists(&self, space: &Space, search: &TrainedSearch) -> [Vec<Chromosome>; 2] {
         self.best.each_ref().map(|best| {
-            let best = best.iter().take(search.finalists as usize);
+            let best = best.iter().take(search.num_finalists as usize);
             best.map(|(_, candidate)| self.genome(space, candidate))
                 .collect()
         })

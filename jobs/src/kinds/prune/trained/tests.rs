@@ -15,13 +15,13 @@ kind = "evolve.prune"
 seed = 7
 [data]
 folder = "/images"
-classes = 3
+num_classes = 3
 fitness_images = 500
-selection_images = 900
+validation_images = 900
 [network]
-input = [1, 8, 8]
+input_size = [1, 8, 8]
 layers = [
-    { type = "conv", filters = 24, kernel = 3 },
+    { type = "conv", filters = 24, kernel_size = 3 },
     { type = "batch-norm" },
     { type = "relu" },
     { type = "flatten" },
@@ -31,7 +31,7 @@ layers = [
 ]
 [search]
 fitness = "trained"
-compressions = [4, 8]
+compression_ratios = [4, 8]
 generations = 6
 "#;
 
@@ -111,7 +111,7 @@ fn a_net_for_each_size() {
             rows.iter()
                 .all(|row| row.parameters as f64 <= full.parameters as f64 / size)
         );
-        assert_eq!(rows.iter().filter(|row| row.is_result).count(), 1);
+        assert_eq!(rows.iter().filter(|row| row.is_selected).count(), 1);
         // Four nets that are not trained, trained for a short and for a long time; one for the search's steps.
         assert_eq!(rows.len(), 4 * 3 + 1);
         assert!(

@@ -54,19 +54,22 @@ fn any_network_is_trained_and_scored() {
         let ((result, bytes), folder) = run("whole", None, &mut whole);
         let scored = result.scored.clone().unwrap();
         assert!(scored.test.accuracy() > 0.8, "{name}: {scored:?}");
-        assert_eq!((scored.test.total, scored.selection.total), (60, 40));
+        assert_eq!((scored.test.total, scored.validation.total), (60, 40));
         let read = |file: &str| std::fs::read(folder.join(file)).unwrap();
         let history: Vec<Epoch> = serde_json::from_slice(&read("history.json")).unwrap();
-        assert_eq!((history.len(), history[5].score), (6, scored.selection));
+        assert_eq!((history.len(), history[5].score), (6, scored.validation));
         assert!(history[5].loss < history[0].loss);
-        let answers: Answers = serde_json::from_slice(&read("answers.json")).unwrap();
+        let answers: Answers = serde_json::from_slice(&read("test_predictions.json")).unwrap();
         let right = answers
-            .counts
+            .confusion
             .iter()
             .filter(|[label, prediction, _]| label == prediction);
         let right: u32 = right.map(|[_, _, images]| images).sum();
         assert_eq!(right, scored.test.correct);
-        assert_eq!(Digest::of(&read("answers.json")), scored.answers);
+        assert_eq!(
+            Digest::of(&read("test_predictions.json")),
+            scored.predictions
+        );
 
         for (step, path) in &whole.checkpoints {
             let (again, _) = run("resumed", Some((*step, path)), &mut Recorder::default());
@@ -146,7 +149,7 @@ fn given_weights() {
     call.network = given(&path);
     let own = super::super::network::model(&call, &[]).unwrap().weights();
     assert!(own.to_bytes().unwrap() == bytes);
-    call.data.classes = 4;
+    call.data.num_classes = 4;
     let other = super::super::network::model(&call, &[]).unwrap().weights();
     let shape = |name: &str| other.tensors()[name].size();
     assert_eq!(
@@ -162,7 +165,7 @@ fn given_weights() {
         .unwrap_err();
     assert!(error.to_string().contains("make weights"), "{error}");
     let mut call = fixture.scored(fixture.script());
-    call.data.classes = 4;
+    call.data.num_classes = 4;
     let error = fixture
         .run_with(&call, &[], "wrong", None, &mut Recorder::default())
         .unwrap_err();
@@ -241,7 +244,7 @@ fn results_classify_other_pictures() {
     let payload = encode(&PredictCall {
         trust: evoring_jobs::job_file::Trust::Operator,
         model: place(&model),
-        pictures: place(&pictures),
+        images: place(&pictures),
     });
     let kernel = gang_kernel(&[KERNELS], &PREDICT).unwrap();
     let exchange = kernel

@@ -170,14 +170,14 @@ fn window(layer: &Layer, input: Shape, plane: Plane) -> (usize, Vec<u32>, Window
         (
             &Layer::Conv {
                 filters,
-                kernel,
+                kernel_size,
                 padding,
             },
             Shape::Image([_, height, width]),
         ) => {
-            let side = |side: u32| (side + 2 * padding + 1).saturating_sub(kernel) as usize;
-            let taps = (0..kernel)
-                .flat_map(|y| (0..kernel).map(move |x| y * plane.stride() as u32 + x))
+            let side = |side: u32| (side + 2 * padding + 1).saturating_sub(kernel_size) as usize;
+            let taps = (0..kernel_size)
+                .flat_map(|y| (0..kernel_size).map(move |x| y * plane.stride() as u32 + x))
                 .collect();
             (
                 filters as usize,
@@ -232,15 +232,15 @@ fn ops(
                 });
             }
             Layer::Relu => ops.push(Op::Relu),
-            Layer::MaxPool { size } => {
-                ops.push(Op::MaxPool(size as usize));
-                plane.height /= size as usize;
-                plane.width /= size as usize;
+            Layer::MaxPool { kernel_size } => {
+                ops.push(Op::MaxPool(kernel_size as usize));
+                plane.height /= kernel_size as usize;
+                plane.width /= kernel_size as usize;
             }
-            Layer::AveragePool { size } => {
-                ops.push(Op::AveragePool(size as usize));
-                plane.height /= size as usize;
-                plane.width /= size as usize;
+            Layer::AveragePool { kernel_size } => {
+                ops.push(Op::AveragePool(kernel_size as usize));
+                plane.height /= kernel_size as usize;
+                plane.width /= kernel_size as usize;
             }
             // The values of a filter lie together already, in the order of a flatten layer.
             Layer::Flatten | Layer::Dropout { .. } => {}

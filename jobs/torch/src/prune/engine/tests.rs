@@ -101,7 +101,7 @@ impl Case {
 fn odd_net() -> NetworkSpec {
     let conv = |filters, kernel, padding| Layer::Conv {
         filters,
-        kernel,
+        kernel_size: kernel,
         padding,
     };
     NetworkSpec {
@@ -110,12 +110,12 @@ fn odd_net() -> NetworkSpec {
         layers: vec![
             Layer::BatchNorm,
             conv(7, 3, 1),
-            Layer::MaxPool { size: 2 },
+            Layer::MaxPool { kernel_size: 2 },
             Layer::BatchNorm,
             conv(13, 2, 0),
             Layer::Relu,
             Layer::BatchNorm,
-            Layer::AveragePool { size: 2 },
+            Layer::AveragePool { kernel_size: 2 },
             Layer::Flatten,
             Layer::BatchNorm,
             Layer::Dense { units: 9 },

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""The study of `explain.rules`: the example job over seeds, and the same images told apart by their stripes.
+"""The study of `attribution.maps`: the example job over seeds, and the same images told apart by their stripes.
 
-    python3 ops/study/explain.py target/release/evoring OUT [--seeds 1,2,3,4,5]
+    python3 ops/study/attribution.py target/release/evoring OUT [--seeds 1,2,3,4,5]
 
-Runs what is missing in OUT, then prints the tables of docs/methods/explain.md.
+Runs what is missing in OUT, then prints the tables of docs/methods/attribution.md.
 """
 
 import json
@@ -13,7 +13,7 @@ from common import compare, each, example, parser, run, spread
 
 
 def maps(arguments, data, seed):
-    text = example("explain-shapes.toml", seed=seed, set=data)
+    text = example("attribution-shapes.toml", seed=seed, set=data)
     if data == "stripes":
         text = text.replace("units = 6", "units = 4")
     folder, report = run(arguments, f"{data}-{seed}", text)
@@ -23,7 +23,7 @@ def maps(arguments, data, seed):
         return (sum(curve) - (curve[0] + curve[-1]) / 2) / (len(curve) - 1)
 
     def scores(row):
-        shape, stripes = row["places"]
+        shape, stripes = row["relevance_mass"]
         curves = row["curves"]
         return {"score": area(curves["insertion"]) - area(curves["deletion"]), "shapes": 100 * shape, "stripes": 100 * stripes}
 
@@ -44,7 +44,7 @@ def main():
         highest = [max(scores) for scores in zip(*(scores["score"] for scores in values.values()))]
         pairs = [(f"learned − {best}", learned["score"], values[best]["score"]), ("learned − best of each seed", learned["score"], highest)]
         compare("Insertion − deletion", pairs, 3)
-        compare(f"Energy on the {data}, points", [("learned − gradient-input", learned[data], values["gradient-input"][data])])
+        compare(f"Energy on the {data}, points", [("learned − input-x-gradient", learned[data], values["input-x-gradient"][data])])
 
 
 if __name__ == "__main__":
