@@ -218,7 +218,10 @@ fn broken_idx_files_are_refused() {
 
 /// An array as numpy writes it.
 pub(crate) fn npy(kind: &str, shape: &str, data: &[u8]) -> Vec<u8> {
-    let header = format!("{{'descr': '{kind}', 'fortran_order': False, 'shape': ({shape}), }}\n");
+    // A Python tuple of one element needs a trailing comma.
+    let comma = if shape.contains(',') { "" } else { "," };
+    let shape = format!("({shape}{comma})");
+    let header = format!("{{'descr': '{kind}', 'fortran_order': False, 'shape': {shape}, }}\n");
     let mut bytes = b"\x93NUMPY\x01\x00".to_vec();
     bytes.extend((header.len() as u16).to_le_bytes());
     bytes.extend(header.bytes());
