@@ -7,7 +7,7 @@ use crate::process::Process;
 use evoring_protocol::event::{Event, EventKind};
 use serde_json::Value;
 use std::fs::{File, Permissions};
-use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -21,13 +21,24 @@ pub const EVERYBODY_ELSE: &str = "others";
 /// What `evoring local` says.
 const LOCAL_LOG: &str = "local.log";
 /// Pause between two looks at visible state.
-const POLL: Duration = Duration::from_millis(25);
+const POLL: Duration = Duration::from_millis(50);
 
 /// Held by a test while its clusters run: the machine has two cores, and a worker that is starved
 /// counts as lost.
 pub fn alone() -> MutexGuard<'static, ()> {
     static ALONE: Mutex<()> = Mutex::new(());
     ALONE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Kernels that the workers of a test cluster run for `evolve.prune`. Users' programs always run for real.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kernels {
+    /// The built-in methods, on libtorch.
+    Real,
+    /// Fake kernels that sleep instead of computing (`evoring-executor-fake`).
+    Fake,
+    /// The same results as [`Kernels::Fake`], without the sleeps.
+    FakeWithoutDelay,
 }
 
 /// An `evoring local`, stopped and reaped when dropped.
@@ -53,21 +64,36 @@ impl Cluster {
     /// # Panics
     /// If they do not come up.
     pub fn start(workers: usize) -> Self {
-        Self::start_group(1, workers)
+        Self::start_with_kernels(Kernels::Real, 1, workers)
     }
 
-    /// Starts a group of coordinators and `workers` workers of one slot each, and waits until each
-    /// coordinator has a vote and each worker an executor.
+    /// Starts a group of coordinators and `workers` single-slot workers with fake kernels, and waits until every
+    /// coordinator is a voter and every worker has an executor.
     ///
     /// # Panics
     /// If they do not come up.
     pub fn start_group(coordinators: usize, workers: usize) -> Self {
-        let command = Command::new(binaries::binary("evoring"));
+        Self::start_with_kernels(Kernels::Fake, coordinators, workers)
+    }
+
+    /// Like [`Cluster::start_group`], with a choice of kernels.
+    ///
+    /// # Panics
+    /// Panics if the cluster does not start.
+    pub fn start_with_kernels(kernels: Kernels, coordinators: usize, workers: usize) -> Self {
+        let folder = temporary_folder();
+        let mut command = Command::new(match kernels {
+            Kernels::Real => binaries::binary("evoring"),
+            Kernels::Fake | Kernels::FakeWithoutDelay => install_with_fake_kernels(folder.path()),
+        });
+        if kernels == Kernels::FakeWithoutDelay {
+            command.env("EVORING_FAKE_NO_DELAY", "1");
+        }
         let size = Size {
             coordinators,
             workers,
         };
-        Self::start_by(command, temporary_folder(), size, None)
+        Self::start_by(command, folder, size, None)
     }
 
     /// Starts a coordinator and one worker with these environment variables.
@@ -123,7 +149,7 @@ impl Cluster {
         let folder = TempDir::new().expect("a temporary folder");
         let disk = folder.path().join("cluster").join(process);
         std::fs::create_dir_all(&disk).expect("a folder to mount on");
-        let command = with_tmpfs(&disk, bytes, &binaries::binary("evoring"))?;
+        let command = with_tmpfs(&disk, bytes, &install_with_fake_kernels(folder.path()))?;
         let size = Size {
             coordinators,
             workers,
@@ -472,24 +498,33 @@ fn temporary_folder() -> TempDir {
     folder.expect("a temporary folder")
 }
 
-/// A folder of programs as `evoring` expects them beside itself, of which the coordinator's goes to
-/// the namespace that has its name, and listens there. Returns the path of `evoring`.
-fn programs_apart(folder: &Path, network: &Network, coordinators: &[String]) -> PathBuf {
+/// Creates a copy of the installation in `folder` whose libtorch executor has fake kernels. Returns the path of
+/// its `evoring`.
+fn install_with_fake_kernels(folder: &Path) -> PathBuf {
     let programs = folder.join("programs");
-    std::fs::create_dir(&programs).expect("a folder");
-    let evoring = programs.join("evoring");
-    // It looks for the others where its own file is, so a symbolic link will not do.
-    let own = binaries::binary("evoring");
-    if std::fs::hard_link(&own, &evoring).is_err() {
-        std::fs::copy(&own, &evoring).expect("a copy of evoring");
-    }
-    for name in [
-        "evoring-worker",
-        "evoring-executor",
-        "evoring-executor-torch",
+    std::fs::create_dir(&programs).expect("create the directory");
+    for (source, name) in [
+        ("evoring", "evoring"),
+        ("evoring-coordinator", "evoring-coordinator"),
+        ("evoring-worker", "evoring-worker"),
+        ("evoring-executor", "evoring-executor"),
+        ("evoring-executor-fake", "evoring-executor-torch"),
     ] {
-        symlink(binaries::binary(name), programs.join(name)).expect("a symbolic link");
+        // A binary looks for the others next to its resolved path, so a symbolic link would not work.
+        let (source, target) = (binaries::binary(source), programs.join(name));
+        if std::fs::hard_link(&source, &target).is_err() {
+            // In a child process: a file that this one has open for writing while another test forks cannot be executed.
+            let status = Command::new("cp").args([&source, &target]).status();
+            assert!(status.expect("start cp").success(), "cannot copy {name}");
+        }
     }
+    programs.join("evoring")
+}
+
+/// Like [`install_with_fake_kernels`], with a wrapper that starts each coordinator in the network namespace of its
+/// name.
+fn programs_apart(folder: &Path, network: &Network, coordinators: &[String]) -> PathBuf {
+    let evoring = install_with_fake_kernels(folder);
     let program = binaries::binary("evoring-coordinator");
     let cases = coordinators.iter().map(|name| {
         let address = network.address(name);
@@ -514,7 +549,9 @@ enter "$@"
 "#,
         cases.collect::<String>()
     );
-    let script = programs.join("evoring-coordinator");
+    let script = evoring.with_file_name("evoring-coordinator");
+    // Writing through the hard link would overwrite the real binary.
+    std::fs::remove_file(&script).expect("remove the link");
     std::fs::write(&script, text).expect("a script");
     std::fs::set_permissions(&script, Permissions::from_mode(0o755)).expect("an executable");
     evoring

@@ -6,7 +6,7 @@
 //! between two leases when the signal arrives, it is killed again until a kill counts; if the stage
 //! ends first, the test fails.
 
-use crate::cluster::{Cluster, RepeatableBytes, executors, kill, wait_for};
+use crate::cluster::{Cluster, Kernels, RepeatableBytes, executors, kill, wait_for};
 use crate::evidence::{
     assert_nothing_recorded_is_repeated, is_end, is_work, kill_counts, was_tried_again,
 };
@@ -14,7 +14,6 @@ use crate::job::PruneJob;
 use evoring_protocol::WorkerId;
 use evoring_protocol::event::{Event, EventKind};
 use serde_json::Value;
-use std::sync::OnceLock;
 
 /// Who dies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,21 +45,20 @@ pub struct Struck {
 /// end the cluster.
 const KILLS: usize = 4;
 
-/// What `job` makes on two workers when nothing happens to it; run once for each program of tests.
+/// Returns the reference artifacts of `job`: those of a run on two workers without faults.
 ///
 /// # Panics
-/// If it was asked for another job before, or the job does not finish.
-pub fn undisturbed(job: &PruneJob) -> &'static RepeatableBytes {
-    static REFERENCE: OnceLock<(PruneJob, RepeatableBytes)> = OnceLock::new();
-    let (made_of, bytes) = REFERENCE.get_or_init(|| {
-        let cluster = Cluster::start(2);
-        let number = cluster.submit(&job.text());
-        let view = cluster.wait_for_end(number);
-        assert_eq!(view["status"], "finished", "{view}\n{}", cluster.logs());
-        (job.clone(), cluster.repeatable_bytes(number))
-    });
-    assert_eq!(made_of, job, "one reference for each program");
-    bytes
+/// Panics if the job does not finish.
+pub fn undisturbed(kernels: Kernels, job: &PruneJob) -> RepeatableBytes {
+    let kernels = match kernels {
+        Kernels::Real => Kernels::Real,
+        Kernels::Fake | Kernels::FakeWithoutDelay => Kernels::FakeWithoutDelay,
+    };
+    let cluster = Cluster::start_with_kernels(kernels, 1, 2);
+    let number = cluster.submit(&job.text());
+    let view = cluster.wait_for_end(number);
+    assert_eq!(view["status"], "finished", "{view}\n{}", cluster.logs());
+    cluster.repeatable_bytes(number)
 }
 
 /// Runs `text` on two workers of one slot, kills in each named stage its victim until a kill counts, and
@@ -68,8 +66,8 @@ pub fn undisturbed(job: &PruneJob) -> &'static RepeatableBytes {
 ///
 /// # Panics
 /// If no kill counts before a stage ends, or the job does not finish.
-pub fn run_with_kills(text: &str, kills: &[(&str, Victim)]) -> (Cluster, u64) {
-    let cluster = Cluster::start(2);
+pub fn run_with_kills(kernels: Kernels, text: &str, kills: &[(&str, Victim)]) -> (Cluster, u64) {
+    let cluster = Cluster::start_with_kernels(kernels, 1, 2);
     let job = cluster.submit(text);
     let mut killed = Vec::new();
     let struck: Vec<(&str, Victim, Vec<Struck>)> = kills

@@ -4,7 +4,7 @@
 //! Method: drawn shapes; the digests of all that the job leaves; `evoring predict` as a user types it.
 
 use evoring_tests::binaries;
-use evoring_tests::cluster::{Cluster, alone};
+use evoring_tests::cluster::{Cluster, Kernels, alone};
 use evoring_tests::scenario::{Victim, run_with_kills};
 use std::path::Path;
 
@@ -53,7 +53,7 @@ fn a_folder_becomes_a_classifier() {
     assert!(accuracy > 90.0, "{expected}");
     drop(calm);
 
-    let (cluster, id) = run_with_kills(&job, &[("train", Victim::Executor)]);
+    let (cluster, id) = run_with_kills(Kernels::Real, &job, &[("train", Victim::Executor)]);
     assert_eq!(
         cluster.job(id).expect("the job")["artifacts"],
         expected["artifacts"]

@@ -10,7 +10,7 @@
 use evoring_protocol::event::{Event, EventKind};
 use evoring_simulator::linearizability::{JobModel, LabelModel, check};
 use evoring_tests::client::Clients;
-use evoring_tests::cluster::{Cluster, alone, kill};
+use evoring_tests::cluster::{Cluster, Kernels, alone, kill};
 use evoring_tests::evidence::{Item, assert_nothing_recorded_is_repeated, is_end};
 use evoring_tests::group::{Away, Strike, awaited};
 use evoring_tests::job::PruneJob;
@@ -64,7 +64,7 @@ fn assert_undisturbed(cluster: &Cluster, job: u64, what: &str) {
     finish(cluster, job);
     cluster
         .repeatable_bytes(job)
-        .assert_equals(undisturbed(&self::job()), what);
+        .assert_equals(&undisturbed(Kernels::Fake, &self::job()), what);
     assert_nothing_recorded_is_repeated(&cluster.merged_events());
     cluster.wait_for_group();
     cluster.wait_until_applied_alike();
@@ -73,7 +73,6 @@ fn assert_undisturbed(cluster: &Cluster, job: u64, what: &str) {
 /// Runs the job on a group of `size` and strikes once in each of the stages.
 fn check_strikes(size: usize, strikes: &[(&str, Strike)]) {
     let _alone = alone();
-    undisturbed(&self::job());
     let cluster = Cluster::start_group(size, 2);
     let job = cluster.submit(&self::job().text());
     for &(stage, strike) in strikes {
@@ -138,7 +137,6 @@ fn coordinators_cut_off() {
         Ok(cluster) => cluster,
         Err(reason) => return not_run("coordinators_cut_off", &reason),
     };
-    undisturbed(&self::job());
     let job = cluster.submit(&self::job().text());
     cluster.strike_in("train", Strike::Cut(Cut::Both));
     for cut in [Cut::Sends, Cut::Receives] {
@@ -272,7 +270,6 @@ impl WorkerPages {
 #[test]
 fn work_outlives_its_coordinators() {
     let _alone = alone();
-    undisturbed(&self::job());
     let cluster = Cluster::start_group(3, 2);
     let workers = WorkerPages::of(&cluster);
     let job = cluster.submit(&self::job().text());

@@ -5,7 +5,7 @@
 //! (shown by the events, see `evidence`), and compares `population.json`, `model.safetensors` and
 //! `report.json`'s `result`.
 
-use evoring_tests::cluster::alone;
+use evoring_tests::cluster::{Kernels, alone};
 use evoring_tests::job::PruneJob;
 use evoring_tests::scenario::{Victim, run_with_kills, undisturbed};
 
@@ -13,20 +13,20 @@ fn job() -> PruneJob {
     PruneJob::to_be_struck(6)
 }
 
-fn check(kills: &[(&str, Victim)]) {
+fn check(kernels: Kernels, kills: &[(&str, Victim)]) {
     let _alone = alone();
-    let reference = undisturbed(&job());
-    let (cluster, job) = run_with_kills(&job().text(), kills);
+    let reference = undisturbed(kernels, &job());
+    let (cluster, job) = run_with_kills(kernels, &job().text(), kills);
     cluster
         .repeatable_bytes(job)
-        .assert_equals(reference, &format!("kills {kills:?}"));
+        .assert_equals(&reference, &format!("kills {kills:?}"));
 }
 
 macro_rules! kill_tests {
     ($($name:ident: $($victim:ident in $stage:literal),*;)*) => {
         $(#[test]
         fn $name() {
-            check(&[$(($stage, Victim::$victim)),*]);
+            check(Kernels::Fake, &[$(($stage, Victim::$victim)),*]);
         })*
     };
 }
@@ -40,4 +40,15 @@ kill_tests! {
         Coordinator in "train", Agent in "search", Executor in "finetune", Coordinator in "evaluate";
     kills_from_both_to_coordinator:
         AgentAndCoordinator in "train", AgentAndCoordinator in "search", Coordinator in "finetune";
+}
+
+/// The real training and evaluation kernels resume without changing a byte, too.
+#[test]
+fn kills_with_real_kernels() {
+    let kills = [
+        ("train", Victim::Agent),
+        ("search", Victim::Executor),
+        ("finetune", Victim::AgentAndCoordinator),
+    ];
+    check(Kernels::Real, &kills);
 }

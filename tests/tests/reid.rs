@@ -5,7 +5,7 @@
 //! types it, on pictures of two colours each.
 
 use evoring_tests::binaries;
-use evoring_tests::cluster::{Cluster, alone};
+use evoring_tests::cluster::{Cluster, Kernels, alone};
 use evoring_tests::scenario::{Victim, run_with_kills};
 use serde_json::Value;
 use std::path::Path;
@@ -69,7 +69,7 @@ fn people_are_found_whatever_dies() {
         "{expected}"
     );
 
-    let (cluster, job) = run_with_kills(JOB, &[("train", Victim::Executor)]);
+    let (cluster, job) = run_with_kills(Kernels::Real, JOB, &[("train", Victim::Executor)]);
     assert_eq!(show(&cluster, job)["artifacts"], expected["artifacts"]);
 
     let folder = tempfile::TempDir::new().expect("a temporary folder");
