@@ -3,7 +3,7 @@
 use crate::calls::{self, CallError};
 use crate::command::JobCommand;
 use crate::conversation::Conversation;
-use crate::driver::{Demand, Driver, DriverAction, DriverError, DriverEvent};
+use crate::driver::{Demand, Driver, DriverAction, DriverError, DriverEvent, ResultStatus};
 use crate::report::{Files, Report, ReportError};
 use evoring_jobs_api::job_file::Section;
 use evoring_protocol::bounded::bytes;
@@ -126,6 +126,14 @@ impl Driver for JobDriver {
         outcome.map_err(|DriverError(message)| {
             DriverError(format!("driver {}: {message}", self.0.id()))
         })
+    }
+
+    fn sanitize_result(&self, result: Vec<u8>) -> Vec<u8> {
+        self.0.sanitize_result(result)
+    }
+
+    fn result_status(&self, result: &[u8]) -> ResultStatus {
+        self.0.result_status(result)
     }
 
     fn conversation(&self) -> Option<&Conversation> {

@@ -213,6 +213,7 @@ pub(crate) fn call<P: Serialize>(kernel: KernelName, payload: &P, inputs: Vec<Di
         kernel,
         payload: calls::encode(payload),
         inputs,
+        runs_user_code: false,
     }
 }
 

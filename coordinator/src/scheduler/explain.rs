@@ -8,6 +8,7 @@ use super::preemption::Preemptor;
 use super::reasons::{BlockedMap, DemandName, Reason, Shortage};
 use super::table::{Worker, WorkerTable};
 use crate::state::{DemandState, GangState, Work};
+use evoring_protocol::work::KernelName;
 use evoring_protocol::{DemandId, JobId, WorkerId};
 
 /// A read-only view of the scheduler from the perspective of one job.
@@ -158,7 +159,7 @@ impl Explainer<'_> {
                 is_ending: tracker.is_some_and(GangTracker::is_ending),
             };
         }
-        if let Some(shortage) = self.shortage(gang.min) {
+        if let Some(shortage) = self.shortage(Some(&gang.call.kernel), gang.min) {
             return Reason::Lacks { name, shortage };
         }
         let classes = workers.classes().filter(|class| cx.suits(job, class));
@@ -175,7 +176,10 @@ impl Explainer<'_> {
     }
 
     fn map(&self, name: DemandName, state: &DemandState) -> Reason {
-        if let Some(shortage) = self.shortage(1).filter(|shortage| shortage.gpu.is_some()) {
+        if let Some(shortage) = self
+            .shortage(None, 1)
+            .filter(|shortage| shortage.gpu.is_some())
+        {
             return Reason::Lacks { name, shortage };
         }
         let (key, queue) = ((self.job, name.demand), self.maps.queue());
@@ -198,9 +202,9 @@ impl Explainer<'_> {
         }
     }
 
-    fn shortage(&self, needed: u32) -> Option<Shortage> {
+    fn shortage(&self, kernel: Option<&KernelName>, needed: u32) -> Option<Shortage> {
         let (class, need) = (self.cx.class(self.job), self.cx.gpu_need(self.job));
-        find_shortage(self.workers, class, need, needed)
+        find_shortage(self.workers, class, need, kernel, needed)
     }
 
     fn starts_in_ms(&self, demand: DemandId, needed: u32) -> Option<f64> {

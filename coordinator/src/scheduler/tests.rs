@@ -603,6 +603,10 @@ fn kernels_decide_who_runs() {
     let reasons = sim.explain(job);
     let is_named = |reason: &Reason| matches!(reason, Reason::NoKernel { kernel, .. } if kernel.to_string() == lacks);
     assert!(reasons.iter().any(is_named), "{reasons:?}");
+    // Slots without the kernel do not count as present.
+    let has_no_slots =
+        |reason: &Reason| matches!(reason, Reason::Lacks { shortage, .. } if shortage.present == 0);
+    assert!(reasons.iter().any(has_no_slots), "{reasons:?}");
     let refused = sim.try_submit(JOB, true).unwrap_err();
     assert!(refused.message.contains(lacks), "{refused}");
     sim.worker("new", Spec::default());

@@ -94,7 +94,7 @@ impl Scheduler {
     pub fn fits(&self, ranks: u32, need: Option<GpuNeed>) -> Result<(), Shortage> {
         // A job without gangs may wait for a worker, but not for a GPU that the cluster lacks.
         let needed = ranks.max(u32::from(need.is_some()));
-        find_shortage(&self.workers, None, need, needed).map_or(Ok(()), Err)
+        find_shortage(&self.workers, None, need, None, needed).map_or(Ok(()), Err)
     }
 
     /// Returns whether workers are connected and none of them provides `kernel`.

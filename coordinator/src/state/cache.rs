@@ -121,6 +121,7 @@ mod tests {
                 kernel: KernelName::new(kernel),
                 payload: payload.to_vec(),
                 inputs: inputs.to_vec(),
+                runs_user_code: false,
             };
             KeyPrefix::new(&call, &class(name)).key(item)
         };

@@ -79,6 +79,8 @@ pub struct Call {
     pub payload: Vec<u8>,
     /// Blobs that it reads.
     pub inputs: Vec<Digest>,
+    /// Whether the kernel runs the submitter's own code; a failed rank then does not count against its worker.
+    pub runs_user_code: bool,
 }
 
 /// Work that a driver wants done.
@@ -132,6 +134,17 @@ pub enum ProgramOutcome {
     ),
     /// Why the last attempt gave nothing.
     Failed(String),
+}
+
+/// Classification of an item's result, for result verification.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ResultStatus {
+    /// The item has a value.
+    Value,
+    /// The item has no value, and another worker should report the same.
+    Failure,
+    /// The item exceeded its time limit, so the result cannot be compared with another worker's.
+    Timeout,
 }
 
 /// What a driver wants.
@@ -223,6 +236,14 @@ pub trait Driver {
     fn stages(&self) -> Vec<String>;
     /// Takes one step.
     fn on(&mut self, event: &DriverEvent) -> Result<Vec<DriverAction>, DriverError>;
+    /// Returns the result to record for an item, given the untrusted bytes that a worker reported.
+    fn sanitize_result(&self, result: Vec<u8>) -> Vec<u8> {
+        result
+    }
+    /// Classifies the result of an item. The scheduler does not decode results itself.
+    fn result_status(&self, _result: &[u8]) -> ResultStatus {
+        ResultStatus::Value
+    }
     /// What it says to its client, if it talks with one: the job then ends with the client.
     fn conversation(&self) -> Option<&Conversation> {
         None

@@ -6,7 +6,7 @@ use crate::scheduler::shares::FairShares;
 use crate::scheduler::table::WorkerTable;
 use crate::state::GangState;
 use evoring_protocol::numerics::{GpuNeed, NumericsClass};
-use evoring_protocol::work::Member;
+use evoring_protocol::work::{KernelName, Member};
 use evoring_protocol::{JobId, SlotIndex, WorkerId};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -165,15 +165,19 @@ pub fn max_ranks(shares: &FairShares, job: JobId, gang: &GangState, held: u32) -
 
 /// Returns the shortage if the connected workers could not provide `needed` slots together even
 /// when idle. Only workers of `class` count or, without a class, workers that satisfy `gpu`.
+/// If `kernel` is given, they must also have it.
 pub fn find_shortage(
     workers: &WorkerTable,
     class: Option<&NumericsClass>,
     gpu: Option<GpuNeed>,
+    kernel: Option<&KernelName>,
     needed: u32,
 ) -> Option<Shortage> {
     let mut hosts: BTreeMap<(&str, &NumericsClass), (u32, bool)> = BTreeMap::new();
     for (_, worker) in workers.connected() {
-        if class.map_or_else(|| worker.numerics.has(gpu), |it| *it == worker.numerics) {
+        if class.map_or_else(|| worker.numerics.has(gpu), |it| *it == worker.numerics)
+            && kernel.is_none_or(|kernel| worker.kernels.contains(kernel))
+        {
             let host = hosts.entry((&worker.host, &worker.numerics));
             let (slots, is_linked) = host.or_insert((0, true));
             *slots += worker.slots.len() as u32;

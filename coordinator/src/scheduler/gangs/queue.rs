@@ -176,8 +176,14 @@ impl GangQueue {
         // wait for a commit once slots are free.
         if workers.classes().count() == 1
             && let Some(&class) = classes.peek()
-            && find_shortage(workers, Some(class), need, gang.min).is_none()
-            && workers.any_runs(&gang.call.kernel)
+            && find_shortage(
+                workers,
+                Some(class),
+                need,
+                Some(&gang.call.kernel),
+                gang.min,
+            )
+            .is_none()
         {
             return Some(class);
         }

@@ -7,7 +7,6 @@ use crate::scheduler::shares::{FairShares, Queue};
 use crate::scheduler::table::{SlotState, WorkerTable};
 use crate::scheduler::timers::{GRACE_MS, backoff_ms};
 use crate::state::{Command, GangState};
-use evoring_jobs::kinds::program;
 use evoring_protocol::event::RosterEnd;
 #[cfg(evoring_injected_bugs)]
 use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
@@ -398,7 +397,7 @@ impl GangTable {
         // SCHED-11: the failure of a user program does not count against the worker.
         if cx
             .demand(key)
-            .is_none_or(|state| state.call().kernel != program::TRAIN)
+            .is_none_or(|state| !state.call().runs_user_code)
         {
             workers.record_failure(worker, now_ms);
         }

@@ -10,8 +10,8 @@ use crate::scheduler::context::{Context, DemandKey};
 use crate::scheduler::reasons::{Exclusion, Reason};
 use crate::scheduler::table::WorkerTable;
 use crate::state::{Command, Job, MapState};
-use evoring_jobs::driver::{Driver, UncheckedResult};
-use evoring_jobs::kinds::program::{Answer, AnswerKind};
+use evoring_jobs::driver::{Driver, ResultStatus, UncheckedResult};
+use evoring_jobs::kind::JobDriver;
 use evoring_jobs::random::{Purpose, Stream};
 #[cfg(evoring_injected_bugs)]
 use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
@@ -83,12 +83,16 @@ impl MapVotes {
     }
 
     /// Accepts a result without confirmation, remembering its worker for a later retraction.
-    fn accept_unverified(&mut self, item: Item<'_>, Vote { worker, result }: Vote) -> Vec<u8> {
-        let Item { map, index, .. } = item;
+    fn accept_unverified(
+        &mut self,
+        cx: &Context<'_>,
+        item: Item<'_>,
+        Vote { worker, result }: Vote,
+    ) -> Vec<u8> {
+        let Item { key, map, index } = item;
         // Only the first result of an item is recorded.
         if !map.is_reported(index) {
-            let is_failure =
-                map.is_program() && Answer::kind_of(&result) != Some(AnswerKind::Value);
+            let is_failure = status(cx, key.0, &result) != ResultStatus::Value;
             let results = self.unverified.entry(worker).or_default();
             results.push(UncheckedResult { index, is_failure });
         }
@@ -146,9 +150,8 @@ impl Verifier {
         mut vote: Vote,
     ) -> Option<Vec<u8>> {
         let Item { key, map, index } = item;
-        // Python calls are exempt: they may return `NaN`, which is not valid JSON.
-        if map.is_program() && !streams_results(cx, key.0) {
-            vote.result = Answer::well_formed(vote.result);
+        if let Some(driver) = driver(cx, key.0) {
+            vote.result = driver.sanitize_result(vote.result);
         }
         let Some(state) = self.maps.get_mut(&key) else {
             return Some(vote.result);
@@ -158,10 +161,10 @@ impl Verifier {
                 exclusions.has_alternative(workers, key.0, (class, map.kernel()), except)
             })
         };
-        if map.is_program() && Answer::kind_of(&vote.result) == Some(AnswerKind::Timeout) {
+        if status(cx, key.0, &vote.result) == ResultStatus::Timeout {
             // A timeout is no evidence about the value, so an earlier result takes precedence.
             let mut earlier = state.votes.remove(&index).into_iter().flatten();
-            return Some(state.accept_unverified(item, earlier.next().unwrap_or(vote)));
+            return Some(state.accept_unverified(cx, item, earlier.next().unwrap_or(vote)));
         }
         let Some(votes) = state.votes.get_mut(&index) else {
             let is_sampled = sample(cx, item) < state.fraction;
@@ -169,7 +172,7 @@ impl Verifier {
                 state.votes.insert(index, vec![vote]);
                 return None;
             }
-            let result = state.accept_unverified(item, vote);
+            let result = state.accept_unverified(cx, item, vote);
             if is_sampled && self.is_first_warning(key.0, NOT_VERIFIED) {
                 cx.warn(key.0, NOT_VERIFIED);
             }
@@ -204,7 +207,7 @@ impl Verifier {
         let state = self.maps.get_mut(&key)?;
         let votes = state.votes.remove(&index)?;
         let voters: Vec<String> = votes.iter().map(|vote| vote.worker.to_string()).collect();
-        let result = state.accept_unverified(item, votes.into_iter().next()?);
+        let result = state.accept_unverified(cx, item, votes.into_iter().next()?);
         let advice = match voters.len() {
             // The worker that would have confirmed the result has left.
             ..=1 => return Some(result),
@@ -323,6 +326,15 @@ fn sample(cx: &Context<'_>, Item { key, index, .. }: Item<'_>) -> f64 {
 
 /// Returns whether a job streams each result to a client as soon as it is recorded.
 fn streams_results(cx: &Context<'_>, job: JobId) -> bool {
-    let work = cx.state.jobs().get(&job).and_then(Job::work);
-    work.is_some_and(|work| work.driver.conversation().is_some())
+    driver(cx, job).is_some_and(|driver| driver.conversation().is_some())
+}
+
+/// Asks the job's driver to classify a result.
+fn status(cx: &Context<'_>, job: JobId, result: &[u8]) -> ResultStatus {
+    driver(cx, job).map_or(ResultStatus::Value, |driver| driver.result_status(result))
+}
+
+/// Returns the driver of an active job.
+fn driver<'a>(cx: &Context<'a>, job: JobId) -> Option<&'a JobDriver> {
+    Some(&cx.state.jobs().get(&job).and_then(Job::work)?.driver)
 }

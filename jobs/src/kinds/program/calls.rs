@@ -1,10 +1,10 @@
 //! `map.calls`: calls that a client sends while the job runs, and hears answered one by one.
 
-use super::call::{Item, Start};
+use super::call::{Answer, Item, Start};
 use super::job_file::ProgramSection;
 use crate::calls::{decode, encode};
 use crate::conversation::Conversation;
-use crate::driver::{Driver, DriverAction, DriverError, DriverEvent};
+use crate::driver::{Driver, DriverAction, DriverError, DriverEvent, ResultStatus};
 use crate::job_file::Section;
 use crate::kind::Kind;
 use crate::report::{Files, Report, ReportError};
@@ -254,6 +254,11 @@ impl Kind for CallsDriver {
 impl Driver for CallsDriver {
     fn stages(&self) -> Vec<String> {
         vec![STAGE.to_owned()]
+    }
+
+    // Results are not sanitized: Python's calls may return `NaN`, which is not JSON.
+    fn result_status(&self, result: &[u8]) -> ResultStatus {
+        Answer::status_of(result)
     }
 
     fn on(&mut self, event: &DriverEvent) -> Result<Vec<DriverAction>, DriverError> {

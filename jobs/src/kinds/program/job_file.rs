@@ -1,7 +1,7 @@
 //! The section `[program]` of a job file.
 
 use super::call::{Program, RUN, RunCall, Start};
-use crate::driver::{Demand, ItemRule};
+use crate::driver::{Call, Demand, ItemRule};
 use crate::job_file::{InputKind, Section, blob_of, bytes};
 use crate::step::call;
 use evoring_protocol::Digest;
@@ -81,11 +81,14 @@ impl ProgramSection {
         };
         Demand::Map {
             items,
-            call: call(
-                RUN,
-                &argument,
-                self.folder.into_iter().chain(input).collect(),
-            ),
+            call: Call {
+                runs_user_code: true,
+                ..call(
+                    RUN,
+                    &argument,
+                    self.folder.into_iter().chain(input).collect(),
+                )
+            },
             rule: ItemRule::Program {
                 retries: self.retries,
             },

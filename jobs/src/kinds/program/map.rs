@@ -4,7 +4,9 @@ use super::call::{Answer, AnswerKind, Start};
 use super::items::Items;
 use super::job_file::ProgramSection;
 use super::pieces::Pieces;
-use crate::driver::{Driver, DriverAction, DriverError, DriverEvent, UncheckedResult};
+use crate::driver::{
+    Driver, DriverAction, DriverError, DriverEvent, ResultStatus, UncheckedResult,
+};
 use crate::job_file::Section;
 use crate::kind::Kind;
 use crate::report::{Files, Report, ReportError, Table, json, read_json, thousands};
@@ -212,6 +214,14 @@ impl Kind for MapDriver {
 impl Driver for MapDriver {
     fn stages(&self) -> Vec<String> {
         vec![STAGE.to_owned()]
+    }
+
+    fn sanitize_result(&self, result: Vec<u8>) -> Vec<u8> {
+        Answer::well_formed(result)
+    }
+
+    fn result_status(&self, result: &[u8]) -> ResultStatus {
+        Answer::status_of(result)
     }
 
     fn on(&mut self, event: &DriverEvent) -> Result<Vec<DriverAction>, DriverError> {

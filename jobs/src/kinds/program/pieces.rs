@@ -2,7 +2,7 @@
 
 use super::call::{Answer, AnswerKind, Text};
 use crate::calls::encode;
-use crate::driver::{DriverAction, DriverError, ProgramOutcome};
+use crate::driver::{DriverAction, DriverError, ProgramOutcome, ResultStatus};
 use crate::step::result;
 use evoring_protocol::bounded::bytes;
 use serde::de::IgnoredAny;
@@ -35,13 +35,22 @@ impl Answer {
     }
 
     /// What kind of answer a worker's result is, if it is one.
-    pub fn kind_of(bytes: &[u8]) -> Option<AnswerKind> {
+    fn kind_of(bytes: &[u8]) -> Option<AnswerKind> {
         Some(result::<Self>("answer", bytes).ok()?.kind)
+    }
+
+    /// Classifies a worker's result; one that does not decode is a failure.
+    pub(super) fn status_of(bytes: &[u8]) -> ResultStatus {
+        match Self::kind_of(bytes) {
+            Some(AnswerKind::Value) => ResultStatus::Value,
+            Some(AnswerKind::Timeout) => ResultStatus::Timeout,
+            Some(AnswerKind::Error | AnswerKind::EndedEarly) | None => ResultStatus::Failure,
+        }
     }
 
     /// A worker's result if it is an answer with one line of JSON, and a failure otherwise: other text could pass for
     /// the lines of other items.
-    pub fn well_formed(bytes: Vec<u8>) -> Vec<u8> {
+    pub(super) fn well_formed(bytes: Vec<u8>) -> Vec<u8> {
         match result::<Self>("answer", &bytes).map(|answer| answer.text) {
             Ok(Text::Stored { .. }) => bytes,
             Ok(Text::Here(text)) if Self::json_line(&text).is_some() => bytes,

@@ -2,7 +2,7 @@
 
 use super::call::{TRAIN, TrainCall, TrainResult};
 use super::job_file::ProgramSection;
-use crate::driver::{Demand, Driver, DriverAction, DriverError, DriverEvent};
+use crate::driver::{Call, Demand, Driver, DriverAction, DriverError, DriverEvent};
 use crate::job_file::{Section, training};
 use crate::kind::Kind;
 use crate::report::{Files, Report, ReportError};
@@ -73,7 +73,10 @@ impl Driver for TrainDriver {
                 step.start_stage(STAGE);
                 let what = Demand::Gang {
                     ranks,
-                    call: call(TRAIN, argument, folder.into_iter().collect()),
+                    call: Call {
+                        runs_user_code: true,
+                        ..call(TRAIN, argument, folder.into_iter().collect())
+                    },
                 };
                 step.run(STAGE, "the program".to_owned(), what);
                 return Ok(None);

@@ -80,6 +80,7 @@ impl ReidDriver {
                 kernel: TRAIN,
                 payload: encode(call),
                 inputs: weights.into_iter().collect(),
+                runs_user_code: false,
             },
         };
         let mut step = Step {

@@ -323,6 +323,7 @@ fn vgg_small_trains_and_is_evaluated() {
         kernel: TRAIN_CLASSIFY,
         payload: encode(&call),
         inputs: Vec::new(),
+        runs_user_code: false,
     };
     let result = local.gang(&train).unwrap();
     let result: TrainResult = decode(&result).unwrap();

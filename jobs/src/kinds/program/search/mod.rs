@@ -10,7 +10,9 @@ use super::job_file::ProgramSection;
 use super::map::FIRST_FAILURES;
 use super::pieces::Pieces;
 use crate::calls::encode;
-use crate::driver::{Driver, DriverAction, DriverError, DriverEvent, UncheckedResult};
+use crate::driver::{
+    Driver, DriverAction, DriverError, DriverEvent, ResultStatus, UncheckedResult,
+};
 use crate::job_file::{InputKind, Section};
 use crate::kind::Kind;
 use crate::kinds::program::Item;
@@ -460,6 +462,14 @@ fn start(section: &mut Section<'_>, space: &Space, settings: &Settings) -> Optio
 impl Driver for SearchDriver {
     fn stages(&self) -> Vec<String> {
         vec![STAGE.to_owned()]
+    }
+
+    fn sanitize_result(&self, result: Vec<u8>) -> Vec<u8> {
+        Answer::well_formed(result)
+    }
+
+    fn result_status(&self, result: &[u8]) -> ResultStatus {
+        Answer::status_of(result)
     }
 
     fn on(&mut self, event: &DriverEvent) -> Result<Vec<DriverAction>, DriverError> {
