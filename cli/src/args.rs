@@ -1,4 +1,4 @@
-//! The command line.
+//! Command-line argument definitions.
 
 pub mod machines;
 mod watch;
@@ -19,9 +19,9 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 const AFTER: &str = "\
-Exit codes: 0 done, 1 the job failed, 2 wrong arguments or job file, 3 the cluster cannot be
-reached, 4 the cluster refused, 5 something on this machine (disk, damaged download),
-130 interrupted, 143 terminated.
+Exit codes: 0 success, 1 job failed, 2 invalid arguments or job file, 3 cluster unreachable,
+4 request rejected by the cluster, 5 local error (disk, corrupt download), 130 interrupted,
+143 terminated.
 
 Examples:
   evoring run examples/prune-fashion.toml --workers 2
@@ -33,225 +33,227 @@ Examples:
 #[derive(Debug, Parser)]
 #[command(name = "evoring", version, about, after_help = AFTER)]
 pub struct Cli {
-    /// Options of every command.
+    /// Options shared by all commands.
     #[command(flatten)]
     pub global: Global,
-    /// What to do.
+    /// Subcommand to run.
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// Options of every command.
+/// Options shared by all commands.
 #[derive(Debug, Clone, Args)]
 pub struct Global {
-    /// Print JSON with stable names instead of text (docs/formats.md)
+    /// Print machine-readable JSON instead of text (see docs/formats.md)
     #[arg(long, global = true)]
     pub json: bool,
-    /// Cluster to talk to: the name of one that runs on this machine (`evoring cluster list`), or a file
-    /// with `{"announce": [FILE, ...], "identity": DIR}` or `{"coordinators": ["HOST:PORT", ...],
-    /// "identity": DIR}` [default: the one that runs on this machine]
+    /// Cluster to connect to: the name of a local cluster (`evoring cluster list`), or a file
+    /// containing `{"announce": [FILE, ...], "identity": DIR}` or `{"coordinators": ["HOST:PORT",
+    /// ...], "identity": DIR}` [default: the cluster running on this machine]
     #[arg(long, global = true, value_name = "NAME|FILE", env = "EVORING_CLUSTER", value_parser = cluster())]
     pub cluster: Option<PathBuf>,
 }
 
-/// The commands.
+/// Top-level subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Run one job on a throw-away cluster on this machine and wait for it
+    /// Run a job on a temporary local cluster and wait for it
     ///
-    /// Starts a coordinator and workers as processes of their own, submits the job, shows its
-    /// progress, writes what came out, and stops everything. Ctrl-C cancels; a second Ctrl-C stops
-    /// at once.
+    /// Starts coordinator and worker processes, submits the job, shows its progress, saves the
+    /// results and shuts down. Ctrl-C cancels the job; a second Ctrl-C exits immediately.
     #[command(
         after_help = "Examples:\n  evoring run examples/prune-fashion.toml\n  evoring run JOB.toml --workers 4 --out result\n  evoring run JOB.toml --json > progress.jsonl"
     )]
     Run(RunArgs),
-    /// Run a program for many items, on all workers
+    /// Run a program once per item, in parallel across workers
     ///
-    /// Starts a cluster for it, as `run` does, or uses the one that --cluster names. The program finds its
-    /// item on standard input, in $EVORING_ITEM and in place of {}; what it prints is its answer, and files
-    /// that it writes into $EVORING_OUTPUT are kept. Answers: results.jsonl in the folder for the results.
+    /// Starts a temporary cluster like `run`, unless --cluster is given. The item is passed on
+    /// standard input, in $EVORING_ITEM and in place of {}. The program's output is its result, and
+    /// files written to $EVORING_OUTPUT are collected. Results are saved to results.jsonl in the
+    /// output directory.
     #[command(
         after_help = "Examples:\n  evoring map --array 1-100 -- ./simulate --seed {}\n  evoring map --each items.jsonl --timeout 60 -- python3 score.py\n  evoring map --each items.jsonl --once -- python3 server.py    # one line in, one line out"
     )]
     Map(MapArgs),
-    /// Answer calls that another program writes: for the Python package
+    /// Serve calls from the Python package over standard input and output
     #[command(hide = true)]
     Pipe,
-    /// Keep a cluster on this machine until Ctrl-C
+    /// Run a local cluster until Ctrl-C
     ///
-    /// With --dir, a cluster that was stopped goes on where it was.
+    /// With --dir, a stopped cluster resumes from its saved state.
     #[command(
-        after_help = "Examples:\n  evoring local --workers 2\n  evoring local --workers 4 --dir ~/cluster    # later again with the same --dir"
+        after_help = "Examples:\n  evoring local --workers 2\n  evoring local --workers 4 --dir ~/cluster    # resume later with the same --dir"
     )]
     Local(LocalArgs),
-    /// Make a cluster of several machines, with this one as its first
+    /// Create a multi-node cluster with this machine as its first node
     ///
-    /// Starts a coordinator and a worker, and prints the line that other machines type to join. Runs until
-    /// Ctrl-C; the same command goes on where it was.
+    /// Starts a coordinator and a worker, and prints the join command for other machines. Runs
+    /// until Ctrl-C; run the same command again to resume.
     #[command(
-        after_help = "Examples:\n  evoring init\n  evoring init --address gpu1.example --slots 4\n  evoring init --service    # as a service of systemd"
+        after_help = "Examples:\n  evoring init\n  evoring init --address gpu1.example --slots 4\n  evoring init --service    # install as a systemd service"
     )]
     Init(machines::InitArgs),
-    /// Let this machine compute for a cluster
+    /// Join this machine to a cluster as a worker
     ///
-    /// Runs until Ctrl-C; without a token, a machine that has joined goes on.
+    /// Runs until Ctrl-C. A machine that has already joined can resume without a token.
     #[command(
         after_help = "Examples:\n  evoring join gpu1 --token evoring-... --slots 4\n  evoring join gpu1 --token evoring-... --coordinator\n  evoring join"
     )]
     Join(machines::JoinArgs),
-    /// Take this machine out of its cluster, and remove what it kept
+    /// Remove this machine from its cluster and delete its state
     ///
-    /// What its worker computes ends first, or goes on elsewhere. Its coordinator leaves the group.
+    /// Running work finishes or is rescheduled first. A coordinator on this machine leaves the Raft
+    /// group.
     #[command(
-        after_help = "Examples:\n  evoring leave\n  evoring leave --last    # ends the cluster"
+        after_help = "Examples:\n  evoring leave\n  evoring leave --last    # destroys the cluster"
     )]
     Leave(machines::LeaveArgs),
-    /// Say whether this machine's processes are ready; exits with 3 if one is not
+    /// Check that this machine's processes are ready (exit code 3 if not)
     #[command(after_help = "Example:\n  evoring health    # for containers and load balancers")]
     Health(machines::HealthArgs),
-    /// Make a token with which others join, or list and revoke tokens
+    /// Create, list or revoke join tokens
     #[command(
         after_help = "Examples:\n  evoring token --uses 1 --hours 1\n  evoring token --role submitter    # for a colleague's laptop\n  evoring token list\n  evoring token revoke 3f2a90bc"
     )]
     Token(machines::TokenArgs),
-    /// Use a cluster from this machine, without computing for it
+    /// Log in to a cluster as a client, without running a worker
     #[command(after_help = "Example:\n  evoring login gpu1 --token evoring-...")]
     Login(machines::LoginArgs),
-    /// End what a machine's or a person's certificate is good for, at once and everywhere
+    /// Revoke a node or user certificate, effective immediately
     #[command(
         after_help = "Examples:\n  evoring revoke gpu7-3f2a\n  evoring revoke laptop-90bc --role submitter"
     )]
     Revoke(machines::RevokeArgs),
-    /// Show who uses how many slots, or say how many somebody counts on
+    /// Show slot usage per owner, or set an owner's quota
     ///
-    /// Everybody may use what is idle. When slots are short, those with a quota get as many back, and the others
-    /// share the rest equally.
+    /// Any owner may use idle slots. Under contention, owners with a quota reclaim up to that many
+    /// slots, and the others share the remainder equally.
     #[command(
         after_help = "Examples:\n  evoring quota\n  evoring quota alice 16\n  evoring quota alice none"
     )]
     Quota(machines::QuotaArgs),
-    /// Give a worker nothing new, and wait until it has finished, before maintenance
+    /// Stop scheduling work on a worker and wait until it is idle
     #[command(
         after_help = "Examples:\n  evoring drain gpu7-3f2a\n  evoring drain gpu7-3f2a --undo"
     )]
     Drain(machines::DrainArgs),
-    /// Hand a job to a cluster
+    /// Submit a job to a cluster
     #[command(
         after_help = "Examples:\n  evoring submit JOB.toml\n  evoring submit JOB.toml --follow --cluster ~/cluster/cluster.json"
     )]
     Submit(SubmitArgs),
-    /// List jobs, the latest last
+    /// List jobs, oldest first
     #[command(
         after_help = "Examples:\n  evoring jobs --status failed --since 2d\n  evoring jobs --json | jq '.[] | select(.slots > 0) | .job'"
     )]
     Jobs(JobsArgs),
-    /// Show one job
+    /// Show the details of a job
     #[command(after_help = "Example:\n  evoring show latest")]
     Show(JobArgs),
-    /// Print what a job's workers said
+    /// Print the worker logs of a job
     #[command(after_help = "Examples:\n  evoring logs 1\n  evoring logs latest -f")]
     Logs(FollowJobArgs),
-    /// Say why a job waits
+    /// Explain why a job is pending
     #[command(after_help = "Example:\n  evoring explain 3        # needs 4 slots, 2 present")]
     Explain(JobArgs),
-    /// Stop jobs
+    /// Cancel jobs
     #[command(after_help = "Examples:\n  evoring cancel latest\n  evoring cancel 3 5 10-20")]
     Cancel(CancelArgs),
-    /// Write what a job made into a folder: report, population, model, pictures
+    /// Download a job's results (report, model, plots) to a directory
     #[command(after_help = "Example:\n  evoring fetch latest result")]
     Fetch(FetchArgs),
-    /// Draw one picture of a job or of a folder written by `run` or `fetch`
+    /// Plot a job, or a directory written by `run` or `fetch`
     #[command(
         after_help = "Examples:\n  evoring plot latest -o fitness.svg\n  evoring plot evoring-out/prune-fashion --what comparison -o sizes.svg"
     )]
     Plot(PlotArgs),
-    /// Take the decisions of a search again, from what it heard
+    /// Replay a search from its recorded results
     #[command(
-        after_help = "Examples:\n  evoring replay latest             # what was decided, step by step\n  evoring replay latest --verify    # whether the same results lead to the same decisions"
+        after_help = "Examples:\n  evoring replay latest             # print each decision\n  evoring replay latest --verify    # check that the decisions are reproducible"
     )]
     Replay(ReplayArgs),
-    /// Print changes of state, one per line
+    /// Print cluster events, one per line
     #[command(
         after_help = "Examples:\n  evoring events\n  evoring events -f --json | jq 'select(.kind.lease_granted?)'"
     )]
     Events(EventsArgs),
-    /// Show the cluster in a browser: jobs with live curves, why something waits, logs, results, slots
+    /// Open the web dashboard: jobs, live curves, logs, results and slots
     ///
-    /// The page only reads, as whoever you are for the cluster.
+    /// The dashboard is read-only and uses your cluster credentials.
     #[command(
-        after_help = "Examples:\n  evoring ui\n  evoring ui --http 0.0.0.0:8080 --no-browser    # for colleagues: whoever reaches it may look"
+        after_help = "Examples:\n  evoring ui\n  evoring ui --http 0.0.0.0:8080 --no-browser    # visible to anyone who can reach the port"
     )]
     Ui(UiArgs),
-    /// Write the curves of all jobs for TensorBoard, and go on with what is new until Ctrl-C
+    /// Export the curves of all jobs to TensorBoard, updating until Ctrl-C
     #[command(
-        after_help = "Example:\n  evoring tensorboard runs    # and: tensorboard --logdir runs"
+        after_help = "Example:\n  evoring tensorboard runs    # then: tensorboard --logdir runs"
     )]
     Tensorboard(TensorboardArgs),
-    /// Jobs and workers on the whole terminal, until Ctrl-C
+    /// Show a live, full-screen view of jobs and workers
     #[command(after_help = "Example:\n  evoring top")]
     Top,
-    /// List all workers
+    /// List workers
     #[command(after_help = "Example:\n  evoring workers --json")]
     Workers,
-    /// Attach a label to a job, or replace its value; `show` prints labels
+    /// Add or update a label on a job
     #[command(
         after_help = "Examples:\n  evoring label latest dataset=v3\n  evoring label 7 note='learning rate halved'"
     )]
     Label(LabelArgs),
-    /// Look at the group of coordinators, and change it
+    /// Inspect and manage the coordinator group
     Cluster(GroupArgs),
-    /// A command of a kind of job
+    /// Run a command provided by a job kind
     #[command(skip)]
     OfKind(KindArgs),
-    /// Print a completion script for a shell
+    /// Generate a shell completion script
     #[command(
         after_help = "Examples:\n  evoring completions bash > ~/.local/share/bash-completion/completions/evoring\n  evoring completions zsh > ~/.zfunc/_evoring"
     )]
     Completions {
-        /// Which shell
+        /// Shell to generate completions for
         shell: clap_complete::Shell,
     },
 }
 
-/// Arguments of a command that a kind of job brings ([`crate::kind_commands`]).
+/// Arguments of a command provided by a job kind ([`crate::kind_commands`]).
 #[derive(Debug)]
 pub struct KindArgs {
     /// Name of the command.
     pub name: &'static str,
-    /// The job file that it filled in.
+    /// Contents of the job file generated from the arguments.
     pub job_file: String,
-    /// Where it runs and what stays of it.
+    /// Cluster and output options.
     pub options: RunOptions,
 }
 
-/// Worker processes of a local cluster, if nothing else is said.
+/// Default number of worker processes in a local cluster.
 const WORKERS: u32 = 2;
 
-/// How large a local cluster is, and where it lives.
+/// Size and state directory of a local cluster.
 #[derive(Debug, Clone, Args)]
 pub struct ClusterArgs {
-    /// Coordinator processes: with 3 one may fail, with 5 two [default: as many as the folder has,
+    /// Number of coordinators; 3 tolerate one failure, 5 tolerate two [default: as saved in --dir,
     /// else 1]
     #[arg(long, value_name = "1|3|5", value_parser = coordinators)]
     pub coordinators: Option<u32>,
-    /// Worker processes; 0, for `local` alone, starts coordinators only
+    /// Number of worker processes; 0 starts only coordinators (`local` only)
     #[arg(long, default_value_t = WORKERS, value_parser = clap::value_parser!(u32).range(0..=256), value_name = "N")]
     pub workers: u32,
-    /// Slots of each worker: how many executors compute at once in it
+    /// Number of slots (concurrent executors) per worker
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=i64::from(evoring_protocol::limits::WORKER_SLOTS)), value_name = "N")]
     pub slots_per_worker: u32,
-    /// Slots that have a GPU each; more than there are GPUs share them [default: one for each of this machine's]
+    /// Number of GPU slots; GPUs are shared if there are more slots than GPUs [default: one per
+    /// GPU]
     #[arg(long, value_parser = clap::value_parser!(u32).range(0..=i64::from(evoring_protocol::limits::WORKER_SLOTS)), value_name = "N")]
     pub gpu_slots: Option<u32>,
-    /// Folder for all state of the cluster [default: a fresh one below
+    /// State directory of the cluster [default: a new directory under
     /// ${XDG_STATE_HOME:-~/.local/state}/evoring/clusters]
     #[arg(long, value_name = "DIR", value_parser = path())]
     pub dir: Option<PathBuf>,
 }
 
 impl ClusterArgs {
-    /// Whether anything but the defaults is said about it.
+    /// Returns whether any option differs from its default.
     pub fn is_given(&self) -> bool {
         let sizes = (self.workers, self.slots_per_worker);
         sizes != (WORKERS, 1)
@@ -260,7 +262,7 @@ impl ClusterArgs {
             || self.dir.is_some()
     }
 
-    /// What to start.
+    /// Returns the numbers of processes and slots to start.
     pub fn size(&self) -> Size {
         Size {
             coordinators: self.coordinators,
@@ -274,24 +276,24 @@ impl ClusterArgs {
 /// Arguments of `run`.
 #[derive(Debug, Args)]
 pub struct RunArgs {
-    /// Job file (docs/job-file.md)
+    /// Path to the job file (see docs/job-file.md)
     pub job: PathBuf,
-    /// Where it runs and what stays of it.
+    /// Cluster and output options.
     #[command(flatten)]
     pub options: RunOptions,
 }
 
-/// Options of `run`, and of commands that fill in a job file.
+/// Options shared by `run` and the commands that generate a job file.
 #[derive(Debug, Args)]
 pub struct RunOptions {
-    /// The cluster.
+    /// Local cluster options.
     #[command(flatten)]
     pub cluster: ClusterArgs,
-    /// Folder for the results; earlier results there are replaced, other files of yours stay
-    /// [default: evoring-out/JOB]
+    /// Output directory; previous results are replaced, other files are kept [default:
+    /// evoring-out/JOB]
     #[arg(long, value_name = "DIR", value_parser = path())]
     pub out: Option<PathBuf>,
-    /// Keep the cluster's folder also after success (a folder named by --dir is always kept)
+    /// Keep the cluster's state directory after success (always kept with --dir)
     #[arg(long)]
     pub keep: bool,
 }
@@ -299,49 +301,49 @@ pub struct RunOptions {
 /// Arguments of `map`.
 #[derive(Debug, Args)]
 pub struct MapArgs {
-    /// File with the items: JSON, one on each line
+    /// Read items from a JSON Lines file
     #[arg(long, value_name = "FILE", conflicts_with = "array", required_unless_present = "array", value_parser = path())]
     pub each: Option<PathBuf>,
-    /// Whole numbers as items, as 1-100
+    /// Use a range of integers as items, e.g. 1-100
     #[arg(long, value_name = "FIRST-LAST")]
     pub array: Option<String>,
-    /// Start the program once in each slot: it reads an item a line and writes an answer a line
+    /// Start the program once per slot; it reads one item and writes one result per line
     #[arg(long)]
     pub once: bool,
-    /// Most seconds for one item
+    /// Time limit per item, in seconds
     #[arg(long, value_name = "SECONDS")]
     pub timeout: Option<f64>,
-    /// Further attempts if the program fails
+    /// Number of retries if the program fails
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub retries: u32,
-    /// Run slow items a second time where slots are idle; the first answer counts
+    /// Speculatively rerun slow items on idle slots; the first result wins
     #[arg(long)]
     pub speculate: bool,
-    /// Part of the items that run again on another worker and are compared, as 0.01
+    /// Fraction of items to recompute on another worker and compare, e.g. 0.01
     #[arg(long, value_name = "PART", value_parser = part)]
     pub verify: Option<f64>,
-    /// Run it without a network; needs workers with a sandbox
+    /// Disable network access (requires sandboxed workers)
     #[arg(long)]
     pub no_network: bool,
-    /// Most memory, as "2 GB"
+    /// Memory limit, e.g. "2 GB"
     #[arg(long, value_name = "SIZE")]
     pub memory: Option<String>,
-    /// Threads that the program is told to use
+    /// Number of threads the program should use
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub cpus: u32,
-    /// GPUs for each item: 0 or 1
+    /// Number of GPUs per item (0 or 1)
     #[arg(long, default_value_t = 0, value_name = "N")]
     pub gpus: u32,
-    /// Variable of its environment; can be given several times
+    /// Set an environment variable (repeatable)
     #[arg(long, value_name = "NAME=VALUE")]
     pub env: Vec<Label>,
-    /// Folder to run it in; it is sent without hidden files and what .gitignore names
+    /// Working directory to upload, excluding hidden and .gitignore'd files
     #[arg(long, value_name = "DIR", default_value = ".", value_parser = path())]
     pub workdir: PathBuf,
-    /// Where it runs and what stays of it.
+    /// Cluster and output options.
     #[command(flatten)]
     pub options: RunOptions,
-    /// The program and its arguments
+    /// Program to run, followed by its arguments
     #[arg(last = true, required = true, value_name = "PROGRAM")]
     pub program: Vec<String>,
 }
@@ -349,11 +351,11 @@ pub struct MapArgs {
 /// Arguments of `local`.
 #[derive(Debug, Args)]
 pub struct LocalArgs {
-    /// The cluster.
+    /// Local cluster options.
     #[command(flatten)]
     pub cluster: ClusterArgs,
-    /// Where the first coordinator serves metrics and health; the other processes, coordinators first,
-    /// take the next ports [default: free ports, which the folder keeps]
+    /// Metrics and health address of the first coordinator; other coordinators, then workers, use
+    /// the following ports [default: free ports, saved in the state directory]
     #[arg(long, value_name = "IP:PORT")]
     pub http: Option<SocketAddr>,
 }
@@ -361,9 +363,9 @@ pub struct LocalArgs {
 /// Arguments of `replay`.
 #[derive(Debug, Args)]
 pub struct ReplayArgs {
-    /// Number of the job, or `latest`
+    /// Job ID, or `latest`
     pub job: JobRef,
-    /// Only say whether each decision is as recorded
+    /// Only check that each decision matches the recorded one
     #[arg(long)]
     pub verify: bool,
 }
@@ -371,9 +373,9 @@ pub struct ReplayArgs {
 /// Arguments of `submit`.
 #[derive(Debug, Args)]
 pub struct SubmitArgs {
-    /// Job file (docs/job-file.md)
+    /// Path to the job file (see docs/job-file.md)
     pub job: PathBuf,
-    /// Wait for the job's end, show its progress, and exit with its status
+    /// Show progress until the job completes, and exit with its status
     #[arg(long, short)]
     pub follow: bool,
 }
@@ -381,13 +383,13 @@ pub struct SubmitArgs {
 /// Arguments of `jobs`.
 #[derive(Debug, Args)]
 pub struct JobsArgs {
-    /// Only those that are queued, running, finished, failed or cancelled; several with commas
+    /// Filter by status: queued, running, finished, failed or cancelled (comma-separated)
     #[arg(long, value_name = "STATUS", value_delimiter = ',', value_parser = status)]
     pub status: Vec<JobStatus>,
-    /// Only those with this text in their name or kind
+    /// Filter by a substring of the job's name or kind
     #[arg(long, value_name = "TEXT")]
     pub name: Option<String>,
-    /// Only those submitted in the last so many minutes (90m), hours (12h) or days (7d)
+    /// Show only jobs submitted within this duration, e.g. 90m, 12h or 7d
     #[arg(long, value_name = "TIME", value_parser = age_ms)]
     pub since: Option<u64>,
 }
@@ -395,24 +397,24 @@ pub struct JobsArgs {
 /// Arguments of `cancel`.
 #[derive(Debug, Args)]
 pub struct CancelArgs {
-    /// Numbers of jobs, ranges like 10-20, or `latest`
+    /// Job IDs, ranges such as 10-20, or `latest`
     #[arg(value_name = "JOB", required = true)]
     pub jobs: Vec<JobRange>,
 }
 
-/// One job.
+/// Arguments of commands that take a single job.
 #[derive(Debug, Args)]
 pub struct JobArgs {
-    /// Number of the job, or `latest`
+    /// Job ID, or `latest`
     pub job: JobRef,
 }
 
-/// One job, once or for as long as it lives.
+/// Arguments of commands that take a single job and can follow it.
 #[derive(Debug, Args)]
 pub struct FollowJobArgs {
-    /// Number of the job, or `latest`
+    /// Job ID, or `latest`
     pub job: JobRef,
-    /// Go on until the job ends
+    /// Keep streaming until the job completes
     #[arg(long, short)]
     pub follow: bool,
 }
@@ -420,9 +422,9 @@ pub struct FollowJobArgs {
 /// Arguments of `label`.
 #[derive(Debug, Args)]
 pub struct LabelArgs {
-    /// Number of the job, or `latest`
+    /// Job ID, or `latest`
     pub job: JobRef,
-    /// Name and value of the label
+    /// Label to set
     #[arg(value_name = "KEY=VALUE")]
     pub label: Label,
 }
@@ -430,31 +432,31 @@ pub struct LabelArgs {
 /// Arguments of `cluster`.
 #[derive(Debug, Args)]
 pub struct GroupArgs {
-    /// What to do.
+    /// Subcommand to run.
     #[command(subcommand)]
     pub command: GroupCommand,
 }
 
-/// The commands about the group of coordinators.
+/// Subcommands of `cluster`.
 #[derive(Debug, Subcommand)]
 pub enum GroupCommand {
-    /// List the clusters that run on this machine
+    /// List the clusters running on this machine
     #[command(
         after_help = "Example:\n  evoring cluster list    # then: evoring jobs --cluster NAME"
     )]
     List,
-    /// Show every coordinator: who leads, how far the others are, what is wrong
+    /// Show each coordinator's role, replication progress and problems
     #[command(
         after_help = "Examples:\n  evoring cluster status\n  evoring cluster status --json | jq '.members[] | select(.problem)'"
     )]
     Status,
-    /// Take a coordinator in that runs and waits for it, and wait until it has a vote
+    /// Add a running coordinator to the group and wait until it is a voter
     #[command(after_help = "Example:\n  evoring cluster add c4 host-d:4433")]
     Add(AddMemberArgs),
-    /// Remove a coordinator, and wait until the group does without it
+    /// Remove a coordinator from the group and wait for the change to commit
     #[command(after_help = "Example:\n  evoring cluster remove c2")]
     Remove(RemoveMemberArgs),
-    /// Hand the leadership to another coordinator, before maintenance
+    /// Transfer leadership to another coordinator
     #[command(after_help = "Example:\n  evoring cluster transfer")]
     Transfer,
 }
@@ -465,10 +467,10 @@ pub struct AddMemberArgs {
     /// Name of the coordinator, as in its certificate
     #[arg(value_parser = member_name)]
     pub name: String,
-    /// Where it listens, as the other coordinators reach it
+    /// Address at which the other coordinators can reach it
     #[arg(value_name = "HOST:PORT", value_parser = host_and_port)]
     pub address: String,
-    /// Return as soon as it is accepted
+    /// Return as soon as the request is accepted
     #[arg(long)]
     pub no_wait: bool,
 }
@@ -476,20 +478,20 @@ pub struct AddMemberArgs {
 /// Arguments of `cluster remove`.
 #[derive(Debug, Args)]
 pub struct RemoveMemberArgs {
-    /// Number or name of the coordinator (`evoring cluster status`)
+    /// ID or name of the coordinator (see `evoring cluster status`)
     #[arg(value_name = "ID|NAME")]
     pub member: String,
-    /// Return as soon as it is accepted
+    /// Return as soon as the request is accepted
     #[arg(long)]
     pub no_wait: bool,
 }
 
-/// A label as people write it.
+/// A `KEY=VALUE` argument.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Label {
-    /// Before the first `=`.
+    /// Text before the first `=`.
     pub key: String,
-    /// After it.
+    /// Text after the first `=`.
     pub value: String,
 }
 
@@ -518,7 +520,8 @@ impl FromStr for Label {
     }
 }
 
-/// An even number of coordinators survives no more than one fewer, and more than five are slower.
+/// Parses a coordinator count. An even count tolerates no more failures than the odd one below it,
+/// and groups larger than five are slower.
 fn coordinators(text: &str) -> Result<u32, String> {
     match text {
         "1" => Ok(1),
@@ -528,12 +531,12 @@ fn coordinators(text: &str) -> Result<u32, String> {
     }
 }
 
-/// What a certificate can name; the same rule as for workers.
+/// Parses a name that is valid in a certificate; the rules are those of worker IDs.
 fn member_name(text: &str) -> Result<String, String> {
     match WorkerId::new(text) {
         Ok(_) => Ok(text.to_owned()),
         Err(_) => Err(
-            "expected 1 to 63 characters of a-z, 0-9 and `-`, neither first nor last `-`"
+            "expected 1 to 63 characters from a-z, 0-9 and `-`, not starting or ending with `-`"
                 .to_owned(),
         ),
     }
@@ -541,7 +544,7 @@ fn member_name(text: &str) -> Result<String, String> {
 
 fn host_and_port(text: &str) -> Result<String, String> {
     let is_valid = text.rsplit_once(':').is_some_and(|(host, port)| {
-        // An address of IPv6 has colons of its own.
+        // IPv6 addresses contain colons themselves.
         let is_host = !host.is_empty() && (!host.contains(':') || host.ends_with(']'));
         is_host && port.parse::<u16>().is_ok_and(|port| port > 0)
     });
@@ -551,12 +554,12 @@ fn host_and_port(text: &str) -> Result<String, String> {
     }
 }
 
-/// A job as people name it.
+/// A job argument on the command line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum JobRef {
-    /// By number.
+    /// The job with this ID.
     Number(u64),
-    /// The one submitted last.
+    /// The most recently submitted job.
     Latest,
 }
 
@@ -565,19 +568,20 @@ impl FromStr for JobRef {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text {
             "latest" => Ok(Self::Latest),
-            number => number.parse().map(Self::Number).map_err(|_| {
-                "expected the number of a job (see `evoring jobs`) or `latest`".to_owned()
-            }),
+            number => number
+                .parse()
+                .map(Self::Number)
+                .map_err(|_| "expected a job ID (see `evoring jobs`) or `latest`".to_owned()),
         }
     }
 }
 
-/// Some jobs as people name them.
+/// A command-line argument that selects one or more jobs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum JobRange {
-    /// One.
+    /// A single job.
     One(JobRef),
-    /// All from the first to the last, as far as they exist.
+    /// All existing jobs with an ID in this range.
     Range(RangeInclusive<u64>),
 }
 
@@ -606,7 +610,7 @@ fn status(text: &str) -> Result<JobStatus, String> {
     found.ok_or_else(|| format!("expected one of {}", all.map(status_name).join(", ")))
 }
 
-/// Milliseconds of `90m`, `12h` or `7d`.
+/// Parses a duration such as `90m`, `12h` or `7d` into milliseconds.
 fn age_ms(text: &str) -> Result<u64, String> {
     let units = [("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
     let parsed = units.into_iter().find_map(|(unit, ms)| {
@@ -616,7 +620,8 @@ fn age_ms(text: &str) -> Result<u64, String> {
     parsed.ok_or_else(|| "expected a time like 90m, 12h or 7d".to_owned())
 }
 
-/// A variable that is empty counts as unset, so an empty value is let through.
+/// Parser for `--cluster`. Accepts an empty value, because an empty environment variable counts as
+/// unset.
 fn cluster() -> impl TypedValueParser<Value = PathBuf> {
     OsStringValueParser::new().try_map(|text| {
         let path = PathBuf::from(text);
@@ -624,15 +629,15 @@ fn cluster() -> impl TypedValueParser<Value = PathBuf> {
     })
 }
 
-/// Paths that something is written to or looked up in.
+/// Parser for paths; rejects an unexpanded `~`.
 fn path() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(|path| refuse_tilde(&path).map(|()| path))
 }
 
-/// A part of a whole.
+/// Parses a fraction in `[0, 1]`.
 fn part(text: &str) -> Result<f64, String> {
     let number = text.parse().ok().filter(|it| (0.0..=1.0).contains(it));
-    number.ok_or_else(|| "expected a number from 0 to 1, as 0.01".to_owned())
+    number.ok_or_else(|| "expected a number from 0 to 1, e.g. 0.01".to_owned())
 }
 
 #[cfg(test)]
@@ -640,13 +645,12 @@ mod tests {
     use super::*;
     use clap::CommandFactory;
 
-    // Claim: the definition has no contradictions. Method: clap's own check.
+    // The command definition passes clap's consistency checks.
     #[test]
     fn definition_is_consistent() {
         Cli::command().debug_assert();
     }
-    // Claim: a folder can be plotted whatever it is called. Method: names of jobs, and the same
-    // with a separator.
+    // A directory named like a job can be plotted by including a path separator.
     #[test]
     fn plot_sources() {
         let job = |job| Ok(PlotSource::Job(job));
@@ -664,8 +668,7 @@ mod tests {
         }
     }
 
-    // Claim: a `~` that no shell replaced is refused wherever a path is given, before a folder of
-    // that name is made. Method: each option.
+    // Every path option rejects an unexpanded `~`, so no directory of that name is created.
     #[test]
     fn tilde_is_refused() {
         for line in [
@@ -691,8 +694,7 @@ mod tests {
         Cli::try_parse_from(words).map_err(|error| error.to_string())
     }
 
-    // Claim: sizes of groups that make no sense are refused with those that do; without a number the
-    // folder decides. Method: both commands that start clusters.
+    // `local` and `run` accept only 1, 3 or 5 coordinators, and leave the count unset by default.
     #[test]
     fn numbers_of_coordinators() {
         for line in ["local", "run job.toml"] {
@@ -713,8 +715,7 @@ mod tests {
         }
     }
 
-    // Claim: names and addresses that no coordinator can have are refused before anybody is asked.
-    // Method: right and wrong ones.
+    // Invalid coordinator names and addresses are rejected during argument parsing.
     #[test]
     fn members() {
         for line in ["c4 host:1", "c4 127.0.0.1:4433", "c-4 [fd00::2]:4433"] {
@@ -736,7 +737,7 @@ mod tests {
         assert!(parse("cluster").is_err());
     }
 
-    // Claim: filters and ranges are read as documented, and others are refused with what is expected.
+    // Job filters and ranges parse as documented; errors state the expected format.
     #[test]
     fn filters_and_ranges() {
         assert_eq!("3".parse(), Ok(JobRange::One(JobRef::Number(3))));
@@ -769,7 +770,7 @@ mod tests {
         parse("plot 1 -o X.SVG").unwrap();
     }
 
-    // Claim: a label is cut at its first `=`, and is bounded. Method: texts around the rules.
+    // A label is split at its first `=`, and its key and value have length limits.
     #[test]
     fn labels() {
         let label = |key: &str, value: &str| {

@@ -1,23 +1,23 @@
-//! How a command ends: one table of exit codes, and the failure that carries one.
+//! Exit codes, and the error type that carries one.
 
 use evoring_protocol::{ErrorCode, RemoteError};
 use std::fmt::Display;
 
-/// Exit codes, as documented in `docs/cli.md`; numbers never change their meaning.
+/// Exit codes, as documented in `docs/cli.md`. The numbers are stable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {
-    /// Done.
+    /// Success.
     Ok = 0,
-    /// The job failed or was cancelled by somebody else.
+    /// The job failed or was cancelled by another client.
     JobFailed = 1,
-    /// Wrong arguments or a wrong job file; nothing was started.
+    /// Invalid arguments or job file; nothing was started.
     Usage = 2,
-    /// No coordinator answered, or the local cluster could not be kept alive.
+    /// No coordinator responded, or the local cluster could not be kept running.
     Unreachable = 3,
     /// The cluster refused the request.
     Refused = 4,
-    /// Something on this machine: a folder that cannot be written, a damaged download.
+    /// A local error, such as an unwritable directory or a corrupt download.
     Local = 5,
     /// Interrupted by Ctrl-C (SIGINT).
     Interrupted = 130,
@@ -26,7 +26,7 @@ pub enum Exit {
 }
 
 impl Exit {
-    /// Stable name, as in `--json`.
+    /// Returns the stable name used in `--json` output.
     pub fn name(self) -> &'static str {
         match self {
             Self::Ok => "ok",
@@ -41,18 +41,18 @@ impl Exit {
     }
 }
 
-/// Why a command did not succeed.
+/// Error of a command.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Failure {
-    /// Decides the exit code.
+    /// Exit code of the process.
     pub exit: Exit,
-    /// What failed, where, and what to do.
+    /// Message stating what failed, where, and what to do.
     pub message: String,
 }
 
 impl Failure {
-    /// A failure of the given kind.
+    /// Creates a failure with the given exit code.
     pub fn new(exit: Exit, message: impl Into<String>) -> Self {
         Self {
             exit,
@@ -60,23 +60,21 @@ impl Failure {
         }
     }
 
-    /// Something on this machine.
+    /// Creates a failure for a local error concerning `what`.
     pub fn local(what: impl Display, source: impl Display) -> Self {
         Self::new(Exit::Local, format!("{what}: {source}"))
     }
 
-    /// Wrong arguments or a wrong job file.
+    /// Creates a failure for invalid arguments or an invalid job file.
     pub fn usage(message: impl Into<String>) -> Self {
         Self::new(Exit::Usage, message)
     }
 
-    /// What the cluster refused, with the code's name.
+    /// Creates a failure from the cluster's error reply, including the error code's name.
     pub fn refused(error: &RemoteError) -> Self {
         let advice = match error.code {
-            ErrorCode::Forbidden => {
-                "; the certificate in the cluster file's identity has no right to this"
-            }
-            ErrorCode::VersionMismatch => "; run commands and cluster from one build",
+            ErrorCode::Forbidden => "; the certificate in the cluster file does not permit this",
+            ErrorCode::VersionMismatch => "; use the same build for the CLI and the cluster",
             ErrorCode::NotReady | ErrorCode::Busy => "; try again in a moment",
             ErrorCode::ReadOnly
             | ErrorCode::Invalid
@@ -94,7 +92,7 @@ impl Failure {
 mod tests {
     use super::*;
 
-    // Claim: scripts can rely on the numbers. Method: pin each.
+    // Exit codes are stable, because scripts rely on them.
     #[test]
     fn codes_are_pinned() {
         let codes = [

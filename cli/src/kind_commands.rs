@@ -1,4 +1,4 @@
-//! Commands that kinds of jobs bring: each fills in a job file, which then runs as with `evoring run`.
+//! Commands provided by job kinds. Each generates a job file and runs it like `evoring run`.
 
 use crate::args::{Cli, Command, Global, KindArgs, RunOptions};
 use crate::help::with_grouped_commands;
@@ -12,7 +12,7 @@ fn all() -> impl Iterator<Item = &'static JobCommand> {
     newest().filter_map(|kind| kind.command.as_ref())
 }
 
-/// The whole command line.
+/// Builds the full command-line definition, including the commands of all job kinds.
 pub fn command() -> clap::Command {
     let argument = |option: &'static JobOption| {
         let argument = Arg::new(option.name).help(option.help);
@@ -51,7 +51,7 @@ pub fn command() -> clap::Command {
     with_grouped_commands(cli)
 }
 
-/// The command of a kind that was typed, with its own arguments.
+/// Returns the job-kind command that was invoked and its arguments, if any.
 fn of_kind(matches: &ArgMatches) -> Option<(&'static JobCommand, &ArgMatches)> {
     let (first, own) = matches.subcommand()?;
     all().find_map(|command| match command.name.split_once(' ') {
@@ -63,18 +63,18 @@ fn of_kind(matches: &ArgMatches) -> Option<(&'static JobCommand, &ArgMatches)> {
     })
 }
 
-/// Reads the arguments of this process.
+/// Parses the arguments of this process.
 ///
 /// # Errors
-/// Those of clap, help among them.
+/// Returns clap's error for invalid arguments, and also for `--help` and `--version`.
 pub fn parse() -> Result<Cli, clap::Error> {
     let matches = command().try_get_matches()?;
     refuse_cluster(&matches)?;
     read(&matches)
 }
 
-/// `--cluster` names a cluster that runs; some commands start their own. The variable of that name is
-/// for all others, and does no harm.
+/// Rejects `--cluster` for commands that start their own cluster. `EVORING_CLUSTER` is allowed,
+/// since it may be set for other commands.
 fn refuse_cluster(matches: &ArgMatches) -> Result<(), clap::Error> {
     let Some((name, own)) = matches.subcommand() else {
         return Ok(());
@@ -85,7 +85,7 @@ fn refuse_cluster(matches: &ArgMatches) -> Result<(), clap::Error> {
         return Ok(());
     }
     let message = format!(
-        "`evoring {name}` starts a cluster of its own: without --cluster, or hand the job over with `evoring submit JOB.toml --follow`"
+        "`evoring {name}` starts a cluster of its own: omit --cluster, or use `evoring submit JOB.toml --follow`"
     );
     Err(command().error(ErrorKind::ArgumentConflict, message))
 }
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
     use crate::job_file::JobFile;
 
-    // Claim: `--cluster` is refused by every command that starts a cluster, and by no other.
+    // `--cluster` is rejected by exactly the commands that start a cluster.
     #[test]
     fn commands_with_a_cluster_of_their_own() {
         let check = |line: &str| {
@@ -147,9 +147,8 @@ mod tests {
         }
     }
 
-    // Claim: the definition with the commands of all kinds has no contradictions, each fills in a valid
-    // job file without any option, and what it is given reaches the file. Method: clap's own check; the
-    // commands with what they must be given alone, and one with an option.
+    // The full definition is consistent, each kind's command generates a valid job file by default,
+    // and options reach that file.
     #[test]
     fn kinds_bring_whole_commands() {
         command().debug_assert();

@@ -1,14 +1,18 @@
-//! The command line of Evoring: a client of a cluster, local clusters of true processes, and what
-//! people see of a job.
+//! The Evoring command-line interface: cluster client, local cluster supervisor and job output.
 //!
-//! Start with [`commands`], one file for each group of commands. [`client`] asks coordinators and
-//! survives their restarts; [`local`] starts, watches and stops processes; [`follow`] shows
-//! progress; [`artifacts`] fetches, checks and assembles what a job made; [`picture`] draws it;
-//! [`upload`] packs files that travel with a job; [`kind_commands`] has the commands that kinds of jobs
-//! bring; [`output`] holds tables and JSON;
-//! [`web`] the web page; [`exit`] the exit codes.
+//! - [`commands`]: the entry point, with one file per group of commands.
+//! - [`client`]: requests to coordinators, with retries and failover.
+//! - [`local`]: starting, supervising and stopping processes.
+//! - [`follow`]: progress display.
+//! - [`artifacts`]: downloading, verifying and assembling results.
+//! - [`picture`]: SVG plots.
+//! - [`upload`]: packing files to upload with a job.
+//! - [`kind_commands`]: commands provided by job kinds.
+//! - [`output`]: tables and JSON.
+//! - [`web`]: the web dashboard.
+//! - [`exit`]: exit codes.
 
-// These panic where a reader or a terminal has gone, and would take a running job with them.
+// `println!` and `eprintln!` panic on a closed pipe or terminal, which would kill a running job.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 pub mod args;

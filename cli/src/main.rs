@@ -1,4 +1,4 @@
-//! Maps what a command returned to an exit code.
+//! Entry point: runs a command and maps its result to an exit code.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
@@ -11,10 +11,10 @@ use std::process::ExitCode;
 fn main() -> ExitCode {
     let (json, result) = match kind_commands::parse() {
         Ok(cli) => (cli.global.json, commands::execute(cli)),
-        // Help and versions are answers, not errors.
+        // `--help` and `--version` are not errors.
         Err(error) if !error.use_stderr() => error.exit(),
         Err(error) => {
-            // The arguments were not understood, so this is looked up by hand.
+            // Parsing failed, so look for `--json` manually.
             let json = std::env::args_os()
                 .skip(1)
                 .any(|argument| argument == "--json");
@@ -30,7 +30,7 @@ fn main() -> ExitCode {
         Ok(exit) => ExitCode::from(exit as u8),
         Err(failure) => {
             if failure.exit == Exit::Ok {
-                // The reader of standard output has had enough.
+                // Standard output was closed by its reader; exit quietly.
             } else if json {
                 let error =
                     serde_json::json!({ "code": failure.exit.name(), "message": failure.message });

@@ -1,5 +1,5 @@
-//! Files of the user that travel with a job: packed, bounded and named by their digest before anything
-//! is submitted, so that later edits change nothing of it.
+//! Packing of user files for upload with a job. Files are size-checked and content-addressed before
+//! submission, so later edits do not affect the job.
 
 use crate::exit::{Exit, Failure};
 use evoring_protocol::Digest;
@@ -10,21 +10,21 @@ use std::io::{BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
 
-/// Bytes of a folder that travels with a job: every worker unpacks them for each of its slots.
+/// Maximum size of an uploaded working directory, which every worker unpacks once per slot.
 const FOLDER_BYTES: u64 = 512_000_000;
-/// Bytes that a file takes in an archive beside its own.
+/// Overhead per file in a tar archive, in bytes.
 const TAR_HEADER_BYTES: u64 = 512;
-/// Largest files that are named if it has more.
+/// Number of largest files listed when a directory is too large.
 const NAMED: usize = 3;
-/// Folders that nobody means, beside what `.gitignore` says.
+/// Directories that are always excluded, in addition to `.gitignore`.
 const LEFT_OUT: [&str; 2] = ["__pycache__", "evoring-out"];
 
-/// A file on its way into the blob store.
+/// A file to upload to the blob store.
 #[derive(Debug)]
 pub struct Upload {
-    /// Its name there.
+    /// Digest of the contents, which names the blob.
     pub digest: Digest,
-    /// Its size.
+    /// Size in bytes.
     pub bytes: u64,
     file: Source,
 }
@@ -54,27 +54,27 @@ impl Upload {
         })
     }
 
-    /// Its bytes.
+    /// Opens the contents for reading.
     ///
     /// # Errors
-    /// If the file cannot be read.
+    /// Returns an error if the file cannot be opened.
     pub fn open(&self) -> std::io::Result<File> {
         self.file.open()
     }
 
-    /// A file as it is.
+    /// Creates an upload from an existing file.
     ///
     /// # Errors
-    /// If it cannot be read.
+    /// Returns an error if the file cannot be read.
     pub fn of_file(path: &Path) -> Result<Self, Failure> {
         let upload = Self::of(Source::Own(path.to_owned()));
         upload.map_err(|error| Failure::local(path.display(), error))
     }
 
-    /// Packs text, with no file of its own.
+    /// Creates an upload from bytes in memory.
     ///
     /// # Errors
-    /// If no temporary file can be written.
+    /// Returns an error if the temporary file cannot be written.
     pub fn of_bytes(bytes: &[u8]) -> Result<Self, Failure> {
         let error = |error| Failure::local("temporary file", error);
         let mut file = NamedTempFile::new().map_err(error)?;
@@ -83,11 +83,12 @@ impl Upload {
     }
 }
 
-/// Packs a folder as a tar file, without what its `.gitignore` leaves out, and with some more files. Equal
-/// contents give equal bytes.
+/// Packs a directory and the extra files `more` into a deterministic tar archive, honoring
+/// `.gitignore`.
 ///
 /// # Errors
-/// If it cannot be read, or has too much; the largest files are named then.
+/// Returns an error if the directory cannot be read or is too large; the message then lists the
+/// largest files.
 pub fn folder(folder: &Path, more: &[(String, String)]) -> Result<Upload, Failure> {
     let files = files_of(folder)?;
     let total: u64 = files.iter().map(|(_, bytes)| bytes).sum();
@@ -118,10 +119,10 @@ pub fn folder(folder: &Path, more: &[(String, String)]) -> Result<Upload, Failur
     Upload::of(Source::Made(file)).map_err(error)
 }
 
-/// Packs a file or folder as it is, under its name, what links lead to included.
+/// Packs a file or directory under its own name, following symlinks.
 ///
 /// # Errors
-/// If it cannot be read, or has too much.
+/// Returns an error if it cannot be read or is too large.
 pub fn tree(path: &Path) -> Result<(Upload, String), Failure> {
     let error = |error| Failure::local(path.display(), error);
     let name = path.file_name().and_then(|name| name.to_str());
@@ -129,7 +130,7 @@ pub fn tree(path: &Path) -> Result<(Upload, String), Failure> {
         let message = format!("{}: expected a path that ends with a name", path.display());
         Failure::usage(message)
     })?;
-    // All of it, before anything is copied.
+    // Check the whole tree before copying anything.
     let files = tree_files(path, Path::new(name))?;
     let file = NamedTempFile::new().map_err(error)?;
     let mut archive = tar::Builder::new(std::io::BufWriter::new(&file));
@@ -144,7 +145,8 @@ pub fn tree(path: &Path) -> Result<(Upload, String), Failure> {
     Ok((upload, name.to_owned()))
 }
 
-/// Files of a path with their names below it, in order; at most as many bytes as a blob may have.
+/// Lists the files under `root` with their archive names, in order. Fails if they exceed the blob
+/// size limit.
 fn tree_files(root: &Path, name: &Path) -> Result<Vec<(PathBuf, PathBuf, Metadata)>, Failure> {
     let (mut files, mut total) = (Vec::new(), 0);
     let mut entries = vec![(root.to_owned(), name.to_owned())];
@@ -161,7 +163,7 @@ fn tree_files(root: &Path, name: &Path) -> Result<Vec<(PathBuf, PathBuf, Metadat
                     .is_some_and(|it| it.starts_with(&target))
                 {
                     let message = format!(
-                        "{}: this link leads to a folder that it is in",
+                        "{}: symlink loop: the link points to a directory that contains it",
                         path.display()
                     );
                     return Err(Failure::usage(message));
@@ -180,7 +182,7 @@ fn tree_files(root: &Path, name: &Path) -> Result<Vec<(PathBuf, PathBuf, Metadat
         }
         if total > BLOB_BYTES {
             return Err(Failure::usage(format!(
-                "{}: more than {} MB would travel to the cluster; put it where all workers see it, under a path that this machine does not have",
+                "{}: the upload would exceed {} MB; put the data on storage shared by all workers, under a path that does not exist on this machine",
                 root.display(),
                 BLOB_BYTES / 1_000_000
             )));
@@ -189,7 +191,7 @@ fn tree_files(root: &Path, name: &Path) -> Result<Vec<(PathBuf, PathBuf, Metadat
     Ok(files)
 }
 
-/// Adds a file, or a link.
+/// Adds a file or symlink to the archive.
 fn add(archive: &mut tar::Builder<impl Write>, path: &Path, name: &Path) -> std::io::Result<()> {
     let metadata = std::fs::symlink_metadata(path)?;
     match metadata.is_symlink() {
@@ -198,7 +200,7 @@ fn add(archive: &mut tar::Builder<impl Write>, path: &Path, name: &Path) -> std:
     }
 }
 
-/// Adds a file. Of one that grows meanwhile, as a log does, what it had; what one has lost is zero.
+/// Adds a file with the size in `metadata`, truncating or zero-padding it if it changes meanwhile.
 fn add_file(
     archive: &mut tar::Builder<impl Write>,
     path: &Path,
@@ -211,11 +213,11 @@ fn add_file(
     archive.append_data(&mut header, name, contents.take(metadata.len()))
 }
 
-/// Files below a folder, in order, with their sizes. Hidden ones stay where they are: keys and passwords are
-/// among them.
+/// Lists the files under a directory with their sizes, sorted. Skips hidden files, which may hold
+/// keys and passwords.
 fn files_of(folder: &Path) -> Result<Vec<(PathBuf, u64)>, Failure> {
     if !folder.is_dir() {
-        let message = format!("{}: expected a folder", folder.display());
+        let message = format!("{}: expected a directory", folder.display());
         return Err(Failure::usage(message));
     }
     let walk = WalkBuilder::new(folder)
@@ -231,7 +233,7 @@ fn files_of(folder: &Path) -> Result<Vec<(PathBuf, u64)>, Failure> {
         let error = |error: ignore::Error| Failure::new(Exit::Local, error.to_string());
         let entry = entry.map_err(error)?;
         let kind = entry.file_type();
-        // Sockets and the like mean nothing elsewhere.
+        // Skip sockets and other special files.
         if !kind.is_some_and(|kind| kind.is_file() || kind.is_symlink()) {
             continue;
         }
@@ -250,7 +252,7 @@ fn too_large(folder: &Path, mut files: Vec<(PathBuf, u64)>, total: u64) -> Failu
     let largest = files.iter().take(NAMED);
     let largest = largest.map(|(name, bytes)| format!("{} ({} MB)", name.display(), mb(*bytes)));
     Failure::usage(format!(
-        "{}: {} MB would travel with the job, at most {} are allowed; the largest files: {}. Name them in .gitignore, and let the program read large data from a path that all workers see",
+        "{}: {} MB to upload with the job, at most {} are allowed; the largest files: {}. Add them to .gitignore, and read large data from a path shared by all workers",
         folder.display(),
         mb(total),
         mb(FOLDER_BYTES),
@@ -258,10 +260,10 @@ fn too_large(folder: &Path, mut files: Vec<(PathBuf, u64)>, total: u64) -> Failu
     ))
 }
 
-/// A file of items, each a line of JSON, and how many there are.
+/// Validates a JSON Lines file of items, and returns its upload and the item count.
 ///
 /// # Errors
-/// If it cannot be read, a line is no JSON, or there are none or too many.
+/// Returns an error if the file cannot be read, has an invalid line, or has no items or too many.
 pub fn lines(path: &Path) -> Result<(Upload, usize), Failure> {
     let unreadable = |error| Failure::usage(format!("{}: {error}", path.display()));
     let file = File::open(path).map_err(unreadable)?;
@@ -285,7 +287,7 @@ pub fn lines(path: &Path) -> Result<(Upload, usize), Failure> {
         if let Err(error) = serde_json::from_slice::<serde::de::IgnoredAny>(line) {
             let shown: String = String::from_utf8_lossy(line).chars().take(60).collect();
             return Err(Failure::usage(format!(
-                "{}:{number}: expected JSON on each line, got {shown:?} ({error}); a text needs quotes",
+                "{}:{number}: expected JSON on each line, got {shown:?} ({error}); strings need quotes",
                 path.display()
             )));
         }
@@ -306,9 +308,8 @@ mod tests {
     use super::*;
     use std::fs;
 
-    /// Claim: what `.gitignore` names stays, and so do caches; equal folders have equal digests, whenever
-    /// they were written; one that is too large is refused with the files to blame. Method: two folders of
-    /// the same files, one with more that is ignored; a file with a hole.
+    /// Ignored files and caches are excluded, equal directories have equal digests, and an
+    /// oversized one is rejected with its largest files.
     #[test]
     fn folders_travel_as_they_are_meant() {
         let make = |more: &[&str]| {
@@ -351,8 +352,8 @@ mod tests {
         folder(more.path(), &[]).unwrap();
     }
 
-    /// Claim: a tree is packed with what links lead to, but not one that is in itself, or too large, and that is
-    /// said before anything is copied. Method: a link to a file, one to its own folder, and a file with a hole.
+    /// Packing a tree follows symlinks, and rejects loops and oversized trees before copying
+    /// anything.
     #[test]
     fn trees_are_bounded() {
         let made = tempfile::tempdir().unwrap();
@@ -373,18 +374,15 @@ mod tests {
         );
         std::os::unix::fs::symlink(".", root.join("loop")).unwrap();
         let failure = tree(&root).unwrap_err();
-        assert!(
-            failure.message.contains("loop: this link leads"),
-            "{failure}"
-        );
+        assert!(failure.message.contains("loop: symlink loop"), "{failure}");
         fs::remove_file(root.join("loop")).unwrap();
         let hole = File::create(root.join("hole")).unwrap();
         hole.set_len(BLOB_BYTES).unwrap();
         let failure = tree(&root).unwrap_err();
-        assert!(failure.message.contains("MB would travel"), "{failure}");
+        assert!(failure.message.contains("upload would exceed"), "{failure}");
     }
 
-    /// Claim: lines are counted, with and without an end of the last one, and one that is no JSON is named.
+    /// Lines are counted with or without a trailing newline, and an invalid line is reported.
     #[test]
     fn items_are_lines_of_json() {
         let folder = tempfile::tempdir().unwrap();

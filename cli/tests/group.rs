@@ -1,5 +1,5 @@
-//! `evoring local --coordinators` and `evoring cluster`, with the real `evoring`, scripts for its
-//! children, and coordinators in this process that only keep a list of members.
+//! Tests of `evoring local --coordinators` and `evoring cluster`, with the real binary, scripts as
+//! child processes, and in-process fake coordinators that only track membership.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -14,24 +14,24 @@ use std::path::Path;
 use std::process::Child;
 use std::sync::{Arc, Mutex};
 
-/// Writes down how it was started, and lives until its lifeline ends.
+/// Coordinator script that records its arguments and runs until its lifeline closes.
 const NOTED: &str = "echo \"$*\" >> coordinators.txt\nexec cat";
-/// The same for workers.
+/// Worker script that records its arguments and runs until its lifeline closes.
 const NOTED_WORKER: &str = "echo \"$*\" >> workers.txt\nexec cat";
-/// Ends as c3 does once it was removed.
+/// Coordinator script in which c3 exits as a removed member does.
 const THIRD_IS_REMOVED: &str = "case \"$*\" in */c3.json*) exit 79 ;; esac\nexec cat";
 
-/// What the coordinators have in common.
+/// State shared by the fake coordinators.
 #[derive(Default)]
 struct Group {
     leader: u64,
     members: Vec<MemberView>,
-    /// Everything that changed it, in order.
+    /// Log of all changes, in order.
     changes: Vec<String>,
 }
 
 impl Group {
-    /// What `name` answers.
+    /// Handles a request as coordinator `name`.
     fn answer(&mut self, name: &str, request: &ClientRequest) -> ClientReply {
         let leader = self.members.iter().find(|member| member.id == self.leader);
         let hint = leader.map(|leader| LeaderHint {
@@ -68,11 +68,12 @@ impl Group {
                 self.changes.push(format!("priority {job} {priority}"));
                 ClientReply::Done
             }
-            other => panic!("not expected in this test: {other:?}"),
+            other => panic!("unexpected request: {other:?}"),
         }
     }
 
-    /// Who waits to join knows nothing; the others look a step further each time.
+    /// Returns `name`'s view of the group, empty for a non-member. Each call advances new members
+    /// by one role.
     fn view(&mut self, name: &str) -> ClusterView {
         let is_member = self.members.iter().any(|member| member.name == name);
         for member in &mut self.members {
@@ -96,7 +97,8 @@ impl Group {
         }
     }
 
-    /// The first that starts leads; a leader's address is its own affair.
+    /// Registers a started coordinator. The first becomes leader, and a leader updates its own
+    /// address.
     fn start(&mut self, name: &str, address: &str) {
         if self.leader == 0 {
             self.leader = self.add(name, address);
@@ -130,14 +132,14 @@ impl Group {
     }
 }
 
-/// Answers in the place of the scripts; ends when it is dropped.
+/// Fake coordinators that respond in place of the scripts until dropped.
 struct Coordinators {
     _runtime: tokio::runtime::Runtime,
 }
 
 impl Coordinators {
-    /// Takes over for `names` in a cluster's folder as soon as that is complete. The first makes the
-    /// group if there is none.
+    /// Starts the coordinators `names` once the cluster directory is initialized. The first creates
+    /// the group if there is none.
     fn of_cluster(folder: &Path, names: &[&str], group: &Arc<Mutex<Group>>) -> Self {
         wait_for("the cluster file", || {
             let text = fs::read(folder.join("cluster.json")).ok()?;
@@ -188,7 +190,7 @@ async fn serve(
     }
 }
 
-/// Starts `evoring local` with its output in files; ends with the test.
+/// An `evoring local` process with its output in files, killed on drop.
 struct Local(Child);
 
 impl Local {
@@ -201,7 +203,7 @@ impl Local {
         Self(spawn(&mut command))
     }
 
-    /// Ends it as Ctrl-C does.
+    /// Stops the process with SIGINT.
     fn stop(mut self) {
         signal(&self.0, "-INT");
         assert_eq!(self.0.wait().unwrap().code(), Some(0));
@@ -226,16 +228,15 @@ fn changes(group: &Arc<Mutex<Group>>) -> Vec<String> {
     std::mem::take(&mut group.lock().unwrap().changes)
 }
 
-/// Answers of `evoring cluster …`, or another command, on the cluster that runs.
+/// Runs a command against the running cluster and parses its JSON output.
 fn answers(stage: &Stage, arguments: &[&str]) -> Value {
     let output = stage.output(arguments);
     assert!(output.status.success(), "{arguments:?}: {output:?}");
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-// Claim: a local cluster of three is told to be up once all vote, one is taken in after the other, its
-// processes get what they need, and a restart in its folder adds nobody again. Method: what the
-// coordinators were asked; how the children were started; logs as real ones leave them.
+// A three-coordinator cluster adds its members one at a time, passes the right arguments to its
+// children, and reports ready once all are voters. A restart adds no members.
 #[test]
 fn three_coordinators_become_one_group() {
     let stage = Stage::new(NOTED, NOTED_WORKER);
@@ -270,11 +271,11 @@ fn three_coordinators_become_one_group() {
         fs::create_dir_all(folder.join(name)).unwrap();
         fs::write(folder.join(name).join("log.redb"), "").unwrap();
     }
-    // Known to be new again once it is there.
+    // Remove the file so that its reappearance signals the restart.
     fs::remove_file(folder.join("cluster.json")).unwrap();
     let local = Local::start(&stage, &[]);
     let _coordinators = Coordinators::of_cluster(&folder, &["c2", "c3", "c1"], &group);
-    // The others' addresses have changed, which the leader is told; nobody is added.
+    // The followers' new addresses are sent to the leader; no member is added.
     wait_for_text(&stage, "stdout", "Ctrl-C stops it");
     assert_eq!(changes(&group), ["add c2", "add c3"]);
     assert_eq!(group.lock().unwrap().members.len(), 3);
@@ -288,8 +289,8 @@ fn wait_for_lines(stage: &Stage, file: &str, count: usize) -> String {
     })
 }
 
-// Claim: the commands about the group reach its leader and wait for what they say, and labels go the
-// same way. Method: each command once on a group of two, whose leader changes.
+// The `cluster` subcommands and `label` reach the leader, even after it changes, and wait for their
+// effect.
 #[test]
 fn commands_about_the_group() {
     let stage = Stage::new(FAITHFUL, FAITHFUL);
@@ -335,8 +336,7 @@ fn commands_about_the_group() {
     assert!(text.contains("leader      c2 at 127.0.0.1:"), "{text}");
 }
 
-// Claim: a coordinator that was removed is neither started again nor added again, and the cluster goes
-// on without it. Method: a third one that ends as a removed one does; a folder in which it has a log.
+// A removed coordinator is neither restarted nor added again, and the cluster keeps running.
 #[test]
 fn a_removed_coordinator_is_left_alone() {
     let stage = Stage::new(THIRD_IS_REMOVED, FAITHFUL);

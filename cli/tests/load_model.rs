@@ -1,4 +1,4 @@
-//! `examples/load_model.py` loads every kind of layer into PyTorch, where PyTorch is.
+//! Tests that `examples/load_model.py` loads every layer type into PyTorch, if installed.
 
 use serde_json::{Value, json};
 use std::fs;
@@ -6,25 +6,25 @@ use std::io::Write;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-/// Channels, height and width of an image, all different, so that no two can be confused.
+/// Image channels, height and width; all distinct, to catch swapped dimensions.
 const IMAGE: [usize; 3] = [2, 4, 6];
-/// Filters of the convolution.
+/// Number of convolution filters.
 const FILTERS: usize = 3;
-/// Width and height of its kernel; the padding keeps the image's size.
+/// Convolution kernel size; padding preserves the image size.
 const KERNEL: usize = 3;
-/// Width and height of a pooled window.
+/// Pooling window size.
 const POOL: usize = 2;
-/// Logits.
+/// Number of output classes.
 const CLASSES: usize = 5;
-/// What PyTorch adds to a variance.
+/// PyTorch's batch-norm epsilon.
 const EPSILON: f64 = 1e-5;
 
 /// Height and width after pooling.
 const POOLED: [usize; 2] = [IMAGE[1] / POOL, IMAGE[2] / POOL];
-/// Numbers that enter the dense layer.
+/// Number of input features of the dense layer.
 const FLAT: usize = FILTERS * POOLED[0] * POOLED[1];
 
-/// Name and shape of each tensor.
+/// Returns the name and shape of each tensor.
 fn tensors() -> Vec<(&'static str, Vec<usize>)> {
     vec![
         ("0.weight", vec![FILTERS, IMAGE[0], KERNEL, KERNEL]),
@@ -38,14 +38,14 @@ fn tensors() -> Vec<(&'static str, Vec<usize>)> {
     ]
 }
 
-/// Number `index` of a tensor: multiples of 1/16 without a pattern that a permutation would keep,
-/// and above zero, which variances must be.
+/// Returns element `index` of a tensor: a positive multiple of 1/16 (variances must be positive),
+/// in a pattern that is not permutation-invariant.
 fn number(tensor: usize, index: usize) -> f64 {
     let mixed = (tensor * 97 + index * 53 + index * index * 29) % 31;
     (mixed + 1) as f64 / 16.0
 }
 
-/// The numbers of tensor number `tensor`, some of them negative where they may be.
+/// Returns the elements of tensor `tensor`, including negative ones except for variances.
 fn numbers(tensor: usize) -> Vec<f64> {
     let (name, shape) = &tensors()[tensor];
     let shift = if name.ends_with("var") { 0.0 } else { 1.0 };
@@ -55,14 +55,14 @@ fn numbers(tensor: usize) -> Vec<f64> {
         .collect()
 }
 
-/// The image whose logits are computed.
+/// Returns the test input image.
 fn image() -> Vec<f64> {
     (0..IMAGE.iter().product())
         .map(|index| number(8, index) - 1.0)
         .collect()
 }
 
-/// The net as `model.json` describes it.
+/// Returns the contents of `model.json`.
 fn model() -> Value {
     let [channels, height, width] = IMAGE;
     let wide = [FILTERS, height, width];
@@ -87,8 +87,8 @@ fn model() -> Value {
     })
 }
 
-/// The file with the numbers. They lie in another order than in `model.json`, as a reader must
-/// look for them by name.
+/// Returns the weights file. Tensors are ordered differently from `model.json`, so a reader must
+/// look them up by name.
 fn safetensors() -> Vec<u8> {
     let mut header = serde_json::Map::new();
     let mut bytes: Vec<u8> = Vec::new();
@@ -109,13 +109,13 @@ fn safetensors() -> Vec<u8> {
     .concat()
 }
 
-/// The logits, by the definition of each layer.
+/// Computes the reference logits from the definition of each layer.
 fn logits() -> Vec<f64> {
     let [channels, height, width] = IMAGE;
     let image = image();
     let tensors: Vec<Vec<f64>> = (0..tensors().len()).map(numbers).collect();
     let pixel = |channel: usize, row: usize, column: usize| {
-        // Rows and columns are counted from the padding's edge.
+        // `row` and `column` are in padded coordinates.
         let inside = (1..=height).contains(&row) && (1..=width).contains(&column);
         inside.then(|| image[(channel * height + row - 1) * width + column - 1])
     };
@@ -153,8 +153,7 @@ fn logits() -> Vec<f64> {
         .collect()
 }
 
-/// Runs python3; its standard output.
-/// The interpreters that may have PyTorch: the user's own, and the system's, for which set-up installs it.
+/// Interpreters that may have PyTorch: the user's, and the system's, for which setup installs it.
 const PYTHONS: [&str; 2] = ["python3", "/usr/bin/python3"];
 
 fn python(python: &str, arguments: &[&str]) -> Result<String, String> {
@@ -176,9 +175,7 @@ fn python(python: &str, arguments: &[&str]) -> Result<String, String> {
     }
 }
 
-// Claim: the reference computes with every number that it should. Method: each tensor and the
-// image has another logit's worth of influence, so the logits differ and no activation is lost
-// wholly; runs without PyTorch too.
+// The reference logits are nonzero and distinct. Runs without PyTorch.
 #[test]
 fn reference_is_not_degenerate() {
     let logits = logits();
@@ -193,10 +190,9 @@ fn reference_is_not_degenerate() {
     }
 }
 
-// Claim: the example rebuilds a net from the two files alone, with every number in its place.
-// Method: a small net with every kind of layer; what the script prints, and the logits of an
-// image, against the ones computed here. Where PyTorch is absent, that is said past the capture
-// of the test's output, in the form that `ops/test.py` repeats before its summary.
+// The example rebuilds a network with every layer type from the two files, and its logits match the
+// reference. Without PyTorch, the skip notice bypasses output capture so that `ops/test.py` can
+// report it.
 #[test]
 fn example_loads_every_kind_of_layer() {
     let imports_torch = |name: &&str| python(name, &["-c", "import torch"]).is_ok();
@@ -209,7 +205,7 @@ fn example_loads_every_kind_of_layer() {
     fs::write(folder.path().join("model.json"), model().to_string()).unwrap();
     fs::write(folder.path().join("model.safetensors"), safetensors()).unwrap();
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/load_model.py");
-    // The logits of the image first, then what the script prints by itself.
+    // Print the image's logits, then the script's own output.
     let program = "import json, runpy, sys, torch\n\
         script, folder, image = sys.argv[1:]\n\
         net, description = runpy.run_path(script)['load'](folder)\n\

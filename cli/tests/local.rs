@@ -1,6 +1,6 @@
-//! The local cluster's promises about processes, with the real `evoring` and, in the place of
-//! coordinator and workers, shell scripts that hold their lifeline (standard input) open as real
-//! ones do. What real ones compute is tested in the workspace's `tests/`.
+//! Process supervision tests for the local cluster. They run the real `evoring` with shell scripts
+//! as coordinator and workers, which hold their lifeline (standard input) like real ones. Real
+//! workloads are tested in the workspace's `tests/`.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -8,8 +8,7 @@ use crate::stage::{DYING, FAITHFUL, Local, REFUSED, STUBBORN, Stage, lives, wait
 use std::fs;
 use std::time::{Duration, Instant};
 
-// Claim: no child outlives its parent, not even after SIGKILL, and no child keeps another's
-// lifeline open. Method: kills `evoring local`, whose children only watch their lifelines.
+// No child outlives its parent, even after SIGKILL, and no child keeps another's lifeline open.
 #[test]
 fn children_die_with_a_killed_parent() {
     let stage = Stage::new(FAITHFUL, FAITHFUL);
@@ -20,7 +19,7 @@ fn children_die_with_a_killed_parent() {
     local.assert_all_gone();
 }
 
-// Claim: Ctrl-C stops and reaps everything, and is a success. Method: SIGINT, then the exit code.
+// Ctrl-C stops and reaps all children and exits with code 0.
 #[test]
 fn interrupt_stops_everything() {
     let stage = Stage::new(FAITHFUL, FAITHFUL);
@@ -37,8 +36,7 @@ fn interrupt_stops_everything() {
     );
 }
 
-// Claim: under `nohup` the end of the terminal does not stop a cluster; otherwise it does, and is
-// told by the exit code. Method: what the kernel says is done with SIGHUP once the children run.
+// SIGHUP is ignored under `nohup`; otherwise it stops the cluster with a nonzero exit code.
 #[test]
 fn nohup_is_heeded() {
     let stage = Stage::new(FAITHFUL, FAITHFUL);
@@ -62,7 +60,7 @@ fn nohup_is_heeded() {
     local.assert_all_gone();
 }
 
-// Claim: a `cluster.json` that is not ours is neither used nor replaced.
+// A `cluster.json` that `evoring local` did not write is neither used nor replaced.
 #[test]
 fn foreign_cluster_file_is_kept() {
     let stage = Stage::new(FAITHFUL, FAITHFUL);
@@ -79,8 +77,7 @@ fn foreign_cluster_file_is_kept() {
     );
 }
 
-// Claim: a second Ctrl-C does not wait for children that do not end. Method: children that ignore
-// SIGTERM; two signals; far less time than the grace period of 3 s.
+// A second Ctrl-C kills children that ignore SIGTERM, without waiting for the 3 s grace period.
 #[test]
 fn second_interrupt_kills() {
     let stage = Stage::new(STUBBORN, STUBBORN);
@@ -102,8 +99,7 @@ fn second_interrupt_kills() {
     local.assert_all_gone();
 }
 
-// Claim: children that keep dying end the cluster with their last lines. Method: workers that die
-// at once.
+// A crash-looping child stops the cluster, and its last log lines are printed.
 #[test]
 fn dying_children_end_the_cluster() {
     let stage = Stage::new(FAITHFUL, DYING);
@@ -118,8 +114,8 @@ fn dying_children_end_the_cluster() {
     );
 }
 
-// Claim: a child that says that it would die again ends the cluster at once, with its last lines.
-// Method: workers that end with status 78; how often they were started.
+// A child that exits with status 78 is not restarted: the cluster stops and prints its last log
+// lines.
 #[test]
 fn refused_children_end_the_cluster_at_once() {
     let stage = Stage::new(FAITHFUL, REFUSED);
@@ -132,11 +128,10 @@ fn refused_children_end_the_cluster_at_once() {
         "{text}"
     );
     let log = fs::read_to_string(stage.path("cluster/w1.log")).unwrap();
-    assert_eq!(log.matches("[evoring] w1 ended").count(), 1, "{log}");
+    assert_eq!(log.matches("[evoring] w1 exited").count(), 1, "{log}");
 }
 
-// Claim: wrong arguments are a JSON object under `--json`, and the same words for people without it.
-// Method: a command that there is not, and a number that is none.
+// Usage errors are JSON under `--json` and have the same message as in text mode.
 #[test]
 fn usage_errors_have_a_json_form() {
     let stage = Stage::new(FAITHFUL, FAITHFUL);
@@ -165,8 +160,7 @@ fn usage_errors_have_a_json_form() {
     }
 }
 
-// Claim: two clusters run beside each other, and one folder belongs to one cluster. Method: two
-// folders, then the first again.
+// Two clusters can run side by side, but not in the same directory.
 #[test]
 fn one_folder_one_cluster() {
     let stage = Stage::new(FAITHFUL, FAITHFUL);
@@ -183,7 +177,7 @@ fn one_folder_one_cluster() {
         assert_eq!(local.child.wait().unwrap().code(), Some(143));
         local.assert_all_gone();
     }
-    // A stopped cluster goes on under its number.
+    // A restarted cluster keeps its ID.
     let number = |dir: &str| {
         let text = fs::read_to_string(stage.path(dir).join("cluster.json")).unwrap();
         serde_json::from_str::<serde_json::Value>(&text).unwrap()["cluster"].clone()
@@ -196,8 +190,8 @@ fn one_folder_one_cluster() {
     assert_ne!(number("b"), before);
 }
 
-// Claim: what is wrong from the start is refused before anything runs or is written. Method: a
-// wrong job file, too few slots, a place for results that cannot be, programs that are missing.
+// An invalid job file, too few slots, a bad output directory or missing binaries are rejected
+// before anything starts or is written.
 #[test]
 fn run_refuses_early() {
     let stage = Stage::new(FAITHFUL, FAITHFUL);
@@ -225,7 +219,7 @@ fn run_refuses_early() {
         (
             &["run", "right.toml", "--out", "file/out"],
             5,
-            "name another folder",
+            "choose another directory",
         ),
         (&["run", "right.toml", "--out", "."], 2, "other files"),
         (
@@ -253,8 +247,7 @@ fn run_refuses_early() {
     assert!(!stage.path("evoring-out/x").exists());
 }
 
-// Claim: without a cluster, commands say what to do; a cluster that does not answer is named.
-// Method: no cluster; then one whose coordinator announces nothing.
+// Without a cluster, commands suggest starting one; an unresponsive cluster is named in the error.
 #[test]
 fn unreachable_clusters() {
     let stage = Stage::new(FAITHFUL, FAITHFUL);

@@ -1,5 +1,5 @@
-//! What `evoring run` does with a job's results and its listeners, with the real `evoring`,
-//! scripts for its children, and a coordinator in this process that has one job, ended at once.
+//! Tests of how `evoring run` handles results and output streams, with the real binary, scripts as
+//! child processes, and an in-process fake coordinator with a single job.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -11,30 +11,30 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 
-/// Name of the one artifact.
+/// Name of the job's only artifact.
 const ARTIFACT: &str = "model.txt";
 
-/// Answers in the place of the script that `evoring run` started.
+/// Fake coordinator that responds in place of the script started by `evoring run`.
 struct Coordinator {
-    /// Runs the answers until it is dropped.
+    /// Serves requests until dropped.
     _runtime: tokio::runtime::Runtime,
 }
 
-/// How the job went.
+/// Behavior of the fake job.
 #[derive(Clone)]
 enum Story {
-    /// It made an artifact.
+    /// The job finishes with this artifact.
     Made(Vec<u8>),
-    /// It made an artifact that is announced and never sent.
+    /// The job finishes with an artifact whose download never completes.
     Withheld,
-    /// It failed.
+    /// The job fails.
     Failed,
-    /// It runs for ever, and is not cancelled.
+    /// The job runs forever and cannot be cancelled.
     Running,
 }
 
 impl Coordinator {
-    /// Takes over in a cluster's folder as soon as it is complete.
+    /// Starts the fake coordinator once the cluster directory is initialized.
     fn of_cluster(folder: &Path, story: Story) -> Self {
         let cluster = folder.join("cluster.json");
         wait_for("the cluster file", || {
@@ -110,7 +110,7 @@ fn replies(request: &ClientRequest, story: &Story) -> Vec<ClientReply> {
             ],
         },
         other => {
-            let message = format!("not expected in this test: {other:?}");
+            let message = format!("unexpected request: {other:?}");
             vec![ClientReply::Error(RemoteError::new(
                 ErrorCode::Internal,
                 message,
@@ -168,7 +168,7 @@ fn job(story: &Story) -> JobView {
     }
 }
 
-/// The folder that `evoring run` made for its cluster.
+/// Returns the state directory that `evoring run` created.
 fn cluster_folder(stage: &Stage) -> PathBuf {
     let clusters = stage.path("state/evoring/clusters");
     wait_for("a cluster", || {
@@ -177,7 +177,7 @@ fn cluster_folder(stage: &Stage) -> PathBuf {
     })
 }
 
-/// Runs the job to its end with the artifact `bytes`; the exit code.
+/// Runs the job to completion with the artifact `bytes` and returns the exit code.
 fn run_to_the_end(stage: &Stage, stderr: Stdio, bytes: &[u8]) -> Option<i32> {
     fs::write(stage.path("job.toml"), JOB).unwrap();
     let mut command = stage.command(&["run", "job.toml", "--workers", "1", "--out", "out"]);
@@ -187,8 +187,8 @@ fn run_to_the_end(stage: &Stage, stderr: Stdio, bytes: &[u8]) -> Option<i32> {
     wait_for("the end of the run", || child.try_wait().unwrap()).code()
 }
 
-/// Runs the job and sends SIGINT once `text` is told: the cluster's folder, how it ended, and what it
-/// told.
+/// Runs the job and sends SIGINT once `text` is printed. Returns the cluster directory, exit status
+/// and standard error.
 fn interrupt_once_told(stage: &Stage, story: Story, text: &str) -> (PathBuf, ExitStatus, String) {
     fs::write(stage.path("job.toml"), JOB).unwrap();
     let log = stage.path("stderr");
@@ -206,9 +206,8 @@ fn interrupt_once_told(stage: &Stage, story: Story, text: &str) -> (PathBuf, Exi
     (folder, status, said())
 }
 
-// Claim: a second run replaces what the first wrote and nothing else, and a reader of standard
-// error that goes away (`2>&1 | head`) ends no run. Method: two runs into one folder with notes in
-// it, the second with a closed pipe as standard error.
+// A second run replaces only the files of the first, and survives a closed standard error
+// (`2>&1 | head`).
 #[test]
 fn runs_into_one_folder() {
     let stage = Stage::new(FAITHFUL, FAITHFUL);
@@ -232,8 +231,7 @@ fn runs_into_one_folder() {
     );
 }
 
-// Claim: a failure is told by the exit code where nobody reads standard error. Method: a closed
-// pipe; a job file that is not there, and workers that die at once, which are told of one by one.
+// Exit codes still report failures when standard error is closed.
 #[test]
 fn closed_standard_error_keeps_exit_codes() {
     let stage = Stage::new(FAITHFUL, DYING);
@@ -251,8 +249,7 @@ fn closed_standard_error_keeps_exit_codes() {
     }
 }
 
-// Claim: a job that failed is told by the exit code where nobody reads standard output. Method: a
-// closed pipe for the documents of `--json`.
+// The exit code still reports a failed job when standard output is closed.
 #[test]
 fn closed_standard_output_keeps_the_verdict() {
     let stage = Stage::new(FAITHFUL, FAITHFUL);
@@ -264,9 +261,8 @@ fn closed_standard_output_keeps_the_verdict() {
     assert_eq!(status.code(), Some(1));
 }
 
-// Claim: `fetch` that is interrupted says so by its exit code and leaves nothing behind, also while it
-// waits for a coordinator that does not answer. Method: an artifact that never comes, and a
-// coordinator that is not there.
+// An interrupted `fetch` exits with 130 and leaves nothing behind, whether it was connecting or
+// downloading.
 #[test]
 fn interrupted_fetch_leaves_nothing() {
     let stage = Stage::new(FAITHFUL, FAITHFUL);
@@ -293,8 +289,8 @@ fn interrupted_fetch_leaves_nothing() {
     assert_eq!((interrupted(), partial()), (Some(130), 0));
 }
 
-// Claim: where the coordinator does not confirm that the job is cancelled, Ctrl-C keeps the cluster's
-// folder and does not say that it is. Method: a job that runs for ever and refuses to be cancelled.
+// If the coordinator does not confirm the cancellation, Ctrl-C keeps the cluster directory and does
+// not report the job as cancelled.
 #[test]
 fn an_unconfirmed_cancellation_keeps_the_folder() {
     let stage = Stage::new(FAITHFUL, FAITHFUL);
@@ -307,15 +303,15 @@ fn an_unconfirmed_cancellation_keeps_the_folder() {
     assert!(folder.join("cluster.json").exists());
 }
 
-// Claim: Ctrl-C while results are fetched loses nothing: the finished job stays in the cluster's
-// folder, and the user is told how to get its results. Method: an artifact that never comes.
+// Ctrl-C during the download keeps the finished job in the cluster directory and prints how to
+// fetch it.
 #[test]
 fn interrupt_while_fetching_keeps_the_job() {
     let stage = Stage::new(FAITHFUL, FAITHFUL);
     let (folder, status, said) = interrupt_once_told(&stage, Story::Withheld, "fetching results");
     assert_eq!(status.code(), Some(130), "{said}");
     let hint = format!(
-        "`evoring local --dir {}` and write them with `evoring fetch 1 {}`",
+        "`evoring local --dir {}` and download them with `evoring fetch 1 {}`",
         folder.display(),
         stage.path("out").display()
     );

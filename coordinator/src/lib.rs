@@ -1,9 +1,9 @@
 //! The Evoring coordinator.
 //!
-//! Pure cores, each plain state with events in and effects out: [`consensus`] (Raft),
-//! [`state`] (what is replicated), [`scheduler`] (who computes what now), and [`leader`], which
-//! binds the last two. [`storage`] keeps the
-//! log; [`shell`] waits, feeds the cores and acts.
+//! The logic is in sans-IO state machines that take events and return actions: [`consensus`]
+//! (Raft), [`state`] (the replicated state machine), [`scheduler`] (work placement), and
+//! [`leader`], which combines the last two. [`storage`] persists the Raft log, and [`shell`] drives
+//! the state machines and performs their I/O.
 
 pub mod consensus;
 pub mod leader;

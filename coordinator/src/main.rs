@@ -6,7 +6,8 @@ use evoring_coordinator::shell::{Settings, run};
 use std::process::ExitCode;
 use tracing_subscriber::EnvFilter;
 
-/// Threads for connections: half of the cores, as consensus, log and leader have threads of their own.
+/// Returns the number of Tokio worker threads: half the cores, because consensus, the log and the
+/// core have dedicated threads.
 fn worker_threads() -> usize {
     let cores = std::thread::available_parallelism().map_or(2, usize::from);
     (cores / 2).clamp(1, 8)
@@ -20,7 +21,7 @@ fn main() -> ExitCode {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
     tracing_subscriber::fmt()
         .with_ansi(false)
-        // A standard error that cannot be written (full disk, reader gone) must not end the process.
+        // An unwritable stderr (full disk, closed pipe) must not terminate the process.
         .log_internal_errors(false)
         .with_env_filter(filter)
         .with_writer(std::io::stderr)

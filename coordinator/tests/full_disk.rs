@@ -1,4 +1,4 @@
-//! The real coordinator process on a small file system of its own, which is filled.
+//! Runs a real coordinator process on a small file system and fills it.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 #![expect(
@@ -14,7 +14,7 @@ use std::fs::{File, OpenOptions};
 use std::io::Write as _;
 use std::time::Duration;
 
-/// Writes until there is no space at all.
+/// Writes to `file` until the file system is completely full.
 fn fill(file: &mut File) {
     let chunk = vec![1u8; 64 << 10];
     let mut size = chunk.len();
@@ -50,10 +50,9 @@ async fn submit_until(client: &Client, number: u8, is_taken: bool) -> ClientRepl
     }
 }
 
-/// Claim: with its disk full the coordinator refuses new work and says so, everywhere; nothing
-/// that was acknowledged is lost; when there is space again it goes on by itself.
-/// Method: a tmpfs in a mount namespace of the process; fill it during the search, free it, finish
-/// the job; kill, start again, look again.
+/// With a full disk the coordinator rejects new work and reports that it is read-only. It loses
+/// nothing that it acknowledged, and resumes once space is freed. Uses a tmpfs in a private mount
+/// namespace.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn full_disk() {
     let cluster = Cluster::start_on_tmpfs(32 << 20);
@@ -79,13 +78,13 @@ async fn full_disk() {
             .unwrap(),
     );
     let text = wait_for_readiness(&cluster, 503).await;
-    assert!(text.contains("only reads"), "{text}");
+    assert!(text.contains("read-only"), "{text}");
     let ClientReply::Error(error) = submit_until(&client, 2, false).await else {
         unreachable!()
     };
     assert_eq!(error.code, ErrorCode::ReadOnly);
     assert!(
-        error.message.contains("only reads") && error.message.contains("free"),
+        error.message.contains("read-only") && error.message.contains("free"),
         "{error}"
     );
     let ClientReply::Status(status) = client.ask(ClientRequest::Status).await else {
@@ -109,7 +108,7 @@ async fn full_disk() {
     check_events(&cluster, &client).await;
 }
 
-/// The events tell both changes, and are all in the file.
+/// Checks that both read-only transitions were recorded and that all events reached the file.
 async fn check_events(cluster: &Cluster, client: &Client) {
     let events = client.events().await;
     let count =

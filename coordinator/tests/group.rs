@@ -1,4 +1,4 @@
-//! A group of real coordinator processes.
+//! Tests of a Raft group of real coordinator processes.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 #![expect(
@@ -15,15 +15,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// A submission that takes this long was stopped: far longer than an election and than a client's search
-/// among coordinators of which some have ended.
+/// Latency above which a submission counts as stalled; well above an election plus leader
+/// discovery.
 const LONGEST_WAIT: Duration = Duration::from_secs(5);
 
-/// Several coordinators of one authority; each has its own folder.
+/// Several coordinators that share a CA, each with its own data directory.
 struct Group(Vec<Cluster>);
 
 impl Group {
-    /// The first makes the group, the others wait to be taken in.
+    /// Starts `processes` coordinators. The first creates the group, and the others wait to be
+    /// added.
     fn of_one(processes: usize) -> Self {
         let mut clusters = vec![Cluster::start()];
         for number in 2..=processes {
@@ -33,7 +34,7 @@ impl Group {
         Self(clusters)
     }
 
-    /// The first makes the group, the others are taken in one after the other.
+    /// Starts a group of `size` members, adding them one at a time.
     async fn start(size: usize) -> Self {
         let group = Self::of_one(size);
         for number in 2..=size {
@@ -69,7 +70,7 @@ impl Group {
             .ok()
     }
 
-    /// Asks one coordinator.
+    /// Sends a request to one coordinator; returns `None` on failure or timeout.
     async fn try_ask(&self, at: usize, request: &ClientRequest) -> Option<ClientReply> {
         let connection = self.connect(at).await?;
         let asked = async {
@@ -84,7 +85,7 @@ impl Group {
             .flatten()
     }
 
-    /// Asks whoever leads.
+    /// Sends a request to each coordinator in turn until the leader replies.
     async fn ask(&self, request: ClientRequest) -> ClientReply {
         let began = Instant::now();
         loop {
@@ -98,11 +99,11 @@ impl Group {
                     Some(reply) => return reply,
                 }
             }
-            assert!(began.elapsed() < TIMEOUT, "nobody answers {request:?}");
+            assert!(began.elapsed() < TIMEOUT, "no reply to {request:?}");
         }
     }
 
-    /// The leader's view.
+    /// Returns the leader's view of the cluster, if there is a leader.
     async fn view(&self) -> Option<ClusterView> {
         for at in 0..self.0.len() {
             if !self.0[at].is_running() {
@@ -126,7 +127,10 @@ impl Group {
             if let Some(view) = view.as_ref().filter(|view| condition(view)) {
                 return view.clone();
             }
-            assert!(began.elapsed() < TIMEOUT, "waited for: {what}; {view:#?}");
+            assert!(
+                began.elapsed() < TIMEOUT,
+                "timed out waiting for: {what}; {view:#?}"
+            );
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -151,9 +155,8 @@ impl Group {
     }
 }
 
-// Claim: a group of one grows to three; an acknowledged submission survives the leader's death, is
-// not made twice by being repeated, and the killed coordinator catches up when it is back.
-// Method: submit, SIGKILL the leader, submit again with the same and with another key, restart.
+// An acknowledged submission survives a SIGKILL of the leader and is not duplicated by a retry. The
+// killed coordinator catches up after a restart.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_leader_loses_nothing() {
     let mut group = Group::start(3).await;
@@ -166,15 +169,14 @@ async fn a_killed_leader_loses_nothing() {
     group.0[leader].start_process();
     let name = format!("c{}", leader + 1);
     group
-        .until("the killed one has caught up", |view| {
+        .until("the restarted member has caught up", |view| {
             let member = view.members.iter().find(|m| m.name == name).unwrap();
             member.matched == Some(view.commit) && member.problem.is_none()
         })
         .await;
 }
 
-// Claim: all coordinators can be killed at once; what was acknowledged is there afterwards.
-// Method: label a job, SIGKILL all three, restart, read the label.
+// Acknowledged writes survive a SIGKILL of all coordinators at once.
 #[tokio::test(flavor = "multi_thread")]
 async fn all_killed_at_once() {
     let mut group = Group::start(3).await;
@@ -194,9 +196,8 @@ async fn all_killed_at_once() {
     assert_eq!(view.labels, [("note".to_owned(), "kept".to_owned())]);
 }
 
-// Claim: after all were killed, a group of which most got other addresses works without anybody's help:
-// nothing else could teach it the new ones. Once it is told them, all follow.
-// Method: SIGKILL all three; two come back on other ports; submit; add both anew.
+// A group recovers unaided when a majority restarts at new addresses, and all members replicate
+// once those addresses are registered.
 #[tokio::test(flavor = "multi_thread")]
 async fn most_members_move() {
     let mut group = Group::start(3).await;
@@ -218,10 +219,8 @@ async fn most_members_move() {
         .await;
 }
 
-// Claim: leadership is handed over on demand and before a leader ends; a member that is removed
-// stops by itself with a status that says so, and the others go on.
-// Method: transfer; SIGTERM to the leader, which logs that it leadership transferred before it ended; remove
-// a member.
+// Leadership is transferred on request and on SIGTERM. A removed member exits with a dedicated
+// status while the others continue.
 #[tokio::test(flavor = "multi_thread")]
 async fn members_come_and_go() {
     let mut group = Group::start(3).await;
@@ -233,7 +232,7 @@ async fn members_come_and_go() {
     let began = Instant::now();
     let mut leader = group.leader().await;
     while leader == before {
-        assert!(began.elapsed() < TIMEOUT, "leadership stays");
+        assert!(began.elapsed() < TIMEOUT, "leadership was not transferred");
         leader = group.leader().await;
     }
     assert!(group.0[leader].stop().success());
@@ -262,11 +261,8 @@ async fn members_come_and_go() {
     group.submit(2).await;
 }
 
-// Claim: a group of one grows to five and shrinks to two without a stop: whatever clients submit
-// meanwhile is accepted within seconds, and each of their jobs is there afterwards, once; whoever left
-// has ended.
-// Method: three clients submit one job after the other, while four members are added and three removed,
-// the leader among them; then everything is submitted again.
+// A group grows from one to five members and shrinks to two under load. Every submission is
+// accepted within seconds and exactly once, and removed members exit.
 #[tokio::test(flavor = "multi_thread")]
 async fn grows_and_shrinks_under_load() {
     let mut group = Group::of_one(5);
@@ -291,7 +287,7 @@ async fn grows_and_shrinks_under_load() {
         }
         let mut left = Vec::new();
         for size in [4, 3, 2] {
-            // The leader the first time, then whoever does not lead.
+            // Remove the leader first, then followers.
             let view = group.until("a leader", |_| true).await;
             assert_eq!(view.members.len(), size + 1, "{view:#?}");
             let leads = |member: &&MemberView| member.name == view.answered_by;
@@ -301,7 +297,7 @@ async fn grows_and_shrinks_under_load() {
             assert_eq!(group.ask(request).await, ClientReply::Done);
             left.push(member.name.clone());
             group
-                .until("one less", |view| view.members.len() == size)
+                .until("the member is removed", |view| view.members.len() == size)
                 .await;
         }
         is_over.store(true, Ordering::Relaxed);
@@ -314,7 +310,7 @@ async fn grows_and_shrinks_under_load() {
         assert_eq!(status.code(), Some(evoring_protocol::EXIT_REMOVED.into()));
     }
     for (jobs, longest) in [clients.0, clients.1, clients.2] {
-        println!("{} jobs, one took {longest:?} at most", jobs.len());
+        println!("{} jobs, max latency {longest:?}", jobs.len());
         assert!(longest < LONGEST_WAIT, "a submission took {longest:?}");
         let numbers: BTreeSet<JobId> = jobs.iter().map(|(_, job)| *job).collect();
         assert_eq!(numbers.len(), jobs.len());
@@ -324,8 +320,7 @@ async fn grows_and_shrinks_under_load() {
     }
 }
 
-// Claim: a member that lost its disk is not taken for the one that it was; under a new id it is.
-// Method: kill a follower, empty its folder, restart it without --create; remove, add.
+// A member that lost its disk cannot rejoin under its old ID, but can under a new one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_disk_needs_a_new_id() {
     let mut group = Group::start(3).await;
@@ -341,12 +336,12 @@ async fn a_lost_disk_needs_a_new_id() {
         name: name.clone(),
         address: address.clone(),
     };
-    // The same name is the same member, at another address.
+    // Adding an existing name only updates that member's address.
     let ClientReply::MemberAdded { id } = group.ask(add()).await else {
-        panic!("not told")
+        panic!("address not updated")
     };
     let view = group
-        .until("the loss is told", |view| {
+        .until("the lost disk is reported", |view| {
             let member = view.members.iter().find(|m| m.id == id).unwrap();
             member
                 .problem
@@ -372,9 +367,7 @@ async fn a_lost_disk_needs_a_new_id() {
         .await;
 }
 
-// Claim: why a member cannot be talked to is told, and no longer once it can be.
-// Method: kill a follower and say that it has moved to where nobody listens; start it, and say that it is
-// where it was.
+// The status reports why a member is unreachable, and clears the problem once it is reachable.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_problem_goes_with_its_cause() {
     let mut group = Group::start(3).await;
@@ -393,7 +386,7 @@ async fn a_problem_goes_with_its_cause() {
     group.0[at].kill();
     group.ask(moves(nowhere.clone())).await;
     group
-        .until("the problem is told", |view| {
+        .until("the problem is reported", |view| {
             problem(view).is_some_and(|problem| problem.contains(&nowhere))
         })
         .await;
@@ -404,8 +397,7 @@ async fn a_problem_goes_with_its_cause() {
         .await;
 }
 
-// Claim: workers find the leader by themselves, and their job ends although the leader is killed.
-// Method: a worker that tries each coordinator in turn, as agents do; kill the leader twice.
+// Workers find the leader on their own, and a job finishes although the leader is killed twice.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_outlives_leaders() {
     let mut group = Group::start(3).await;
@@ -432,7 +424,7 @@ async fn a_job_outlives_leaders() {
                 assert_eq!(view.error, None);
                 return;
             }
-            _ => assert!(began.elapsed() < TIMEOUT, "the job does not end"),
+            _ => assert!(began.elapsed() < TIMEOUT, "the job did not finish"),
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -488,7 +480,7 @@ async fn two_versions_in_one_group() {
     assert_eq!(group.ask(label(9)).await, ClientReply::Done);
     let follower = (group.leader().await + 1) % 3;
     group
-        .until("the label is everywhere", |view| {
+        .until("the label is replicated", |view| {
             let members = view.members.iter();
             members.filter(|m| m.matched == Some(view.commit)).count() == 3
         })
@@ -500,7 +492,7 @@ async fn two_versions_in_one_group() {
     group.submit(20).await;
 }
 
-/// What one coordinator's /metrics says: kinds by name, and values by name without labels.
+/// Parsed `/metrics` output of one coordinator: metric types and unlabeled values by name.
 struct Metrics {
     text: String,
     kinds: BTreeMap<String, String>,
@@ -536,7 +528,7 @@ impl Metrics {
         *value.unwrap_or_else(|| panic!("no {name}\n{}", self.text))
     }
 
-    /// How often a histogram was given something, checked against its sum: some time each, and not long.
+    /// Returns a histogram's sample count, after checking that its sum is plausible.
     fn count(&self, name: &str) -> f64 {
         let [count, sum] = ["count", "sum"].map(|end| self.value(&format!("{name}_{end}")));
         assert!(
@@ -548,8 +540,8 @@ impl Metrics {
     }
 }
 
-/// The metrics of a coordinator in docs/metrics.md, with their kinds; those with labels are only shown
-/// once there is something to say.
+/// Returns the coordinator metrics in `docs/metrics.md` with their type and whether they have
+/// labels. Labeled metrics appear only once they have a series.
 fn documented() -> BTreeMap<String, (String, bool)> {
     let guide = include_str!("../../docs/metrics.md");
     let row = |line: &str| {
@@ -565,11 +557,9 @@ fn documented() -> BTreeMap<String, (String, bool)> {
     guide.lines().filter_map(row).collect()
 }
 
-// Claim: /metrics of each coordinator says what docs/metrics.md promises, under those names and kinds,
-// and what it says of Raft is so: one term for all, changes of leader, times of commits, of writes, of
-// their syncs and of snapshots, the size of the log.
-// Method: submissions before and after a transfer; the numbers against what was done and what
-// `ClusterView` says, and the names against the guide.
+// Every coordinator exports the names and types in `docs/metrics.md`, and its Raft metrics (term,
+// leader changes, commit, write and sync latencies, log size) match the cluster's state across a
+// leadership transfer.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_metrics_say_of_raft() {
     const JOBS: u64 = 10;
@@ -596,7 +586,7 @@ async fn what_metrics_say_of_raft() {
     let leads = |at: usize| view.answered_by == format!("c{}", at + 1);
     let mut commits = 0.0;
     for (at, cluster) in group.0.iter().enumerate() {
-        // Gauges are brought up to date twice a second.
+        // Gauges are updated twice a second.
         let began = Instant::now();
         let metrics = loop {
             let metrics = Metrics::of(cluster);
@@ -632,7 +622,7 @@ async fn what_metrics_say_of_raft() {
         }
         for (name, (_, has_labels)) in &documented {
             let traces = metrics.kinds.contains_key(name);
-            assert!(traces || *has_labels, "{name} is not at /metrics");
+            assert!(traces || *has_labels, "{name} is missing from /metrics");
         }
     }
     assert!(commits >= 2.0 * JOBS as f64, "{commits} commits");

@@ -1,4 +1,5 @@
-//! The real coordinator process, made-up workers: what a client sees, and what survives.
+//! Tests of a real coordinator process with fake workers: client-visible behavior and crash
+//! recovery.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 #![expect(
@@ -15,8 +16,7 @@ use evoring_protocol::worker::{WorkerCommand, WorkerReport};
 use evoring_protocol::{ErrorCode, JobId};
 use std::time::Duration;
 
-/// Claim: a job goes through all stages, its artifacts can be fetched, its events tell the story.
-/// Method: one worker of one slot; submit, wait, look at everything a client can ask.
+/// A job runs through all stages, its artifacts can be downloaded, and its events are complete.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_whole_job() {
     let mut cluster = Cluster::start();
@@ -37,7 +37,7 @@ async fn a_whole_job() {
     assert_eq!(view.status, JobStatus::Finished, "{:?}", view.error);
     assert!(!view.metrics.is_empty() && view.evaluated > 0 && view.retries == 0);
     for (name, digest) in &view.artifacts {
-        // What the driver wrote; the made-up workers store no files of theirs.
+        // Only the driver's artifacts exist; the fake workers store no files.
         if name.ends_with(".json") && name != "classes.json" {
             assert!(!client.blob(*digest).await.is_empty(), "{name}");
         }
@@ -72,8 +72,7 @@ async fn a_whole_job() {
     assert!(cluster.stop().success());
 }
 
-/// Claim: wrong requests are refused with the reason, and nothing else suffers.
-/// Method: unknown job, broken job file, more ranks than slots, a viewer that submits.
+/// Invalid requests are rejected with a reason and have no side effects.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn refusals() {
     let cluster = Cluster::start();
@@ -127,9 +126,8 @@ async fn refusals() {
     assert_eq!(client.show(job).await.status, JobStatus::Cancelled);
 }
 
-/// Claim: a certificate of one role may not do what another role does, and is told so; garbage on a
-/// stream costs the stream alone.
-/// Method: a worker asks, a submitter computes, an agent takes another's name, random frames.
+/// A certificate cannot act outside its role or name, and an invalid frame fails only its own
+/// stream.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wrong_roles() {
     let cluster = Cluster::start();
@@ -195,9 +193,8 @@ async fn only_operators_submit_torchscript_and_worker_paths() {
     }
 }
 
-/// Claim: a job is its submitter's: somebody else sees that it runs, and can neither change it nor read what it wrote or
-/// made; operators can.
-/// Method: a job of alice's that ends; bob and an operator try each request about it.
+/// Other submitters can see a job but cannot modify it or read its logs and artifacts. Operators
+/// can.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn jobs_belong_to_somebody() {
     let cluster = Cluster::start();
@@ -248,10 +245,8 @@ async fn jobs_belong_to_somebody() {
     ));
 }
 
-/// Claim: killed in any stage and started again, the coordinator goes on where it was: the same
-/// result, events without gap or repetition, and nothing acknowledged is computed twice.
-/// Method: for each stage, wait until it runs, SIGKILL, start in the same folder; compare with an
-/// undisturbed run.
+/// A coordinator that is killed in each stage resumes with the same result as an undisturbed run.
+/// Events have no gaps or duplicates, and no acknowledged work is repeated.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_in_every_stage() {
     let mut cluster = Cluster::start();
@@ -308,7 +303,7 @@ async fn killed_in_every_stage() {
         .await;
     assert_eq!(undisturbed.evaluated, disturbed.evaluated);
     assert_eq!(undisturbed.cache_hits, disturbed.cache_hits);
-    // A search's history tells of trainings that failed, too.
+    // Skip the search history, which also records failed trainings.
     let made = |view: JobView| {
         let artifacts = view.artifacts.into_iter();
         artifacts
@@ -318,9 +313,7 @@ async fn killed_in_every_stage() {
     assert_eq!(made(undisturbed), made(disturbed));
 }
 
-/// Claim: a worker killed while it trains or searches costs nothing but time.
-/// Method: kill w2 in both stages by dropping its connection, bring it back as a new process;
-/// in the search until it was hit while it held items.
+/// A job finishes although a worker is killed during both training and search.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_worker() {
     let cluster = Cluster::start();
@@ -376,8 +369,7 @@ async fn killed_worker() {
     );
 }
 
-/// Claim: the coordinator ends when the process that started it is gone.
-/// Method: a pipe as lifeline; close its other end.
+/// The coordinator exits when its lifeline pipe is closed.
 #[tokio::test]
 async fn lifeline() {
     use rustix::io::{FdFlags, fcntl_setfd};
@@ -404,8 +396,7 @@ async fn lifeline() {
     assert!(status.success(), "{status}");
 }
 
-/// Claim: one process per folder, and the second one says so.
-/// Method: start another in the same folder.
+/// A second coordinator refuses to start in a data directory that is in use.
 #[tokio::test]
 async fn one_process_per_folder() {
     let cluster = Cluster::start();

@@ -1,5 +1,4 @@
-//! Arguments and results of the kernels that kinds have in common, as drivers write and executors read
-//! them (postcard); those of one kind are in its folder.
+//! Arguments and results of the kernels shared between job kinds, encoded with postcard.
 
 use crate::data::{DataFacts, DataSpec, LeftOut};
 use crate::evolution::Chromosome;
@@ -10,19 +9,19 @@ use serde::{Deserialize, Serialize};
 
 pub use evoring_jobs_api::payload::{CallError, decode, encode};
 
-/// Trains a network on labelled images (gang): [`TrainCall`], [`TrainResult`].
+/// Gang kernel that trains an image classifier: [`TrainCall`], [`TrainResult`].
 pub const TRAIN_CLASSIFY: KernelName = KernelName::new("train.classify/2");
-/// Correct answers and time per image of a network on the test part (map): [`EvaluateCall`],
-/// [`EvaluateItem`], [`EvaluateResult`].
+/// Map kernel that measures test accuracy and latency: [`EvaluateCall`], [`EvaluateItem`],
+/// [`EvaluateResult`].
 pub const EVALUATE_CLASSIFY: KernelName = KernelName::new("evaluate.classify/1");
 
-/// How a net is trained: cross-entropy, SGD with momentum in PyTorch's formula (weight decay is added
-/// to the gradient), a learning rate that rises linearly and then falls as half a cosine.
+/// Training hyperparameters: cross-entropy loss, SGD with momentum as in PyTorch, linear warmup and
+/// cosine decay.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Recipe {
     /// Passes over the training images.
     pub epochs: u32,
-    /// Images of one step, over all shards.
+    /// Global batch size, summed over all shards.
     pub batch_size: u32,
     /// Peak learning rate.
     pub learning_rate: f64,
@@ -38,26 +37,26 @@ pub struct Recipe {
     pub crop_padding: u32,
 }
 
-/// How parameters follow their gradients, in PyTorch's formulas.
+/// Optimizer, with PyTorch's update formulas.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Rule {
     /// Stochastic gradient descent; Nesterov is off.
     Sgd {
-        /// Share of the last change that is made again.
+        /// Momentum factor.
         momentum: f64,
     },
-    /// Adam, with weight decay in the gradient.
+    /// Adam with L2 weight decay added to the gradient.
     Adam,
-    /// Adam, with weight decay beside it (Loshchilov and Hutter 2019).
+    /// Adam with decoupled weight decay (Loshchilov and Hutter 2019).
     #[serde(rename = "adamw")]
     AdamW,
 }
 
-/// A stage of a job in which gangs train.
+/// Settings of a distributed training stage.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Training {
-    /// Fewest and most ranks.
+    /// Minimum and maximum world size.
     pub ranks: [u32; 2],
     /// Hyper-parameters of the training.
     pub recipe: Recipe,
@@ -65,18 +64,17 @@ pub struct Training {
     pub checkpoint_steps: u32,
 }
 
-/// A network that tells classes of images apart.
+/// Architecture of an image classifier.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Classifier {
-    /// Layers, one after the other.
+    /// A sequential network.
     Layers(NetworkSpec),
-    /// A backbone with a dense layer behind it; grey images are given to it as three equal channels.
+    /// A backbone with a linear head. Grayscale input is replicated to three channels.
     Backbone {
-        /// The backbone.
+        /// Backbone architecture.
         name: Backbone,
-        /// File with the weights to begin with: a path that workers see, or one below the folder of their
-        /// data sets.
+        /// Pretrained weights: a path on the workers, or relative to their dataset directory.
         weights: Option<String>,
     },
     /// A TorchScript file that workers see, from `[images, channels, height, width]` to `[images, classes]`.
@@ -85,7 +83,7 @@ pub enum Classifier {
 }
 
 impl Classifier {
-    /// The layers, if it is made of those.
+    /// Returns the layers of a sequential network.
     pub fn layers(&self) -> Option<&NetworkSpec> {
         match self {
             Self::Layers(network) => Some(network),
@@ -93,7 +91,7 @@ impl Classifier {
         }
     }
 
-    /// Name of the file that a job leaves it in.
+    /// Returns the artifact name of the trained model.
     pub fn file(&self) -> &'static str {
         match self {
             Self::Script(_) => "model.pt",
@@ -101,7 +99,7 @@ impl Classifier {
         }
     }
 
-    /// Whether it takes means and variances of a batch.
+    /// Returns whether the network uses batch statistics.
     fn is_normalised(&self) -> bool {
         match self {
             Self::Layers(network) => network.layers.contains(&Layer::BatchNorm),
@@ -113,41 +111,41 @@ impl Classifier {
 
 /// Argument of [`TRAIN_CLASSIFY`].
 ///
-/// Inputs: none (weights from our generator), or one blob with the full net's weights, which are
-/// rebuilt to the small net of `chromosome` before training if one is given.
+/// Without inputs, weights are initialized from the seed. Otherwise the input blob holds the
+/// unpruned weights, which are pruned to `chromosome`, if set, before training.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TrainCall {
     /// The full network.
     pub network: Classifier,
-    /// Which filters to keep, of layers; `None` = all.
+    /// Filters to keep in a sequential network; `None` keeps all.
     pub chromosome: Option<Chromosome>,
-    /// Images.
+    /// Dataset and splits.
     pub data: DataSpec,
-    /// For a job's first training: what follows the images. It reads the test images too, so that a broken
-    /// one ends the job before anything is computed.
+    /// Settings to infer from the dataset; set for a job's first training run. That run also reads
+    /// the test set, so that a corrupt image fails the job early.
     pub left_out: Option<LeftOut>,
     /// Hyper-parameters of the training.
     pub recipe: Recipe,
     /// Seed of weights, order, augmentation and dropout.
     pub seed: u64,
-    /// Micro-batches of one step, a power of two; fixes the arithmetic.
+    /// Micro-batches per step, a power of two. Fixes the floating-point reduction order.
     pub shards: u32,
     /// Steps between checkpoints.
     pub checkpoint_steps: u32,
-    /// Whether the selection images are classified after each epoch, and the test images at the end.
+    /// Whether to evaluate on the validation set after each epoch and on the test set at the end.
     pub is_scored: bool,
 }
 
-/// Steps that an epoch has at least, unless the job file says how large a batch is.
+/// Minimum steps per epoch when the batch size is chosen automatically.
 const EPOCH_STEPS: u32 = 10;
-/// Smaller batches than this are not worth more steps.
+/// Lower bound when the batch size is reduced automatically.
 const SMALL_BATCH: u32 = 16;
 
 impl TrainCall {
-    /// Enters what the images turned out to be.
+    /// Fills in the settings that are inferred from the dataset.
     ///
     /// # Errors
-    /// If they do not fit the job, with the field to change.
+    /// Returns an error naming the field to change if the dataset does not fit the job.
     pub fn enter(&mut self, found: &DataFacts) -> Result<(), String> {
         let left_out = self.left_out.unwrap_or_default();
         let images = self.data.enter(found, &left_out)?;
@@ -168,10 +166,10 @@ impl TrainCall {
         )
     }
 
-    /// Gives the network the shape and the classes of the data.
+    /// Adapts the network to the dataset's input shape and class count.
     ///
     /// # Errors
-    /// If its layers do not fit them.
+    /// Returns an error if the layers are incompatible with them.
     pub fn fit_network(&mut self) -> Result<(), String> {
         let Classifier::Layers(network) = &mut self.network else {
             return Ok(());
@@ -182,13 +180,13 @@ impl TrainCall {
     }
 }
 
-/// Refuses a batch that so many training images cannot fill.
+/// Rejects a batch size larger than the training set.
 fn check_batch(section: &str, batch: u32, images: u32) -> Result<(), String> {
     if batch <= images {
         return Ok(());
     }
     Err(format!(
-        "{section}.batch_size: expected at most {images}, the images that are left for training, got {batch}"
+        "{section}.batch_size: expected at most {images}, the size of the training set, got {batch}"
     ))
 }
 
@@ -197,42 +195,42 @@ fn check_batch(section: &str, batch: u32, images: u32) -> Result<(), String> {
 pub struct TrainResult {
     /// The trained weights (safetensors; names as [`crate::network`] gives them), or the TorchScript file.
     pub weights: Digest,
-    /// Steps made.
+    /// Number of optimizer steps taken.
     pub steps: u64,
     /// Mean training loss of the last epoch.
     pub final_loss: f64,
-    /// Content of the training side that was read; see [`DataSpec::digest`].
+    /// Digest of the training data; see [`DataSpec::digest`].
     pub data: Digest,
-    /// What the images are, if the call had something left out.
+    /// Dataset metadata, if the call had settings to infer.
     pub found: Option<DataFacts>,
-    /// If the call wanted it.
+    /// Evaluation results, if requested.
     pub scored: Option<Scored>,
 }
 
-/// How well a trained network tells classes apart.
+/// Evaluation results of a trained classifier.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Scored {
-    /// On the selection images after the last epoch.
+    /// Validation score after the last epoch.
     pub validation: Score,
-    /// On the test images.
+    /// Test score.
     pub test: Score,
-    /// Blob with a loss and a score for each epoch, as the kind of job reads it.
+    /// Blob with the per-epoch loss and score, in the job kind's format.
     pub history: Digest,
-    /// Blob with the answers for the test images, likewise.
+    /// Blob with the test predictions, in the job kind's format.
     pub predictions: Digest,
 }
 
-/// Correct answers.
+/// Classification accuracy as a pair of counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Score {
-    /// Images answered correctly.
+    /// Number of correctly classified images.
     pub correct: u32,
-    /// Images asked.
+    /// Number of evaluated images.
     pub total: u32,
 }
 
 impl Score {
-    /// Share of correct answers, 0 to 1.
+    /// Returns the accuracy in `[0, 1]`.
     pub fn accuracy(self) -> f64 {
         f64::from(self.correct) / f64::from(self.total.max(1))
     }
@@ -243,7 +241,7 @@ impl Score {
 pub struct EvaluateCall {
     /// The full network.
     pub network: NetworkSpec,
-    /// Images; the test part is read.
+    /// Dataset whose test split is evaluated.
     pub data: DataSpec,
     /// Images in one forward pass.
     pub batch_size: u32,
@@ -252,21 +250,21 @@ pub struct EvaluateCall {
 /// Item of [`EVALUATE_CLASSIFY`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EvaluateItem {
-    /// Which of the inputs holds the weights.
+    /// Index of the input blob that holds the weights.
     pub input: u32,
-    /// Which filters the evaluated net has; `None` = all.
+    /// Filters to keep; `None` keeps all.
     pub chromosome: Option<Chromosome>,
-    /// Whether the input holds the small net already (after fine-tuning) or the full one.
+    /// Whether the input weights are already pruned, as after fine-tuning.
     pub is_small: bool,
 }
 
 /// Result of [`EVALUATE_CLASSIFY`].
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct EvaluateResult {
-    /// On the test part.
+    /// Test score.
     pub score: Score,
-    /// Content of the test side that was read.
+    /// Digest of the test data.
     pub data: Digest,
-    /// Least processor time of a forward pass divided by its images, one thread; not reproducible.
+    /// Minimum single-threaded CPU time of a forward pass, per image. Not reproducible.
     pub nanoseconds_per_image: u64,
 }

@@ -1,21 +1,21 @@
-//! Data sets and their splits, described as data. Reading them is the kernels' work.
+//! Descriptions of datasets and their splits. Kernels do the loading.
 
 use crate::random::{Purpose, Stream};
 use evoring_protocol::Digest;
 use serde::{Deserialize, Serialize, Serializer};
 
-/// Where images come from. Relative paths are looked up beside the job file by the client, which
-/// makes them absolute; `Named` ones in the worker's data folder.
+/// Location of an image dataset. The client resolves relative paths against the job file; `Named`
+/// datasets are in the worker's data directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DataSource {
-    /// A data set that set-up fetched ("fashion-mnist"), or that is drawn ("shapes"); behind a path if its files
-    /// came with the job, which people need not see.
+    /// A downloaded ("fashion-mnist") or synthetic ("shapes") dataset. If uploaded with the job,
+    /// the name has a path prefix that is hidden from users.
     Named(#[serde(serialize_with = "as_name")] String),
-    /// A folder with IDX files, plain or gzip: `{train,t10k}-{images-idx3,labels-idx1}-ubyte`.
+    /// A directory of IDX files, plain or gzip: `{train,t10k}-{images-idx3,labels-idx1}-ubyte`.
     Idx(String),
-    /// A folder with `train/CLASS/*.png|jpg` and `test/CLASS/…`; without `train` and `test`, every
-    /// fifth file in the order of names is for testing.
+    /// A directory with `train/CLASS/*.png|jpg` and `test/CLASS/…`. Without `train` and `test`,
+    /// every fifth file in name order is a test image.
     Folder(String),
     /// One `.npz` with `x_train`, `y_train`, `x_test`, `y_test`.
     Npz(String),
@@ -29,7 +29,7 @@ impl DataSource {
         is_built_in || evoring_protocol::named_files::is_uploaded(path)
     }
 
-    /// What is known of the set that it names.
+    /// Returns the metadata of a built-in dataset.
     pub fn known(&self) -> Option<&'static KnownSet> {
         let Self::Named(name) = self else {
             return None;
@@ -50,39 +50,39 @@ fn as_name<S: Serializer>(name: &str, serializer: S) -> Result<S::Ok, S::Error> 
     }
 }
 
-/// A data set and how its training part is cut.
+/// A dataset and the splits of its training data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataSpec {
-    /// Where it is.
+    /// Location of the dataset.
     pub source: DataSource,
     /// Input shape that the network wants, `[channels, height, width]`; images of another size
     /// are reduced by a whole number (IDX; see [`reduction`]), refused (NPZ) or resized (folders).
     pub shape: [u32; 3],
     /// Number of classes.
     pub num_classes: u32,
-    /// Seed of the cut.
+    /// Seed of the random split.
     pub split_seed: u64,
-    /// Train-side images for fitness.
+    /// Size of the split used for fitness evaluation.
     pub fitness_images: u32,
-    /// Further train-side images that no fitness sees, for choosing the final individual.
+    /// Size of the validation set, which selects the final individual and is disjoint from the
+    /// fitness split.
     pub validation_images: u32,
-    /// Train-side images to train on; `None` = all that are left.
+    /// Size of the training set; `None` uses all remaining images.
     pub train_images: Option<u32>,
-    /// Content of the train side: images as they are decoded, and labels. `None` until a worker has
-    /// checked them; from then on whoever finds other content refuses, and answers from the cache are
-    /// those for this content. Paths alone would not tell a corrected file from the
-    /// one before.
+    /// Digest of the decoded non-test images and labels; `None` until a worker has read them. Once
+    /// set, workers reject other content, and cached results are keyed by it. A path alone would
+    /// not detect a modified file.
     pub digest: Option<Digest>,
 }
 
-/// A pixel value 0..=255 reaches the network as `(value / 255 − PIXEL_MEAN) / PIXEL_DEVIATION`, the
-/// same for every channel and data set; shifted images are filled with value 0 before that.
+/// Pixels in 0..=255 are normalized as `(value / 255 − PIXEL_MEAN) / PIXEL_STD` for all channels
+/// and datasets. Crop padding is applied first, with value 0.
 pub const PIXEL_MEAN: f32 = 0.5;
 /// See [`PIXEL_MEAN`].
 pub const PIXEL_DEVIATION: f32 = 0.5;
 
-/// How many pixels of a stored image, along each side, become one of those that a network reads; `None` if
-/// that is no whole number, the same for both sides.
+/// Returns the integer downsampling factor from `stored` to `wanted`, or `None` if no single factor
+/// fits both height and width.
 pub fn reduction(stored: [u32; 3], wanted: [u32; 3]) -> Option<u32> {
     let factor = stored[1] / wanted[1].max(1);
     let [_, height, width] = wanted.map(|side| u64::from(side) * u64::from(factor));
@@ -90,19 +90,19 @@ pub fn reduction(stored: [u32; 3], wanted: [u32; 3]) -> Option<u32> {
     (factor > 0 && stored[0] == wanted[0] && sides == [height, width]).then_some(factor)
 }
 
-/// A data set that set-up fetches, or that is drawn.
+/// A built-in dataset, downloaded or synthetic.
 pub struct KnownSet {
-    /// Name in job files, and of its folder.
+    /// Dataset name in job files, and its directory name.
     pub name: &'static str,
     /// `[channels, height, width]`.
     pub shape: [u32; 3],
     /// Names of the classes, by label.
     pub class_names: &'static [&'static str],
-    /// Images that are not for testing.
+    /// Number of non-test images.
     pub train_side_images: u32,
 }
 
-/// Every such data set.
+/// All built-in datasets.
 pub const KNOWN_SETS: [KnownSet; 3] = [
     KnownSet {
         name: "fashion-mnist",
@@ -136,67 +136,67 @@ pub const KNOWN_SETS: [KnownSet; 3] = [
     },
 ];
 
-/// Drawn images with a shape and a striped patch somewhere, told apart by the shape, …
+/// Synthetic images with a shape and a striped patch, labeled by shape.
 pub const SHAPES: &str = "shapes";
-/// … and the same images, told apart by the direction of the stripes.
+/// The images of [`SHAPES`], labeled by stripe direction.
 pub const STRIPES: &str = "stripes";
 
-/// Fields about images that a job file leaves out: they follow the images, once a worker has read them.
+/// Settings omitted from the job file, to be inferred once a worker has read the dataset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct LeftOut {
-    /// `data.num_classes`: as many as there are.
+    /// Infer `data.num_classes` from the labels.
     pub num_classes: bool,
-    /// `network.input_size`: three channels instead of one if a picture has colours.
+    /// Infer the channels of `network.input_size`: three if any image is in color, otherwise one.
     pub channels: bool,
     /// `data.fitness_images`: [`default_parts`].
     pub fitness_images: bool,
     /// `data.validation_images`: [`default_parts`].
     pub validation_images: bool,
-    /// `train.batch_size`: smaller where an epoch would have only a few steps.
+    /// Reduce `train.batch_size` if an epoch would have too few steps.
     pub batch_size: bool,
     /// `finetune.batch_size`, where the job file has one: it is checked before the first training, too.
     pub finetune_batch_size: Option<u32>,
 }
 
-/// What a worker found when it read a whole data set.
+/// Metadata that a worker collects by reading a whole dataset.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataFacts {
     /// Number of classes.
     pub classes: u32,
-    /// Channels that the network is given.
+    /// Number of input channels.
     pub channels: u32,
-    /// Train-side images.
+    /// Number of non-test images.
     pub images: u32,
-    /// Content of the train side; see [`DataSpec::digest`].
+    /// Digest of the non-test data; see [`DataSpec::digest`].
     pub digest: Digest,
     /// Blob with the names of the classes: a JSON list, by label.
     pub class_names: Digest,
 }
 
-/// Train-side images for fitness and for selection unless a job says otherwise: at most a fifth of all
-/// for each.
+/// Returns the default sizes of the fitness and validation splits, each at most a fifth of the
+/// images.
 pub fn default_parts(train_side_images: u32) -> [u32; 2] {
     [2_000, 8_000].map(|most| (train_side_images / 5).clamp(1, most))
 }
 
-/// A part of the data.
+/// A dataset split.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Part {
-    /// For gradients.
+    /// Training set.
     Train,
-    /// For fitness.
+    /// Split used for fitness evaluation.
     Fitness,
-    /// For choosing the final individual.
+    /// Validation set, used to select the final individual.
     Validation,
-    /// The test split: networks see it once, at the end.
+    /// Test set, evaluated once at the end.
     Test,
 }
 
 impl DataSpec {
-    /// Enters what a worker found, and gives the number of images that are left for training.
+    /// Applies the dataset metadata and returns the size of the training set.
     ///
     /// # Errors
-    /// If the parts do not fit, with the fields to change.
+    /// Returns an error naming the fields to change if the splits exceed the dataset.
     pub fn enter(&mut self, found: &DataFacts, left_out: &LeftOut) -> Result<u32, String> {
         self.num_classes = found.classes;
         self.shape[0] = found.channels;
@@ -211,16 +211,16 @@ impl DataSpec {
         self.training_images(found.images)
     }
 
-    /// Images that are left for training, of so many on the train side.
+    /// Returns the size of the training set, given the number of non-test images.
     ///
     /// # Errors
-    /// As for [`DataSpec::enter`].
+    /// Returns an error if the splits exceed the dataset.
     pub fn training_images(&self, train_side_images: u32) -> Result<u32, String> {
         let others = u64::from(self.fitness_images) + u64::from(self.validation_images);
         let wanted = others + u64::from(self.train_images.unwrap_or(1));
         if wanted > u64::from(train_side_images) {
             return Err(format!(
-                "data: fitness_images ({}), validation_images ({}) and train_images ({}): expected at most {train_side_images} together, the images that are not for testing (what is left out follows them), got {wanted}",
+                "data: fitness_images ({}), validation_images ({}) and train_images ({}): expected at most {train_side_images} together, the number of non-test images (omit these keys to size the splits automatically), got {wanted}",
                 self.fitness_images,
                 self.validation_images,
                 self.train_images
@@ -232,8 +232,8 @@ impl DataSpec {
             .unwrap_or(train_side_images - others as u32))
     }
 
-    /// Indices of a train-side part among `train_side_images` images, ascending.
-    /// `None` if the parts do not fit, or for [`Part::Test`].
+    /// Returns the sorted indices of a split, or `None` for [`Part::Test`] or if the splits exceed
+    /// `train_side_images`.
     pub fn indices(&self, part: Part, train_side_images: u32) -> Option<Vec<u32>> {
         let mut order: Vec<u32> = (0..train_side_images).collect();
         Stream::new(self.split_seed, Purpose::Split, 0, 0).shuffle(&mut order);

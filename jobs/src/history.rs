@@ -1,5 +1,5 @@
-//! What a search heard and decided, step by step: written while it runs, and recomputed afterwards. Drivers are pure, so that
-//! the same events lead to the same decisions, wherever and however often they are taken.
+//! Recording and replay of a search's events and actions. Drivers are pure, so the same events
+//! always produce the same actions.
 
 use crate::driver::{Driver as _, DriverAction, DriverEvent};
 use crate::kind::JobDriver;
@@ -7,12 +7,12 @@ use evoring_protocol::Digest;
 use evoring_protocol::bounded::bytes;
 use serde::{Deserialize, Serialize};
 
-/// Folder of the pieces among a job's artifacts.
+/// Artifact directory of the history chunks.
 const FOLDER: &str = "history/";
-/// A piece has at least so many bytes, but for the last one.
+/// Minimum size of every chunk but the last.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// Whether an artifact of this name is a piece of a history.
+/// Returns whether the artifact is a history chunk.
 pub fn is_piece(name: &str) -> bool {
     name.starts_with(FOLDER)
 }
@@ -20,11 +20,11 @@ pub fn is_piece(name: &str) -> bool {
 /// The history of a job that runs; a part of the replicated state.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Recorder {
-    /// What is in no piece yet.
+    /// Bytes not yet emitted as a chunk.
     #[serde(serialize_with = "bytes::serialize")]
     #[serde(deserialize_with = "bytes::at_most::<_, { usize::MAX }>")]
     bytes: Vec<u8>,
-    /// Pieces that were taken.
+    /// Number of chunks emitted.
     pieces: u32,
 }
 
@@ -36,9 +36,9 @@ struct Recorded {
 }
 
 fn append<T: Serialize>(to: &mut Vec<u8>, what: &T) {
-    // Writing plain data into a growing vector cannot fail.
+    // Serializing plain data into a `Vec` cannot fail.
     *to = postcard::to_extend(what, std::mem::take(to))
-        .unwrap_or_else(|e| panic!("a step does not encode: {e}"));
+        .unwrap_or_else(|e| panic!("cannot encode a history step: {e}"));
 }
 
 fn digest(actions: &[DriverAction]) -> Digest {
@@ -48,20 +48,20 @@ fn digest(actions: &[DriverAction]) -> Digest {
 }
 
 impl Recorder {
-    /// The beginning: a driver before its first event.
+    /// Starts a history with the driver's initial state.
     pub fn new(driver: &JobDriver) -> Self {
         let mut bytes = Vec::new();
         append(&mut bytes, driver);
         Self { bytes, pieces: 0 }
     }
 
-    /// Notes a step.
+    /// Records an event and the resulting actions.
     pub fn add(&mut self, event: &DriverEvent, actions: &[DriverAction]) {
         append(&mut self.bytes, event);
         append(&mut self.bytes, &digest(actions));
     }
 
-    /// The next piece with its name, if it is large enough or the last.
+    /// Returns the next chunk and its name, if it is full or the last.
     pub fn piece(&mut self, is_last: bool) -> Option<(String, Vec<u8>)> {
         let is_due = self.bytes.len() >= PIECE_BYTES || is_last && !self.bytes.is_empty();
         is_due.then(|| {
@@ -72,39 +72,39 @@ impl Recorder {
     }
 }
 
-/// A history that is not what the driver does.
+/// Error from replaying a history.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReplayError {
-    /// Bytes that no job writes.
+    /// A chunk could not be decoded.
     #[error("{0}: byte {1} of {2}: {3}")]
     Malformed(String, usize, usize, String),
-    /// Another decision.
-    #[error("step {step}, {event}: this build decides otherwise than was recorded")]
+    /// The driver's actions differ from the recording.
+    #[error("step {step}, {event}: replayed actions differ from the recording")]
     Differs {
-        /// From 1 on.
+        /// Step number, starting at 1.
         step: u64,
-        /// What the driver heard.
+        /// Description of the event.
         event: String,
     },
 }
 
-/// A search that takes its steps again.
+/// State of a history replay.
 #[derive(Debug, Default)]
 pub struct Replay {
     driver: Option<JobDriver>,
-    /// Steps that were taken.
+    /// Number of steps replayed.
     pub steps: u64,
-    /// Results that it heard.
+    /// Number of results replayed.
     pub results: u64,
-    /// What it decided last, for people.
+    /// Human-readable final outcome, once reached.
     pub ended: Option<String>,
 }
 
 impl Replay {
-    /// Takes the steps of the next piece; `heard` is told each event with the actions that followed.
+    /// Replays the next chunk, calling `heard` with each event and its actions.
     ///
     /// # Errors
-    /// If the piece is malformed, or a step leads to other actions than were recorded.
+    /// Returns an error if the chunk is malformed or the actions differ from the recording.
     pub fn piece(
         &mut self,
         name: &str,
@@ -150,7 +150,7 @@ impl Replay {
     }
 }
 
-/// An event, for people.
+/// Returns a human-readable description of an event.
 pub fn describe(event: &DriverEvent) -> String {
     match event {
         DriverEvent::Start => "the start".to_owned(),
@@ -211,8 +211,7 @@ mod tests {
         Ok(replay)
     }
 
-    /// Claim: a search decides the same again; a changed decision is always noticed, a changed result if it decides
-    /// anything (the last digits of a fitness seldom do). Method: a whole search; then bits flipped all over it.
+    /// Replay reproduces a search and detects every altered action digest and most altered results.
     #[test]
     fn histories_repeat() {
         let pieces = recorded();

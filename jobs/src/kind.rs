@@ -14,15 +14,15 @@ use std::fmt;
 
 pub use evoring_jobs_api::kind::Kind;
 
-/// A kind in the list of all kinds.
+/// Registry entry of a job kind.
 pub struct KindEntry {
     /// `kind` in the job file.
     pub name: &'static str,
-    /// Version of what its driver stores.
+    /// Version of the driver's serialized state.
     version: u16,
-    /// The command that it brings.
+    /// CLI subcommand that the kind provides, if any.
     pub command: Option<JobCommand>,
-    /// Whether its work can use the GPU of a slot.
+    /// Whether jobs of this kind can use a slot's GPU.
     pub(crate) uses_gpus: bool,
     pub(crate) read: fn(&mut Section<'_>, &str) -> Option<(JobDriver, u32)>,
     pub(crate) decode: fn(&[u8]) -> Result<JobDriver, CallError>,
@@ -30,7 +30,7 @@ pub struct KindEntry {
 }
 
 impl KindEntry {
-    /// The entry of a kind.
+    /// Creates the registry entry for `K`.
     pub const fn of<K: Kind>() -> Self {
         Self {
             name: K::NAME,
@@ -47,17 +47,17 @@ impl KindEntry {
         }
     }
 
-    /// Name and version, as coordinators tell them to each other.
+    /// Returns the `name/version` ID that coordinators exchange.
     pub fn id(&self) -> String {
         format!("{}/{}", self.name, self.version)
     }
 }
 
-/// The driver of a job of any kind. In the log and in snapshots it is the kind's name and version
-/// with the kind's own bytes, so that a change of one kind leaves the jobs of all others readable.
+/// Type-erased job driver. It is serialized as the kind's ID plus opaque state, so changing one
+/// kind does not affect decoding of the others.
 pub struct JobDriver(Box<dyn Stored>);
 
-/// A [`Kind`] without its type.
+/// Object-safe form of [`Kind`].
 trait Stored: Driver + fmt::Debug + Send + Sync {
     fn id(&self) -> String;
     fn encode(&self) -> Vec<u8>;
@@ -84,12 +84,12 @@ impl<K: Kind> Stored for K {
 }
 
 impl JobDriver {
-    /// Takes a driver in.
+    /// Wraps a concrete driver.
     pub fn new<K: Kind>(driver: K) -> Self {
         Self(Box::new(driver))
     }
 
-    /// Name and version of its kind.
+    /// Returns the `name/version` ID of the driver's kind.
     pub fn id(&self) -> String {
         self.0.id()
     }
@@ -159,7 +159,7 @@ impl fmt::Debug for JobDriver {
     }
 }
 
-/// What is written of a driver.
+/// Serialized form of a driver.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Written {
     kind: String,
@@ -169,7 +169,7 @@ pub(crate) struct Written {
 }
 
 impl Written {
-    /// The driver, if it is of one of these kinds.
+    /// Decodes the driver, whose kind must be in `kinds`.
     pub(crate) fn driver<E: serde::de::Error>(&self, kinds: &[KindEntry]) -> Result<JobDriver, E> {
         let Some(entry) = kinds.iter().find(|entry| entry.id() == self.kind) else {
             let kind: String = self.kind.chars().take(80).collect();

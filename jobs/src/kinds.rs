@@ -1,5 +1,5 @@
-//! Every kind of job that this build runs: the only file that names them all. A kind is a folder here
-//! and one in the kernels' package (`CONTRIBUTING.md` has the steps).
+//! Registry of job kinds. Each kind has a directory here and one in the kernels crate; see
+//! `CONTRIBUTING.md`.
 
 pub mod classify;
 pub mod enrich;
@@ -15,7 +15,7 @@ use crate::kind::{JobDriver, KindEntry, Written};
 use crate::report::{Files, Report, ReportError};
 use serde::{Deserialize, Deserializer};
 
-/// Later versions of one kind stand behind earlier ones ([`newest`]).
+/// All job kinds. Newer versions of a kind come after older ones; see [`newest`].
 pub const KINDS: &[KindEntry] = &[
     KindEntry::of::<prune::PruneKind>(),
     KindEntry::of::<function::FunctionDriver>(),
@@ -46,15 +46,15 @@ pub fn newest() -> impl Iterator<Item = &'static KindEntry> {
         .map(|(_, kind)| kind)
 }
 
-/// Names and versions of all kinds, as coordinators tell them to each other.
+/// Returns the `name/version` IDs of all kinds, which coordinators exchange.
 pub fn known_kinds() -> std::collections::BTreeSet<String> {
     KINDS.iter().map(KindEntry::id).collect()
 }
 
-/// Tables and pictures of a job of any kind. A kind that this build does not know has none.
+/// Builds a job's tables and plots. The report is empty for an unknown kind.
 ///
 /// # Errors
-/// If a file is not what the kind writes.
+/// Returns an error if an artifact is malformed.
 pub fn report(kind: &str, title: &str, files: &dyn Files) -> Result<Report, ReportError> {
     match newest().find(|entry| entry.name == kind) {
         Some(entry) => (entry.report)(title, files),

@@ -1,10 +1,9 @@
-//! What Evoring runs: kinds of jobs ([`kinds`], the list; [`kind`], what a kind is), their drivers
-//! (pure state machines that say what runs next, [`driver`]), job files ([`job_file`]), results for
-//! people ([`report`]) and the evolution engine ([`evolution`]).
+//! Job kinds ([`kinds`], [`kind`]), their drivers ([`driver`]), job files ([`job_file`]), reports
+//! ([`report`]) and the genetic algorithm ([`evolution`]).
 //!
-//! Everything here is a pure function of its arguments: no clock, no IO, no randomness but the
-//! counter-based generator of [`random`]. Coordinators replay it; workers read the same
-//! descriptions ([`network`], [`data`], [`calls`]) and compute.
+//! The crate is pure: no clock, no I/O, and no randomness except the counter-based RNG in
+//! [`random`]. Coordinators replay drivers deterministically, and workers execute the shared specs
+//! ([`network`], [`data`], [`calls`]).
 
 pub mod calls;
 pub mod data;

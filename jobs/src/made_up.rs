@@ -1,5 +1,4 @@
-//! A small job, and results for it that are pure functions of what a kernel is asked: for tests of
-//! everything around the kernels, with no model to train and no images to read.
+//! Fake kernels with deterministic results, and a small job, for tests that need no models or data.
 
 use crate::calls::{
     EVALUATE_CLASSIFY, EvaluateCall, EvaluateItem, EvaluateResult, Score, Scored, TRAIN_CLASSIFY,
@@ -47,7 +46,7 @@ num_finalists = 8
 l1_allocations = 10
 "#;
 
-/// Everything that [`compute`] and [`trained`] answer for.
+/// Kernels that [`compute`] and [`trained`] implement.
 pub const KERNELS: [KernelName; 7] = [
     RANK,
     EVALUATE,
@@ -58,16 +57,16 @@ pub const KERNELS: [KernelName; 7] = [
     program::RUN,
 ];
 
-/// Content of the images that trainings read.
+/// Digest of the fake training data.
 pub const TRAIN_DATA: Digest = Digest([1; 32]);
-/// Content of the test images.
+/// Digest of the fake test data.
 const TEST_DATA: Digest = Digest([2; 32]);
 /// Number of the test images.
 const TEST_IMAGES: u32 = 1_000;
-/// Number of all others.
+/// Number of non-test images.
 const TRAIN_SIDE_IMAGES: u32 = 10_000;
 
-/// What a worker that answers wrongly makes of an item's result.
+/// Corrupts an item's result, as a faulty worker would.
 pub fn falsified(kernel: &KernelName, mut result: Vec<u8>) -> Vec<u8> {
     if *kernel == program::RUN
         && let Ok(mut answer) = decode::<Answer>(&result)
@@ -81,10 +80,10 @@ pub fn falsified(kernel: &KernelName, mut result: Vec<u8>) -> Vec<u8> {
     result
 }
 
-/// Result of an item of any map.
+/// Computes the fake result of a map item.
 ///
 /// # Errors
-/// If the arguments or the item are malformed, or the kernel is not a map's.
+/// Returns an error if the input is malformed or the kernel is not a map kernel.
 pub fn compute(kernel: &KernelName, payload: &[u8], item: &[u8]) -> Result<Vec<u8>, WorkError> {
     let result = match kernel {
         kernel if *kernel == RANK => {
@@ -141,7 +140,7 @@ pub fn compute(kernel: &KernelName, payload: &[u8], item: &[u8]) -> Result<Vec<u
     Ok(result)
 }
 
-/// Result of a training.
+/// Computes the fake result of a training gang.
 pub fn trained(payload: &[u8]) -> Vec<u8> {
     let call: Option<TrainCall> = decode(payload).ok();
     let is_scored = call.as_ref().is_some_and(|call| call.is_scored);
@@ -178,7 +177,7 @@ fn malformed(what: impl std::fmt::Display) -> WorkError {
     }
 }
 
-/// How much a filter matters; the L1 rank tells little of it.
+/// Returns a filter's true importance, which the L1 rank only weakly predicts.
 fn importance(gene: u32) -> f64 {
     0.2 + Stream::new(99, Purpose::Weights, gene.into(), 0).uniform()
 }

@@ -1,13 +1,12 @@
-//! Networks described as data: a list of layers, from which encoding, parameter counts,
-//! multiplications and the rebuilding of a pruned net are computed.
+//! Declarative network specs, from which the gene encoding, parameter counts, MACs and pruned
+//! networks are derived.
 //!
-//! Tensors are named as PyTorch's `nn.Sequential` over [`NetworkSpec::layers`] names them: the
-//! index of the layer, then `weight`, `bias`, and for batch norm also `running_mean` and
-//! `running_var`. Convolutions store `[filters, input channels, kernel, kernel]`, dense layers
-//! `[units, inputs]`.
+//! Tensors are named as in a PyTorch `nn.Sequential` over [`NetworkSpec::layers`]: the layer index,
+//! then `weight`, `bias`, `running_mean` or `running_var`. Convolution weights are
+//! `[filters, input channels, kernel, kernel]` and dense weights `[units, inputs]`.
 //!
-//! A spec that came from outside is to be checked with [`NetworkSpec::validate`] first; the other
-//! functions never panic, but only describe a network that passed it.
+//! Check untrusted specs with [`NetworkSpec::validate`]. Other functions never panic, but are only
+//! meaningful for valid specs.
 
 mod backbone;
 mod check;
@@ -37,14 +36,14 @@ pub enum Layer {
         filters: u32,
         /// Side of the square kernel.
         kernel_size: u32,
-        /// Zeros on each side.
+        /// Zero padding on each side.
         padding: u32,
     },
-    /// Batch normalisation over channels, with learned scale and shift; ε = 1e-5, momentum 0.1.
+    /// Batch normalization with learned scale and shift; ε = 1e-5, momentum 0.1.
     BatchNorm,
     /// max(x, 0).
     Relu,
-    /// Maximum over `size` × `size` windows at stride `size`; rests at the border are dropped.
+    /// Non-overlapping max pooling; partial windows are dropped.
     MaxPool {
         /// Side and stride of the window.
         kernel_size: u32,
@@ -56,12 +55,12 @@ pub enum Layer {
         /// Units = output features.
         units: u32,
     },
-    /// Zeroes each value with this probability while training, in percent.
+    /// Dropout, active only in training mode.
     Dropout {
-        /// 0 to 90.
+        /// Drop probability in percent, 0 to 90.
         percent: u32,
     },
-    /// Mean over `size` × `size` windows at stride `size`; rests at the border are dropped.
+    /// Non-overlapping average pooling; partial windows are dropped.
     AveragePool {
         /// Side and stride of the window.
         kernel_size: u32,
@@ -85,7 +84,7 @@ impl Layer {
 }
 
 impl NetworkSpec {
-    /// The same layers for images of another shape, and for another number of classes.
+    /// Returns the network adapted to another input shape and class count.
     pub fn for_images(&self, input: [u32; 3], classes: u32) -> Self {
         let mut network = Self {
             input,

@@ -2,11 +2,11 @@
 
 pub use evoring_jobs_api::random::Stream;
 
-/// What numbers are for; part of the key. The numbers are never used again for anything else.
+/// Purpose of an RNG stream, part of its key. Discriminants are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u64)]
 pub enum Purpose {
-    /// Cutting the training part into training, fitness and selection images.
+    /// Splitting into training, fitness and validation sets.
     Split = 1,
     /// Initial weights: (layer, 0).
     Weights = 2,
@@ -26,28 +26,28 @@ pub enum Purpose {
     Allocation = 9,
     /// Seed of fine-tuning, drawn from the job's: (0, 0).
     FineTune = 10,
-    /// Drawn people: (world, person).
+    /// Synthetic identities: (domain, identity).
     Person = 11,
-    /// Drawn cameras: (world, camera), and what they share: (world, `u64::MAX`).
+    /// Synthetic cameras: (domain, camera), and shared parameters: (domain, `u64::MAX`).
     Camera = 12,
-    /// Drawn pictures: (world, picture).
+    /// Synthetic re-ID images: (domain, image).
     Picture = 13,
-    /// People and pictures of a batch: (step, 0).
+    /// Identity and instance sampling: (step, 0).
     Batch = 14,
-    /// Labels that are replaced on purpose: (epoch, 0).
+    /// Label noise: (epoch, 0).
     Flip = 15,
-    /// Drawn scenes: (0, scene).
+    /// Synthetic scenes: (0, scene).
     Scene = 16,
     /// Objects removed from scenes: (0, scene) and (1, scene) for tests, (2 + step, sample) in training.
     Removal = 17,
-    /// Drawn shapes: (side, image).
+    /// Synthetic shapes: (split, image).
     Shape = 18,
-    /// Noise on pictures: (picture, draw).
+    /// Image noise: (image, sample).
     Noise = 19,
-    /// Drawn graphs, and what is left to chance in their distillation: (what, which one).
+    /// Synthetic graphs and distillation: (use, index).
     Graph = 20,
-    /// Pictures of scenes: (0, class) for how it looks, (1, 0) for where objects stand in
-    /// training, (2, batch) in tests.
+    /// Scene rendering: (0, class) for appearance, (1, 0) for training layouts, (2, batch) for test
+    /// layouts.
     Painting = 21,
     /// Results that are compared with another worker's: (demand, item). Its seed is secret.
     Verification = 22,

@@ -1,5 +1,4 @@
-//! What drivers have in common: the actions of a step, the demands that are open, and the checks on
-//! what comes in.
+//! Helpers shared by drivers: step actions, pending demands and result decoding.
 
 use crate::calls;
 use crate::driver::{Call, Demand, DriverAction, DriverError, DriverEvent, ItemRule};
@@ -12,12 +11,12 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 
-/// A step that could not be taken.
+/// Creates a driver error.
 pub(crate) fn error(message: impl Into<String>) -> DriverError {
     DriverError(message.into())
 }
 
-/// Demands given out and not yet answered.
+/// Pending demands.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub(crate) struct Demands {
     given: u32,
@@ -25,17 +24,13 @@ pub(crate) struct Demands {
 }
 
 impl Demands {
-    /// Takes an answered demand off the list and returns its title.
+    /// Removes a completed demand and returns its title.
     pub(crate) fn close(&mut self, demand: DemandId) -> Result<String, DriverError> {
-        let unknown = || {
-            error(format!(
-                "demand {demand} was never given out or is answered already"
-            ))
-        };
+        let unknown = || error(format!("demand {demand} is unknown or already completed"));
         self.open.remove(&demand).ok_or_else(unknown)
     }
 
-    /// Ends a job with the failure of a demand.
+    /// Returns the action that fails the job because of a failed demand.
     pub(crate) fn fail(
         &mut self,
         demand: DemandId,
@@ -115,15 +110,15 @@ impl Step<'_> {
 /// The gang of a job that runs one.
 pub(crate) struct Gang<'a, C> {
     pub(crate) stage: &'static str,
-    /// What people read while it runs.
+    /// Title shown in progress output.
     pub(crate) title: &'static str,
-    /// Fewest and most ranks.
+    /// Allowed world sizes.
     pub(crate) ranks: RangeInclusive<u32>,
     pub(crate) kernel: KernelName,
     pub(crate) call: &'a C,
 }
 
-/// What a driver whose demands come one after the other has to remember.
+/// State of a driver that runs one demand at a time.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub(crate) struct Sequence {
     demands: Demands,
@@ -131,7 +126,8 @@ pub(crate) struct Sequence {
 }
 
 impl Sequence {
-    /// Answers an event of a job that runs one gang; `finish` lists the files of its result and gives the metrics.
+    /// Handles an event for a single-gang job. `finish` emits the artifacts and returns the
+    /// metrics.
     pub(crate) fn on_gang<C: Serialize, R: DeserializeOwned>(
         &mut self,
         event: &DriverEvent,
@@ -150,8 +146,8 @@ impl Sequence {
         })
     }
 
-    /// Answers an event; `next` gets the results of the last demand (of a gang one; `None` at the start), and
-    /// asks for the next one or gives the metrics.
+    /// Handles an event. `next` receives the last demand's results (`None` at the start), and
+    /// either submits another demand or returns the final metrics.
     pub(crate) fn on(
         &mut self,
         event: &DriverEvent,
@@ -207,7 +203,7 @@ pub(crate) fn map<'a, P: Serialize, I: Serialize + 'a>(
     }
 }
 
-/// What a gang or a map runs.
+/// Builds a kernel call.
 pub(crate) fn call<P: Serialize>(kernel: KernelName, payload: &P, inputs: Vec<Digest>) -> Call {
     Call {
         kernel,

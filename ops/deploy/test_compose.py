@@ -252,7 +252,7 @@ def takes_jobs_from_here(cluster):
     """By `evoring login`; whoever may only look submits nothing."""
     job = cluster.folder / "job.toml"
     job.write_text(example("function"))
-    for role, refusal in [("submitter", None), ("viewer", "may only look at things")]:
+    for role, refusal in [("submitter", None), ("viewer", "is read-only and cannot make changes")]:
         token = said(*cluster.compose, "exec", "-T", "coordinator1", "cat", f"/tokens/{role}/token").strip()
         cluster.here("login", f"coordinator1.localhost:{PORTS}1", "--role", role, "--token", token, check=True)
         submitted = cluster.here("submit", str(job), "--follow")

@@ -1,10 +1,10 @@
-//! Build script of every package whose programs link libtorch: writes the folder of the library into
-//! them, so that they start from any shell.
+//! Build script for packages that link libtorch. Embeds the library directory as an rpath, so that
+//! the binaries run without environment setup.
 
 use std::path::Path;
 
 fn main() {
-    // Set by `.cargo/config.toml`; `make setup` makes the link it names.
+    // Set by `.cargo/config.toml` to a symlink that `make setup` creates.
     println!("cargo::rerun-if-env-changed=LIBTORCH");
     let libtorch = std::env::var("LIBTORCH").unwrap_or_else(|_| String::from(".libtorch"));
     let libraries = Path::new(&libtorch).join("lib");
@@ -15,9 +15,10 @@ fn main() {
         );
         return;
     };
-    // DT_RPATH rather than DT_RUNPATH, so that a libtorch in LD_LIBRARY_PATH does not get in between.
+    // Use DT_RPATH rather than DT_RUNPATH, so that a libtorch in LD_LIBRARY_PATH cannot take
+    // precedence.
     println!("cargo::rustc-link-arg=-Wl,--disable-new-dtags");
-    // No symbol of it is used, but it brings the kernels of GPUs when it is loaded.
+    // Force linking: none of its symbols is used, but loading it registers the CUDA kernels.
     let cuda = real.join("libtorch_cuda.so");
     if cuda.exists() {
         println!("cargo::rustc-link-arg=-Wl,--no-as-needed");
@@ -25,7 +26,7 @@ fn main() {
         println!("cargo::rustc-link-arg=-Wl,--as-needed");
     }
     println!("cargo::rerun-if-env-changed=EVORING_RPATH");
-    // Programs that are given away find it elsewhere.
+    // Release packages install libtorch at a different path.
     if let Ok(path) = std::env::var("EVORING_RPATH") {
         println!("cargo::rustc-link-arg=-Wl,-rpath,{path}");
         return;

@@ -1,4 +1,4 @@
-//! Blob stores that have a URL, as coordinators and workers open and read them.
+//! Opens and reads URL-addressed blob stores, for coordinators and workers.
 
 use futures::StreamExt as _;
 use futures::stream::{BoxStream, try_unfold};
@@ -9,22 +9,25 @@ use object_store::{Error, GetResult, GetResultPayload, ObjectStore, Result, pars
 use std::io::Read as _;
 use std::sync::Arc;
 
-/// Bytes of a file that are read at once: the library's own 8 KiB cost a change of threads each.
+/// Read size for local files. Every read is a hop to a blocking thread, so `object_store`'s default
+/// of 8 KiB is too slow.
 const PIECE_BYTES: u64 = crate::limits::BLOB_CHUNK_BYTES as u64;
 
-/// Schemes of object stores, and how the variables of the environment begin that say how to reach each.
+/// Supported object stores: URL scheme, and prefix of the environment variables that configure the
+/// store.
 const OBJECT_STORES: [(&str, &str); 3] =
     [("s3://", "AWS_"), ("gs://", "GOOGLE_"), ("az://", "AZURE_")];
 
-/// Opens the store at a URL: `file:///FOLDER`, which is made if it is absent, or an object store.
+/// Opens the blob store at `url`: a local `file:///DIR` (created if missing) or an object store.
 ///
 /// # Errors
-/// If there is no such kind of store, the folder cannot be made, or the environment says too little.
+/// Returns an error if the scheme is unsupported, the directory cannot be created, or required
+/// environment variables are missing.
 pub fn open(url: &str) -> Result<Arc<dyn ObjectStore>> {
     if let Some(folder) = crate::file_url::to_path(url) {
         std::fs::create_dir_all(&folder).map_err(|error| refused(format!("{folder}: {error}")))?;
         let store = LocalFileSystem::new_with_prefix(&folder)?;
-        // What the log names must survive a power cut.
+        // Blobs referenced by the Raft log must survive a power failure.
         return Ok(Arc::new(store.with_fsync(true)));
     }
     let known = OBJECT_STORES
@@ -32,10 +35,10 @@ pub fn open(url: &str) -> Result<Arc<dyn ObjectStore>> {
         .find(|(scheme, _)| url.starts_with(scheme));
     let (Some((_, beginning)), Ok(parsed)) = (known, url.parse::<Url>()) else {
         return Err(refused(format!(
-            "expected file:///FOLDER, s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER, got {url:?}"
+            "expected file:///DIR, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX, got {url:?}"
         )));
     };
-    // For HTTPS; one that is installed already is the same.
+    // HTTPS needs a crypto provider. If one is already installed, it is this one.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
@@ -51,7 +54,8 @@ fn refused(reason: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error
     }
 }
 
-/// The bytes of what was found, in pieces of at most [`crate::limits::BLOB_CHUNK_BYTES`] where it is a file.
+/// Streams the contents of an object. Local files are read in chunks of at most
+/// [`crate::limits::BLOB_CHUNK_BYTES`].
 pub fn pieces(found: GetResult) -> BoxStream<'static, Result<Vec<u8>>> {
     let GetResultPayload::File(file, _) = found.payload else {
         let pieces = found.into_stream();

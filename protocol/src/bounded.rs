@@ -1,6 +1,8 @@
-//! Sequences that are bounded while they are read: what takes far more memory than its bytes of a
-//! frame, and bytes, which are taken and given as a whole instead of one by one. For `postcard` a
-//! sequence of bytes and bytes look the same.
+//! Serde helpers that enforce length limits during deserialization.
+//!
+//! They cover sequences that need far more memory than their encoded size, and byte buffers, which
+//! are (de)serialized in bulk instead of element by element. Both forms of a byte buffer have the
+//! same `postcard` encoding.
 
 use serde::de::{Deserialize, Deserializer, Error, SeqAccess, Visitor};
 use serde::ser::{Serialize, Serializer};
@@ -21,7 +23,7 @@ impl<'de, T: Deserialize<'de>, const MOST: usize> Visitor<'de> for AtMost<T, MOS
         let mut taken = Vec::new();
         while let Some(element) = elements.next_element()? {
             if taken.len() == MOST {
-                let message = format!("more than {MOST} elements of a sequence");
+                let message = format!("sequence has more than {MOST} elements");
                 return Err(A::Error::custom(message));
             }
             taken.push(element);
@@ -30,7 +32,7 @@ impl<'de, T: Deserialize<'de>, const MOST: usize> Visitor<'de> for AtMost<T, MOS
     }
 }
 
-/// For `deserialize_with`: a sequence of at most `MOST` elements.
+/// Deserializes a sequence of at most `MOST` elements. Use with `deserialize_with`.
 pub(crate) fn at_most<'de, D, T, const MOST: usize>(from: D) -> Result<Vec<T>, D::Error>
 where
     D: Deserializer<'de>,
@@ -39,9 +41,9 @@ where
     from.deserialize_seq(AtMost::<T, MOST>(PhantomData))
 }
 
-/// An element that holds others.
+/// A sequence element that contains nested elements.
 pub(crate) trait Holds {
-    /// How many.
+    /// Returns the number of nested elements.
     fn held(&self) -> usize;
 }
 
@@ -54,7 +56,10 @@ where
     type Value = Vec<T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "at most {MOST} elements that hold at most {HELD}")
+        write!(
+            f,
+            "at most {MOST} elements with at most {HELD} nested elements"
+        )
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Vec<T>, A::Error> {
@@ -62,7 +67,7 @@ where
         while let Some(element) = elements.next_element::<T>()? {
             held += element.held();
             if taken.len() == MOST || held > HELD {
-                let message = format!("more than {MOST} elements, or than {HELD} within them");
+                let message = format!("more than {MOST} elements or {HELD} nested elements");
                 return Err(A::Error::custom(message));
             }
             taken.push(element);
@@ -71,7 +76,8 @@ where
     }
 }
 
-/// For `deserialize_with`: a sequence of at most `MOST` elements, which hold at most `HELD` together.
+/// Deserializes a sequence of at most `MOST` elements with at most `HELD` nested elements in total.
+/// Use with `deserialize_with`.
 pub(crate) fn at_most_held<'de, D, T, const MOST: usize, const HELD: usize>(
     from: D,
 ) -> Result<Vec<T>, D::Error>
@@ -82,7 +88,7 @@ where
     from.deserialize_seq(AtMostHeld::<T, MOST, HELD>(PhantomData))
 }
 
-/// Bytes that are read: at most `MOST`.
+/// A deserialized byte buffer of at most `MOST` bytes.
 struct Taken<const MOST: usize>(Vec<u8>);
 
 struct TakenVisitor<const MOST: usize>;
@@ -115,7 +121,7 @@ impl<'de, const MOST: usize> Visitor<'de> for TakenVisitor<MOST> {
         Ok(Taken(bytes))
     }
 
-    /// Formats without bytes of their own write numbers.
+    /// Accepts a sequence of integers, for formats without a native byte string type.
     fn visit_seq<A: SeqAccess<'de>>(self, elements: A) -> Result<Self::Value, A::Error> {
         AtMost::<u8, MOST>(PhantomData)
             .visit_seq(elements)
@@ -129,7 +135,7 @@ impl<'de, const MOST: usize> Deserialize<'de> for Taken<MOST> {
     }
 }
 
-/// Bytes that are written.
+/// A byte slice that is serialized as one byte string.
 struct Given<'a>(&'a [u8]);
 
 impl Serialize for Given<'_> {
@@ -138,22 +144,22 @@ impl Serialize for Given<'_> {
     }
 }
 
-/// For fields of bytes.
+/// Serde helpers for `Vec<u8>` fields.
 pub mod bytes {
     use super::{Deserialize, Deserializer, Serializer, Taken};
 
-    /// For `serialize_with`.
+    /// Serializes `bytes` as one byte string.
     ///
     /// # Errors
-    /// Those of the format.
+    /// Returns an error if the serializer fails.
     pub fn serialize<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
         to.serialize_bytes(bytes)
     }
 
-    /// For `deserialize_with`: at most `MOST`.
+    /// Deserializes a byte string of at most `MOST` bytes.
     ///
     /// # Errors
-    /// Those of the format, and if there are more.
+    /// Returns an error if the input is malformed or exceeds the limit.
     pub fn at_most<'de, D, const MOST: usize>(from: D) -> Result<Vec<u8>, D::Error>
     where
         D: Deserializer<'de>,
@@ -162,22 +168,22 @@ pub mod bytes {
     }
 }
 
-/// For fields of several pieces of bytes.
+/// Serde helpers for `Vec<Vec<u8>>` fields.
 pub mod pieces {
     use super::{AtMost, Deserializer, Given, PhantomData, Serializer, Taken};
 
-    /// For `serialize_with`.
+    /// Serializes `pieces` as a sequence of byte strings.
     ///
     /// # Errors
-    /// Those of the format.
+    /// Returns an error if the serializer fails.
     pub fn serialize<S: Serializer>(pieces: &[Vec<u8>], to: S) -> Result<S::Ok, S::Error> {
         to.collect_seq(pieces.iter().map(|piece| Given(piece)))
     }
 
-    /// For `deserialize_with`: at most `MOST` of at most `BYTES`.
+    /// Deserializes at most `MOST` byte strings of at most `BYTES` bytes each.
     ///
     /// # Errors
-    /// Those of the format, and if there are more.
+    /// Returns an error if the input is malformed or exceeds a limit.
     pub fn at_most<'de, D, const MOST: usize, const BYTES: usize>(
         from: D,
     ) -> Result<Vec<Vec<u8>>, D::Error>
@@ -189,14 +195,14 @@ pub mod pieces {
     }
 }
 
-/// For fields of bytes, or why there are none.
+/// Serde helpers for `Result<Vec<u8>, E>` fields.
 pub mod result_bytes {
     use super::{Deserialize, Deserializer, Given, Serialize, Serializer, Taken};
 
-    /// For `serialize_with`.
+    /// Serializes `result`, with the `Ok` value as one byte string.
     ///
     /// # Errors
-    /// Those of the format.
+    /// Returns an error if the serializer fails.
     pub fn serialize<S: Serializer, E: Serialize>(
         result: &Result<Vec<u8>, E>,
         to: S,
@@ -204,10 +210,10 @@ pub mod result_bytes {
         result.as_ref().map(|bytes| Given(bytes)).serialize(to)
     }
 
-    /// For `deserialize_with`: at most `MOST`.
+    /// Deserializes a result whose `Ok` value has at most `MOST` bytes.
     ///
     /// # Errors
-    /// Those of the format, and if there are more.
+    /// Returns an error if the input is malformed or exceeds the limit.
     pub fn at_most<'de, D, E, const MOST: usize>(from: D) -> Result<Result<Vec<u8>, E>, D::Error>
     where
         D: Deserializer<'de>,
@@ -218,14 +224,14 @@ pub mod result_bytes {
     }
 }
 
-/// For fields that map something to bytes.
+/// Serde helpers for `BTreeMap<K, Vec<u8>>` fields.
 pub mod map_to_bytes {
     use super::{BTreeMap, Deserialize, Deserializer, Given, Serialize, Serializer, Taken};
 
-    /// For `serialize_with`.
+    /// Serializes `map`, with each value as one byte string.
     ///
     /// # Errors
-    /// Those of the format.
+    /// Returns an error if the serializer fails.
     pub fn serialize<S: Serializer, K: Serialize>(
         map: &BTreeMap<K, Vec<u8>>,
         to: S,
@@ -233,10 +239,10 @@ pub mod map_to_bytes {
         to.collect_map(map.iter().map(|(key, bytes)| (key, Given(bytes))))
     }
 
-    /// For `deserialize_with`: at most `MOST` bytes each.
+    /// Deserializes a map whose values have at most `MOST` bytes each.
     ///
     /// # Errors
-    /// Those of the format, and if there are more.
+    /// Returns an error if the input is malformed or a value exceeds the limit.
     pub fn at_most<'de, D, K, const MOST: usize>(from: D) -> Result<BTreeMap<K, Vec<u8>>, D::Error>
     where
         D: Deserializer<'de>,
@@ -299,9 +305,8 @@ mod tests {
         (one_by_one, whole)
     }
 
-    /// Claim: bytes taken as a whole have the form on the wire that they had one by one, and are read
-    /// back up to the limits and not beyond.
-    /// Method: the same values in both ways; none, some, the most, one more.
+    /// Bulk serialization has the same wire format as element-wise serialization, and
+    /// deserialization succeeds up to the limits and fails beyond them.
     #[test]
     fn bytes_as_a_whole() {
         for (bytes, pieces, fits) in [(0, 0, true), (300, 3, true), (301, 3, false), (5, 4, false)]

@@ -1,5 +1,7 @@
-//! Messages between a client (the command line) and the coordinator: one request or several on a
-//! stream, each answered before the next is read; only the last may have several replies.
+//! Messages between a client (the CLI) and the coordinator.
+//!
+//! A stream carries one or more requests. Each gets its reply before the next is read, and only the
+//! last may have multiple replies.
 
 use crate::bounded::{at_most, bytes, pieces};
 use crate::event::Event;
@@ -16,51 +18,55 @@ use crate::work::{KernelName, Progress};
 use crate::{Digest, JobId, RemoteError, RequestKey, Role, SubmissionKey, WorkerId};
 use serde::{Deserialize, Serialize};
 
-/// What a client asks.
+/// A request from a client to the coordinator.
 #[expect(
     missing_docs,
-    reason = "fields of one id or flag are named as they read"
+    reason = "single ID and flag fields are self-explanatory"
 )]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClientRequest {
-    /// Accept a job. Reply: [`ClientReply::Submitted`].
+    /// Submits a job. Reply: [`ClientReply::Submitted`].
     Submit {
-        /// Makes a repeated submission harmless.
+        /// Idempotency key: resubmitting with the same key does not create a second job.
         key: SubmissionKey,
-        /// Name of the job file, for messages.
+        /// Name of the job file, used in error messages.
         file: String,
-        /// The job file.
+        /// Contents of the job file.
         text: String,
-        /// Refuse a job whose gangs need more slots than there are (`run`), or queue it (`submit`).
+        /// Whether to reject a job whose gangs need more slots than the cluster has (`run`) instead
+        /// of queuing it (`submit`).
         refuse_unless_fits: bool,
     },
-    /// All jobs. Reply: [`ClientReply::Jobs`].
+    /// Lists jobs. Reply: [`ClientReply::Jobs`].
     Jobs,
-    /// One job. Reply: [`ClientReply::Job`].
+    /// Gets the state of one job. Reply: [`ClientReply::Job`].
     Show { job: JobId },
-    /// Why a job waits. Reply: [`ClientReply::Explanation`].
+    /// Asks why a job is pending. Reply: [`ClientReply::Explanation`].
     Explain { job: JobId },
-    /// Stop a job. Reply: [`ClientReply::Done`].
+    /// Cancels a job. Reply: [`ClientReply::Done`].
     Cancel { job: JobId },
-    /// Lines of a job. Replies: [`ClientReply::LogLines`] until the end of the stream.
+    /// Streams a job's log. Replies: [`ClientReply::LogLines`] until the stream closes.
     Logs { job: JobId, follow: bool },
-    /// Events. Replies: [`ClientReply::Events`] until the end of the stream.
+    /// Streams cluster events. Replies: [`ClientReply::Events`] until the stream closes.
     Events {
-        /// Number of the first wanted, in the file of the coordinator `of`.
+        /// Number of the first event to send, as numbered by the coordinator named in `of`.
         from: u64,
-        /// Go on with new ones.
+        /// Whether to keep streaming new events.
         follow: bool,
-        /// Whose numbers these are: another coordinator numbers its events differently, and sends
-        /// those after the log entry `after`. Absent: the answering one's.
+        /// Coordinator whose numbering `from` uses; `None` means the one that handles the request.
+        /// Any other coordinator numbers events differently, and resumes after log entry `after`
+        /// instead.
         of: Option<EventsPlace>,
     },
-    /// A job's state, several times a second until it ends. Replies: [`ClientReply::Job`].
+    /// Streams a job's state several times per second until the job completes. Replies:
+    /// [`ClientReply::Job`].
     Follow { job: JobId },
-    /// All workers. Reply: [`ClientReply::Workers`].
+    /// Lists workers. Reply: [`ClientReply::Workers`].
     Workers,
-    /// A blob. Replies: [`ClientReply::BlobStart`], then [`ClientReply::BlobChunk`] to its end.
+    /// Downloads a blob. Replies: [`ClientReply::BlobStart`], then [`ClientReply::BlobChunk`] until
+    /// the blob is complete.
     Blob { digest: Digest },
-    /// The coordinator itself. Reply: [`ClientReply::Status`].
+    /// Gets the coordinator's own status. Reply: [`ClientReply::Status`].
     Status,
     /// Change the priority of a job. Reply: [`ClientReply::Done`].
     SetPriority {
@@ -70,36 +76,37 @@ pub enum ClientRequest {
         /// Idempotency key: a delayed retry does not overwrite a later change.
         request: RequestKey,
     },
-    /// The group of coordinators, as this one knows it; answered by any. Reply:
+    /// Gets this coordinator's view of the Raft group. Followers also serve it. Reply:
     /// [`ClientReply::Cluster`].
     Cluster,
-    /// Add a coordinator process, which waits at `address`, to the group. Reply:
+    /// Adds the coordinator listening at `address` to the Raft group. Reply:
     /// [`ClientReply::MemberAdded`].
     AddMember {
-        /// Name in its certificate.
+        /// Name in the new member's certificate.
         name: String,
-        /// `HOST:PORT`.
+        /// Address of the new member, as `HOST:PORT`.
         address: String,
     },
-    /// Remove a coordinator from the group. Reply: [`ClientReply::Done`].
+    /// Removes a coordinator from the Raft group. Reply: [`ClientReply::Done`].
     RemoveMember { id: u64 },
-    /// Make another coordinator the leader, for maintenance. Reply: [`ClientReply::Done`].
+    /// Transfers leadership to another coordinator, for example before maintenance. Reply:
+    /// [`ClientReply::Done`].
     TransferLeadership,
     /// Attach a label to a job, or replace its value; a copy that comes later changes nothing. Reply:
     /// [`ClientReply::Done`].
     Label {
         job: JobId,
-        /// At most [`crate::limits::LABEL_KEY_BYTES`].
+        /// Label key, at most [`crate::limits::LABEL_KEY_BYTES`] bytes.
         key: String,
-        /// At most [`crate::limits::LABEL_BYTES`].
+        /// Label value, at most [`crate::limits::LABEL_BYTES`] bytes.
         value: String,
-        /// Of this request and all its copies.
+        /// Idempotency key, shared by all retries of this request.
         request: RequestKey,
     },
     /// Say something to a job that talks with its client. Reply: [`ClientReply::Done`].
     Tell {
         job: JobId,
-        /// What the job's driver reads.
+        /// Payload, decoded by the job's driver.
         #[serde(serialize_with = "bytes::serialize")]
         #[serde(deserialize_with = "bytes::at_most::<_, CLIENT_REQUEST_BYTES>")]
         message: Vec<u8>,
@@ -110,8 +117,8 @@ pub enum ClientRequest {
     /// Put a blob of so many bytes into the blob store. Reply: [`ClientReply::Done`] if it is there, or
     /// [`ClientReply::Wanted`]: its [`ClientRequest::Piece`]s follow on the same stream.
     Store { digest: Digest, bytes: u64 },
-    /// The next piece of a blob, of at most [`crate::limits::BLOB_CHUNK_BYTES`]. Reply:
-    /// [`ClientReply::Wanted`], or [`ClientReply::Done`] after the last.
+    /// Next chunk of an upload, at most [`crate::limits::BLOB_CHUNK_BYTES`] bytes. Reply:
+    /// [`ClientReply::Wanted`], or [`ClientReply::Done`] after the last chunk.
     Piece(
         #[serde(serialize_with = "bytes::serialize")]
         #[serde(deserialize_with = "bytes::at_most::<_, CLIENT_REQUEST_BYTES>")]
@@ -119,47 +126,52 @@ pub enum ClientRequest {
     ),
     /// Open tokens and drained workers. Reply: [`ClientReply::Access`].
     Access,
-    /// Make a token for newcomers. Reply: [`ClientReply::Done`].
+    /// Creates a join token. Reply: [`ClientReply::Done`].
     MakeToken {
-        /// Digest of its secret, which the client keeps.
+        /// Digest of the token's secret. The secret itself stays with the client.
         secret: Digest,
-        /// What it makes of them.
+        /// Role that the token grants.
         role: Role,
-        /// How many may use it; absent = any number.
+        /// Maximum number of uses, or `None` for unlimited.
         uses: Option<u32>,
-        /// For how long.
+        /// Validity period of the token, in milliseconds.
         lifetime_ms: u64,
     },
-    /// Make a token useless. Reply: [`ClientReply::Done`].
+    /// Revokes a join token. Reply: [`ClientReply::Done`].
     RevokeToken { secret: Digest },
-    /// End what a certificate is good for, now and on every coordinator. Reply: [`ClientReply::Done`].
+    /// Revokes a node or user certificate, immediately and on all coordinators. Reply:
+    /// [`ClientReply::Done`].
     Revoke { role: Role, name: String },
-    /// Give a worker nothing new, or end that. Reply: [`ClientReply::Done`].
+    /// Drains a worker (stops scheduling new work on it) or undrains it. Reply:
+    /// [`ClientReply::Done`].
     Drain { worker: WorkerId, is_drained: bool },
-    /// A new certificate for who asks. Reply: [`ClientReply::Certificate`].
+    /// Renews the caller's certificate. Reply: [`ClientReply::Certificate`].
     Renew {
-        /// As in [`crate::join::JoinRequest`].
+        /// Public key to certify, encoded as in [`crate::join::JoinRequest`].
         #[serde(serialize_with = "bytes::serialize")]
         #[serde(deserialize_with = "bytes::at_most::<_, PUBLIC_KEY_BYTES>")]
         public_key: Vec<u8>,
     },
-    /// What a job's values were, step by step. Reply: [`ClientReply::Curves`].
+    /// Gets the history of a job's progress values. Reply: [`ClientReply::Curves`].
     Curves { job: JobId },
     /// Who uses how many slots. Reply: [`ClientReply::Owners`].
     Owners,
-    /// Say how many slots an owner counts on; absent = an equal part of the rest. Reply: [`ClientReply::Done`].
+    /// Sets an owner's slot quota. `None` gives the owner an equal share of the remaining slots.
+    /// Reply: [`ClientReply::Done`].
     SetQuota { owner: String, slots: Option<u32> },
-    /// Who joins with this token submits for an owner. Reply: [`ClientReply::Done`].
+    /// Binds a join token to an owner, who then owns the jobs of every client that joins with it.
+    /// Reply: [`ClientReply::Done`].
     AssignToken {
-        /// Digest of its secret.
+        /// Digest of the token's secret.
         secret: Digest,
-        /// Whom.
+        /// Name of the owner.
         owner: String,
     },
 }
 
 impl ClientRequest {
-    /// Whether it may have more than one reply, and so must be the last one of its stream.
+    /// Returns whether the request can have multiple replies, and so must be the last on its
+    /// stream.
     pub fn has_many_replies(&self) -> bool {
         matches!(
             self,
@@ -172,166 +184,170 @@ impl ClientRequest {
     }
 }
 
-/// How far a client has come in the events of one coordinator.
+/// A client's position in one coordinator's event stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventsPlace {
-    /// Name of that coordinator.
+    /// Name of the coordinator that sent the events.
     pub coordinator: String,
-    /// Index of the last log entry whose events came.
+    /// Index of the last log entry whose events were received.
     pub after: u64,
 }
 
-/// What the coordinator answers.
+/// The coordinator's reply to a [`ClientRequest`].
 #[expect(
     missing_docs,
-    reason = "fields of one id or flag are named as they read"
+    reason = "single ID and flag fields are self-explanatory"
 )]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum ClientReply {
-    /// The job is durable.
+    /// The job was accepted and durably committed.
     Submitted { job: JobId, already_known: bool },
-    /// All jobs, by id, at most [`LISTED_JOBS`]: the newest.
+    /// The newest jobs (at most [`LISTED_JOBS`]), ordered by ID.
     Jobs(#[serde(deserialize_with = "at_most::<_, _, LISTED_JOBS>")] Vec<JobView>),
-    /// One job.
+    /// State of one job.
     Job(Box<JobView>),
-    /// Why a job waits, sentence by sentence, at most [`SENTENCES`].
+    /// Reasons why a job is pending, one sentence each (at most [`SENTENCES`]).
     Explanation(#[serde(deserialize_with = "at_most::<_, _, SENTENCES>")] Vec<String>),
-    /// The request is carried out and durable.
+    /// The request succeeded and its effect is durable.
     Done,
-    /// Some lines, at most [`PAGE_ITEMS`].
+    /// A batch of at most [`PAGE_ITEMS`] log lines.
     LogLines(#[serde(deserialize_with = "at_most::<_, _, PAGE_ITEMS>")] Vec<LogLine>),
-    /// Some events, in the numbers of this coordinator.
+    /// A batch of events, in the sending coordinator's numbering.
     Events {
-        /// Its name.
+        /// Name of the sending coordinator.
         coordinator: String,
-        /// By number, at most [`PAGE_ITEMS`].
+        /// At most [`PAGE_ITEMS`] events, ordered by number.
         #[serde(deserialize_with = "at_most::<_, _, PAGE_ITEMS>")]
         events: Vec<Event>,
     },
     /// All workers, at most [`LISTED_WORKERS`].
     Workers(#[serde(deserialize_with = "at_most::<_, _, LISTED_WORKERS>")] Vec<WorkerView>),
-    /// A blob follows.
+    /// Start of a blob download, with the blob's size.
     BlobStart { bytes: u64 },
-    /// The next piece of at most [`crate::limits::BLOB_CHUNK_BYTES`].
+    /// Next chunk of a blob download, at most [`crate::limits::BLOB_CHUNK_BYTES`] bytes.
     BlobChunk(
         #[serde(serialize_with = "bytes::serialize")]
         #[serde(deserialize_with = "bytes::at_most::<_, CLIENT_REPLY_BYTES>")]
         Vec<u8>,
     ),
-    /// The coordinator itself.
+    /// Status of the coordinator.
     Status(CoordinatorView),
-    /// Refused.
+    /// The request was rejected.
     Error(RemoteError),
-    /// This coordinator does not lead; ask that one, or another if none is known.
+    /// This coordinator is not the leader. Retry at `leader`, or at another coordinator if it is
+    /// `None`.
     NotLeader { leader: Option<LeaderHint> },
-    /// The group.
+    /// State of the Raft group.
     Cluster(Box<ClusterView>),
-    /// The member's id; it takes part once it has caught up.
+    /// ID of the new member, which becomes a voter once it has caught up.
     MemberAdded { id: u64 },
-    /// What a job says to its client.
+    /// A batch of responses from an interactive job.
     Answers {
-        /// Number of the first.
+        /// Sequence number of the first response in the batch.
         first: u64,
-        /// In order, at most [`PAGE_ITEMS`].
+        /// At most [`PAGE_ITEMS`] encoded responses, in order.
         #[serde(serialize_with = "pieces::serialize")]
         #[serde(deserialize_with = "pieces::at_most::<_, PAGE_ITEMS, CLIENT_REPLY_BYTES>")]
         answers: Vec<Vec<u8>>,
     },
-    /// More of the blob is wanted.
+    /// The coordinator expects the next chunk of the upload.
     Wanted,
-    /// Who may join, and who gets nothing new.
+    /// Valid join tokens and drained workers.
     Access {
         /// Tokens that can still be used.
         #[serde(deserialize_with = "at_most::<_, _, TOKENS>")]
         tokens: Vec<TokenView>,
-        /// Workers that get nothing new.
+        /// Workers that are not assigned new work.
         #[serde(deserialize_with = "at_most::<_, _, LISTED_WORKERS>")]
         drained: Vec<WorkerId>,
     },
-    /// The certificate.
+    /// The renewed certificate.
     Certificate(Certificate),
-    /// Curves of a job, by title and value; none of a job that has ended long ago.
+    /// A job's progress curves, ordered by title and value name. Empty for jobs that completed long
+    /// ago.
     Curves(#[serde(deserialize_with = "at_most::<_, _, CURVES>")] Vec<Curve>),
     /// Owners with active jobs or a quota, at most [`LISTED_OWNERS`].
     Owners(#[serde(deserialize_with = "at_most::<_, _, LISTED_OWNERS>")] Vec<OwnerView>),
 }
 
-/// Whose jobs without an owner are, for people: no name in a certificate has parentheses.
+/// Display name for the owner of jobs that operators submitted. Certificate names cannot contain
+/// parentheses, so it never collides.
 pub const OPERATORS: &str = "(operators)";
 
-/// What an owner of jobs may use, and uses.
+/// Slot quota and usage of a job owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnerView {
-    /// Name; absent for what operators submitted.
+    /// Name of the owner, or `None` for jobs that operators submitted.
     pub owner: Option<String>,
-    /// Slots that it counts on, if somebody said that.
+    /// Configured slot quota, if any.
     pub quota: Option<u32>,
-    /// Slots that are its if it has work for them.
+    /// Fair share: slots that the owner is entitled to, given enough work.
     pub entitled: u32,
-    /// Slots that compute for it now.
+    /// Number of slots currently running the owner's work.
     pub slots: u32,
-    /// Active jobs.
+    /// Number of active jobs.
     pub jobs: u32,
 }
 
-/// What a value of something in progress was. Points of long curves are left out evenly, the newest never.
+/// History of one progress value. Long curves are downsampled evenly, always keeping the newest
+/// point.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Curve {
-    /// What is in progress.
+    /// Title of the progress entry that the value belongs to.
     pub title: String,
     /// Name of the value.
     pub value: String,
-    /// Steps and values, at most [`CURVE_POINTS`].
+    /// At most [`CURVE_POINTS`] `(step, value)` pairs.
     #[serde(deserialize_with = "at_most::<_, _, CURVE_POINTS>")]
     pub points: Vec<(u64, f64)>,
 }
 
-/// Who leads, as a coordinator that does not lead knows it.
+/// The current leader, as known to a follower.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderHint {
-    /// Its name.
+    /// Name of the leader.
     pub name: String,
-    /// Where it listens.
+    /// Address of the leader.
     pub address: String,
 }
 
-/// The group of coordinators as people see it.
+/// User-facing state of the coordinators' Raft group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterView {
-    /// Name of the coordinator that answers.
+    /// Name of the coordinator that produced this view.
     pub answered_by: String,
-    /// The group's random number, as text.
+    /// Random ID of the Raft group, as a string.
     pub group: String,
-    /// Version of the replicated records in force.
+    /// Active format version of the replicated records.
     pub version: u16,
-    /// Current term.
+    /// Current Raft term.
     pub term: u64,
-    /// Id of the leader, if one is known.
+    /// Member ID of the leader, if known.
     pub leader: Option<u64>,
-    /// Committed index.
+    /// Raft commit index.
     pub commit: u64,
-    /// Members by id; what only a leader knows is absent if a follower answers.
+    /// Members, ordered by ID. A follower leaves out the fields that only the leader tracks.
     #[serde(deserialize_with = "at_most::<_, _, LISTED_MEMBERS>")]
     pub members: Vec<MemberView>,
 }
 
-/// What a member of the group may do.
+/// Role of a coordinator in the Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberRole {
-    /// It leads.
+    /// The current leader.
     Leader,
-    /// It votes.
+    /// A voting follower.
     Voter,
-    /// It catches up.
+    /// A non-voting member that is catching up.
     Learner,
-    /// It is accepted and not in the group's configuration yet.
+    /// Accepted, but not yet in the Raft configuration.
     Joining,
-    /// It is removed and still in the configuration.
+    /// Removed, but still in the Raft configuration.
     Leaving,
 }
 
 impl MemberRole {
-    /// Stable name, as in `--json`.
+    /// Returns the stable name used in `--json` output.
     pub fn name(self) -> &'static str {
         match self {
             Self::Leader => "leader",
@@ -343,57 +359,57 @@ impl MemberRole {
     }
 }
 
-/// A coordinator of the group as people see it.
+/// User-facing state of one member of the Raft group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberView {
-    /// Number, never used again.
+    /// Member ID. IDs are never reused.
     pub id: u64,
-    /// Name in its certificate.
+    /// Name in the member's certificate.
     pub name: String,
-    /// Where it listens.
+    /// Address that the member listens on.
     pub address: String,
-    /// What it may do.
+    /// Role of the member in the Raft group.
     pub role: MemberRole,
-    /// Last index that it is known to hold.
+    /// Highest log index known to be replicated on the member.
     pub matched: Option<u64>,
-    /// What it last told of itself.
+    /// Latest health report from the member.
     pub health: Option<PeerHealth>,
-    /// Age of that, milliseconds.
+    /// Age of the latest health report, in milliseconds.
     pub heard_ms: Option<u64>,
-    /// Why it cannot be talked to.
+    /// Reason why the member is unreachable, if it is.
     pub problem: Option<String>,
 }
 
 /// State of a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JobStatus {
-    /// Accepted, nothing runs.
+    /// Accepted, but no work is running.
     Queued,
-    /// Something runs.
+    /// Some of the job's work is running.
     Running,
-    /// Ended with a result.
+    /// Completed successfully.
     Finished,
-    /// Ended without one.
+    /// Terminated by an error, without a result.
     Failed,
-    /// Stopped by its owner.
+    /// Canceled by its owner.
     Cancelled,
 }
 
 impl JobStatus {
-    /// Whether nothing more will happen.
+    /// Returns whether this is a terminal state.
     pub fn is_final(self) -> bool {
         matches!(self, Self::Finished | Self::Failed | Self::Cancelled)
     }
 }
 
-/// A job as people see it.
+/// User-facing state of a job.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct JobView {
-    /// The job.
+    /// ID of the job.
     pub job: JobId,
-    /// Name in the job file.
+    /// Job name from the job file.
     pub name: String,
-    /// Kind in the job file (`evolve.prune`).
+    /// Job kind from the job file, such as `evolve.prune`.
     pub kind: String,
     /// Owner, or `None` if an operator submitted the job.
     pub owner: Option<String>,
@@ -401,42 +417,42 @@ pub struct JobView {
     pub resources: Resources,
     /// Scheduling policy.
     pub policy: Policy,
-    /// State.
+    /// Current status of the job.
     pub status: JobStatus,
-    /// Stage that runs now.
+    /// Name of the current stage.
     pub stage: String,
     /// All stages in order.
     #[serde(deserialize_with = "at_most::<_, _, STAGES>")]
     pub stages: Vec<String>,
-    /// Replicated time of submission, milliseconds since 1970.
+    /// Submission time on the replicated clock, in milliseconds since the Unix epoch.
     pub submitted_ms: u64,
-    /// Replicated time of the first work.
+    /// Time at which the job's first work started, on the same clock as `submitted_ms`.
     pub started_ms: Option<u64>,
-    /// Replicated time of the end.
+    /// Time at which the job reached a terminal state, on the same clock as `submitted_ms`.
     pub ended_ms: Option<u64>,
-    /// Why it failed.
+    /// Error message, if the job failed.
     pub error: Option<String>,
-    /// Slots that compute for it now.
+    /// Number of slots currently running the job's work.
     pub slots: u32,
-    /// Items of running maps: recorded and in all.
+    /// Item counts of the running maps, as `(completed, total)`.
     pub items: (u64, u64),
-    /// Evaluations computed.
+    /// Number of evaluations computed.
     pub evaluated: u64,
-    /// Evaluations answered from the cache.
+    /// Number of evaluations served from the cache.
     pub cache_hits: u64,
-    /// Items and gangs that were run again.
+    /// Number of item and gang retries.
     pub retries: u64,
-    /// What is in progress, by title: the job itself ("generation"), then its gangs; at most
-    /// [`SHOWN_PROGRESS`].
+    /// Progress entries with their titles: first the job's own (such as "generation"), then those
+    /// of its gangs. At most [`SHOWN_PROGRESS`].
     #[serde(deserialize_with = "at_most::<_, _, SHOWN_PROGRESS>")]
     pub progress: Vec<(String, Progress)>,
-    /// Numbers that a finished job is known by, at most [`METRICS`].
+    /// Named result metrics of a finished job, at most [`METRICS`].
     #[serde(deserialize_with = "at_most::<_, _, METRICS>")]
     pub metrics: Vec<(String, f64)>,
-    /// Blobs that the job wrote, by name.
+    /// Names and digests of the job's artifacts.
     #[serde(deserialize_with = "at_most::<_, _, ARTIFACTS>")]
     pub artifacts: Vec<(String, Digest)>,
-    /// Labels that people or programs attached.
+    /// Key-value labels set by users or programs.
     #[serde(deserialize_with = "at_most::<_, _, LABELS>")]
     pub labels: Vec<(String, String)>,
 }
@@ -444,44 +460,45 @@ pub struct JobView {
 /// A line of a job's log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogLine {
-    /// Wall clock of the coordinator, milliseconds since 1970.
+    /// Coordinator's wall-clock time, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// Who wrote it.
+    /// Worker that logged the line, or `None` for the coordinator.
     pub worker: Option<WorkerId>,
-    /// The text.
+    /// Text of the log line.
     pub text: String,
 }
 
 impl LogLine {
-    /// The coordinator's warnings begin with this.
+    /// Prefix of warnings logged by the coordinator.
     pub const WARNING: &str = "warning: ";
 
-    /// Whether the coordinator warns of something that the job's owner has to know. No worker's line does.
+    /// Returns whether this line is a coordinator warning for the job's owner. Lines from workers
+    /// never count.
     pub fn is_warning(&self) -> bool {
         self.worker.is_none() && self.text.starts_with(Self::WARNING)
     }
 }
 
-/// A worker as people see it.
+/// User-facing state of a worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerView {
-    /// Name.
+    /// Name of the worker.
     pub worker: WorkerId,
-    /// Whether its session stands.
+    /// Whether the worker has an active session.
     pub connected: bool,
-    /// Process id of the agent.
+    /// PID of the agent.
     pub process: u32,
-    /// Process ids of the executors by slot.
+    /// PIDs of the executors, indexed by slot.
     pub executors: Vec<u32>,
-    /// Host.
+    /// Host that the worker runs on.
     pub host: String,
-    /// Slots.
+    /// Total number of slots.
     pub slots: u32,
-    /// Slots that run a lease or a rank.
+    /// Number of slots running a lease or a rank.
     pub busy: u32,
-    /// Numerics class.
+    /// Numerics class of the worker's executors.
     pub numerics: String,
-    /// Address of its metrics.
+    /// Address of the worker's metrics endpoint.
     pub metrics: Option<String>,
     /// Kernels that its executors can run; empty if the list of all workers would not fit into a reply.
     #[serde(deserialize_with = "at_most::<_, _, KERNELS>")]
@@ -489,30 +506,30 @@ pub struct WorkerView {
 }
 
 impl WorkerView {
-    /// The GPU that each slot has, if they have any.
+    /// Returns the GPU that each slot has, or `None` for a CPU worker.
     pub fn gpu(&self) -> Option<Gpu> {
         NumericsClass(self.numerics.clone()).gpu()
     }
 }
 
-/// The coordinator as people see it.
+/// User-facing status of a coordinator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CoordinatorView {
-    /// [`crate::version::build_id`].
+    /// Build identifier, from [`crate::version::build_id`].
     pub build: String,
-    /// Process id.
+    /// PID of the coordinator.
     pub process: u32,
-    /// Term.
+    /// Current Raft term.
     pub term: u64,
-    /// Applied index.
+    /// Index of the last applied log entry.
     pub applied: u64,
-    /// Why it only reads, if it does.
+    /// Reason why the coordinator is read-only, if it is.
     pub read_only: Option<String>,
-    /// Where it serves metrics.
+    /// Address of the coordinator's metrics endpoint.
     pub metrics: Option<String>,
 }
 
-/// Whether this is an address as `HOST:PORT`, or `[IPV6]:PORT`.
+/// Returns whether `text` has the form `HOST:PORT` or `[IPV6]:PORT`.
 pub fn is_address(text: &str) -> bool {
     text.len() <= ADDRESS_BYTES
         && text.rsplit_once(':').is_some_and(|(host, port)| {
@@ -527,8 +544,7 @@ pub fn is_address(text: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// Claim: what names a host and a port is an address, and nothing else.
-    /// Method: some of both.
+    /// `is_address` accepts `HOST:PORT` strings and rejects everything else.
     #[test]
     fn addresses() {
         let longest = "h".repeat(ADDRESS_BYTES - 6);

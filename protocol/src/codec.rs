@@ -1,5 +1,7 @@
-//! Frames: `length: u32`, `kind: u8`, `version: u8`, then postcard. Lengths are little-endian,
-//! count the postcard bytes, and are checked against the kind's limit before anything is read.
+//! Frame codec. A frame is `length: u32` (little-endian), `kind: u8`, `version: u8` and a postcard
+//! body.
+//!
+//! `length` counts only the body, and is checked against the kind's limit before the body is read.
 
 use crate::client::{ClientReply, ClientRequest};
 use crate::executor::{ExecutorCommand, ExecutorReport};
@@ -11,17 +13,19 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::io::Read as _;
 
-/// Bytes before a frame's body.
+/// Size of the frame header, in bytes.
 pub const HEADER_BYTES: usize = 6;
-/// Newest version of the frame layout, and of what the messages in it have in common, that is read.
+/// Newest frame version that this build can read. It covers the frame layout and the types that all
+/// messages share.
 pub const FRAME_VERSION: u8 = 4;
-/// Oldest version that is read; raised when no build that writes it is talked to any more.
+/// Oldest frame version that this build can read. Raise it once no supported build writes that
+/// version.
 pub const OLDEST_FRAME: u8 = 4;
-/// The version that is written, which every build that is talked to must read: a new one is written a
-/// release after it was first read (VERSION-2 in [`crate::version`]).
+/// Frame version that this build writes. Every supported peer must be able to read it, so a new
+/// version is first written one release after it became readable (VERSION-2 in [`crate::version`]).
 pub const WRITTEN_FRAME: u8 = 4;
 
-/// Kinds of frames, one for each direction of each stream. Numbers are never used again.
+/// Frame kinds, one per direction of each stream type. Discriminants are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum FrameKind {
@@ -52,7 +56,7 @@ pub enum FrameKind {
 }
 
 impl FrameKind {
-    /// Most bytes of a body.
+    /// Returns the maximum body size for this kind, in bytes.
     pub fn limit_bytes(self) -> usize {
         match self {
             Self::WorkerReport => limits::WORKER_REPORT_BYTES,
@@ -69,9 +73,9 @@ impl FrameKind {
     }
 }
 
-/// A message that travels in frames.
+/// A message type that can be sent in a frame.
 pub trait Message: Serialize + DeserializeOwned {
-    /// Its kind.
+    /// Frame kind that carries this message type.
     const KIND: FrameKind;
 }
 
@@ -112,43 +116,43 @@ impl Message for LinkReady {
     const KIND: FrameKind = FrameKind::LinkReady;
 }
 
-/// Why bytes are not a frame, or a message does not fit into one.
+/// An error from encoding or decoding a frame.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
     /// The body would exceed the kind's limit.
-    #[error("frame of {got} bytes: a {kind:?} may have {limit}")]
+    #[error("frame of {got} bytes exceeds the {kind:?} limit of {limit} bytes")]
     TooLarge {
-        /// The kind.
+        /// Kind of the frame.
         kind: FrameKind,
-        /// Its limit.
+        /// Maximum body size, in bytes.
         limit: usize,
-        /// Size asked for.
+        /// Actual or announced body size, in bytes.
         got: usize,
     },
     /// Another kind was expected on this stream.
     #[error("frame of kind {got}: expected {expected:?} ({})", *expected as u8)]
     WrongKind {
-        /// What this stream carries.
+        /// Frame kind that this stream carries.
         expected: FrameKind,
-        /// What came.
+        /// Kind byte that was received.
         got: u8,
     },
-    /// The peer speaks another version.
+    /// The peer uses an unsupported frame version.
     #[error(
-        "frame of version {got}: this build reads {OLDEST_FRAME} to {FRAME_VERSION}; run builds of Evoring that speak one protocol"
+        "unsupported frame version {got}: this build reads {OLDEST_FRAME} to {FRAME_VERSION}; use compatible builds of Evoring"
     )]
     WrongVersion {
-        /// What came.
+        /// Version byte that was received.
         got: u8,
     },
     /// The body is not a message of this kind.
-    #[error("body of a {kind:?} ({bytes} bytes): {reason}")]
+    #[error("malformed {kind:?} body ({bytes} bytes): {reason}")]
     Malformed {
-        /// The kind.
+        /// Kind of the frame.
         kind: FrameKind,
         /// Size of the body.
         bytes: usize,
-        /// What the decoder says.
+        /// Error message from the decoder.
         reason: String,
     },
 }
@@ -200,7 +204,7 @@ pub fn decode_header<M: Message>(header: [u8; HEADER_BYTES]) -> Result<usize, Co
     Ok(bytes)
 }
 
-/// Decodes a body; bytes left over are an error.
+/// Decodes a frame body. Trailing bytes are an error.
 pub fn decode_body<M: Message>(body: &[u8]) -> Result<M, CodecError> {
     let malformed = |reason: String| CodecError::Malformed {
         kind: M::KIND,
@@ -224,7 +228,7 @@ pub fn write_frame<M: Message>(
     writer.write_all(&frame)
 }
 
-/// Reads one frame from a blocking stream; `None` at its end.
+/// Reads one frame from a blocking stream. Returns `None` at end of stream.
 pub fn read_frame<M: Message>(reader: &mut impl std::io::Read) -> std::io::Result<Option<M>> {
     let mut header = [0u8; HEADER_BYTES];
     let mut filled = 0;
@@ -238,7 +242,7 @@ pub fn read_frame<M: Message>(reader: &mut impl std::io::Read) -> std::io::Resul
         }
     }
     let bytes = decode_header::<M>(header).map_err(std::io::Error::other)?;
-    // Memory for what comes, not for what is announced.
+    // Grow the buffer as data arrives instead of trusting the announced length.
     let mut body = Vec::new();
     std::io::Read::take(reader, bytes as u64).read_to_end(&mut body)?;
     if body.len() < bytes {

@@ -1,4 +1,4 @@
-//! SHA-256 digests: the names of blobs.
+//! SHA-256 digests, which identify blobs.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use sha2::{Digest as _, Sha256};
@@ -6,14 +6,14 @@ use std::fmt;
 use std::io::{ErrorKind, Read};
 use std::str::FromStr;
 
-/// Bytes of a file that are read at once.
+/// Buffer size for hashing a reader, in bytes.
 const PIECE_BYTES: usize = 256 << 10;
 
 /// A SHA-256 digest, written as 64 lower-case hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Digest(pub [u8; 32]);
 
-/// 32 bytes in binary forms, hexadecimal digits in forms that people read (JSON).
+/// Serializes as 32 raw bytes in binary formats and as a hex string in human-readable ones (JSON).
 impl Serialize for Digest {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if serializer.is_human_readable() {
@@ -37,15 +37,15 @@ impl<'de> Deserialize<'de> for Digest {
 }
 
 impl Digest {
-    /// Digest of `bytes`.
+    /// Computes the digest of `bytes`.
     pub fn of(bytes: &[u8]) -> Self {
         Self(Sha256::digest(bytes).into())
     }
 
-    /// Digest and size of what a file or a stream holds, without having all of it in memory.
+    /// Computes the digest and size of a reader's contents without loading them into memory.
     ///
     /// # Errors
-    /// If it cannot be read.
+    /// Returns an error if reading fails.
     pub fn of_reader(mut reader: impl Read) -> std::io::Result<(Self, u64)> {
         let mut hasher = Sha256::new();
         let (mut piece, mut bytes) = (vec![0; PIECE_BYTES], 0);
@@ -62,11 +62,11 @@ impl Digest {
         }
     }
 
-    /// Folder of all blobs, with a folder in it for each pair of first digits.
+    /// Root directory of all blobs in a store. It has one subdirectory per two-digit digest prefix.
     pub const BLOB_FOLDER: &str = "sha256";
 
-    /// Where the blob of this name lies below the blob store's URL: `sha256/ab/abcd…`; the folder
-    /// of the first two digits keeps folders small.
+    /// Returns the blob's path relative to the store's URL: `sha256/ab/abcd…`. Sharding by the
+    /// first two digits keeps directories small.
     pub fn blob_path(&self) -> String {
         let name = self.to_string();
         format!("{}/{}/{name}", Self::BLOB_FOLDER, &name[..2])
@@ -85,7 +85,7 @@ impl fmt::Debug for Digest {
     }
 }
 
-/// Text that is not 64 hexadecimal digits.
+/// Error for a string that is not 64 hexadecimal digits.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("digest: expected 64 hexadecimal digits, got {0} characters")]
 pub struct InvalidDigest(usize);
@@ -109,8 +109,7 @@ impl FromStr for Digest {
 mod tests {
     use super::*;
 
-    // Claim: binary forms have 32 bytes, and text that is no digest is refused, not cut.
-    // Method: postcard there and back; texts around the right length.
+    // A digest serializes to 32 bytes, and malformed strings are rejected rather than truncated.
     #[test]
     fn forms() {
         let digest = Digest::of(b"evoring");

@@ -1,31 +1,31 @@
-//! Errors that cross the wire: code, name and sentence in one table.
+//! Errors that are sent to a remote peer, with their codes and stable names.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Why a request or a connection was refused.
+/// Reason why a request or connection was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ErrorCode {
-    /// The request itself is wrong; repeating it cannot help.
+    /// The request is invalid; retrying cannot succeed.
     Invalid,
     /// No such job, worker or blob.
     NotFound,
-    /// The certificate's role may not ask this.
+    /// The certificate's role is not authorized to make this request.
     Forbidden,
-    /// The processes come from different builds.
+    /// The two processes run incompatible builds.
     VersionMismatch,
-    /// The coordinator's disk is full or has failed; it only reads.
+    /// The coordinator is read-only because its disk is full or has failed.
     ReadOnly,
-    /// No leader, or the leader is becoming the leader; ask again.
+    /// There is no leader, or the new leader is not ready yet; retry.
     NotReady,
-    /// A declared limit is reached; ask again later.
+    /// A resource limit was reached; retry later.
     Busy,
-    /// A defect of Evoring.
+    /// A bug in Evoring.
     Internal,
 }
 
 impl ErrorCode {
-    /// Stable name, as in `--json`.
+    /// Returns the stable name used in `--json` output.
     pub fn name(self) -> &'static str {
         match self {
             Self::Invalid => "invalid",
@@ -39,23 +39,23 @@ impl ErrorCode {
         }
     }
 
-    /// Whether the same request may succeed later.
+    /// Returns whether the same request may succeed later.
     pub fn can_retry(self) -> bool {
         matches!(self, Self::ReadOnly | Self::NotReady | Self::Busy)
     }
 }
 
-/// A refusal with what failed, where, and what to do.
+/// An error returned by a remote peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub struct RemoteError {
-    /// The kind.
+    /// Category of the error.
     pub code: ErrorCode,
-    /// One or more sentences for a person.
+    /// Human-readable message: what failed, where, and what to do.
     pub message: String,
 }
 
 impl RemoteError {
-    /// A refusal of the given kind.
+    /// Creates an error with the given code and message.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         Self {
             code,

@@ -1,66 +1,66 @@
-//! What `evoring events` shows: changes of state, machine-readable, without prose.
+//! Machine-readable state changes, as shown by `evoring events`.
 
 use crate::work::{FailureCause, Progress};
 use crate::{Attempt, DemandId, Digest, ItemIndex, JobId, Rank, RosterNumber, SlotIndex, WorkerId};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// One event. `number` grows by one and survives a restart of the coordinator; each coordinator of
-/// a group has its own numbers.
+/// A cluster event. Event numbers are consecutive and survive restarts, but each coordinator has
+/// its own numbering.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Event {
     /// Position in the coordinator's event file, from 1.
     pub number: u64,
-    /// Wall clock of the coordinator, milliseconds since 1970.
+    /// Coordinator's wall-clock time, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// Index of the log entry that made it happen: every coordinator has these events. Others are
-    /// only in the file of the one that led then.
+    /// Index of the log entry that caused the event; such events exist on every coordinator. Events
+    /// with `None` exist only on the coordinator that was leader at the time.
     pub entry: Option<u64>,
-    /// What happened.
+    /// Type and payload of the event.
     pub kind: EventKind,
 }
 
-/// Why a roster ended without a result. `reason` is for people.
+/// Reason why a gang's roster terminated without a result. `reason` fields are human-readable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RosterEnd {
-    /// Nothing was lost: the gang takes more slots, or leaves a worker that is drained.
+    /// Planned resize, with no work lost: the gang takes more slots or moves off a drained worker.
     Grows {
-        /// Ranks of the roster.
+        /// World size of the old roster.
         from: u32,
-        /// Step of the checkpoint from which the next roster goes on.
+        /// Step of the checkpoint that the next roster resumes from.
         step: u64,
     },
-    /// The worker of a member was lost, or came back without its rank.
+    /// A member's worker was lost, or reconnected without its rank.
     MemberLost {
-        /// Which worker, and how.
+        /// Description of the worker and of how it was lost.
         reason: String,
     },
-    /// A rank lost a peer, and was heard before anybody who knows what became of that one.
+    /// A rank lost a peer, and its report arrived before any report of the root cause.
     PeerLost {
-        /// The rank that says so.
+        /// Rank that reported the loss.
         rank: Rank,
-        /// What it says.
+        /// Error message from that rank.
         reason: String,
     },
-    /// The work of a rank failed, or its executor ended.
+    /// A rank failed or its executor exited.
     RankFailed {
-        /// The rank.
+        /// Rank that failed.
         rank: Rank,
-        /// The error.
+        /// Error message from the rank.
         reason: String,
     },
-    /// Its slots go to an owner who uses fewer than it is entitled to.
+    /// The gang was preempted in favor of an owner who is below their fair share.
     Preempted {
-        /// Who gets them; empty for operators.
+        /// Owner that receives the slots; empty for operators.
         by: String,
-        /// Step from which the gang goes on later.
+        /// Step that the gang will resume from.
         step: u64,
     },
 }
 
 impl RosterEnd {
-    /// What is to blame; `None` for a change for the better.
+    /// Returns the failure cause, or `None` for a planned resize or preemption.
     pub fn cause(&self) -> Option<FailureCause> {
         match self {
             Self::Grows { .. } | Self::Preempted { .. } => None,
@@ -69,7 +69,7 @@ impl RosterEnd {
         }
     }
 
-    /// What others said in their own words.
+    /// Returns the reported error message, or an empty string for a planned resize or preemption.
     pub fn reason(&self) -> &str {
         match self {
             Self::Grows { .. } | Self::Preempted { .. } => "",
@@ -85,11 +85,11 @@ impl fmt::Display for RosterEnd {
         match self {
             Self::Grows { from, step } => write!(
                 f,
-                "the gang changes its slots at its checkpoint of step {step}; ranks so far: {from}"
+                "gang is rescheduled at its checkpoint of step {step}; previous world size: {from}"
             ),
             Self::Preempted { by, step } => write!(
                 f,
-                "the gang gives its slots to {}, and goes on later from step {step}",
+                "gang preempted by {}; it will resume from step {step}",
                 if by.is_empty() { "the operators" } else { by }
             ),
             Self::MemberLost { reason } => f.write_str(reason),
@@ -100,22 +100,22 @@ impl fmt::Display for RosterEnd {
     }
 }
 
-/// Kinds of events. In JSON, `kind` holds one field, named after the kind, with what belongs to it
-/// (see `docs/formats.md`).
+/// Event types. In JSON, `kind` is an object with one field, named after the variant, that holds
+/// the payload (see `docs/formats.md`).
 #[expect(
     missing_docs,
-    reason = "fields are ids, counts and texts named as they read; units are in their names"
+    reason = "fields are self-explanatory IDs, counts and strings; units are in their names"
 )]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EventKind {
     /// A coordinator process became the leader.
     CoordinatorStarted { process: u32, term: u64 },
-    /// The coordinator's disk is full or failed; only reads are answered.
+    /// The coordinator became read-only because its disk is full or has failed.
     CoordinatorReadOnly { reason: String },
     /// The coordinator accepts writes again.
     CoordinatorWritable,
-    /// A worker's session began.
+    /// A worker connected.
     WorkerJoined {
         worker: WorkerId,
         process: u32,
@@ -123,14 +123,14 @@ pub enum EventKind {
         held_items: u32,
         held_ranks: u32,
     },
-    /// A worker's session ended or fell silent; what it held at that moment.
+    /// A worker disconnected or timed out. The counts are the work that it held at the time.
     WorkerLost {
         worker: WorkerId,
         held_items: u32,
         held_ranks: u32,
         reason: String,
     },
-    /// An executor died.
+    /// An executor process exited.
     ExecutorExited {
         worker: WorkerId,
         slot: SlotIndex,
@@ -139,7 +139,7 @@ pub enum EventKind {
         held_ranks: u32,
         status: String,
     },
-    /// Heartbeats named an executor's process for the first time.
+    /// An executor's PID appeared in a heartbeat for the first time.
     ExecutorStarted {
         worker: WorkerId,
         slot: SlotIndex,
@@ -151,13 +151,13 @@ pub enum EventKind {
         name: String,
         kind: String,
     },
-    /// A stage of a job began.
+    /// A job stage started.
     StageStarted { job: JobId, stage: String },
-    /// A stage of a job ended.
+    /// A job stage finished.
     StageFinished { job: JobId, stage: String },
-    /// A lease was granted. An item without a result is granted again after a restart of the
-    /// coordinator, unless a worker says that it still holds it; `is_copy` marks a second run of
-    /// slow items.
+    /// A lease was granted. After a coordinator restart, an unfinished item is granted again unless
+    /// a worker reports that it still holds it. `is_copy` marks speculative execution of slow
+    /// items.
     LeaseGranted {
         job: JobId,
         demand: DemandId,
@@ -167,7 +167,7 @@ pub enum EventKind {
         items: Vec<(ItemIndex, Attempt)>,
         is_copy: bool,
     },
-    /// Items are run again.
+    /// Items were requeued for another attempt.
     ItemsRetried {
         job: JobId,
         demand: DemandId,
@@ -184,7 +184,7 @@ pub enum EventKind {
         members: Vec<(WorkerId, SlotIndex)>,
         resume_step: u64,
     },
-    /// A gang's roster ended without a result; it runs again with the next one.
+    /// A gang's roster terminated without a result. The gang restarts with a new roster.
     RosterBroken {
         job: JobId,
         demand: DemandId,
@@ -192,26 +192,26 @@ pub enum EventKind {
         roster: RosterNumber,
         cause: RosterEnd,
     },
-    /// A checkpoint is durable.
+    /// A checkpoint was durably stored.
     Checkpointed {
         job: JobId,
         demand: DemandId,
         step: u64,
         digest: Digest,
     },
-    /// A job came a step further: `title` says what is counted ("generation").
+    /// A job made progress. `title` names the unit that is counted, such as "generation".
     Progressed {
         job: JobId,
         title: String,
         progress: Progress,
     },
-    /// A job ended.
+    /// A job finished successfully.
     JobFinished { job: JobId },
-    /// A job ended without a result.
+    /// A job failed.
     JobFailed { job: JobId, error: String },
-    /// A job was cancelled.
+    /// A job was canceled.
     JobCancelled { job: JobId },
-    /// Items got their one result, durably: they are never run again.
+    /// Item results were durably recorded. These items are never run again.
     ItemsRecorded {
         job: JobId,
         demand: DemandId,

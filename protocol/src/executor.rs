@@ -1,5 +1,5 @@
-//! Messages between an agent and its executors, over the executor's inherited socket (file
-//! descriptor 3). File descriptor 4 is the lifeline: its end of file means that the agent is gone.
+//! Messages between an agent and its executors, over a socket that the executor inherits as file
+//! descriptor 3. File descriptor 4 is the lifeline pipe: EOF on it means that the agent has exited.
 
 use crate::bounded::at_most;
 use crate::limits::{GANG_RANKS, INPUTS, KERNELS, LEASE_ITEMS};
@@ -10,116 +10,118 @@ use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// An executor reports at least this often, whatever it computes …
+/// Maximum interval between reports from an executor, even while it is computing.
 pub const ALIVE_EVERY: Duration = Duration::from_secs(1);
-/// … and one that was silent for so long is killed: it was stopped by a signal, or the machine has no
-/// memory left for it.
+/// Time without a report after which the agent kills an executor, which has probably been stopped
+/// by a signal or starved of memory.
 pub const SILENCE: Duration = Duration::from_secs(10);
 
-/// From agent to executor; one piece of work at a time, named by `task`.
+/// A command from the agent to an executor. An executor runs one task at a time, identified by
+/// `task`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum ExecutorCommand {
-    /// Run items one after the other.
+    /// Runs a batch of items sequentially.
     RunItems {
-        /// Number of this piece of work.
+        /// ID of the task.
         task: u64,
-        /// What to run.
+        /// Kernel, parameters and inputs to run.
         assignment: Assignment,
-        /// Files of `assignment.inputs`, in order; at most [`INPUTS`].
+        /// Local paths of `assignment.inputs`, in the same order; at most [`INPUTS`].
         #[serde(deserialize_with = "at_most::<_, _, INPUTS>")]
         inputs: Vec<PathBuf>,
-        /// The items, at most [`LEASE_ITEMS`].
+        /// Index and payload of each item, at most [`LEASE_ITEMS`].
         #[serde(deserialize_with = "at_most::<_, _, LEASE_ITEMS>")]
         items: Vec<(ItemIndex, Vec<u8>)>,
     },
-    /// Run one rank of a gang.
+    /// Runs one rank of a gang.
     RunRank {
-        /// Number of this piece of work.
+        /// ID of the task.
         task: u64,
-        /// What to run.
+        /// Kernel, parameters and inputs to run.
         assignment: Assignment,
-        /// Files of `assignment.inputs`, in order; at most [`INPUTS`].
+        /// Local paths of `assignment.inputs`, in the same order; at most [`INPUTS`].
         #[serde(deserialize_with = "at_most::<_, _, INPUTS>")]
         inputs: Vec<PathBuf>,
-        /// This member.
+        /// Rank that this executor runs.
         rank: Rank,
-        /// Number of members.
+        /// Number of ranks in the gang.
         world_size: u32,
-        /// Names the meeting point; known to the members only.
+        /// Rendezvous secret, known only to the gang's members.
         secret: [u8; 32],
-        /// Where to go on, with the checkpoint's file.
+        /// Step and local path of the checkpoint to resume from.
         resume: Option<(Step, PathBuf)>,
-        /// The hosts of a gang that spans several, in the order of ranks; none for one on one host.
+        /// Hosts of a multi-host gang, in rank order. Empty for a single-host gang.
         #[serde(deserialize_with = "at_most::<_, _, { GANG_RANKS as usize }>")]
         hosts: Vec<GangHost>,
-        /// Abstract socket at which the agent connects this rank with other hosts.
+        /// Name of the abstract Unix socket through which the agent links this rank to other hosts.
         links: String,
     },
-    /// Stop the piece of work as soon as possible; a report of its end still follows.
+    /// Stops a task as soon as possible. The executor still sends the task's final report.
     Stop {
-        /// Number of the piece of work.
+        /// ID of the task to stop.
         task: u64,
     },
 }
 
-/// From executor to agent.
+/// A report from an executor to its agent.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum ExecutorReport {
     /// First message: libtorch is loaded.
     Ready {
-        /// Class of this executor.
+        /// Numerics class of this executor.
         numerics: NumericsClass,
-        /// What it can run, at most [`KERNELS`].
+        /// Kernels that the executor supports, at most [`KERNELS`].
         #[serde(deserialize_with = "at_most::<_, _, KERNELS>")]
         kernels: Vec<KernelName>,
     },
     /// Outcomes of some items.
     Items {
-        /// Which piece of work.
+        /// ID of the task.
         task: u64,
-        /// What became of them, at most [`LEASE_ITEMS`].
+        /// One outcome per item, at most [`LEASE_ITEMS`].
         #[serde(deserialize_with = "at_most::<_, _, LEASE_ITEMS>")]
         outcomes: Vec<ItemOutcome>,
     },
-    /// Results of items that made files. They belong into the blob store; their digests are already
-    /// part of the results.
+    /// Results of items that produced files. The agent must upload the files to the blob store; the
+    /// results already contain their digests.
     ItemFiles {
-        /// Which piece of work.
+        /// ID of the task.
         task: u64,
-        /// The items, at most [`LEASE_ITEMS`], each with at most [`crate::limits::RESULT_BYTES`].
+        /// At most [`LEASE_ITEMS`] item results of at most [`crate::limits::RESULT_BYTES`] bytes
+        /// each.
         #[serde(deserialize_with = "at_most::<_, _, LEASE_ITEMS>")]
         results: Vec<(ItemIndex, Vec<u8>)>,
         /// Files to store, at most [`INPUTS`].
         #[serde(deserialize_with = "at_most::<_, _, INPUTS>")]
         files: Vec<PathBuf>,
     },
-    /// All items of the piece of work have been reported (or it was stopped).
+    /// All items of the task have been reported, or the task was stopped.
     ItemsDone {
-        /// Which piece of work.
+        /// ID of the task.
         task: u64,
     },
-    /// How far the training has come.
+    /// Training progress of a rank.
     Progress {
-        /// Which piece of work.
+        /// ID of the task.
         task: u64,
-        /// Its progress.
+        /// Current progress of the task.
         progress: Progress,
     },
-    /// A checkpoint lies in `path`, to be moved into the blob store.
+    /// A checkpoint was written to `path` and must be moved to the blob store.
     Checkpoint {
-        /// Which piece of work.
+        /// ID of the task.
         task: u64,
-        /// Completed steps.
+        /// Number of completed training steps.
         step: Step,
-        /// A file in the executor's folder.
+        /// Checkpoint file in the executor's working directory.
         path: PathBuf,
     },
-    /// The rank is complete. Files named in `blobs` belong into the blob store; their digests
-    /// are already part of `result`.
+    /// The rank finished. The agent must upload the files in `blobs` to the blob store; `result`
+    /// already contains their digests.
     RankFinished {
-        /// Which piece of work.
+        /// ID of the task.
         task: u64,
-        /// At most [`crate::limits::RESULT_BYTES`].
+        /// Encoded result, at most [`crate::limits::RESULT_BYTES`] bytes.
         result: Vec<u8>,
         /// Files to store (rank 0 only; the other ranks computed the same bytes), at most [`INPUTS`].
         #[serde(deserialize_with = "at_most::<_, _, INPUTS>")]
@@ -127,24 +129,24 @@ pub enum ExecutorReport {
     },
     /// The rank stopped without a result.
     RankFailed {
-        /// Which piece of work.
+        /// ID of the task.
         task: u64,
-        /// The error.
+        /// Error that stopped the rank.
         error: WorkError,
     },
-    /// A kernel panicked: its error follows, and then this process ends. What else is open of the
-    /// piece of work is not to blame, and nothing more is to be sent here.
+    /// A kernel panicked. The executor reports the error next and then exits. The task's remaining
+    /// items do not count as failed, and the agent must not send further commands.
     Panicked {
-        /// Which piece of work.
+        /// ID of the task.
         task: u64,
     },
-    /// Nothing else was to be said for [`ALIVE_EVERY`].
+    /// Heartbeat, sent after [`ALIVE_EVERY`] without any other report.
     Alive,
     /// A line for `evoring logs`.
     Log {
-        /// Which piece of work.
+        /// ID of the task.
         task: u64,
-        /// The line.
+        /// Text of the log line.
         line: String,
     },
 }

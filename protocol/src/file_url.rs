@@ -1,9 +1,9 @@
-//! `file:` URLs of blob stores: a local cluster writes them, coordinator and agents read them.
+//! Converts between paths and the `file:` URLs of local blob stores.
 
-/// The longest path that Linux takes.
+/// Maximum path length on Linux (`PATH_MAX`).
 const PATH_BYTES: usize = 4_096;
 
-/// The URL of a folder, given by its absolute path.
+/// Returns the `file:` URL of an absolute directory path.
 pub fn from_path(path: &str) -> String {
     let mut url = String::from("file://");
     for byte in path.bytes() {
@@ -17,8 +17,8 @@ pub fn from_path(path: &str) -> String {
     url
 }
 
-/// The absolute path behind a URL; `None` if it has another scheme, names a host, is too long, or is not
-/// percent-encoded UTF-8.
+/// Returns the absolute path of a `file:` URL, or `None` if the URL has another scheme, names a
+/// host, is too long, or is not percent-encoded UTF-8.
 pub fn to_path(url: &str) -> Option<String> {
     let text = url.strip_prefix("file://")?;
     let mut bytes = text.bytes();
@@ -42,7 +42,7 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// Claim: any absolute path comes back from its URL, which is plain ASCII.
+        /// Every absolute path round-trips through its URL, which is plain ASCII.
         #[test]
         fn paths_come_back(path in "/[^\0]{0,40}") {
             let url = from_path(&path);
@@ -50,14 +50,14 @@ mod tests {
             prop_assert_eq!(to_path(&url), Some(path));
         }
 
-        /// Claim: no text makes the reader panic.
+        /// Parsing never panics.
         #[test]
         fn reading_never_panics(text in "(file://)?/?[%0-9a-zé]{0,20}") {
             let _ = to_path(&text);
         }
     }
 
-    /// Claim: what names no local folder is told apart.
+    /// URLs that do not name a local directory are rejected.
     #[test]
     fn others_are_refused() {
         for url in [

@@ -1,5 +1,5 @@
-//! The HTTP server of every process that has one, for requests whose Host names this machine; and what
-//! coordinators and agents show there: `/metrics`, `/healthz`, `/readyz` and `/sd`, read-only.
+//! The shared HTTP server, which only accepts requests whose `Host` header names this machine, and
+//! the read-only endpoints of coordinators and agents: `/metrics`, `/healthz`, `/readyz` and `/sd`.
 
 use crate::kept_address;
 use axum::extract::{Request, State};
@@ -14,37 +14,37 @@ use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
-/// Sent to whoever asks under another name.
+/// Response body for requests with an unrecognized `Host` header.
 const UNKNOWN_HOST: &str =
-    "unknown Host: ask by IP address, as localhost, or by the machine's own name\n";
+    "unknown Host: use an IP address, localhost, or this machine's hostname\n";
 
-/// What a process shows.
+/// Source of a process's monitoring endpoints.
 pub trait Pages: Send + Sync + 'static {
-    /// All metrics in Prometheus' text format.
+    /// Returns all metrics in the Prometheus text format.
     fn metrics(&self) -> String;
 
-    /// Whether the process works, or why not.
+    /// Runs the liveness check (`/healthz`).
     ///
     /// # Errors
-    /// A sentence for people.
+    /// Returns a human-readable reason if the process is unhealthy.
     fn health(&self) -> Result<(), String> {
         Ok(())
     }
 
-    /// Whether it can do what it is there for, or why not.
+    /// Runs the readiness check (`/readyz`).
     ///
     /// # Errors
-    /// A sentence for people.
+    /// Returns a human-readable reason if the process is not ready.
     fn readiness(&self) -> Result<(), String>;
 
-    /// Processes whose metrics there are, as Prometheus' `http_sd_configs` reads them; absent if this process
-    /// knows of no others.
+    /// Returns scrape targets in the format of Prometheus' `http_sd_configs`, or `None` if this
+    /// process does not provide service discovery.
     fn targets(&self) -> Option<String> {
         None
     }
 }
 
-/// What every process shows.
+/// Creates the router for the monitoring endpoints.
 pub fn router(pages: Arc<impl Pages>) -> Router {
     Router::new()
         .route("/metrics", get(metrics))
@@ -54,7 +54,8 @@ pub fn router(pages: Arc<impl Pages>) -> Router {
         .with_state(pages as Arc<dyn Pages>)
 }
 
-/// Where this machine reaches a server that listens at `address`, which may be every address there is.
+/// Returns the address at which a local client reaches a server bound to `address`: a wildcard IP
+/// becomes loopback.
 pub fn reachable_here(mut address: SocketAddr) -> SocketAddr {
     if address.ip().is_unspecified() {
         address.set_ip(match address {
@@ -65,17 +66,17 @@ pub fn reachable_here(mut address: SocketAddr) -> SocketAddr {
     address
 }
 
-/// The server cannot start.
+/// Error for an HTTP server that cannot bind its address.
 #[derive(Debug, thiserror::Error)]
-#[error("--http {address}: cannot listen there; port 0 takes a free one")]
+#[error("--http {address}: cannot bind this address; use port 0 to pick a free port")]
 pub struct BindError {
-    /// Where it was to listen.
+    /// Address that could not be bound.
     pub address: SocketAddr,
-    /// The reason.
+    /// Underlying I/O error.
     pub source: std::io::Error,
 }
 
-/// A running server; it ends when this is dropped.
+/// A running HTTP server, which stops when dropped.
 #[derive(Debug)]
 pub struct HttpServer {
     address: SocketAddr,
@@ -83,12 +84,14 @@ pub struct HttpServer {
 }
 
 impl HttpServer {
-    /// Starts to serve `router` at `address`; port 0 takes that of the last process that used the file
-    /// `kept`, so that Prometheus finds it again, or a free one. `own_name` is what this machine is called, if it
-    /// has a name.
+    /// Starts serving `router` at `address`.
+    ///
+    /// Port 0 reuses the port recorded in the file `kept`, so that Prometheus finds the process
+    /// again after a restart, and falls back to a free port. `own_name` is this machine's hostname,
+    /// if it has one.
     ///
     /// # Errors
-    /// If nothing can listen there.
+    /// Returns an error if the address cannot be bound.
     pub async fn start(
         address: SocketAddr,
         kept: &Path,
@@ -105,18 +108,18 @@ impl HttpServer {
             None => TcpListener::bind(address).await.map_err(error)?,
         };
         let address = listener.local_addr().map_err(error)?;
-        // Without it the next process only takes another port.
+        // If saving fails, the next start just picks another port.
         let _ = kept_address::keep(kept, address);
         let own_name: Option<Arc<str>> = own_name.map(Arc::from);
         let router = router.layer(middleware::from_fn_with_state(own_name, known_host));
         let task = tokio::spawn(async move {
-            // It goes on after errors of its socket, and never returns.
+            // `serve` retries after socket errors and never returns.
             let _ = serve(listener, router).await;
         });
         Ok(Self { address, task })
     }
 
-    /// Where it listens.
+    /// Returns the bound address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -155,8 +158,7 @@ fn page(outcome: Result<(), String>) -> Response {
     }
 }
 
-/// Refuses requests that a web page in somebody's browser was made to send here under another
-/// name (DNS rebinding).
+/// Middleware that rejects requests with a foreign `Host` header, to prevent DNS rebinding.
 async fn known_host(
     State(own_name): State<Option<Arc<str>>>,
     request: Request,
@@ -174,9 +176,9 @@ async fn known_host(
     }
 }
 
-/// Whether a request's Host is none that a browser could be tricked into (DNS rebinding), with or without a port:
-/// an IP address, this machine's own name, or one without a dot (`localhost`, a container's), as nobody's public
-/// DNS answers those.
+/// Returns whether a `Host` header (with or without a port) is safe from DNS rebinding: an IP
+/// address, this machine's hostname, or a name without a dot (`localhost`, a container name), which
+/// public DNS cannot resolve.
 fn is_known(host: &str, own_name: Option<&str>) -> bool {
     let is_address = |text: &str| text.parse::<IpAddr>().is_ok();
     if host.parse::<SocketAddr>().is_ok() || is_address(host) {
@@ -196,8 +198,8 @@ fn is_known(host: &str, own_name: Option<&str>) -> bool {
 mod tests {
     use super::*;
 
-    // Claim: addresses and names of this machine are answered, names that public DNS answers are not.
-    // Method: what browsers and Prometheus send, and what a rebound page would.
+    // IP addresses and local hostnames are accepted; other names that public DNS can resolve are
+    // rejected.
     #[test]
     fn only_known_hosts() {
         for host in [

@@ -1,4 +1,4 @@
-//! Every identifier, one meaning each.
+//! Typed identifiers.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -18,11 +18,11 @@ macro_rules! number_id {
 }
 
 number_id!(
-    /// A job, numbered from 1 in the order of submission.
+    /// ID of a job, assigned from 1 in submission order.
     JobId, u64
 );
 number_id!(
-    /// One demand (gang or map) of a job, numbered by the job's driver from 1.
+    /// ID of a demand (gang or map) within a job, assigned from 1 by the job's driver.
     DemandId, u32
 );
 number_id!(
@@ -30,16 +30,16 @@ number_id!(
     ItemIndex, u32
 );
 number_id!(
-    /// One run of an item or of a gang, from 1. The next one begins when the log says that this one
-    /// failed or was lost; what a new leader only grants again keeps its number.
+    /// Attempt number of an item or gang, from 1. It increases when the log records a failure or
+    /// loss, but not when a new leader merely grants the work again.
     Attempt, u32
 );
 number_id!(
-    /// A slot of one worker, from 0: the place of one executor.
+    /// Index of a slot within its worker, from 0. Each slot has one executor.
     SlotIndex, u32
 );
 number_id!(
-    /// Number of a gang's roster, from 1; a change of members makes the next one.
+    /// Number of a gang's roster, from 1. It increases with every membership change.
     RosterNumber, u32
 );
 number_id!(
@@ -47,7 +47,7 @@ number_id!(
     Rank, u32
 );
 number_id!(
-    /// Completed optimizer updates of a training.
+    /// Number of completed optimizer steps in a training run.
     Step, u64
 );
 number_id!(
@@ -61,7 +61,7 @@ number_id!(
 #[serde(try_from = "String", into = "String")]
 pub struct WorkerId(String);
 
-/// A name with characters or a length that no worker may have.
+/// Error for a worker name with invalid characters or length.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "worker name {0:?}: expected 1 to 63 characters of a-z, 0-9 and '-', neither beginning nor ending with '-'"
@@ -69,15 +69,15 @@ pub struct WorkerId(String);
 pub struct InvalidWorkerId(String);
 
 impl WorkerId {
-    /// What the name of a machine's worker for its GPUs ends with: it uses the machine's certificate.
+    /// Name suffix of a machine's GPU worker, which shares the machine's certificate.
     pub const GPUS: &str = "-gpus";
 
-    /// The machine that it belongs to, as certificates name it.
+    /// Returns the name of the worker's machine, as it appears in certificates.
     pub fn machine(&self) -> &str {
         self.0.strip_suffix(Self::GPUS).unwrap_or(&self.0)
     }
 
-    /// Checks and wraps a name.
+    /// Validates `name` and creates a worker ID from it.
     pub fn new(name: &str) -> Result<Self, InvalidWorkerId> {
         let valid = (1..=63).contains(&name.len())
             && !name.starts_with('-')
@@ -92,7 +92,7 @@ impl WorkerId {
         }
     }
 
-    /// The name.
+    /// Returns the name as a string slice.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -117,7 +117,7 @@ impl fmt::Display for WorkerId {
     }
 }
 
-/// Random number of a cluster, made with its authority; in every certificate.
+/// Random cluster ID, generated with the certificate authority and included in every certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClusterId(pub [u8; 8]);
 
@@ -127,10 +127,11 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// Random number of one submission: a repeated submission with the same key makes no second job.
+/// Random idempotency key of a job submission: resubmitting with the same key does not create a
+/// second job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SubmissionKey(pub [u8; 16]);
 
-/// Random number of one request: a copy of it that comes later, by another way, changes nothing.
+/// Random idempotency key of a request: delayed duplicates are ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RequestKey(pub [u8; 16]);

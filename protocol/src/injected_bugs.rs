@@ -1,8 +1,8 @@
-//! Injected bugs: mistakes that systems of this kind have made. Only the simulator's build has them
-//! (`--cfg evoring_injected_bugs`), and must find each (`docs/simulation.md`).
+//! Deliberate bugs, modeled on real ones in similar systems. They exist only in simulator builds
+//! (`--cfg evoring_injected_bugs`), and the simulator must detect each one (`docs/simulation.md`).
 //!
-//! A place that can be wrong says `#[cfg(evoring_injected_bugs)] if is_injected(..)`; one at a time is, for
-//! the whole process.
+//! Injection sites use `#[cfg(evoring_injected_bugs)] if is_injected(..)`. At most one bug is
+//! active at a time, process-wide.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -17,10 +17,10 @@ macro_rules! injected_bugs {
         }
 
         impl InjectedBug {
-            /// All of them, in the order of their numbers.
+            /// All bugs, ordered by number.
             pub const ALL: &'static [Self] = &[$(Self::$name,)*];
 
-            /// What goes wrong.
+            /// Returns a one-line description of the bug.
             pub fn what(self) -> &'static str {
                 match self {
                     $(Self::$name => concat!($($what),*).trim(),)*
@@ -37,97 +37,98 @@ injected_bugs! {
     AppendsBeforeDurable,
     /// The vote is not stored with its term.
     VoteNotStored,
-    /// Of writes that share a transaction, only the first one's term, vote and commit are kept.
+    /// Of writes batched into one transaction, only the first one's term, vote and commit are
+    /// stored.
     JoinedWriteForgets,
     /// A snapshot is stored without a commit index that covers it.
     SnapshotWithoutCommit,
-    /// A snapshot is stored with the last snapshot's membership.
+    /// A snapshot is stored with the previous snapshot's membership.
     SnapshotMembershipStale,
     /// A snapshot is stored with the current term instead of its last entry's.
     SnapshotTermIsCurrent,
-    /// A snapshot lacks the keys of submissions.
+    /// A snapshot omits the submission keys.
     SnapshotForgetsKeys,
-    /// A write for which the disk had no space is confirmed.
+    /// A write that failed on a full disk is acknowledged.
     FailedWriteIgnored,
-    /// What was written is not synced.
+    /// Writes are not synced to disk.
     WritesNotSynced,
-    /// A damaged log is taken for an empty one.
+    /// A corrupt log is treated as empty.
     DamagedLogEmptied,
-    /// A label is confirmed when it is proposed.
+    /// A label request is acknowledged when proposed instead of when committed.
     AnswersAtPropose,
-    /// Those who wait for one entry get each other's answers.
+    /// Clients waiting for the same entry get each other's replies.
     AnswersMixedUp,
-    /// Applying an entry looks at the machine's clock.
+    /// Applying an entry reads the local clock.
     ClockInApply,
-    /// Replicated time goes back when the leader's clock does.
+    /// Replicated time goes backward when the leader's clock does.
     TimeGoesBack,
-    /// The version of the records is raised before all members read it.
+    /// The records version is raised before all members support it.
     VersionRaisedEarly,
-    /// A submission is taken again although its key is known.
+    /// A submission with a known idempotency key is accepted again.
     KeyIgnored,
-    /// A result that comes again is recorded again.
+    /// A duplicate result is recorded twice.
     ResultCountsTwice,
-    /// What a rank of an old roster says counts for the new one.
+    /// A report from a rank of an old roster is applied to the new roster.
     OldRosterCounts,
     /// A joint configuration is never left.
     JointNeverLeft,
-    /// The id of a removed member is given again.
+    /// The ID of a removed member is reused.
     MemberIdReused,
-    /// An agent gives a slot new work before the old has stopped.
+    /// An agent starts new work on a slot before the old work has stopped.
     StartsBeforeStopped,
-    /// Entries are put into messages that name another place (`raft` does, if it batches appends).
+    /// Entries are added to append messages with a different index (as `raft` does when batching).
     AppendsBatched,
-    /// A result counts although its lease is another worker's.
+    /// A result is accepted although its lease belongs to another worker.
     ForeignLeaseCounts,
-    /// A result counts although the seal of its lease is wrong.
+    /// A result is accepted although the seal of its lease is invalid.
     ForgedLeaseCounts,
-    /// A copy of a request that labels a job, which comes late, labels it again.
+    /// A delayed duplicate of a label request is applied again.
     LabelsAgain,
-    /// Items of a lost lease are given to nobody.
+    /// Items of a lost lease are never reassigned.
     LostItemsForgotten,
-    /// A gang waits for ranks that are gone.
+    /// A gang waits for ranks that no longer exist.
     GangWaitsForGone,
-    /// An agent does not send again what was lost.
+    /// An agent does not resend lost reports.
     OutboxNotSentAgain,
-    /// A leader answers reads without asking the others.
+    /// A leader serves reads without confirming its leadership.
     ReadsUnasked,
-    /// A gang that gets another roster begins anew, although it has a checkpoint.
+    /// A gang with a new roster restarts from scratch although it has a checkpoint.
     CheckpointForgotten,
-    /// A worker that answers as another one does is distrusted.
+    /// A worker is distrusted although its result matches another worker's.
     RightWorkerBlamed,
-    /// A worker that answered wrongly gets more work.
+    /// A worker that returned a wrong result gets more work.
     LiarGetsWork,
-    /// A gang that gave its slots back is forgotten.
+    /// A preempted gang is never rescheduled.
     PreemptedForgotten,
-    /// A snapshot lacks the owners' quotas.
+    /// A snapshot omits the owners' quotas.
     SnapshotForgetsOwners,
     /// A worker without a peer address gets a rank of a multi-host gang.
     UnlinkedWorkerSpansHosts,
 }
 
 impl InjectedBug {
-    /// Its number, from 1 on.
+    /// Returns the bug's 1-based number.
     pub fn number(self) -> usize {
         self as usize + 1
     }
 
-    /// The one with this number.
+    /// Returns the bug with the given 1-based number.
     pub fn of(number: usize) -> Option<Self> {
         Self::ALL.get(number.checked_sub(1)?).copied()
     }
 }
 
-/// Injects one bug into this process, instead of the one before, or none.
+/// Activates `bug` in this process, replacing the previous one. `None` disables injection.
 pub fn inject(bug: Option<InjectedBug>) {
     INJECTED.store(bug.map_or(0, InjectedBug::number), Ordering::Relaxed);
 }
 
-/// Whether this bug is injected.
+/// Returns whether `bug` is active.
 pub fn is_injected(bug: InjectedBug) -> bool {
     INJECTED.load(Ordering::Relaxed) == bug.number()
 }
 
-/// This machine's clock, in nanoseconds: what replicated state must not look at.
+/// Returns the local wall-clock time in nanoseconds, which replicated state must never depend on.
 pub fn machine_clock() -> u64 {
     let since = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
     since.as_nanos() as u64

@@ -1,7 +1,9 @@
-//! How a process without a certificate comes by one: it shows a token to a coordinator.
+//! Cluster enrollment: a process without a certificate obtains one by presenting a join token to a
+//! coordinator.
 //!
-//! The token names the cluster and its authority's key, so that the newcomer knows whom it talks with, and
-//! holds a secret, of which coordinators know the digest. The newcomer makes its private key itself.
+//! The token identifies the cluster and its CA key, so that the joining process can authenticate
+//! the coordinator. It also holds a secret, of which coordinators store only the digest. The
+//! joining process generates its own private key.
 
 use crate::bounded::{at_most, bytes};
 use crate::client::LeaderHint;
@@ -12,51 +14,50 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// How long a certificate is valid from the moment it is made. Its holder renews it when half of that is
-/// over, so a machine that was off for two weeks still comes back by itself; whoever shall go earlier is
-/// revoked.
+/// Validity period of a certificate. Holders renew at the halfway point, so a machine that was off
+/// for two weeks can still reconnect on its own. Use revocation to remove access earlier.
 pub const LIFETIME: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
-/// What a token begins with.
+/// Prefix of every join token.
 const PREFIX: &str = "evoring";
 
-/// Known to who was invited.
+/// The secret part of a join token.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secret(pub [u8; 16]);
 
 impl fmt::Debug for Secret {
-    /// Without the secret.
+    /// Redacts the secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Secret")
     }
 }
 
 impl Secret {
-    /// By which coordinators know it.
+    /// Returns the digest under which coordinators store this secret.
     pub fn digest(&self) -> Digest {
         Digest::of(&self.0)
     }
 }
 
-/// An invitation, as text `evoring-CLUSTER-AUTHORITY-SECRET` in hexadecimal digits.
+/// A join token, formatted as `evoring-CLUSTER-AUTHORITY-SECRET` with hexadecimal parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Token {
-    /// The cluster.
+    /// ID of the cluster to join.
     pub cluster: ClusterId,
-    /// Beginning of the digest of its authority's public key.
+    /// First 16 bytes of the digest of the CA's public key.
     pub authority: [u8; 16],
-    /// The secret.
+    /// Secret that authorizes joining.
     pub secret: Secret,
 }
 
-/// Text that is no token.
+/// Error for a string that is not a valid join token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "expected a token as `evoring init` and `evoring token` print it, evoring-… of {TOKEN_CHARACTERS} characters, got {0}"
+    "invalid join token: expected evoring-… ({TOKEN_CHARACTERS} characters) as printed by `evoring init` or `evoring token`, got {0}"
 )]
 pub struct InvalidToken(String);
 
-/// Characters of a token.
+/// Length of a join token, in characters.
 const TOKEN_CHARACTERS: usize = PREFIX.len() + 3 + 2 * (8 + 16 + 16);
 
 impl fmt::Display for Token {
@@ -85,16 +86,19 @@ impl FromStr for Token {
             };
             (is_token && parts.next().is_none()).then_some(token)
         };
-        // What was given may be another secret: it is not repeated.
+        // Never echo the input: it may be some other secret.
         let got = || match text.trim().starts_with(PREFIX) {
-            true => format!("{} characters: was it copied whole?", text.trim().len()),
+            true => format!(
+                "{} characters; check that it was copied completely",
+                text.trim().len()
+            ),
             false => "something else".to_owned(),
         };
         read().ok_or_else(|| InvalidToken(got()))
     }
 }
 
-/// Bytes that are written as twice as many lower-case hexadecimal digits.
+/// Decodes exactly `BYTES` bytes from lowercase hexadecimal.
 pub(crate) fn from_hexadecimal<const BYTES: usize>(text: &str) -> Option<[u8; BYTES]> {
     let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     if text.len() != 2 * BYTES || !text.bytes().all(is_digit) {
@@ -107,62 +111,64 @@ pub(crate) fn from_hexadecimal<const BYTES: usize>(text: &str) -> Option<[u8; BY
     Some(bytes)
 }
 
-/// Asks for a certificate.
+/// A request for a certificate, authorized by a join token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinRequest {
-    /// Of the token.
+    /// Secret of the join token.
     pub secret: Secret,
-    /// What the newcomer wants to be.
+    /// Role that the joining process requests.
     pub role: Role,
-    /// Its name: 1 to 63 characters of `a-z`, `0-9` and `-`.
+    /// Requested name: 1 to 63 characters of `a-z`, `0-9` and `-`.
     pub name: String,
-    /// Its public key, a point of the curve P-256, uncompressed.
+    /// Public key to certify, as an uncompressed P-256 point.
     #[serde(serialize_with = "bytes::serialize")]
     #[serde(deserialize_with = "bytes::at_most::<_, PUBLIC_KEY_BYTES>")]
     pub public_key: Vec<u8>,
 }
 
-/// What the coordinator answers.
+/// The coordinator's reply to a [`JoinRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JoinReply {
-    /// The newcomer belongs to the cluster.
+    /// The process has joined the cluster.
     Joined {
-        /// Its certificate.
+        /// Certificate issued to the process.
         certificate: Certificate,
-        /// The coordinators, as `HOST:PORT`.
+        /// Addresses of the coordinators, as `HOST:PORT`.
         #[serde(deserialize_with = "at_most::<_, _, MEMBERS>")]
         coordinators: Vec<String>,
-        /// The authority's private key (PEM), for a coordinator: each can take others in.
+        /// Private key of the CA (PEM). Sent only to coordinators, so that each can issue
+        /// certificates.
         authority_key: Option<String>,
     },
-    /// It does not.
+    /// The request was rejected.
     Refused(RemoteError),
-    /// This coordinator does not lead; ask that one, or another if none is known.
+    /// This coordinator is not the leader. Retry at `leader`, or at another coordinator if it is
+    /// `None`.
     NotLeader {
-        /// Who leads.
+        /// Current leader, if known.
         leader: Option<LeaderHint>,
     },
 }
 
-/// A certificate, and that of the authority that made it, in PEM.
+/// A PEM certificate together with the certificate of its issuing CA.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certificate {
-    /// Of the process.
+    /// Certificate of the process.
     pub own: String,
-    /// Of the authority.
+    /// Certificate of the CA.
     pub authority: String,
 }
 
-/// A token as people see it: without its secret.
+/// User-facing description of a join token, without its secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenView {
-    /// Digest of the secret; its first digits are the token's name.
+    /// Digest of the secret. Its leading digits serve as the token's ID.
     pub secret: Digest,
-    /// What it makes of a newcomer.
+    /// Role that the token grants.
     pub role: Role,
-    /// How many may still use it; absent = any number.
+    /// Remaining uses, or `None` for unlimited.
     pub uses: Option<u32>,
-    /// Until when, milliseconds since 1970.
+    /// Expiry time, in milliseconds since the Unix epoch.
     pub expires_ms: u64,
 }
 
@@ -170,8 +176,8 @@ pub struct TokenView {
 mod tests {
     use super::*;
 
-    /// Claim: a token is read as it was written, blanks around it do no harm, and what is none is refused
-    /// without being repeated. Method: one there and back, and texts that are nearly one.
+    /// A token round-trips through its string form, surrounding whitespace is ignored, and invalid
+    /// input is rejected without being echoed.
     #[test]
     fn tokens() {
         let token = Token {

@@ -1,11 +1,13 @@
-//! What Evoring's processes say to each other: typed ids, messages, the frame codec, limits and
-//! versions. Nothing here decides anything.
+//! Evoring's wire protocol: typed IDs, messages, the frame codec, limits and versions. This crate
+//! contains no policy.
 //!
-//! Start with [`worker`] (agent and coordinator), [`client`] (command line and coordinator) and
-//! [`executor`] (agent and executor). [`codec`] turns messages into frames whose size is checked
-//! before anything is allocated; [`limits`] holds every bound. The QUIC transport with mutual TLS
-//! is in `transport`, the HTTP server that shows metrics in `http`, each behind the feature of that name; stores of
-//! blobs that have a URL are in `blob_store`, behind `blobs`.
+//! Start with [`worker`] (agent and coordinator), [`client`] (CLI and coordinator) and [`executor`]
+//! (agent and executor). [`codec`] encodes messages as frames whose size is checked before
+//! allocation, and [`limits`] defines all limits.
+//!
+//! The `transport` module (QUIC with mutual TLS) and the `http` module (metrics server) are behind
+//! features of the same names. `blob_store` (URL-addressed blob stores) is behind the `blobs`
+//! feature.
 
 #[cfg(feature = "blobs")]
 pub mod blob_store;
@@ -37,12 +39,12 @@ pub mod version;
 pub mod work;
 pub mod worker;
 
-/// Exit status of a process that would end in the same way if it were started again: what is
-/// missing or refused has to be seen to first (`EX_CONFIG` of BSD's `sysexits.h`).
+/// Exit status for a configuration error that a restart cannot fix (`EX_CONFIG` in BSD's
+/// `sysexits.h`).
 pub const EXIT_CONFIG: u8 = 78;
 
-/// Exit status of a coordinator that was removed from its group: with what it has it can never take
-/// part again, so it is left alone.
+/// Exit status of a coordinator that was removed from its Raft group. It can never rejoin with its
+/// current state, so it must not be restarted.
 pub const EXIT_REMOVED: u8 = 79;
 
 pub use digest::Digest;

@@ -1,127 +1,131 @@
-//! Every bound on what comes from outside, each checked before memory is taken.
+//! Limits on all external input. Each is checked before memory is allocated.
 
-/// A job file.
+/// Maximum size of a job file.
 pub const JOB_FILE_BYTES: usize = 1 << 20;
-/// A frame from a client to the coordinator: a job file and room for the rest.
+/// Maximum size of a client request frame: a job file plus overhead.
 pub const CLIENT_REQUEST_BYTES: usize = JOB_FILE_BYTES + (64 << 10);
-/// A frame from the coordinator to a client: a page of events or jobs, or a piece of a blob.
+/// Maximum size of a reply frame to a client, such as a page of events or jobs, or a blob chunk.
 pub const CLIENT_REPLY_BYTES: usize = 4 << 20;
-/// A frame from an agent: a batch of results, or the leases that it holds.
+/// Maximum size of a frame from an agent, such as a batch of results or its list of leases.
 pub const WORKER_REPORT_BYTES: usize = 4 << 20;
-/// A frame to an agent: a batch of items with their payload.
+/// Maximum size of a frame to an agent, such as a batch of items with their payload.
 pub const WORKER_COMMAND_BYTES: usize = 8 << 20;
-/// A frame between agent and executor.
+/// Maximum size of a frame between an agent and an executor.
 pub const EXECUTOR_FRAME_BYTES: usize = 8 << 20;
-/// A frame to another coordinator: some messages of Raft.
+/// Maximum size of a frame to another coordinator, such as a batch of Raft messages.
 pub const PEER_MESSAGE_BYTES: usize = 8 << 20;
-/// A frame from another coordinator that answers.
+/// Maximum size of a reply frame from another coordinator.
 pub const PEER_REPLY_BYTES: usize = 64 << 10;
-/// A frame from a process without a certificate.
+/// Maximum size of a join request frame, which is unauthenticated.
 pub const JOIN_REQUEST_BYTES: usize = 1 << 10;
-/// A frame to such a process: certificates and addresses.
+/// Maximum size of a join reply frame, which holds certificates and addresses.
 pub const JOIN_REPLY_BYTES: usize = 64 << 10;
-/// A frame between agents, before ranks talk.
+/// Maximum size of a link handshake frame between agents.
 pub const LINK_BYTES: usize = 64;
-/// A public key: a point of the curve P-256, uncompressed.
+/// Size of a public key: an uncompressed P-256 point.
 pub const PUBLIC_KEY_BYTES: usize = 65;
-/// Tokens for newcomers.
+/// Maximum number of join tokens.
 pub const TOKENS: usize = 1_000;
-/// Owners that have a quota.
+/// Maximum number of owners with a quota.
 pub const QUOTAS: usize = 10_000;
-/// A snapshot that a coordinator takes from another.
+/// Maximum size of a Raft snapshot received from another coordinator.
 pub const SNAPSHOT_BYTES: u64 = 2 << 30;
-/// Coordinators of one group.
+/// Maximum number of coordinators in a Raft group.
 pub const MEMBERS: usize = 9;
-/// Where a process listens, as `HOST:PORT`: a name of DNS has at most 253 bytes.
+/// Maximum length of a `HOST:PORT` address. DNS names have at most 253 bytes.
 pub const ADDRESS_BYTES: usize = 259;
-/// Labels of one job.
+/// Maximum number of labels per job.
 pub const LABELS: usize = 32;
-/// A label's name.
+/// Maximum length of a label key.
 pub const LABEL_KEY_BYTES: usize = 64;
-/// A label's value.
+/// Maximum length of a label value.
 pub const LABEL_BYTES: usize = 1 << 10;
-/// Latest requests that labelled a job of which copies are recognized.
+/// Number of recent label requests remembered per job for deduplication.
 pub const LABEL_REQUESTS: usize = 64;
-/// A piece of a blob on its way to a client.
+/// Maximum size of one chunk of a blob transfer.
 pub const BLOB_CHUNK_BYTES: usize = 1 << 20;
-/// A whole blob that a client or an agent will take.
+/// Maximum size of a blob that a client or an agent accepts.
 pub const BLOB_BYTES: u64 = 8 << 30;
-/// Folder, relative to the one in which executors run, of files that came with a job: each in a folder named
-/// after the blob that holds it.
+/// Directory for files uploaded with a job, relative to the executors' working directory. Each file
+/// is in a subdirectory named after the blob that contains it.
 pub const FILES_FOLDER: &str = "evoring-files";
-/// A result in the log: integers or the digest of a blob.
+/// Maximum size of a result stored in the Raft log: a few integers or a blob digest.
 pub const RESULT_BYTES: usize = 256;
-/// Name of a value in progress, or of a number of a finished job.
+/// Maximum length of the name of a progress value or result metric.
 pub const VALUE_NAME_BYTES: usize = 64;
-/// An item of a map (a chromosome, a task description).
+/// Maximum size of a map item, such as a chromosome or a task description.
 pub const ITEM_BYTES: usize = 64 << 10;
-/// Items of one map.
+/// Maximum number of items per map.
 pub const MAP_ITEMS: usize = 1 << 20;
-/// A demand's payload.
+/// Maximum size of a demand's payload.
 pub const PAYLOAD_BYTES: usize = 1 << 20;
-/// A blob that a driver writes (a generation, a report).
+/// Maximum size of a blob written by a driver, such as a generation or a report.
 pub const DRIVER_BLOB_BYTES: usize = 16 << 20;
-/// Blobs that one demand reads.
+/// Maximum number of input blobs per demand.
 pub const INPUTS: usize = 64;
-/// Name and version of a kernel.
+/// Maximum length of a kernel name, including its version.
 pub const KERNEL_NAME_BYTES: usize = 63;
-/// Kinds of jobs, each version counted, that a group may have known.
+/// Maximum number of job kinds, counting each version, that a Raft group can record.
 pub const KINDS: usize = 1_024;
-/// Kernels of one executor.
+/// Maximum number of kernels per executor.
 pub const KERNELS: usize = 1_024;
-/// Values that something in progress shows.
+/// Maximum number of named values per progress entry.
 pub const PROGRESS_VALUES: usize = 16;
-/// Numbers that a finished job is known by.
+/// Maximum number of result metrics per job.
 pub const METRICS: usize = 64;
-/// Curves of a job's values, each of at most [`CURVE_POINTS`]: together they fit into a reply.
+/// Maximum number of progress curves per job. With [`CURVE_POINTS`] points each, they fit in one
+/// reply.
 pub const CURVES: usize = 128;
-/// Points of a curve.
+/// Maximum number of points per progress curve.
 pub const CURVE_POINTS: usize = 512;
-/// Things in progress that a job shows at once.
+/// Maximum number of progress entries shown per job.
 pub const SHOWN_PROGRESS: usize = 64;
-/// Ranks of a gang.
+/// Maximum number of ranks per gang.
 pub const GANG_RANKS: u32 = 4096;
-/// Slots of one worker.
+/// Maximum number of slots per worker.
 pub const WORKER_SLOTS: u32 = 1024;
-/// Text of one error, one log line or one name coming from a worker or a client.
+/// Maximum length of an error message, log line or name from a worker or client.
 pub const TEXT_BYTES: usize = 4 << 10;
-/// Log lines kept for each job.
+/// Number of log lines retained per job.
 pub const JOB_LOG_LINES: usize = 10_000;
-/// Times an item, or a gang without a new checkpoint, may fail before its job fails. What fails for
-/// a passing reason (a full disk, no memory) gets three more chances, on other workers if there are
-/// any; what always fails is not repeated for long.
+/// Number of failures of an item, or of a gang without a new checkpoint, at which the job fails.
+/// Transient errors (full disk, out of memory) get three retries, on other workers if possible,
+/// while persistent ones fail quickly.
 pub const FAILURES: u32 = 4;
-/// Times an item, or a gang without a new checkpoint, may be lost with a process or a connection
-/// before its job fails. The work is not to blame, so this only ends what would never end: far more
-/// than a day of restarts loses.
+/// Number of times that an item, or a gang without a new checkpoint, can be lost with a process or
+/// connection before the job fails. Losses are not the work's fault, so this only stops endless
+/// loops: it is far more than a day of restarts causes.
 pub const LOSSES: u32 = 1_000;
-/// Items of one lease, and outcomes of one report about it.
+/// Maximum number of items per lease, and of outcomes per report.
 pub const LEASE_ITEMS: usize = 4_096;
-/// Log lines of one report.
+/// Maximum number of log lines per report.
 pub const REPORT_LINES: usize = 1_000;
-/// Leases in a hello. Each counts as 256 bytes and more against the half of a report that they may
-/// take together.
+/// Maximum number of leases in a hello. Leases may fill half of a report, and each counts as at
+/// least 256 bytes.
 pub const HELLO_LEASES: usize = WORKER_REPORT_BYTES / 2 / 256;
-/// Items of all leases in a hello: each counts as 10 bytes and more against the same half.
+/// Maximum total number of leased items in a hello. Each counts as at least 10 bytes against the
+/// same half of a report.
 pub const HELLO_ITEMS: usize = WORKER_REPORT_BYTES / 2 / 10;
-/// Ranks in a hello: what all slots of a worker run and queue, and results on their way.
+/// Maximum number of ranks in a hello: running and queued ranks on all slots, plus unacknowledged
+/// results.
 pub const HELLO_RANKS: usize = 16 * WORKER_SLOTS as usize;
-/// Jobs in one list.
+/// Maximum number of jobs in a listing.
 pub const LISTED_JOBS: usize = 4_000;
-/// Stages of one job.
+/// Maximum number of stages per job.
 pub const STAGES: usize = 64;
-/// Artifacts of one job.
+/// Maximum number of artifacts per job.
 pub const ARTIFACTS: usize = 1_024;
-/// Demands that a job may have open at once.
+/// Maximum number of open demands per job.
 pub const DEMANDS: usize = 4_096;
-/// Sentences about why a job waits: one for each demand, and some about the cluster.
+/// Maximum number of sentences explaining why a job is pending: one per demand, plus some about the
+/// cluster.
 pub const SENTENCES: usize = DEMANDS + 64;
-/// Workers in one list. Names, hosts and classes take some 80 bytes of each, so that a reply has no
-/// room for more.
+/// Maximum number of workers in a listing. Each takes about 80 bytes, so no more would fit in a
+/// reply.
 pub const LISTED_WORKERS: usize = CLIENT_REPLY_BYTES / 64;
-/// Owners in one list.
+/// Maximum number of owners in a listing.
 pub const LISTED_OWNERS: usize = 2 * QUOTAS;
-/// Events or log lines in one reply.
+/// Maximum number of events or log lines per reply.
 pub const PAGE_ITEMS: usize = 10_000;
-/// Coordinators in a list, those included that are on their way out of the group.
+/// Maximum number of coordinators in a listing, including those leaving the Raft group.
 pub const LISTED_MEMBERS: usize = 64;

@@ -1,11 +1,12 @@
-//! Data sets and weights that a job file calls by a name: where set-up puts them on a machine, and where they are if
-//! they came with the job.
+//! Resolves the datasets and weights that a job file refers to by name, whether installed by the
+//! setup script or uploaded with the job.
 
 use crate::Digest;
 use crate::limits::FILES_FOLDER;
 use std::path::{Component, Path, PathBuf};
 
-/// Folder of those that set-up fetched: `EVORING_DATA`, or its cache.
+/// Returns the directory of installed datasets and weights: `EVORING_DATA`, or else `data` in
+/// Evoring's cache directory.
 pub fn folder() -> PathBuf {
     let variable = |name: &str| {
         std::env::var_os(name)
@@ -20,7 +21,8 @@ pub fn folder() -> PathBuf {
     variable("EVORING_DATA").unwrap_or_else(|| cache().join("data"))
 }
 
-/// Where an executor finds a file or folder of this name; an absolute path is itself.
+/// Returns the path at which an executor finds the named file or directory. Absolute paths are
+/// returned unchanged.
 pub fn path(name: &str) -> PathBuf {
     match name.starts_with(FILES_FOLDER) {
         true => PathBuf::from(name),

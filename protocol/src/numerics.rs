@@ -1,11 +1,11 @@
-//! What decides the bits of a computation on a machine.
+//! The hardware and software properties that determine bitwise results.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// Workers of one class compute equal bits from equal inputs: versions of Evoring and of the library,
-/// device kind and the settings that choose kernels.
+/// A class of workers that produce bit-identical results from identical inputs. It encodes the
+/// Evoring and libtorch versions, the device type, and the settings that affect kernel selection.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct NumericsClass(pub String);
 
@@ -16,12 +16,13 @@ impl fmt::Display for NumericsClass {
 }
 
 impl NumericsClass {
-    /// The GPU that each slot of such workers has, if they have any.
+    /// Returns the GPU that each slot of this class has, or `None` for a CPU class.
     pub fn gpu(&self) -> Option<Gpu> {
         self.0.split('/').find_map(|part| part.parse().ok())
     }
 
-    /// Whether such workers have what a job needs. Those with GPUs do nothing else.
+    /// Returns whether this class meets a job's GPU requirement. GPU workers never run CPU-only
+    /// jobs.
     pub fn has(&self, need: Option<GpuNeed>) -> bool {
         match (self.gpu(), need) {
             (None, None) => true,
@@ -31,19 +32,19 @@ impl NumericsClass {
     }
 }
 
-/// What a job needs in each slot beside a core.
+/// A job's GPU requirement per slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GpuNeed {
-    /// Memory of the GPU that is the slot's, at least.
+    /// Minimum GPU memory per slot, in MiB.
     pub memory_mib: u32,
 }
 
-/// The GPU of a slot, or its share of one. As a text, `gpu-NAME-MEMORYMiB`.
+/// The GPU, or share of a GPU, assigned to a slot. Formatted as `gpu-NAME-MEMORYMiB`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gpu {
-    /// Its model.
+    /// Model name of the GPU.
     pub name: String,
-    /// Memory for this slot.
+    /// GPU memory available to the slot, in MiB.
     pub memory_mib: u32,
 }
 
@@ -53,7 +54,7 @@ impl fmt::Display for Gpu {
     }
 }
 
-/// Text that names no GPU.
+/// Error for a string that is not a valid [`Gpu`] description.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("expected gpu-NAME-MEMORYMiB")]
 pub struct InvalidGpu;
@@ -71,11 +72,11 @@ impl FromStr for Gpu {
     }
 }
 
-/// Variable by which an executor knows the [`Gpu`] of its slot.
+/// Environment variable that passes a slot's [`Gpu`] to its executor.
 pub const GPU_VARIABLE: &str = "EVORING_GPU";
 
-/// Environment under which every executor runs, so that equal jobs give equal bits.
-/// AVX-512 kernels change bits against AVX2 and gained under 10 % where it was measured.
+/// Environment variables set for every executor to make results bitwise reproducible. AVX-512 is
+/// disabled because its results differ from AVX2's and it measured less than 10% faster.
 pub const EXECUTOR_ENVIRONMENT: [(&str, &str); 4] = [
     ("OMP_NUM_THREADS", "1"),
     ("MKL_NUM_THREADS", "1"),
@@ -83,8 +84,9 @@ pub const EXECUTOR_ENVIRONMENT: [(&str, &str); 4] = [
     ("ONEDNN_MAX_CPU_ISA", "AVX2"),
 ];
 
-/// The same, for the C library's memory: what one step of a training frees, the next one gets. Otherwise large
-/// tensors are given back and cleared anew each time, which took up to a third of the processor's time.
+/// glibc malloc settings for every executor, so that each training step reuses the memory that the
+/// previous one freed. Otherwise large tensors are unmapped and zeroed again on every step, which
+/// took up to a third of CPU time.
 pub const MEMORY_ENVIRONMENT: [(&str, &str); 2] = [
     ("MALLOC_MMAP_MAX_", "0"),
     ("MALLOC_TRIM_THRESHOLD_", "536870912"),
@@ -94,8 +96,8 @@ pub const MEMORY_ENVIRONMENT: [(&str, &str); 2] = [
 mod tests {
     use super::*;
 
-    /// Claim: a class says what GPU its workers have, and jobs are kept apart by that: those without one never
-    /// get it.
+    /// A numerics class exposes its GPU, and matches only jobs whose GPU requirement it meets. CPU
+    /// jobs never match a GPU class.
     #[test]
     fn classes_with_and_without_gpus() {
         let plain = NumericsClass("evoring-1/libtorch-2/cpu-GenuineIntel/X=1".to_owned());

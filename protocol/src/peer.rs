@@ -1,21 +1,21 @@
-//! Messages between coordinators of one group.
+//! Messages between the coordinators of a Raft group.
 //!
-//! Each coordinator keeps one connection to each other member and only speaks on those that it
-//! made. The first stream of a connection begins with [`PeerMessage::Hello`] (or, to a process that
-//! has no id yet, [`PeerMessage::Join`]) and carries Raft's messages for as long as it lives; each
-//! snapshot takes a stream of its own, so that it delays nothing.
+//! Each coordinator opens one connection to every other member, and sends only on connections that
+//! it opened. A connection's first stream starts with [`PeerMessage::Hello`] (or
+//! [`PeerMessage::Join`], if the receiver has no ID yet) and then carries Raft messages. Each
+//! snapshot uses its own stream to avoid head-of-line blocking.
 
 use crate::Digest;
 use crate::bounded::{at_most, bytes, pieces};
 use crate::limits::{BLOB_CHUNK_BYTES, KINDS, PEER_MESSAGE_BYTES};
 use serde::{Deserialize, Serialize};
 
-/// Bytes of one encoded message of Raft, its entries included.
+/// Maximum size of one encoded Raft message, including its entries.
 pub const RAFT_MESSAGE_BYTES: usize = 6 << 20;
-/// Raft's messages in one frame.
+/// Maximum number of Raft messages per frame.
 pub const RAFT_MESSAGES: usize = 256;
 
-/// Random number of a group of coordinators, made when the group is.
+/// Random ID of a Raft group, generated when the group is created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct GroupId(pub [u8; 16]);
 
@@ -25,68 +25,68 @@ impl std::fmt::Display for GroupId {
     }
 }
 
-/// Introduction of a coordinator to another.
+/// Handshake that one coordinator sends to another.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerHello {
-    /// The sender's group.
+    /// ID of the sender's Raft group.
     pub group: GroupId,
-    /// Who speaks.
+    /// Member ID of the sender.
     pub from: u64,
-    /// Who is meant. A process that lost its disk is not the one that had this id.
+    /// Member ID of the intended receiver. A process that lost its disk no longer has its old ID.
     pub to: u64,
-    /// Where the sender listens.
+    /// Address that the sender listens on.
     pub address: String,
 }
 
-/// What a coordinator tells about itself, twice a second.
+/// Health report that a coordinator sends to its peers twice per second.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerHealth {
-    /// [`crate::version::build_id`].
+    /// Build identifier, from [`crate::version::build_id`].
     pub build: String,
-    /// Newest version of the replicated records that it can apply.
+    /// Newest version of the replicated records that the coordinator can apply.
     pub version: u16,
-    /// Kinds of jobs that it reads, as `NAME/VERSION`, at most [`KINDS`].
+    /// Job kinds that the coordinator supports, as `NAME/VERSION`; at most [`KINDS`].
     #[serde(deserialize_with = "at_most::<_, _, KINDS>")]
     pub kinds: Vec<String>,
-    /// Process id.
+    /// PID of the coordinator.
     pub process: u32,
     /// Index of the last applied entry.
     pub applied: u64,
-    /// Bytes of its log's file.
+    /// Size of the Raft log file, in bytes.
     pub log_bytes: u64,
-    /// Bytes that its store's file system has for it; absent until it was looked at.
+    /// Free bytes on the store's file system, or `None` until first measured.
     pub free_bytes: Option<u64>,
-    /// Why its log is not writable, or why space is low.
+    /// Reason why the Raft log is not writable or disk space is low.
     pub trouble: Option<String>,
 }
 
-/// From the coordinator that made the connection.
+/// A message from the coordinator that opened the connection.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum PeerMessage {
     /// First message of a connection to a member.
     Hello(PeerHello),
-    /// First message of a connection to a process that shall become the member `hello.to`.
+    /// First message of a connection to a process that is being added as member `hello.to`.
     Join(PeerHello),
-    /// Messages of Raft, encoded by protobuf, at most [`RAFT_MESSAGES`].
+    /// A batch of at most [`RAFT_MESSAGES`] protobuf-encoded Raft messages.
     Raft(
         #[serde(serialize_with = "pieces::serialize")]
         #[serde(deserialize_with = "pieces::at_most::<_, RAFT_MESSAGES, PEER_MESSAGE_BYTES>")]
         Vec<Vec<u8>>,
     ),
-    /// How the sender is.
+    /// The sender's health report.
     Health(PeerHealth),
     /// First message of a snapshot's stream.
     SnapshotStart {
-        /// Raft's message without the state.
+        /// The encoded Raft snapshot message, without the state.
         #[serde(serialize_with = "bytes::serialize")]
         #[serde(deserialize_with = "bytes::at_most::<_, PEER_MESSAGE_BYTES>")]
         message: Vec<u8>,
-        /// Bytes of the state.
+        /// Size of the state, in bytes.
         bytes: u64,
         /// SHA-256 of the state.
         digest: Digest,
     },
-    /// The next piece of at most [`BLOB_CHUNK_BYTES`].
+    /// Next chunk of the snapshot, at most [`BLOB_CHUNK_BYTES`] bytes.
     SnapshotChunk(
         #[serde(serialize_with = "bytes::serialize")]
         #[serde(deserialize_with = "bytes::at_most::<_, BLOB_CHUNK_BYTES>")]
@@ -94,33 +94,33 @@ pub enum PeerMessage {
     ),
 }
 
-/// From the coordinator that accepted the connection.
+/// A reply from the coordinator that accepted the connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PeerReply {
-    /// The hello is accepted.
+    /// The handshake was accepted.
     Welcome,
-    /// It is not.
+    /// The handshake was rejected.
     Refused {
-        /// The kind.
+        /// Reason for the rejection.
         refusal: PeerRefusal,
-        /// For a person.
+        /// Human-readable explanation.
         message: String,
     },
-    /// A snapshot has arrived whole.
+    /// A snapshot was received completely.
     SnapshotTaken,
 }
 
-/// Why a coordinator does not talk to another.
+/// Reason why a coordinator rejects a peer's connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PeerRefusal {
     /// The sender was removed from the group; it must stop.
     Removed,
-    /// This process has another id, or none: the member's disk was lost.
+    /// The receiver has a different member ID or none, because the member's disk was lost.
     WrongId,
-    /// This process belongs to another group.
+    /// The receiver belongs to another Raft group.
     OtherGroup,
-    /// The certificate names somebody else than the member of this id.
+    /// The name in the certificate does not match the member with this ID.
     WrongName,
-    /// This process is going away, or not ready.
+    /// The receiver is shutting down or not ready yet.
     NotReady,
 }

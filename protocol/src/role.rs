@@ -1,27 +1,27 @@
-//! What a process or a person may do in a cluster.
+//! Authorization roles within a cluster.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// What a process or a person may do; in its certificate.
+/// Role of a process or user, stored in its certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Role {
-    /// Decides; listens for all others.
+    /// Holds the Raft log, schedules work, and accepts connections from all other roles.
     Coordinator,
-    /// Computes.
+    /// Runs work.
     Worker,
-    /// A person or program that submits and cancels jobs.
+    /// A user or program that can submit and cancel jobs.
     Submitter,
-    /// A person or program that only looks.
+    /// A user or program with read-only access.
     Viewer,
-    /// A person who also decides who belongs to the cluster.
+    /// An administrator: a submitter who also manages cluster membership.
     Operator,
-    /// Has no certificate yet: may ask a coordinator for one, with a token, and nothing else.
+    /// A peer without a certificate. It can only exchange a join token for one.
     Newcomer,
 }
 
 impl Role {
-    /// Every role that a certificate can name.
+    /// All roles that can appear in a certificate.
     pub const ALL: [Self; 5] = [
         Self::Coordinator,
         Self::Worker,
@@ -30,7 +30,7 @@ impl Role {
         Self::Operator,
     ];
 
-    /// Name in certificates and messages.
+    /// Returns the name used in certificates and messages.
     pub fn name(self) -> &'static str {
         match self {
             Self::Coordinator => "coordinator",
@@ -42,12 +42,12 @@ impl Role {
         }
     }
 
-    /// The role of this name, if a certificate can name it.
+    /// Parses a role name. Returns `None` unless the role can appear in a certificate.
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|role| role.name() == name)
     }
 
-    /// Whether processes of this role listen.
+    /// Returns whether processes with this role can accept connections.
     pub fn can_listen(self) -> bool {
         matches!(self, Self::Coordinator | Self::Worker)
     }

@@ -1,54 +1,55 @@
-//! What two processes must have in common before they talk.
+//! Protocol versions and compatibility rules.
 //!
-//! VERSION-1: within [`OLDEST_PROTOCOL`]`..=`[`PROTOCOL_VERSION`] enum variants are only appended, and
-//! fields of what exists never change: a message means the same to every build that knows it. A
-//! change that is none of that raises both ends of the range, and the frame's
-//! ([`crate::codec::FRAME_VERSION`]).
-//! VERSION-2: nobody is sent what it cannot know. A leader sends a worker what the protocol in the
-//! worker's hello has, and uses what the other coordinators must understand only once the version of
-//! the replicated records says that all of them do. A command does not know whom it asks: a coordinator
-//! that does not know a request says so.
+//! VERSION-1: within [`OLDEST_PROTOCOL`]`..=`[`PROTOCOL_VERSION`], enum variants are only appended
+//! and existing fields never change, so a message means the same to every build that knows it. Any
+//! other change raises both ends of the range and [`crate::codec::FRAME_VERSION`].
+//!
+//! VERSION-2: a process is never sent a message that it cannot decode. The leader sends a worker
+//! only messages of the protocol version in its hello, and uses features that other coordinators
+//! must understand only once the records version shows that all of them do. The CLI does not know
+//! the coordinator's version, so a coordinator rejects unknown requests explicitly.
 
 /// Version of the messages in this crate; raised by any change of a message.
 pub const PROTOCOL_VERSION: u16 = 10;
-/// Oldest version that this build still talks to.
+/// Oldest protocol version that this build supports.
 pub const OLDEST_PROTOCOL: u16 = 10;
 
-/// Between a build's version and the number of its protocol.
+/// Separator between the crate version and the protocol version in a build ID.
 const SEPARATOR: &str = "+protocol.";
-/// Most bytes of a build's version.
+/// Maximum length of the crate version in a build ID.
 const VERSION_BYTES: usize = 64;
 
-/// Identity of a build, as processes tell it to each other.
+/// Returns this build's ID, which processes exchange in their handshakes.
 pub fn build_id() -> String {
     format!("{}{SEPARATOR}{PROTOCOL_VERSION}", env!("CARGO_PKG_VERSION"))
 }
 
-/// Why this build does not talk to another.
+/// Reason why another build is incompatible with this one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BuildError {
-    /// The text is no identity of a build.
-    #[error("`{0}` names no build: expected VERSION{SEPARATOR}NUMBER, as `{example}`", example = build_id())]
+    /// The string is not a valid build ID.
+    #[error("`{0}` is not a build ID: expected VERSION{SEPARATOR}NUMBER, such as `{example}`", example = build_id())]
     Malformed(String),
-    /// The other one is too old.
+    /// The other build's protocol is too old.
     #[error("build {build} is too old: it speaks protocol {got}, build {own} speaks {OLDEST_PROTOCOL} to {PROTOCOL_VERSION}", own = build_id())]
     TooOld {
-        /// Whom.
+        /// ID of the other build.
         build: String,
-        /// Its protocol.
+        /// Protocol version of the other build.
         got: u16,
     },
-    /// The other one is too new.
+    /// The other build's protocol is too new.
     #[error("build {build} is too new: it speaks protocol {got}, build {own} speaks {OLDEST_PROTOCOL} to {PROTOCOL_VERSION}", own = build_id())]
     TooNew {
-        /// Whom.
+        /// ID of the other build.
         build: String,
-        /// Its protocol.
+        /// Protocol version of the other build.
         got: u16,
     },
 }
 
-/// The protocol of the build of this [identity](build_id), if this build speaks it.
+/// Returns the protocol version in another process's [build ID](build_id), if this build supports
+/// it.
 pub fn spoken_with(build: &str) -> Result<u16, BuildError> {
     let got = protocol_of(build)
         .ok_or_else(|| BuildError::Malformed(build.escape_debug().take(80).collect()))?;
@@ -62,7 +63,7 @@ pub fn spoken_with(build: &str) -> Result<u16, BuildError> {
     }
 }
 
-/// Takes an identity apart: one that is written otherwise than [`build_id`] writes it is none.
+/// Parses the protocol version from a build ID. Only the exact format of [`build_id`] is accepted.
 fn protocol_of(build: &str) -> Option<u16> {
     let (version, number) = build.split_once(SEPARATOR)?;
     let allowed = |b: u8| b.is_ascii_alphanumeric() || b == b'.' || b == b'-';
@@ -75,9 +76,8 @@ fn protocol_of(build: &str) -> Option<u16> {
 mod tests {
     use super::*;
 
-    // VERSION-1. Claim: builds are told apart by their protocol, not by their own version, and what
-    // names no build is said to. Method: this build, others in and out of the range, and texts that
-    // are nearly one.
+    // VERSION-1: compatibility depends on the protocol version, not the crate version, and
+    // malformed build IDs are reported as such.
     #[test]
     fn builds_are_told_apart_by_their_protocol() {
         assert_eq!(spoken_with(&build_id()), Ok(PROTOCOL_VERSION));

@@ -1,4 +1,4 @@
-//! Work as it travels from the coordinator through an agent to an executor.
+//! Descriptions of work, as sent from the coordinator through an agent to an executor.
 
 use crate::bounded::{Holds, at_most, bytes, result_bytes};
 use crate::limits::{
@@ -13,14 +13,14 @@ use std::borrow::Cow;
 use std::fmt;
 use std::net::SocketAddr;
 
-/// Name and version of a kernel, as in `reid.train/1`: how something is computed. Workers announce
-/// theirs, and nothing else is sent to them. The version is part of the result cache's key: raise it
-/// when a kernel's values change.
+/// Name and version of a kernel, such as `reid.train/1`. Workers advertise their kernels and only
+/// receive work for those. The version is part of the result cache key: raise it whenever a
+/// kernel's results change.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct KernelName(Cow<'static, str>);
 
-/// Text that names no kernel.
+/// Error for a string that is not a valid kernel name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "kernel {0:?}: expected NAME/VERSION of a-z, 0-9, '.' and '-', at most {KERNEL_NAME_BYTES} bytes"
@@ -28,22 +28,23 @@ pub struct KernelName(Cow<'static, str>);
 pub struct InvalidKernelName(String);
 
 impl KernelName {
-    /// A name that is known when this is compiled.
+    /// Creates a kernel name from a static string.
     ///
     /// # Panics
-    /// If it is none; in a constant, when that is compiled.
+    /// Panics if `name` is invalid; in a constant, this is a compile error.
     pub const fn new(name: &'static str) -> Self {
         assert!(is_kernel_name(name.as_bytes()), "expected NAME/VERSION");
         Self(Cow::Borrowed(name))
     }
 
-    /// The name with its version.
+    /// Returns the name, including its version.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-/// `NAME/VERSION`: letters, digits, dots and hyphens, a slash, digits.
+/// Checks the form `NAME/VERSION`: lowercase letters, digits, dots and hyphens, then a slash and
+/// digits.
 const fn is_kernel_name(name: &[u8]) -> bool {
     if name.len() > KERNEL_NAME_BYTES {
         return false;
@@ -83,16 +84,16 @@ impl fmt::Display for KernelName {
     }
 }
 
-/// What the items of a map, or the ranks of a gang, have in common.
+/// The part of a work description that all items of a map, or all ranks of a gang, share.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Assignment {
-    /// The job.
+    /// ID of the job that the work belongs to.
     pub job: JobId,
-    /// The demand within the job.
+    /// ID of the demand within the job.
     pub demand: DemandId,
-    /// Stage of the job, for people ("train", "search").
+    /// Display name of the job's stage, such as "train" or "search".
     pub stage: String,
-    /// What to run.
+    /// Kernel to run.
     pub kernel: KernelName,
     /// The kernel's arguments, encoded by `evoring-jobs`.
     #[serde(serialize_with = "bytes::serialize")]
@@ -106,33 +107,33 @@ pub struct Assignment {
 /// One item inside a lease.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeasedItem {
-    /// Position in the map.
+    /// Index of the item in its map.
     pub index: ItemIndex,
-    /// Which run of it this is.
+    /// Attempt number of the item.
     pub attempt: Attempt,
 }
 
-/// Right of one slot to run a batch of items until `expiry_ms`; delivery after that is still
-/// welcome. `mac` covers all other fields, so any later leader can check it without a table.
+/// The right of one slot to run a batch of items until `expiry_ms`. Late results are still
+/// accepted. `mac` covers all other fields, so any later leader can verify the lease statelessly.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
-    /// The job.
+    /// ID of the job that the lease belongs to.
     pub job: JobId,
-    /// The map.
+    /// ID of the map that the items belong to.
     pub demand: DemandId,
-    /// The items, at most [`LEASE_ITEMS`].
+    /// Leased items, at most [`LEASE_ITEMS`].
     #[serde(deserialize_with = "at_most::<_, _, LEASE_ITEMS>")]
     pub items: Vec<LeasedItem>,
-    /// Holder.
+    /// Worker that holds the lease.
     pub worker: WorkerId,
-    /// Holder's slot.
+    /// Slot on that worker that runs the items.
     pub slot: SlotIndex,
-    /// Term in which it was granted.
+    /// Raft term in which the lease was granted.
     pub term: Term,
-    /// Number of the lease within its term; (term, number) names it.
+    /// Sequence number within the term. `(term, number)` identifies the lease.
     pub number: u64,
-    /// When the items may be granted to others, by the wall clock of the leader that granted it, in
-    /// milliseconds since 1970; that leader moves it on, in its memory, with each report.
+    /// Time after which the items may be reassigned, in milliseconds since the Unix epoch on the
+    /// granting leader's clock. That leader extends it in memory with each report.
     pub expiry_ms: u64,
     /// HMAC-SHA-256 over the fields above.
     pub mac: [u8; 32],
@@ -144,41 +145,42 @@ impl Holds for Lease {
     }
 }
 
-/// What became of one item.
+/// The result or error of one item.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ItemOutcome {
-    /// Position in the map.
+    /// Index of the item in its map.
     pub index: ItemIndex,
-    /// Result of at most [`crate::limits::RESULT_BYTES`], or why there is none. A longer one fails its
-    /// item, not the whole message.
+    /// Encoded result of at most [`crate::limits::RESULT_BYTES`] bytes, or the error. An oversized
+    /// result fails only its item, not the whole message.
     #[serde(serialize_with = "result_bytes::serialize")]
     #[serde(deserialize_with = "result_bytes::at_most::<_, _, EXECUTOR_FRAME_BYTES>")]
     pub result: Result<Vec<u8>, WorkError>,
 }
 
-/// Why work gave no result.
+/// An error that prevented an item or rank from producing a result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]
 pub struct WorkError {
-    /// What failed, where (file, offset, field), expected and got.
+    /// Human-readable message: what failed, where (file, offset, field), and expected and actual
+    /// values.
     pub message: String,
-    /// What is to blame, and with it whether another attempt may succeed.
+    /// Category of the failure, which determines whether to retry.
     pub cause: FailureCause,
 }
 
-/// What is to blame for work that gave no result.
+/// Category of a work failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum FailureCause {
-    /// A process or a connection was lost; the work itself is not to blame.
+    /// A process or connection was lost; the work itself is not at fault.
     Lost,
-    /// The work itself failed; another attempt may succeed (a full disk, no memory).
+    /// The work failed, but a retry may succeed (full disk, out of memory).
     Failed,
-    /// The work itself failed, and no attempt can succeed (a broken data file).
+    /// The work failed permanently (for example, on a corrupt data file).
     Final,
 }
 
 impl FailureCause {
-    /// Whether another attempt may succeed.
+    /// Returns whether another attempt may succeed.
     pub fn can_retry(self) -> bool {
         self != Self::Final
     }
@@ -187,73 +189,73 @@ impl FailureCause {
 /// One member of a roster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// The worker.
+    /// Worker that runs the rank.
     pub worker: WorkerId,
-    /// Its slot.
+    /// Slot on that worker.
     pub slot: SlotIndex,
 }
 
-/// The committed list of who a gang is; `members[rank]`.
+/// The committed membership of a gang.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Roster {
-    /// Number; any older one is void.
+    /// Roster number. It supersedes all lower ones.
     pub number: RosterNumber,
     /// Members by rank, at most [`GANG_RANKS`].
     #[serde(deserialize_with = "at_most::<_, _, { GANG_RANKS as usize }>")]
     pub members: Vec<Member>,
-    /// Names the gang's meeting point and lets its members know each other.
+    /// Secret that identifies the gang's rendezvous point and authenticates its members.
     pub secret: [u8; 32],
-    /// Where to go on; absent = from the beginning.
+    /// Checkpoint to resume from, or `None` to start from scratch.
     pub resume: Option<Checkpoint>,
 }
 
-/// Ranks of a gang that share a host; those of the first one come first.
+/// One host of a multi-host gang. Ranks are assigned to hosts contiguously, in list order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GangHost {
-    /// How many.
+    /// Number of ranks on this host.
     pub ranks: u32,
-    /// Where the agent of the first of them takes connections for gangs.
+    /// Address at which the agent of the host's first rank accepts gang links.
     pub address: SocketAddr,
 }
 
-/// Saved training state.
+/// A reference to saved training state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Checkpoint {
-    /// Completed steps that it holds.
+    /// Number of completed steps at the time of the checkpoint.
     pub step: Step,
-    /// The blob.
+    /// Digest of the checkpoint blob.
     pub digest: Digest,
 }
 
-/// A rank that an agent runs.
+/// Identifies a rank that an agent is running.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct HeldRank {
-    /// The job.
+    /// ID of the job that the rank belongs to.
     pub job: JobId,
-    /// The gang.
+    /// ID of the gang within the job.
     pub demand: DemandId,
-    /// Its roster.
+    /// Number of the roster that the rank belongs to.
     pub roster: RosterNumber,
-    /// The rank.
+    /// Index of the rank within the gang.
     pub rank: Rank,
-    /// Where it runs.
+    /// Slot that runs the rank.
     pub slot: SlotIndex,
 }
 
-/// Name of the value in a rank's [`Progress`] that is for the scheduler, and not shown: milliseconds that each of
-/// its shards took it in a step, without what it waited for the others.
+/// Key of a [`Progress`] value that is for the scheduler and not displayed: a rank's compute time
+/// per shard and step, in milliseconds, excluding time spent waiting for other ranks.
 pub const SHARD_MS: &str = "shard ms";
-/// Value of a rank's progress: the part of the time that its exchanges with other ranks take, in percent; mostly
-/// waiting for them.
+/// Key of a [`Progress`] value: the percentage of time that a rank spends in communication, mostly
+/// waiting for other ranks.
 pub const EXCHANGING: &str = "communication %";
 
-/// How far something has come, with the values that people watch. Each value is a curve in the command
-/// line and a gauge in `/metrics`.
+/// Progress of a job or gang, with its live metrics. Each value appears as a curve in the CLI and
+/// as a gauge in `/metrics`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Progress {
-    /// Steps that are complete.
+    /// Number of completed steps.
     pub done: u64,
-    /// Steps in all; 0 if nobody knows.
+    /// Total number of steps, or 0 if unknown.
     pub total: u64,
     /// Latest values by name ("loss", "best fitness"), at most [`PROGRESS_VALUES`].
     #[serde(deserialize_with = "at_most::<_, _, PROGRESS_VALUES>")]
@@ -261,7 +263,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// The value of this name.
+    /// Returns the value named `name`, if present.
     pub fn value(&self, name: &str) -> Option<f64> {
         let found = self.values.iter().find(|(known, _)| known == name);
         found.map(|(_, value)| *value)
@@ -272,7 +274,8 @@ impl Progress {
 mod tests {
     use super::*;
 
-    /// Claim: what names a kernel is taken, from a constant and from a message, and nothing else.
+    /// Valid kernel names are accepted, both as constants and at run time, and all others are
+    /// rejected.
     #[test]
     fn kernel_names() {
         const NAME: KernelName = KernelName::new("reid.train/12");

@@ -1,8 +1,8 @@
-//! Messages between agent and coordinator, on one stream for as long as the agent lives.
+//! Messages between an agent and the coordinator, on one long-lived stream.
 //!
-//! The agent speaks first ([`WorkerReport::Hello`]); nothing is granted to its slots before.
-//! Reports with a `sequence` are kept by the agent until [`WorkerCommand::Acknowledge`] says
-//! that they are durable, and are sent again on the next connection.
+//! The agent sends [`WorkerReport::Hello`] first, and gets no work before that. It retains reports
+//! that have a `sequence` until [`WorkerCommand::Acknowledge`] confirms that they are durable, and
+//! resends them after reconnecting.
 
 use crate::bounded::{at_most, at_most_held};
 use crate::client::LeaderHint;
@@ -19,242 +19,245 @@ use crate::{Digest, JobId, RemoteError, SlotIndex, Term, WorkerId};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
-/// An agent gives up an attempt to connect to a coordinator after this.
+/// Timeout for an agent's attempt to connect to one coordinator.
 pub const CONNECT_MS: u64 = 2_000;
-/// Head start of one coordinator before the next one is tried beside it: longer than a handshake takes
-/// on one continent, and short enough that two dead ones cost half a second.
+/// Delay before an agent tries the next coordinator in parallel. It exceeds a handshake within one
+/// continent, yet two dead coordinators cost only half a second.
 pub const HEAD_START_MS: u64 = 250;
-/// An agent gives up a round of attempts at five coordinators after this.
+/// Timeout for one round of connection attempts to five coordinators.
 pub const ROUND_MS: u64 = CONNECT_MS + 4 * HEAD_START_MS;
-/// Longest pause of an agent between two rounds of attempts at all coordinators.
+/// Maximum backoff between an agent's rounds of connection attempts.
 pub const RECONNECT_MS: u64 = 1_000;
 
-/// A rank that lost a peer may be heard before that peer, which knows why it ended (a broken file, a signal).
-/// Workers get the gang's next ranks once they are heard so long after the roster's end, and with it whatever
-/// they had to say: a broken file does not cost a second attempt.
+/// Grace period for root-cause reports after a roster breaks. A rank that lost a peer may report
+/// before that peer, which knows the real cause (a corrupt file, a signal). A worker only gets the
+/// gang's next ranks once a message from it arrives this long after the roster broke, so that a
+/// permanent failure does not cost a second attempt.
 pub const EXPLAINED_MS: u64 = 100;
 
-/// In place of a blob store's URL: agents ask the coordinator that leads.
+/// Placeholder for the blob store URL, meaning that agents transfer blobs through the leader.
 pub const BLOBS_BY_COORDINATORS: &str = "coordinators:";
 
-/// Introduction of an agent.
+/// Handshake that an agent sends to the coordinator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
     /// [`crate::version::build_id`] of the agent.
     pub build: String,
-    /// Name; must equal the certificate's.
+    /// Name of the worker, which must match its certificate.
     pub worker: WorkerId,
-    /// Random number of this agent process; a new one means that its executors are new too.
+    /// Random ID of this agent process. A new value means that the executors have restarted too.
     pub incarnation: u64,
-    /// Process id of the agent, for people and tests.
+    /// PID of the agent, for diagnostics and tests.
     pub process: u32,
-    /// The same for agents that can share memory.
+    /// Host ID. Agents with the same value can share memory.
     pub host: String,
     /// Number of slots.
     pub slots: u32,
-    /// Class of the executors.
+    /// Numerics class of the executors.
     pub numerics: NumericsClass,
-    /// What the executors can run, at most [`KERNELS`].
+    /// Kernels that the executors support, at most [`KERNELS`].
     #[serde(deserialize_with = "at_most::<_, _, KERNELS>")]
     pub kernels: Vec<KernelName>,
-    /// Where the agent serves its metrics.
+    /// Address of the agent's metrics endpoint.
     pub metrics: Option<SocketAddr>,
-    /// Leases that still run or wait for delivery, at most [`HELLO_LEASES`], of at most [`HELLO_ITEMS`]
-    /// together.
+    /// Leases that are running or have undelivered results: at most [`HELLO_LEASES`], with at most
+    /// [`HELLO_ITEMS`] items in total.
     #[serde(deserialize_with = "at_most_held::<_, _, HELLO_LEASES, HELLO_ITEMS>")]
     pub leases: Vec<Lease>,
-    /// Ranks that still run, at most [`HELLO_RANKS`].
+    /// Ranks that are still running, at most [`HELLO_RANKS`].
     #[serde(deserialize_with = "at_most::<_, _, HELLO_RANKS>")]
     pub ranks: Vec<HeldRank>,
 }
 
-/// From agent to coordinator.
+/// A message from an agent to the coordinator.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum WorkerReport {
     /// First message of a connection.
     Hello(Hello),
-    /// Sign of life, at the interval that the welcome names.
+    /// Heartbeat, sent at the interval set in [`WorkerCommand::Welcome`].
     Heartbeat {
-        /// Process ids of the executors by slot, at most [`WORKER_SLOTS`]; 0 = starting again.
+        /// PIDs of the executors, indexed by slot (at most [`WORKER_SLOTS`]); 0 while an executor
+        /// is restarting.
         #[serde(deserialize_with = "at_most::<_, _, { WORKER_SLOTS as usize }>")]
         executors: Vec<u32>,
     },
     /// Outcomes of some or all items of a lease.
     Results {
-        /// To be acknowledged.
+        /// Sequence number that the coordinator acknowledges.
         sequence: u64,
-        /// The lease.
+        /// Lease that the items belong to.
         lease: Lease,
-        /// What became of the items, at most [`LEASE_ITEMS`].
+        /// One outcome per reported item, at most [`LEASE_ITEMS`].
         #[serde(deserialize_with = "at_most::<_, _, LEASE_ITEMS>")]
         outcomes: Vec<ItemOutcome>,
     },
-    /// Something happened to a rank.
+    /// A lifecycle event of a rank.
     Rank {
-        /// To be acknowledged.
+        /// Sequence number that the coordinator acknowledges.
         sequence: u64,
-        /// The rank.
+        /// Rank that the event concerns.
         held: HeldRank,
-        /// The event.
+        /// Event that occurred.
         event: RankEvent,
     },
-    /// Where a rank's training stands; may be lost.
+    /// Training progress of a rank. Delivery is best-effort.
     Progress {
-        /// The rank.
+        /// Rank that reports the progress.
         held: HeldRank,
-        /// Its progress.
+        /// Current progress of the rank.
         progress: Progress,
     },
-    /// An executor ended; the agent starts it again.
+    /// An executor exited. The agent restarts it.
     ExecutorExited {
-        /// Its slot.
+        /// Slot of the executor.
         slot: SlotIndex,
-        /// Its process id.
+        /// PID of the executor.
         process: u32,
         /// Exit status or signal.
         status: String,
-        /// Last lines of its standard error.
+        /// Last lines of the executor's standard error.
         last_lines: String,
-        /// What it was running.
+        /// Work that the executor was running, if any.
         ran: Option<Ran>,
     },
-    /// Lines for `evoring logs`; may be lost.
+    /// Log lines for `evoring logs`. Delivery is best-effort.
     Log {
-        /// The job.
+        /// ID of the job that the lines belong to.
         job: JobId,
-        /// The lines, at most [`REPORT_LINES`].
+        /// At most [`REPORT_LINES`] log lines.
         #[serde(deserialize_with = "at_most::<_, _, REPORT_LINES>")]
         lines: Vec<String>,
     },
     /// Where other agents reach this one, so that its ranks can train with theirs.
     Listens {
-        /// The address.
+        /// Address that this agent accepts links on.
         address: SocketAddr,
     },
     /// The agent that listens at this address is not reached by this one. May be lost.
     Unreached {
-        /// The address.
+        /// Link address of the unreachable agent.
         address: SocketAddr,
     },
 }
 
-/// What an executor was running.
+/// Identifies the work that an executor was running.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ran {
-    /// Items of the lease of this name.
+    /// Items of a lease.
     Lease {
-        /// Its term.
+        /// Raft term of the lease.
         term: Term,
-        /// Its number.
+        /// Number of the lease within its term.
         number: u64,
     },
-    /// A rank.
+    /// A rank of a gang.
     Rank(HeldRank),
 }
 
-/// What happens to a rank.
+/// A lifecycle event of a rank.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RankEvent {
-    /// The executor runs it.
+    /// The executor started running the rank.
     Started,
-    /// A checkpoint is in the blob store (rank 0 only).
+    /// A checkpoint was written to the blob store (rank 0 only).
     Checkpointed(Checkpoint),
     /// The training is complete; all ranks report the same result.
     Finished {
-        /// At most [`crate::limits::RESULT_BYTES`].
+        /// Encoded result, at most [`crate::limits::RESULT_BYTES`] bytes.
         result: Vec<u8>,
     },
     /// The rank stopped without a result: its executor died, a peer was lost, or the work failed.
     Failed(WorkError),
 }
 
-/// From coordinator to agent.
+/// A message from the coordinator to an agent.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum WorkerCommand {
-    /// Answer to the hello.
+    /// Accepts the agent's hello.
     Welcome {
         /// Term of the leader.
         term: Term,
-        /// Heartbeats are expected this often.
+        /// Heartbeat interval, in milliseconds.
         heartbeat_ms: u64,
         /// URL of the blob store (`file:///…`), or [`BLOBS_BY_COORDINATORS`].
         blobs: String,
-        /// Leases of the hello whose items still wait for a result; all others may be dropped.
+        /// Leases from the hello whose results are still needed. The agent may drop all others.
         #[serde(deserialize_with = "at_most::<_, _, HELLO_LEASES>")]
         leases_to_keep: Vec<(Term, u64)>,
-        /// Ranks of the hello that are still wanted; all others must stop.
+        /// Ranks from the hello that should keep running. The agent must stop all others.
         #[serde(deserialize_with = "at_most::<_, _, HELLO_RANKS>")]
         ranks_to_keep: Vec<HeldRank>,
     },
-    /// The coordinator will not talk to this agent.
+    /// Rejects the agent's hello.
     Refuse(RemoteError),
-    /// Run a batch of items on the lease's slot.
+    /// Runs a batch of items on the lease's slot.
     Grant {
-        /// The right to do so.
+        /// Lease that covers the items.
         lease: Lease,
-        /// What to run.
+        /// Kernel, parameters and inputs to run.
         assignment: Assignment,
-        /// The items, in the order of the lease, at most [`LEASE_ITEMS`].
+        /// Item payloads in lease order, at most [`LEASE_ITEMS`].
         #[serde(deserialize_with = "at_most::<_, _, LEASE_ITEMS>")]
         items: Vec<Vec<u8>>,
     },
-    /// Run a rank.
+    /// Starts a rank of a single-host gang.
     StartRank {
-        /// Which, and where.
+        /// Rank to start, and its slot.
         held: HeldRank,
-        /// The gang.
+        /// Roster of the gang.
         roster: Roster,
-        /// What to run.
+        /// Kernel, parameters and inputs to run.
         assignment: Assignment,
     },
-    /// Stop a rank (its roster is void, or the job ended).
+    /// Stops a rank because its roster was superseded or its job terminated.
     StopRank {
-        /// The rank.
+        /// Rank to stop.
         held: HeldRank,
     },
-    /// Stop a lease (its job ended, or others finished its items).
+    /// Stops a lease because its job terminated or other workers finished its items.
     StopLease {
         /// Term of the lease.
         term: Term,
-        /// Its number.
+        /// Number of the lease within its term.
         number: u64,
     },
-    /// The report is durable.
+    /// Confirms that a report is durable.
     Acknowledge {
-        /// Its number.
+        /// Sequence number of the report.
         sequence: u64,
     },
-    /// This coordinator does not lead: connect to that one, or to another if none is known.
+    /// This coordinator is not the leader. Connect to `leader`, or to another coordinator if it is
+    /// `None`.
     NotLeader {
-        /// Who leads.
+        /// Current leader, if known.
         leader: Option<LeaderHint>,
     },
     /// Run a rank of a gang that spans hosts.
     StartRankAcrossHosts {
-        /// Which, and where.
+        /// Rank to start, and its slot.
         held: HeldRank,
-        /// The gang.
+        /// Roster of the gang.
         roster: Roster,
-        /// What to run.
+        /// Kernel, parameters and inputs to run.
         assignment: Assignment,
-        /// The hosts, in the order of ranks.
+        /// Hosts of the gang, in rank order.
         #[serde(deserialize_with = "at_most::<_, _, { GANG_RANKS as usize }>")]
         hosts: Vec<GangHost>,
     },
 }
 
-/// What an agent says first to another one, for a rank of a gang that spans both hosts. After the answer, the
-/// stream carries what the ranks say to each other.
+/// First message on a link between two agents of a multi-host gang. After the reply, the stream
+/// carries raw data between the ranks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LinkRequest {
-    /// Names the gang's roster to those who know its secret.
+    /// Identifier of the gang's roster, derived from its secret.
     pub gang: Digest,
-    /// Host that asks, by its position in the gang.
+    /// Index of the requesting host within the gang.
     pub from: u32,
-    /// Host that is asked.
+    /// Index of the target host within the gang.
     pub to: u32,
 }
 
-/// The answer: a rank is at the other end.
+/// Reply to a [`LinkRequest`]: a rank is attached to the other end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkReady;

@@ -1,4 +1,4 @@
-//! Frames from a careless or hostile sender: every limit, every cut, every wrong byte.
+//! Codec tests with malformed and hostile input: limits, truncation and corrupt bytes.
 
 use evoring_protocol::client::{
     ClientReply, ClientRequest, ClusterView, JobStatus, JobView, LogLine, MemberRole, MemberView,
@@ -24,7 +24,7 @@ use evoring_protocol::{
 use proptest::prelude::*;
 use std::io::{self, Cursor, ErrorKind};
 
-/// A lease of these items.
+/// Creates a lease for `items`.
 fn lease(items: Vec<LeasedItem>) -> Lease {
     Lease {
         job: JobId(1),
@@ -44,8 +44,8 @@ fn header(bytes: u32, kind: u8, version: u8) -> [u8; HEADER_BYTES] {
     [a, b, c, d, kind, version]
 }
 
-/// Claim: a body of exactly the limit is announced, one byte more is refused.
-/// Method: for each kind, the header at both sides of its limit.
+/// For every frame kind, a header announcing exactly the limit is accepted, and one byte more is
+/// rejected.
 #[test]
 fn limits_of_announced_bodies() {
     fn check<M: Message>() {
@@ -76,12 +76,11 @@ fn limits_of_announced_bodies() {
     check::<PeerReply>();
 }
 
-/// Claim: what a sender may send is what a receiver takes, to the byte.
-/// Method: a message whose body is exactly the limit, and one a byte longer.
+/// The encoder and the decoder enforce the same size limit, to the byte.
 #[test]
 fn limits_of_sent_bodies() {
     let limit = FrameKind::ClientReply.limit_bytes();
-    // The variant's number and the length of this many bytes take 1 and 4 bytes.
+    // The variant tag takes 1 byte and the length prefix 4.
     let longest = ClientReply::BlobChunk(vec![7; limit - 5]);
     let frame = encode(&longest).unwrap();
     assert_eq!(frame.len(), HEADER_BYTES + limit);
@@ -97,9 +96,7 @@ fn limits_of_sent_bodies() {
     );
 }
 
-/// Claim: the largest useful messages fit: a whole job file, a whole piece of a blob, an item of
-/// the largest size.
-/// Method: encode them.
+/// The largest legitimate messages fit in a frame: a full job file and a full blob chunk.
 #[test]
 fn largest_useful_messages_fit() {
     let submit = ClientRequest::Submit {
@@ -112,8 +109,7 @@ fn largest_useful_messages_fit() {
     encode(&ClientReply::BlobChunk(vec![0; limits::BLOB_CHUNK_BYTES])).unwrap();
 }
 
-/// Claim: kinds have the documented numbers, each its own.
-/// Method: the table, written out a second time.
+/// Frame kinds keep their documented discriminants.
 #[test]
 fn kinds_keep_their_numbers() {
     let numbers = [
@@ -131,8 +127,7 @@ fn kinds_keep_their_numbers() {
     }
 }
 
-/// Claim: bytes after a message are an error, not ignored.
-/// Method: a whole message and one byte.
+/// Trailing bytes after a message are an error.
 #[test]
 fn trailing_bytes_are_an_error() {
     let mut body = encode(&ClientRequest::Jobs)
@@ -142,12 +137,11 @@ fn trailing_bytes_are_an_error() {
     let error = decode_body::<ClientRequest>(&body).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "body of a ClientRequest (2 bytes): 1 bytes left over"
+        "malformed ClientRequest body (2 bytes): 1 bytes left over"
     );
 }
 
-/// Claim: a stream that ends between frames ends; one that ends inside of a frame fails.
-/// Method: every prefix of two frames.
+/// A stream truncated between frames is a clean EOF; one truncated inside a frame is an error.
 #[test]
 fn every_cut_of_a_stream() {
     let mut bytes = Vec::new();
@@ -178,7 +172,7 @@ fn every_cut_of_a_stream() {
     }
 }
 
-/// Gives one byte at a time, and an interruption before each.
+/// Reader that yields one byte at a time, with an `Interrupted` error before each.
 struct Trickle<'a>(&'a [u8], bool);
 
 impl io::Read for Trickle<'_> {
@@ -196,8 +190,7 @@ impl io::Read for Trickle<'_> {
     }
 }
 
-/// Claim: how the bytes arrive does not matter.
-/// Method: a reader that gives single bytes and is interrupted in between.
+/// Decoding handles short and interrupted reads.
 #[test]
 fn slow_and_interrupted_reader() {
     let mut bytes = Vec::new();
@@ -210,8 +203,8 @@ fn slow_and_interrupted_reader() {
     assert_eq!(read_frame::<ClientRequest>(&mut reader).unwrap(), None);
 }
 
-/// Claim: a length inside of a body that is larger than the body takes no memory of that size.
-/// Method: vectors, texts and maps of 2^64-1 elements; were memory taken, this would abort.
+/// A length prefix larger than the body does not cause an allocation. The test uses lengths of
+/// 2^64-1, which would abort if allocated.
 #[test]
 fn huge_inner_lengths_are_errors() {
     let huge = [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01];
@@ -230,20 +223,19 @@ fn huge_inner_lengths_are_errors() {
     }
 }
 
-/// Any bytes: an error, or a message that survives another round.
+/// Asserts that `body` either fails to decode or decodes to a message that round-trips.
 fn refuse_or_understand<M: Message>(body: &[u8]) {
     if let Ok(message) = decode_body::<M>(body) {
         let again = encode(&message).expect("a decoded message fits into a frame");
         let decoded =
             decode_body::<M>(&again[HEADER_BYTES..]).expect("what was encoded can be decoded");
-        // Not the messages: a NaN is not equal to itself.
+        // Compare encodings instead of messages, because NaN is not equal to itself.
         assert_eq!(encode(&decoded), Ok(again));
     }
 }
 
 proptest! {
-    /// Claim: a header is accepted exactly if kind, version and size are right.
-    /// Method: any six bytes, often with right kind and version, against the rule said again.
+    /// A header is accepted if and only if its kind, version and size are valid.
     #[test]
     fn headers(
         bytes in any::<u32>(),
@@ -259,8 +251,7 @@ proptest! {
         prop_assert_eq!(decoded.ok(), right.then_some(bytes as usize));
     }
 
-    /// Claim: no body panics, whatever its bytes.
-    /// Method: any bytes, as every kind.
+    /// Decoding arbitrary bytes as any frame kind never panics.
     #[test]
     fn hostile_bodies(body in proptest::collection::vec(any::<u8>(), 0..512)) {
         refuse_or_understand::<WorkerReport>(&body);
@@ -273,8 +264,7 @@ proptest! {
         refuse_or_understand::<PeerReply>(&body);
     }
 
-    /// Claim: no stream panics the blocking reader.
-    /// Method: any bytes, often behind a right header.
+    /// The blocking reader never panics on arbitrary streams.
     #[test]
     fn hostile_streams(
         body in proptest::collection::vec(any::<u8>(), 0..64),
@@ -290,8 +280,7 @@ proptest! {
         while let Ok(Some(_)) = read_frame::<WorkerReport>(&mut stream) {}
     }
 
-    /// Claim: a name that no worker may have does not get in by a message either.
-    /// Method: any text as the name in a message, against the rule said again.
+    /// Deserialization rejects the same worker names as `WorkerId::new`.
     #[test]
     fn worker_names(name in prop_oneof!["[a-z0-9-]{0,66}", ".{0,8}"]) {
         let allowed = |c: char| matches!(c, 'a'..='z' | '0'..='9' | '-');
@@ -302,8 +291,7 @@ proptest! {
         prop_assert_eq!(postcard::from_bytes::<WorkerId>(&bytes).is_ok(), valid);
     }
 
-    /// Claim: digests survive as text, and nothing else is read as one.
-    /// Method: any digest there and back; any text against the rule said again.
+    /// Digests round-trip as strings, and only 64 hexadecimal digits parse as one.
     #[test]
     fn digests_as_text(bytes in any::<[u8; 32]>(), text in prop_oneof!["[0-9a-fA-F]{62,66}", ".{0,66}"]) {
         let digest = Digest(bytes);
@@ -313,8 +301,8 @@ proptest! {
     }
 }
 
-/// Claim: a report cannot make the reader take much more memory than its frame has bytes.
-/// Method: as many lines and outcomes as allowed, and one more of each.
+/// Lists in worker reports and peer messages decode up to their limits and no further, which bounds
+/// memory amplification.
 #[test]
 fn reports_are_bounded() {
     let fits = |report: WorkerReport| {
@@ -344,9 +332,8 @@ fn reports_are_bounded() {
     assert!(raft(RAFT_MESSAGES) && !raft(RAFT_MESSAGES + 1));
 }
 
-/// Claim: an executor cannot make its agent take much more memory than its frame has bytes, nor the
-/// other way round.
-/// Method: as many items, outcomes and files as allowed, and one more of each.
+/// Lists in executor commands and reports decode up to their limits and no further, which bounds
+/// memory amplification.
 #[test]
 fn executor_frames_are_bounded() {
     fn fits<M: Message>(message: &M) -> bool {
@@ -398,8 +385,8 @@ fn executor_frames_are_bounded() {
     assert!(fits(&finished(files)) && !fits(&finished(files + 1)));
 }
 
-/// Claim: a reply or a command cannot make its reader take much more memory than its frame has bytes.
-/// Method: as many elements of each list as allowed, and one more.
+/// Lists in replies and commands decode up to their limits and no further, which bounds memory
+/// amplification.
 #[test]
 fn lists_of_the_coordinator_are_bounded() {
     fn fits<M: Message>(message: &M) -> bool {
@@ -570,9 +557,8 @@ fn lists_of_the_coordinator_are_bounded() {
     bound("ranks", limits::HELLO_RANKS, |count| hello(0, count));
 }
 
-/// Claim: as many executors and leased items as a worker may have are read, and not one more: neither of
-/// one lease nor of all leases of a hello together, each of which is small enough.
-/// Method: the most of each, and one more.
+/// Executor and leased-item lists decode up to their limits and no further, both per lease and
+/// summed over a hello.
 #[test]
 fn what_workers_list_is_bounded() {
     fn fits<M: Message>(message: &M) -> bool {
@@ -616,9 +602,7 @@ fn what_workers_list_is_bounded() {
     assert!(fits(&hello(limits::HELLO_ITEMS)) && !fits(&hello(limits::HELLO_ITEMS + 1)));
 }
 
-/// Claim: a header alone takes no memory for the body that it announces, and a body that ends early
-/// is an error.
-/// Method: a reader that is asked for far less than what is announced.
+/// The reader does not allocate the announced body size up front, and a truncated body is an error.
 #[test]
 fn bodies_are_read_as_they_come() {
     struct Short {
@@ -643,8 +627,8 @@ fn bodies_are_read_as_they_come() {
     assert!(short.most_asked < 64 << 10, "{}", short.most_asked);
 }
 
-/// Claim: what is written is read, by this build and by the oldest that it talks to, and the ends of the
-/// range are its ends. Method: the constants, and a header of each version around them.
+/// The written frame version is readable, and exactly the versions in the supported range are
+/// accepted.
 #[test]
 fn versions_of_frames() {
     let kind = FrameKind::ClientRequest as u8;
@@ -657,8 +641,7 @@ fn versions_of_frames() {
     }
 }
 
-/// Claim: errors name what came and what was expected.
-/// Method: their texts.
+/// Error messages name the actual and the expected value.
 #[test]
 fn errors_say_what_to_do() {
     let wrong = |kind, version| {
@@ -672,7 +655,7 @@ fn errors_say_what_to_do() {
     );
     assert_eq!(
         wrong(2, FRAME_VERSION + 1),
-        "frame of version 5: this build reads 4 to 4; run builds of Evoring that speak one protocol"
+        "unsupported frame version 5: this build reads 4 to 4; use compatible builds of Evoring"
     );
     let error = WorkError {
         message: "train-images: offset 16: truncated".to_owned(),
@@ -683,6 +666,6 @@ fn errors_say_what_to_do() {
         codec::decode_body::<ClientReply>(&[])
             .unwrap_err()
             .to_string()
-            .starts_with("body of a ClientReply (0 bytes)")
+            .starts_with("malformed ClientReply body (0 bytes)")
     );
 }

@@ -1,8 +1,8 @@
-//! The bytes of frames, pinned. Processes of one cluster may come from different binaries of the
-//! same version: when a test here fails, the change of a message changed the wire. Raise
-//! `PROTOCOL_VERSION` (or `FRAME_VERSION`), then pin the bytes that the failure prints.
+//! Golden encodings of frames. Different binaries with the same protocol version must interoperate,
+//! so a failure here means that the wire format changed. Raise `PROTOCOL_VERSION` (or
+//! `FRAME_VERSION`), then update the bytes from the failure output.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests")]
+#![expect(clippy::unwrap_used, reason = "test helpers")]
 
 use evoring_protocol::client::{
     ClientReply, ClientRequest, ClusterView, Curve, LeaderHint, MemberRole, MemberView, OwnerView,
@@ -22,14 +22,13 @@ use evoring_protocol::*;
 use std::fmt::Debug;
 use std::io::Cursor;
 
-/// The versions that the bytes below belong to.
+/// Pins the versions that the golden bytes belong to.
 #[test]
 fn versions() {
     assert_eq!((FRAME_VERSION, PROTOCOL_VERSION), (4, 10));
 }
 
-/// Claim: `message` has these bytes, and they mean it.
-/// Method: encode and compare; decode the pinned bytes and compare.
+/// Asserts that `message` encodes to the given bytes and decodes back from them.
 fn pinned<M: Message + PartialEq + Debug>(message: &M, hexadecimal: &str) {
     let expected: String = hexadecimal.split_whitespace().collect();
     let frame = encode(message).unwrap();

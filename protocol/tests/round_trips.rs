@@ -1,6 +1,6 @@
-//! Whatever is said arrives as it was said: every variant of every message.
+//! Property tests: every variant of every message survives an encode/decode round trip.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests")]
+#![expect(clippy::unwrap_used, reason = "test helpers")]
 
 use evoring_protocol::client::*;
 use evoring_protocol::codec::{Message, encode, read_frame, write_frame};
@@ -16,7 +16,7 @@ use proptest::{collection::vec, option, prelude::*};
 use std::net::{IpAddr, SocketAddr};
 use std::{fmt::Debug, io::Cursor, path::PathBuf};
 
-/// Any value of a type, put together from its fields' strategies.
+/// Builds a strategy for a struct or variant from strategies for its fields.
 macro_rules! build {
     ($($path:ident)::+ { $($field:ident: $strategy:expr),* $(,)? }) => {
         ($($strategy,)*).prop_map(|($($field,)*)| $($path)::+ { $($field),* }).boxed()
@@ -39,7 +39,7 @@ fn digest() -> impl Strategy<Value = Digest> {
     any::<[u8; 32]>().prop_map(Digest)
 }
 fn number() -> impl Strategy<Value = f64> {
-    // Equality is compared, so no NaN; infinities are fine.
+    // Exclude NaN, because values are compared for equality. Infinities are fine.
     prop_oneof![
         any::<f64>().prop_filter("not a number", |x| !x.is_nan()),
         Just(f64::INFINITY)
@@ -534,7 +534,8 @@ fn event() -> BoxedStrategy<Event> {
     })
 }
 
-/// Any view of a job; the library's tuples end at twelve fields.
+/// Generates job views. The fields are split in two because proptest tuples have at most twelve
+/// elements.
 fn job_view() -> impl Strategy<Value = JobView> {
     let status = prop_oneof![
         Just(JobStatus::Queued),
@@ -732,7 +733,8 @@ fn client_reply() -> impl Strategy<Value = ClientReply> {
     ]
 }
 
-/// Sends two messages through one stream of bytes and reads them back; every cut is an error.
+/// Asserts that two copies of `message` round-trip through one stream, and that a truncated frame
+/// is an error.
 fn round_trip<M: Message + PartialEq + Debug>(message: &M, cut: prop::sample::Index) {
     let mut stream = Vec::new();
     write_frame(&mut stream, message).unwrap();

@@ -13,7 +13,7 @@ pub fn folder() -> &'static Path {
     FOLDER.get_or_init(build)
 }
 
-/// The repository.
+/// Returns the repository root.
 pub fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("..")
@@ -22,7 +22,7 @@ pub fn repository() -> PathBuf {
 }
 
 fn build() -> PathBuf {
-    // `target/PROFILE/deps/TEST-HASH` is running.
+    // The running test binary is `target/PROFILE/deps/TEST-HASH`.
     let test = std::env::current_exe().expect("a test has a path");
     let folder = test
         .ancestors()
@@ -30,7 +30,8 @@ fn build() -> PathBuf {
         .expect("target/PROFILE/deps/TEST")
         .to_owned();
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    // All of them, as `make` does: fewer would be built with fewer features of their dependencies, anew.
+    // Build the whole workspace, as `make` does: a subset would enable fewer dependency features
+    // and trigger a rebuild.
     cargo.current_dir(repository()).args([
         "build",
         "--locked",
@@ -39,8 +40,8 @@ fn build() -> PathBuf {
         "--workspace",
         "--bins",
     ]);
-    // Cargo tells a test about its package; the build script of `ring` looks at that, and would run again,
-    // and all that has TLS be built anew.
+    // Cargo sets package variables for tests. The build script of `ring` depends on them, so
+    // passing them on would rebuild everything that uses TLS.
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
         if text == "OUT_DIR"
@@ -61,12 +62,12 @@ fn build() -> PathBuf {
     folder
 }
 
-/// Path of one binary.
+/// Returns the path of the named binary.
 pub fn binary(name: &str) -> PathBuf {
     folder().join(name)
 }
 
-/// `evoring`, typed in `folder` by a user whose only clusters are those started there.
+/// Returns an `evoring` command that runs in `folder` and sees only the clusters started there.
 pub fn evoring(folder: &Path) -> Command {
     let mut command = Command::new(binary("evoring"));
     command

@@ -1,7 +1,7 @@
-//! Clients that ask at the same time, and a record of what they asked and were answered.
+//! Concurrent clients that record their requests and responses for linearizability checking.
 //!
-//! Each is the client that commands are: it finds the leader by itself and asks again where an answer
-//! was lost, within one operation.
+//! Each uses the same client as the CLI: within one operation, it discovers the leader and retries
+//! when a response is lost.
 
 use evoring::client::{Access, Client};
 use evoring::exit::{Exit, Failure};
@@ -16,34 +16,33 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// A client that hears nothing for so long gives up its request: whether it was carried out is then
-/// unknown.
+/// Request timeout. The outcome of a request that times out is unknown.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Submission keys that clients share at a time.
+/// Number of submission keys that the clients share at any time.
 const KEYS: usize = 4;
-/// Operations on one key before another takes its place, so that the checker's work stays small and
-/// jobs are seen in every state.
+/// Operations per key before it is replaced, which bounds the checker's work and exercises jobs in
+/// every state.
 const OPERATIONS_OF_KEY: usize = 24;
 /// Names of labels.
 const LABELS: [&str; 2] = ["stage", "note"];
 
-/// Jobs by the position of their submission key.
+/// History of job operations, keyed by submission key index.
 pub type JobHistory = History<usize, JobInput, JobOutput>;
-/// Labels by the job's number and their name.
+/// History of label operations, keyed by job ID and label name.
 pub type LabelHistory = History<(u64, &'static str), LabelInput, LabelOutput>;
 
-/// What all clients recorded.
+/// Histories recorded by all clients.
 #[derive(Debug, Default)]
 pub struct Record {
-    /// Of jobs.
+    /// History of job operations.
     pub jobs: JobHistory,
-    /// Of their labels.
+    /// History of label operations.
     pub labels: LabelHistory,
-    /// Operations that were answered.
+    /// Number of operations that received a response.
     pub answered: usize,
-    /// Operations whose answer was never seen.
+    /// Number of operations with an unknown outcome.
     pub unknown: usize,
-    /// The job of each submission key that was answered.
+    /// Job ID for each submission key, once known.
     numbers: Vec<Option<JobId>>,
 }
 
@@ -54,12 +53,12 @@ pub struct Clients {
     text: String,
     began: Instant,
     stop: AtomicBool,
-    /// Requests that label a job.
+    /// Number of label requests sent, used to generate unique request keys.
     labelled: AtomicU64,
     record: Mutex<Record>,
 }
 
-/// What one client does next.
+/// A client's next operation.
 #[derive(Debug, Clone)]
 enum Operation {
     Job(JobInput, Option<JobId>),
@@ -67,10 +66,10 @@ enum Operation {
 }
 
 impl Clients {
-    /// Clients of the cluster of `file`.
+    /// Creates clients for the cluster described by `file`.
     ///
     /// # Panics
-    /// If the file is not one.
+    /// Panics if `file` is not a valid cluster file.
     pub fn new(file: &Path, text: &str) -> Self {
         Self {
             access: Access::from_file(file).expect("a cluster file"),
@@ -82,34 +81,34 @@ impl Clients {
         }
     }
 
-    /// How many operations were answered.
+    /// Returns the number of operations that received a response.
     pub fn answered(&self) -> usize {
         self.record().answered
     }
 
-    /// Lets every client end after its operation.
+    /// Stops every client after its current operation.
     pub fn stop(&self) {
         self.stop.store(true, Ordering::Relaxed);
     }
 
-    /// What was recorded.
+    /// Returns the recorded histories.
     pub fn into_record(self) -> Record {
         self.record
             .into_inner()
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Asks one request after the other, as client `number`, until [stopped](Clients::stop).
+    /// Sends requests sequentially as client `number` until [stopped](Clients::stop).
     ///
     /// # Panics
-    /// If an answer is not one to what was asked.
+    /// Panics if a response does not match its request.
     pub async fn ask_on(&self, number: u64) {
         let mut client = Client::new(self.access.clone(), TIMEOUT);
         let mut random = SplitMix(number);
         let mut operations = 0usize;
         while !self.stop.load(Ordering::Relaxed) {
             operations += 1;
-            // Clients go on to the next keys together, more or less.
+            // All clients advance to the next set of keys at roughly the same time.
             let key = operations / OPERATIONS_OF_KEY * KEYS + random.below(KEYS as u64) as usize;
             let operation = self.choose(&mut random, key, number, operations);
             match operation {
@@ -172,7 +171,7 @@ impl Clients {
             }
             Ok(ClientReply::Done) => Some(JobOutput::Cancelled),
             Ok(ClientReply::Job(view)) => Some(JobOutput::Shown(status(view.status))),
-            Ok(other) => panic!("{other:?} to {request:?}"),
+            Ok(other) => panic!("unexpected response {other:?} to {request:?}"),
             Err(failure) => refusal(&failure, input),
         };
         match output {
@@ -209,7 +208,7 @@ impl Clients {
         let output = match answer {
             Ok(ClientReply::Done) => Some(LabelOutput::Put),
             Ok(ClientReply::Job(view)) => Some(LabelOutput::Read(value(&view, label))),
-            Ok(other) => panic!("{other:?} to {request:?}"),
+            Ok(other) => panic!("unexpected response {other:?} to {request:?}"),
             Err(failure) if is_for_now(&failure) => None,
             Err(failure) => panic!("{request:?}: {failure}"),
         };
@@ -237,9 +236,9 @@ impl Clients {
         RequestKey(u128::from(number).to_le_bytes())
     }
 
-    /// Nanoseconds since the beginning.
+    /// Returns the nanoseconds elapsed since the clients were created.
     fn now(&self) -> u64 {
-        u64::try_from(self.began.elapsed().as_nanos()).expect("a short test")
+        u64::try_from(self.began.elapsed().as_nanos()).expect("elapsed nanoseconds fit in u64")
     }
 
     fn record(&self) -> MutexGuard<'_, Record> {
@@ -256,7 +255,7 @@ impl Record {
     }
 }
 
-/// What a failure says of the job; `None` if nothing.
+/// Converts a failure to the job output that it implies, or `None` if the outcome is unknown.
 fn refusal(failure: &Failure, input: JobInput) -> Option<JobOutput> {
     match (failure.exit, input) {
         _ if is_for_now(failure) => None,
@@ -268,7 +267,7 @@ fn refusal(failure: &Failure, input: JobInput) -> Option<JobOutput> {
     }
 }
 
-/// Whether another attempt might have succeeded; what became of the earlier ones is then unknown.
+/// Returns whether the failure is transient, in which case the outcome of the request is unknown.
 fn is_for_now(failure: &Failure) -> bool {
     let is = |code: ErrorCode| failure.message.contains(code.name());
     failure.exit == Exit::Unreachable || is(ErrorCode::NotReady) || is(ErrorCode::Busy)

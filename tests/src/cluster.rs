@@ -1,4 +1,4 @@
-//! A local cluster of true processes, and what a user can ask it.
+//! A local cluster of real processes, driven through the CLI.
 
 use crate::binaries;
 use crate::namespace::{NotAllowed, with_tmpfs};
@@ -14,17 +14,17 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// Bound on every wait for visible state; generous because test machines are slow and shared.
+/// Timeout for every wait on observable state; generous because test machines are slow and shared.
 pub const TIMEOUT: Duration = Duration::from_secs(120);
-/// Name of the network namespace with workers and commands.
+/// Name of the network namespace that contains the workers and CLI commands.
 pub const EVERYBODY_ELSE: &str = "others";
-/// What `evoring local` says.
+/// Name of the file that captures the output of `evoring local`.
 const LOCAL_LOG: &str = "local.log";
-/// Pause between two looks at visible state.
+/// Polling interval for observable state.
 const POLL: Duration = Duration::from_millis(50);
 
-/// Held by a test while its clusters run: the machine has two cores, and a worker that is starved
-/// counts as lost.
+/// Acquires the lock that serializes cluster tests. The test machine has two cores, and a
+/// CPU-starved worker would be declared lost.
 pub fn alone() -> MutexGuard<'static, ()> {
     static ALONE: Mutex<()> = Mutex::new(());
     ALONE.lock().unwrap_or_else(PoisonError::into_inner)
@@ -44,14 +44,14 @@ pub enum Kernels {
 /// An `evoring local`, stopped and reaped when dropped.
 #[derive(Debug)]
 pub struct Cluster {
-    // Dropped before the folder and the network are.
+    // Declared first so that it is dropped before the directory and the network.
     local: Process,
     folder: TempDir,
     size: Size,
     network: Option<Network>,
 }
 
-/// How many processes a cluster has.
+/// Number of coordinators and workers in a cluster.
 #[derive(Debug, Clone, Copy)]
 struct Size {
     coordinators: usize,
@@ -59,10 +59,10 @@ struct Size {
 }
 
 impl Cluster {
-    /// Starts a coordinator and `workers` workers of one slot each, and waits for all of them.
+    /// Starts a coordinator and `workers` single-slot workers, and waits until all are ready.
     ///
     /// # Panics
-    /// If they do not come up.
+    /// Panics if the cluster does not start.
     pub fn start(workers: usize) -> Self {
         Self::start_with_kernels(Kernels::Real, 1, workers)
     }
@@ -96,10 +96,10 @@ impl Cluster {
         Self::start_by(command, folder, size, None)
     }
 
-    /// Starts a coordinator and one worker with these environment variables.
+    /// Starts a coordinator and one worker with the given environment variables.
     ///
     /// # Panics
-    /// If they do not come up.
+    /// Panics if the cluster does not start.
     pub fn start_with(variables: &[(&str, &str)]) -> Self {
         let mut command = Command::new(binaries::binary("evoring"));
         command.envs(variables.iter().copied());
@@ -110,14 +110,14 @@ impl Cluster {
         Self::start_by(command, temporary_folder(), size, None)
     }
 
-    /// [`Cluster::start_group`] with each coordinator in a network namespace of its own, named as the
-    /// coordinator is, and everything else, commands included, in one called [`EVERYBODY_ELSE`].
+    /// Starts a cluster like [`Cluster::start_group`], with each coordinator in a network namespace
+    /// named after it. All other processes, including CLI commands, run in [`EVERYBODY_ELSE`].
     ///
     /// # Errors
-    /// If the machine does not allow that.
+    /// Returns an error if the machine does not allow network namespaces.
     ///
     /// # Panics
-    /// If they do not come up.
+    /// Panics if the cluster does not start.
     pub fn start_apart(coordinators: usize, workers: usize) -> Result<Self, NotAllowed> {
         let folder = temporary_folder();
         let names = coordinator_names(coordinators);
@@ -132,23 +132,23 @@ impl Cluster {
         Ok(Self::start_by(command, folder, size, Some(network)))
     }
 
-    /// [`Cluster::start_group`] with a file system of `bytes` for the own files of one process, which only
-    /// the cluster's processes see.
+    /// Starts a cluster like [`Cluster::start_group`], with the state directory of `process` on a
+    /// tmpfs of `bytes` that only the cluster's processes can see.
     ///
     /// # Errors
-    /// If the machine lets nobody mount one.
+    /// Returns an error if the machine does not allow mount namespaces.
     ///
     /// # Panics
-    /// If they do not come up.
+    /// Panics if the cluster does not start.
     pub fn start_on_small_disk(
         process: &str,
         coordinators: usize,
         workers: usize,
         bytes: u64,
     ) -> Result<Self, NotAllowed> {
-        let folder = TempDir::new().expect("a temporary folder");
+        let folder = TempDir::new().expect("create a temporary directory");
         let disk = folder.path().join("cluster").join(process);
-        std::fs::create_dir_all(&disk).expect("a folder to mount on");
+        std::fs::create_dir_all(&disk).expect("create the mount point");
         let command = with_tmpfs(&disk, bytes, &install_with_fake_kernels(folder.path()))?;
         let size = Size {
             coordinators,
@@ -186,10 +186,11 @@ impl Cluster {
         cluster
     }
 
-    /// Stops `evoring local`, and starts it again in the same folder, which `meanwhile` gets before.
+    /// Stops `evoring local`, calls `meanwhile` with the cluster directory, and restarts the
+    /// cluster there.
     ///
     /// # Panics
-    /// If it does not stop.
+    /// Panics if the cluster does not stop.
     pub fn restart(&mut self, meanwhile: impl FnOnce(&Path)) {
         self.local.signal(rustix::process::Signal::TERM);
         self.local.wait();
@@ -198,58 +199,59 @@ impl Cluster {
         self.local = spawn(&mut evoring, self.folder.path(), self.size);
     }
 
-    /// What `evoring local` has said since it was started last.
+    /// Returns the output of `evoring local` since its last start.
     pub fn said(&self) -> String {
         let log = self.folder.path().join(LOCAL_LOG);
         std::fs::read_to_string(log).unwrap_or_default()
     }
 
-    /// The folder with everything in it.
+    /// Returns the cluster's state directory.
     pub fn folder(&self) -> PathBuf {
         self.folder.path().join("cluster")
     }
 
-    /// The folder of a coordinator or worker as its process sees it.
+    /// Returns the state directory of a coordinator or worker, resolved in the cluster's mount
+    /// namespace.
     pub fn folder_of(&self, process: &str) -> PathBuf {
         let seen = format!("/proc/{}/root", self.local.id());
         let folder = self.folder().join(process);
         Path::new(&seen).join(folder.strip_prefix("/").expect("an absolute path"))
     }
 
-    /// Names of the coordinators.
+    /// Returns the names of the coordinators.
     pub fn coordinators(&self) -> Vec<String> {
         coordinator_names(self.size.coordinators)
     }
 
-    /// The network of a cluster that was [started apart](Cluster::start_apart).
+    /// Returns the network of a cluster started with [`Cluster::start_apart`].
     ///
     /// # Panics
-    /// If it was not.
+    /// Panics if the cluster has no virtual network.
     pub fn network(&self) -> &Network {
         self.network.as_ref().expect("a cluster with a network")
     }
 
-    /// Stops or continues `evoring local`, which starts again what dies.
+    /// Signals `evoring local`, for example to suspend its restarting of dead processes.
     pub fn signal_supervisor(&self, signal: rustix::process::Signal) {
         self.local.signal(signal);
     }
 
-    /// A folder beside the cluster's, for job files and results.
+    /// Returns a scratch directory for job files and results.
     pub fn scratch(&self) -> &Path {
         self.folder.path()
     }
 
-    /// What other commands read to reach this cluster.
+    /// Returns the path of the cluster file that CLI commands use to connect.
     pub fn cluster_file(&self) -> PathBuf {
         self.folder().join("cluster.json")
     }
 
-    /// Runs a command with `--cluster` set, to its end.
+    /// Runs a CLI command against this cluster and waits for it to exit.
     pub fn run(&self, arguments: &[&str]) -> Output {
         self.run_at(&self.cluster_file(), arguments)
     }
 
-    /// Runs a command with another cluster file, to its end.
+    /// Runs a CLI command with the given cluster file and waits for it to exit.
     pub fn run_at(&self, file: &Path, arguments: &[&str]) -> Output {
         let program = binaries::binary("evoring");
         let command = match &self.network {
@@ -259,12 +261,13 @@ impl Cluster {
         output_of(command, file, arguments)
     }
 
-    /// Runs a command with `--json`; `None` if it fails (the coordinator may be away).
+    /// Runs a CLI command with `--json`. Returns `None` if it fails, for example while the
+    /// coordinator is down.
     pub fn json(&self, arguments: &[&str]) -> Option<Value> {
         self.json_at(&self.cluster_file(), arguments)
     }
 
-    /// [`Cluster::json`] with another cluster file.
+    /// Runs a command like [`Cluster::json`], with the given cluster file.
     pub fn json_at(&self, file: &Path, arguments: &[&str]) -> Option<Value> {
         let mut arguments = arguments.to_vec();
         arguments.push("--json");
@@ -276,15 +279,15 @@ impl Cluster {
             .flatten()
     }
 
-    /// `evoring workers --json`.
+    /// Returns the output of `evoring workers --json`.
     pub fn workers(&self) -> Option<Vec<Value>> {
         self.json(&["workers"])?.as_array().cloned()
     }
 
-    /// Submits a job file and returns its number.
+    /// Submits a job file and returns the job ID.
     ///
     /// # Panics
-    /// If it is refused.
+    /// Panics if the job is rejected.
     pub fn submit(&self, text: &str) -> u64 {
         let output = self.try_submit(text);
         assert!(
@@ -294,22 +297,22 @@ impl Cluster {
         );
         let reply: Value =
             serde_json::from_slice(&output.stdout).expect("submit --json prints JSON");
-        reply["job"].as_u64().expect("a job number")
+        reply["job"].as_u64().expect("a job ID")
     }
 
-    /// Submits a job file that may be refused.
+    /// Submits a job file and returns the command's output, whether or not the job is accepted.
     pub fn try_submit(&self, text: &str) -> Output {
         let file = self.scratch().join("job.toml");
         std::fs::write(&file, text).expect("the job file is written");
         self.run(&["submit", file.to_str().expect("UTF-8"), "--json"])
     }
 
-    /// `evoring show JOB --json`.
+    /// Returns the output of `evoring show JOB --json`.
     pub fn job(&self, job: u64) -> Option<Value> {
         self.json(&["show", &job.to_string()])
     }
 
-    /// All events so far; `None` while the coordinator is away.
+    /// Returns all events so far, or `None` while the coordinator is unreachable.
     pub fn events(&self) -> Option<Vec<Event>> {
         let output = self.run(&["events", "--json"]);
         let text = String::from_utf8(output.stdout).ok()?;
@@ -319,30 +322,33 @@ impl Cluster {
             .then(|| text.lines().map(parse_event).collect())
     }
 
-    /// Waits until `look` sees something.
+    /// Polls `look` until it returns a value.
     ///
     /// # Panics
-    /// After [`TIMEOUT`], with the log of the cluster.
+    /// Panics with the cluster's logs after [`TIMEOUT`].
     pub fn wait_for<T>(&self, what: &str, look: impl FnMut() -> Option<T>) -> T {
         match wait_for(look) {
             Some(seen) => seen,
-            None => panic!("waited {TIMEOUT:?} for {what}\n{}", self.logs()),
+            None => panic!(
+                "timed out after {TIMEOUT:?} waiting for {what}\n{}",
+                self.logs()
+            ),
         }
     }
 
-    /// Waits until the job has ended and returns its view.
+    /// Waits until the job reaches a terminal state and returns its view.
     pub fn wait_for_end(&self, job: u64) -> Value {
-        self.wait_for(&format!("the end of job {job}"), || {
+        self.wait_for(&format!("job {job} to complete"), || {
             self.job(job).filter(|view| {
                 ["finished", "failed", "cancelled"].contains(&view["status"].as_str().unwrap_or(""))
             })
         })
     }
 
-    /// The artifacts of a finished job that must repeat byte for byte.
+    /// Fetches the artifacts of a finished job that must be reproducible byte for byte.
     ///
     /// # Panics
-    /// If they cannot be fetched.
+    /// Panics if they cannot be fetched.
     pub fn repeatable_bytes(&self, job: u64) -> RepeatableBytes {
         let out = self.scratch().join(format!("out-{job}"));
         let output = self.run(&["fetch", &job.to_string(), out.to_str().expect("UTF-8")]);
@@ -355,12 +361,12 @@ impl Cluster {
         RepeatableBytes::read(&out)
     }
 
-    /// Process id of the only coordinator, from its announcement.
+    /// Returns the PID of the only coordinator, from its announcement file.
     pub fn coordinator_process(&self) -> Option<i32> {
         self.process_of("coordinator")
     }
 
-    /// Process id of the coordinator of this name, from its announcement.
+    /// Returns the PID of the named coordinator, from its announcement file.
     pub fn process_of(&self, coordinator: &str) -> Option<i32> {
         let file = self.folder().join(format!("{coordinator}.json"));
         let text = std::fs::read_to_string(file).ok()?;
@@ -368,7 +374,7 @@ impl Cluster {
         i32::try_from(value["process"].as_i64()?).ok()
     }
 
-    /// Last part of every log, for a failing test.
+    /// Returns the tail of every log, for failure messages.
     pub fn logs(&self) -> String {
         let mut text = String::new();
         let folders = [self.scratch().to_owned(), self.folder()];
@@ -397,30 +403,30 @@ fn spawn(evoring: &mut Command, folder: &Path, size: Size) -> Process {
         .args(["local", "--workers", &size.workers.to_string()])
         .args(["--coordinators", &size.coordinators.to_string(), "--dir"])
         .arg(folder.join("cluster"))
-        // The list of clusters that run is the user's.
+        // Keep test clusters out of the user's list of running clusters.
         .env("XDG_STATE_HOME", folder)
         .stdin(Stdio::null())
-        .stdout(log.try_clone().expect("a second handle"))
+        .stdout(log.try_clone().expect("duplicate the log handle"))
         .stderr(log);
     Process::spawn(evoring)
 }
 
-/// The bytes that must be equal between runs.
+/// Job artifacts that must be byte-identical across runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RepeatableBytes {
-    /// `population.json`
+    /// Contents of `population.json`.
     pub population: Vec<u8>,
-    /// `model.safetensors`
+    /// Contents of `model.safetensors`.
     pub model: Vec<u8>,
-    /// Object `result` of `report.json`, as it stands in the file.
+    /// Raw bytes of the `result` object in `report.json`.
     pub result: Vec<u8>,
 }
 
 impl RepeatableBytes {
-    /// Reads them from a folder of artifacts.
+    /// Reads the artifacts from a directory.
     ///
     /// # Panics
-    /// If one is missing.
+    /// Panics if an artifact is missing.
     pub fn read(folder: &Path) -> Self {
         let read = |name: &str| {
             std::fs::read(folder.join(name))
@@ -433,10 +439,10 @@ impl RepeatableBytes {
         }
     }
 
-    /// Fails with what differs.
+    /// Asserts that two runs produced identical artifacts.
     ///
     /// # Panics
-    /// If anything differs.
+    /// Panics with the name of the first artifact that differs.
     pub fn assert_equals(&self, other: &Self, what: &str) {
         assert!(
             self.population == other.population,
@@ -455,23 +461,26 @@ impl RepeatableBytes {
     }
 }
 
-/// The bytes of the value of `result`: parsing and printing would hide differences in spacing, in
-/// the order of fields and in how numbers are written.
+/// Returns the raw bytes of the report's `result` value. Reserializing would hide differences in
+/// whitespace, field order and number formatting.
 fn raw_result(report: &[u8]) -> &[u8] {
     let whole: Value = serde_json::from_slice(report).expect("report.json is JSON");
     let key = b"\"result\":";
     let key_at = report.windows(key.len()).position(|bytes| bytes == key);
     let begin = key_at.expect("report.json has a result") + key.len();
     let mut values = serde_json::Deserializer::from_slice(&report[begin..]).into_iter::<Value>();
-    let value = values.next().expect("a value").expect("a whole value");
+    let value = values
+        .next()
+        .expect("a value")
+        .expect("a complete JSON value");
     assert_eq!(
         value, whole["result"],
-        "another field named result is before it"
+        "the first `result` key is not the top-level one"
     );
     report[begin..begin + values.byte_offset()].trim_ascii()
 }
 
-/// As `evoring local` names them.
+/// Returns the coordinator names that `evoring local` assigns.
 fn coordinator_names(count: usize) -> Vec<String> {
     match count {
         1 => vec!["coordinator".to_owned()],
@@ -479,23 +488,23 @@ fn coordinator_names(count: usize) -> Vec<String> {
     }
 }
 
-/// Runs a command of `evoring` to its end, on the cluster of `file`.
+/// Runs an `evoring` command with the cluster file `file` and waits for it to exit.
 pub fn run_at(file: &Path, arguments: &[&str]) -> Output {
     let command = Command::new(binaries::binary("evoring"));
     output_of(command, file, arguments)
 }
 
 fn output_of(mut command: Command, file: &Path, arguments: &[&str]) -> Output {
-    // First, since what follows `--` is a program's.
+    // Pass `--cluster` first, since arguments after `--` go to the user program.
     command.arg("--cluster").arg(file).args(arguments);
     command.stdin(Stdio::null());
     command.output().expect("evoring starts")
 }
 
-/// With a space, as users' folders have.
+/// Creates a temporary directory with a space in its name, to exercise path quoting.
 fn temporary_folder() -> TempDir {
     let folder = tempfile::Builder::new().prefix("evoring tests ").tempdir();
-    folder.expect("a temporary folder")
+    folder.expect("create a temporary directory")
 }
 
 /// Creates a copy of the installation in `folder` whose libtorch executor has fake kernels. Returns the path of
@@ -557,7 +566,7 @@ enter "$@"
     evoring
 }
 
-/// The command as words of a shell.
+/// Formats the command as quoted shell words.
 fn shell_words(command: &Command) -> String {
     let words = std::iter::once(command.get_program()).chain(command.get_args());
     let quoted = words.map(|word| {
@@ -567,7 +576,7 @@ fn shell_words(command: &Command) -> String {
     quoted.collect::<Vec<_>>().join(" ")
 }
 
-/// Looks again and again; `None` after [`TIMEOUT`].
+/// Polls `look` until it returns a value. Returns `None` after [`TIMEOUT`].
 pub fn wait_for<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
     let begin = Instant::now();
     loop {
@@ -581,7 +590,7 @@ pub fn wait_for<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
     }
 }
 
-/// Process ids of a worker's executors.
+/// Returns the PIDs of a worker's executors.
 pub fn executors(worker: &Value) -> Vec<i64> {
     worker["executors"]
         .as_array()
@@ -596,14 +605,14 @@ pub fn kill(process: i64) {
         .and_then(rustix::process::Pid::from_raw);
     let process = process.expect("a process id");
     rustix::process::kill_process(process, rustix::process::Signal::KILL)
-        .expect("the victim lives");
+        .expect("the process to kill is running");
 }
 
 fn parse_event(line: &str) -> Event {
     serde_json::from_str(line).unwrap_or_else(|e| panic!("events --json printed {line:?}: {e}"))
 }
 
-/// The stage that a gang or a lease belongs to, for events that name one.
+/// Returns the stage of a lease or roster event.
 pub fn stage_of(kind: &EventKind) -> Option<&str> {
     match kind {
         EventKind::LeaseGranted { stage, .. }
@@ -618,8 +627,8 @@ pub fn stage_of(kind: &EventKind) -> Option<&str> {
 mod tests {
     use super::*;
 
-    // Claim: two results that mean the same and are written differently are told apart. Method:
-    // the same object with another spacing, another order, another number.
+    // Results that are equal as JSON but differ in whitespace, field order or number formatting
+    // compare unequal.
     #[test]
     fn results_are_compared_as_bytes() {
         let report = |result: &str| {

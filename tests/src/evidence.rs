@@ -1,12 +1,12 @@
-//! What the events of a run prove: that a victim held work when it died, that this work was run
-//! again, and that nothing with a result was.
+//! Checks on a run's events: that a victim held work when it died, that this work was retried, and
+//! that no work with a recorded result was repeated.
 //!
-//! An agent or executor that dies alone is reported with what it held. Leases are soft state, so
-//! that a coordinator that dies tells nobody what its workers hold; for it the proof is what was
-//! granted and had no result when its successor became the leader. A rank counts as held if the victim was
-//! a member of the roster that stood when it was struck, and that very roster broke (see `rosters`).
-//! Of a coordinator that died alone, a gang counts as held if its roster stood at that moment and the
-//! same demand wrote a checkpoint, or broke, later on.
+//! When only an agent or executor dies, an event reports the work that it held. Leases are soft
+//! state, so no such event exists when a coordinator dies; there, held work is whatever was granted
+//! and had no result when the next leader took over. A rank counts as held if the victim belonged
+//! to the roster that was active at the kill, and that roster broke (see `rosters`). When only a
+//! coordinator dies, a gang counts as held if its roster was active at that time and the same
+//! demand later wrote a checkpoint or broke.
 
 mod merged;
 mod rosters;
@@ -21,10 +21,10 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use merged::merged;
 pub use rosters::is_growth;
 
-/// An item of a map of a job.
+/// Unique identifier of a map item.
 pub type Item = (JobId, DemandId, ItemIndex);
 
-/// Whether the events show that a victim died within the stage while it held work.
+/// Returns whether the events show that a victim died during `stage` while it held work.
 pub fn kill_counts(events: &[Event], stage: &str, victim: Victim, struck: &[Struck]) -> bool {
     let has_rank = |dead| lost_rosters(events, stage, victim, dead).next().is_some();
     let has_items = |(dead, since): (&Struck, &[Event])| {
@@ -32,8 +32,8 @@ pub fn kill_counts(events: &[Event], stage: &str, victim: Victim, struck: &[Stru
     };
     let within = within(events, stage);
     match victim {
-        // The other ranks may notice a death before the coordinator does, and break the roster:
-        // what the coordinator then says of ranks proves nothing, that the agent is gone does.
+        // Other ranks may detect the death first and break the roster, so the rank count in the
+        // coordinator's event is unreliable. Only require that the agent was lost.
         Victim::Agent => {
             let has_died = |(dead, since)| died(since, dead, victim).is_some() && has_rank(dead);
             strikes(within, struck).any(has_items) || strikes(events, struck).any(has_died)
@@ -54,12 +54,12 @@ pub fn kill_counts(events: &[Event], stage: &str, victim: Victim, struck: &[Stru
     }
 }
 
-/// Whether what the victim held was run again (a coordinator that died alone needs none of that:
-/// its workers go on).
+/// Returns whether the victim's work was retried. Always true if only the coordinator died, since
+/// its workers continue.
 pub fn was_tried_again(events: &[Event], stage: &str, victim: Victim, struck: &[Struck]) -> bool {
     let within = within(events, stage);
     let has_retry = |dead: &Struck| {
-        // Of work handed out before the strike: two workers where a slow one was copied.
+        // Holders of each item granted before the kill; two under speculative execution.
         let mut holders: BTreeMap<Item, BTreeSet<&WorkerId>> = BTreeMap::new();
         within.iter().any(|event| match &event.kind {
             EventKind::LeaseGranted {
@@ -110,9 +110,8 @@ pub fn was_tried_again(events: &[Event], stage: &str, victim: Victim, struck: &[
     }
 }
 
-/// Rosters of the stage that broke without the victim, one of their members: those that stood when
-/// it was struck or, as nobody tells of a worker that dies with its coordinator, when the next
-/// coordinator became the leader.
+/// Returns the stage's rosters that broke because they lost the victim: those active at the kill
+/// or, if the coordinator died too and could not report the loss, when the next leader took over.
 fn lost_rosters<'a>(
     events: &'a [Event],
     stage: &'a str,
@@ -132,13 +131,13 @@ fn lost_rosters<'a>(
     lost.into_iter().flatten()
 }
 
-/// What a dead agent or executor held, by the report of its death.
+/// Work held by an agent or executor, according to the event that reports its death.
 struct HeldAtDeath {
     items: u32,
     ranks: u32,
 }
 
-/// The report of the death of the struck agent or executor, if there is one.
+/// Returns the work held by the killed agent or executor, if its death was reported.
 fn died(events: &[Event], dead: &Struck, victim: Victim) -> Option<HeldAtDeath> {
     events
         .iter()
@@ -169,8 +168,8 @@ fn died(events: &[Event], dead: &Struck, victim: Victim) -> Option<HeldAtDeath> 
         .map(|(items, ranks)| HeldAtDeath { items, ranks })
 }
 
-/// Each victim with the events from its strike to the next one: a later strike at the same worker
-/// proves nothing about an earlier one.
+/// Pairs each kill with the events up to the next kill, so that a later kill of the same worker is
+/// not credited to an earlier one.
 fn strikes<'a>(
     events: &'a [Event],
     struck: &'a [Struck],
@@ -184,16 +183,15 @@ fn strikes<'a>(
     })
 }
 
-/// Events with a higher number.
+/// Returns the events after event `number`.
 fn after(events: &[Event], number: u64) -> &[Event] {
     &events[events.partition_point(|event| event.number <= number)..]
 }
 
-/// Nothing is computed twice that was acknowledged: no item is granted after its result was
-/// recorded.
+/// Asserts that no item was granted again after its result was recorded.
 ///
 /// # Panics
-/// If one is, or if items were granted and the events name no result at all.
+/// Panics if one was, or if items were granted but no result was recorded.
 pub fn assert_nothing_recorded_is_repeated(events: &[Event]) {
     let mut recorded: BTreeSet<Item> = BTreeSet::new();
     for event in events {
@@ -207,7 +205,10 @@ pub fn assert_nothing_recorded_is_repeated(events: &[Event]) {
                 let repeated = items
                     .iter()
                     .find(|(index, _)| recorded.contains(&(*job, *demand, *index)));
-                assert_eq!(repeated, None, "granted again with a result: {event:?}");
+                assert_eq!(
+                    repeated, None,
+                    "item granted again after its result was recorded: {event:?}"
+                );
             }
             _ => {}
         }
@@ -217,11 +218,11 @@ pub fn assert_nothing_recorded_is_repeated(events: &[Event]) {
         .any(|e| matches!(e.kind, EventKind::LeaseGranted { .. }));
     assert!(
         !has_items || !recorded.is_empty(),
-        "the events name no recorded item"
+        "items were granted but no result was recorded"
     );
 }
 
-/// Whether work of the stage was handed out.
+/// Returns whether the event grants a lease or commits a roster in `stage`.
 pub fn is_work(event: &Event, stage: &str) -> bool {
     let is_grant = matches!(
         event.kind,
@@ -230,12 +231,12 @@ pub fn is_work(event: &Event, stage: &str) -> bool {
     is_grant && stage_of(&event.kind) == Some(stage)
 }
 
-/// Whether the stage ended.
+/// Returns whether the event marks the end of `stage`.
 pub fn is_end(event: &Event, stage: &str) -> bool {
     matches!(&event.kind, EventKind::StageFinished { stage: s, .. } if s == stage)
 }
 
-/// The process that became the leader last.
+/// Returns the PID of the most recently elected leader.
 pub fn current_leader(events: &[Event]) -> Option<u32> {
     let mut latest = events.iter().rev();
     latest.find_map(|event| match event.kind {
@@ -244,7 +245,7 @@ pub fn current_leader(events: &[Event]) -> Option<u32> {
     })
 }
 
-/// Whether `process` lost its leadership to another within the stage, while work was held.
+/// Returns whether `process` lost leadership during `stage` while workers held work.
 pub fn lost_leadership_at_work(events: &[Event], stage: &str, process: u32) -> bool {
     let is_followed = |held: &&Held<'_>| {
         let before = events.partition_point(|event| event.number < held.start);
@@ -256,17 +257,17 @@ pub fn lost_leadership_at_work(events: &[Event], stage: &str, process: u32) -> b
         .any(|held| held.has_items() || held.has_gang())
 }
 
-/// What workers held when a coordinator became the leader.
+/// Work held by workers when a coordinator became the leader.
 struct Held<'a> {
-    /// The process that took it.
+    /// PID of the new leader.
     process: u32,
-    /// Who runs each item: two workers where a slow one was copied.
+    /// Workers running each item; two under speculative execution.
     items: BTreeMap<Item, BTreeSet<&'a WorkerId>>,
-    /// Gangs with a roster; some may have ended without a word.
+    /// Gangs with a roster, some of which may have completed without an event.
     gangs: BTreeSet<(JobId, DemandId)>,
-    /// Number of the event of the start.
+    /// Number of the `CoordinatorStarted` event.
     start: u64,
-    /// What happened since.
+    /// Events after the leader change.
     later: &'a [Event],
 }
 
@@ -275,7 +276,7 @@ impl Held<'_> {
         !self.items.is_empty()
     }
 
-    /// Whether one of the gangs is known to have gone on.
+    /// Returns whether later events show that one of the gangs was still running.
     fn has_gang(&self) -> bool {
         self.later.iter().any(|event| match &event.kind {
             EventKind::Checkpointed { job, demand, .. }
@@ -285,7 +286,7 @@ impl Held<'_> {
     }
 }
 
-/// What was held at each start of a coordinator, the first one left out where `events` begin later.
+/// Returns the work held at each leader change in `events`.
 fn held_at_starts(events: &[Event]) -> Vec<Held<'_>> {
     let mut items: BTreeMap<Item, BTreeSet<&WorkerId>> = BTreeMap::new();
     let mut gangs = BTreeSet::new();
@@ -341,8 +342,8 @@ fn held_at_starts(events: &[Event]) -> Vec<Held<'_>> {
     found
 }
 
-/// The items that an agent, dead with its coordinator, alone held when the next one became the leader, and
-/// what happened since.
+/// Returns the items held solely by an agent that died with its coordinator, as of the next leader
+/// change, and the events since then.
 fn orphans<'a>(events: &'a [Event], dead: &Struck) -> Option<(BTreeSet<Item>, &'a [Event])> {
     let starts = held_at_starts(events);
     let held = starts.iter().find(|held| held.start > dead.seen)?;
@@ -351,7 +352,7 @@ fn orphans<'a>(events: &'a [Event], dead: &Struck) -> Option<(BTreeSet<Item>, &'
     Some((items.map(|(item, _)| *item).collect(), held.later))
 }
 
-/// Whether the agent's process joined again: then it is another one that died.
+/// Returns whether the same agent process rejoined, which means that it was not the one killed.
 fn came_back(events: &[Event], dead: &Struck) -> bool {
     let is_its = |event: &Event| {
         matches!(&event.kind, EventKind::WorkerJoined { worker, process, .. }
@@ -360,7 +361,7 @@ fn came_back(events: &[Event], dead: &Struck) -> bool {
     after(events, dead.seen).iter().any(is_its)
 }
 
-/// Whether one of `wanted` was granted, and not as a copy of one that runs.
+/// Returns whether any item in `wanted` was granted other than as a speculative copy.
 fn was_granted(events: &[Event], wanted: &BTreeSet<Item>) -> bool {
     events.iter().any(|event| match &event.kind {
         EventKind::LeaseGranted {
@@ -377,7 +378,7 @@ fn was_granted(events: &[Event], wanted: &BTreeSet<Item>) -> bool {
     })
 }
 
-/// Events from the start of a stage to its end.
+/// Returns the events between the start and the end of `stage`.
 fn within<'a>(events: &'a [Event], stage: &str) -> &'a [Event] {
     let begin = events
         .iter()

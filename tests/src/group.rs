@@ -1,5 +1,4 @@
-//! A group of coordinators: who leads, what happened in all of them together, and what can be done to
-//! the one that leads.
+//! Helpers for coordinator groups: leader discovery, merged event logs and fault injection.
 
 use crate::cluster::{Cluster, kill, wait_for};
 use crate::evidence::{current_leader, is_end, is_work, lost_leadership_at_work, merged};
@@ -9,37 +8,37 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
-/// The coordinator that led at some moment.
+/// The coordinator that was the leader at some point in time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leader {
-    /// Its name.
+    /// Name of the coordinator.
     pub name: String,
-    /// Its process.
+    /// PID of the coordinator.
     pub process: i32,
 }
 
-/// What is done to the coordinator that leads.
+/// A fault to inject into the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Strike {
-    /// SIGKILL; it is started again at once.
+    /// Kills the leader, which is restarted immediately.
     Kill,
-    /// SIGKILL, and to all others too.
+    /// Kills all coordinators.
     KillAll,
-    /// SIGKILL, and to as many others as the group can spare; they are started again once another has
-    /// become the leader and recorded something.
+    /// Kills the largest minority that includes the leader. It is restarted once a new leader has
+    /// recorded progress.
     KillMinority,
-    /// SIGSTOP, and SIGCONT some time after another leads.
+    /// Suspends the leader with SIGSTOP and resumes it some time after a new leader is elected.
     Stop,
-    /// Its namespace is cut off until another leads and recorded something.
+    /// Partitions the leader from the network until a new leader has recorded progress.
     Cut(Cut),
 }
 
-/// How coordinators are away.
+/// Cause of an outage of all coordinators.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Away {
-    /// SIGKILL, and started again afterwards.
+    /// The coordinators are killed with SIGKILL and restarted afterwards.
     Killed,
-    /// SIGSTOP and SIGCONT.
+    /// The coordinators are suspended with SIGSTOP and resumed with SIGCONT.
     Stopped,
 }
 
@@ -52,17 +51,17 @@ impl Away {
     }
 }
 
-/// A leader that is stopped stays so for this long after another leads.
+/// Time for which a suspended leader stays suspended after a new leader is elected.
 const STOPPED: Duration = Duration::from_secs(2);
-/// A coordinator that was heard within this time lives.
+/// Maximum time since last contact, in milliseconds, for a coordinator to count as alive.
 const HEARD_MS: u64 = 2_000;
-/// Entries that a follower of a busy leader may lack at any moment.
+/// Replication lag, in log entries, below which a follower counts as caught up.
 const CLOSE: u64 = 50;
-/// Most strikes until one hits a leader while work is held.
+/// Maximum number of attempts to inject a fault while workers hold work.
 const STRIKES: usize = 4;
 
 impl Cluster {
-    /// `evoring cluster status --json`, told by the leader.
+    /// Returns the output of `evoring cluster status --json` if the leader served it.
     pub fn status(&self) -> Option<Value> {
         let view = self.json(&["cluster", "status"])?;
         let leader = named(&view, view["leader"].as_u64()?)?;
@@ -78,10 +77,10 @@ impl Cluster {
         })
     }
 
-    /// What happened in all coordinators, from their event files, also while they do not run.
+    /// Returns the merged event files of all coordinators, whether or not they are running.
     ///
     /// # Panics
-    /// If a file cannot be understood.
+    /// Panics if a file cannot be parsed.
     pub fn merged_events(&self) -> Vec<Event> {
         let files: Vec<Vec<Event>> = self
             .coordinators()
@@ -91,14 +90,14 @@ impl Cluster {
         merged(&files)
     }
 
-    /// The event file of one coordinator.
+    /// Reads the event file of one coordinator.
     ///
     /// # Panics
-    /// If it cannot be understood.
+    /// Panics if the file cannot be parsed.
     pub fn events_of(&self, coordinator: &str) -> Vec<Event> {
         let text = std::fs::read_to_string(self.folder_of(coordinator).join("events"));
         let text = text.unwrap_or_default();
-        // The last line may be half there.
+        // The last line may be partially written.
         let whole = text.rfind('\n').map_or("", |end| &text[..end]);
         let parse = |line: &str| {
             serde_json::from_str(line).unwrap_or_else(|e| panic!("{coordinator}: {line:?}: {e}"))
@@ -106,7 +105,7 @@ impl Cluster {
         whole.lines().map(parse).collect()
     }
 
-    /// Waits until every coordinator has a vote, is heard, and follows the one that leads closely.
+    /// Waits until every coordinator is a voter, reachable and caught up with the leader.
     pub fn wait_for_group(&self) {
         let count = self.coordinators().len();
         let mut last = Value::Null;
@@ -116,15 +115,15 @@ impl Cluster {
         });
         assert!(
             is_whole.is_some(),
-            "no whole group: {last}\n{}",
+            "the coordinator group did not become healthy: {last}\n{}",
             self.logs()
         );
     }
 
-    /// Waits until the event file of every coordinator ends with the same entry.
+    /// Waits until the event files of all coordinators end with the same log entry.
     ///
     /// # Panics
-    /// If they do not come to agree.
+    /// Panics on timeout.
     pub fn wait_until_applied_alike(&self) {
         let last = |name: &String| {
             let events = self.events_of(name);
@@ -137,7 +136,7 @@ impl Cluster {
         });
     }
 
-    /// Waits until a process that led no more than `before` did leads.
+    /// Waits until a process other than `before` is the leader.
     fn wait_for_another_leader(&self, before: i32) {
         self.wait_for("another leader", || {
             let leader = current_leader(&self.merged_events())?;
@@ -145,11 +144,11 @@ impl Cluster {
         });
     }
 
-    /// Strikes the leader in `stage` of a running job, again until the events show that work was held
-    /// when it lost its leadership to another process.
+    /// Injects a fault into the leader during `stage`, repeating until the events show a failover
+    /// while workers held work.
     ///
     /// # Panics
-    /// If the stage ends before.
+    /// Panics if the stage completes first or the attempts are exhausted.
     pub fn strike_in(&self, stage: &str, strike: Strike) {
         self.wait_for(&format!("work in stage {stage}"), || {
             let events = self.merged_events();
@@ -157,7 +156,7 @@ impl Cluster {
         });
         for strikes in 1.. {
             let leader = self.strike(strike);
-            let counts = self.wait_for("the consequence of a strike", || {
+            let counts = self.wait_for("the effect of the injected fault", || {
                 verdict(&self.merged_events(), stage, &leader)
             });
             if counts {
@@ -166,20 +165,20 @@ impl Cluster {
             let is_over = self.merged_events().iter().any(|e| is_end(e, stage));
             assert!(
                 strikes < STRIKES && !is_over,
-                "{strike:?} {strikes} times in stage {stage}, never while work was held\n{}",
+                "injected {strike:?} {strikes} times in stage {stage}, but never while work was held\n{}",
                 self.logs()
             );
         }
     }
 
-    /// Strikes the leader and waits until another process leads; returns who led.
+    /// Injects a fault into the leader and waits for a failover. Returns the former leader.
     pub fn strike(&self, strike: Strike) -> Leader {
         let leader = self.leader();
         match strike {
             Strike::Kill => kill(leader.process.into()),
             Strike::KillAll => self.kill_beside(&leader, usize::MAX),
             Strike::KillMinority => {
-                // It starts again what dies.
+                // Suspend the supervisor so that it does not restart the killed processes.
                 self.signal_supervisor(Signal::STOP);
                 self.kill_beside(
                     &leader,
@@ -221,7 +220,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until something more of a job is recorded.
+    /// Waits until another item result or checkpoint is recorded.
     pub fn wait_for_progress(&self) {
         let count = || {
             let events = self.merged_events();
@@ -234,24 +233,23 @@ impl Cluster {
         self.wait_for("progress", || (count() > before).then_some(()));
     }
 
-    /// Takes all coordinators away for `outage`; `meanwhile` is called again and again until that is
-    /// over.
+    /// Takes all coordinators down for `outage`, calling `meanwhile` repeatedly during that time.
     ///
     /// # Panics
-    /// If one does not run at the beginning.
+    /// Panics if a coordinator is not running at the start.
     pub fn without_coordinators(&self, how: Away, outage: Duration, mut meanwhile: impl FnMut()) {
         let names = self.coordinators();
         let process = |name: &String| self.process_of(name).expect("a coordinator");
         let processes: Vec<i32> = names.iter().map(process).collect();
         let begin = Instant::now();
-        // It starts again what dies.
+        // Suspend the supervisor so that it does not restart the killed processes.
         self.signal_supervisor(Signal::STOP);
         for process in &processes {
             signal(*process, how.signal());
         }
         while begin.elapsed() < outage {
             meanwhile();
-            // The outage is the scenario.
+            // This sleep is part of the simulated outage, not a wait for state.
             std::thread::sleep(Duration::from_millis(100));
         }
         if how == Away::Stopped {
@@ -263,7 +261,7 @@ impl Cluster {
     }
 }
 
-/// Whether the last strike counts; `None` while that can still turn out.
+/// Returns whether the last fault hit while work was held, or `None` if that is not yet known.
 fn verdict(events: &[Event], stage: &str, struck: &Leader) -> Option<bool> {
     let process = struck.process.cast_unsigned();
     if lost_leadership_at_work(events, stage, process) {
@@ -273,18 +271,18 @@ fn verdict(events: &[Event], stage: &str, struck: &Leader) -> Option<bool> {
     let start = events.iter().rposition(is_start)?;
     let since = &events[start..];
     let is_over = events.iter().any(|e| is_end(e, stage));
-    // The stage goes on with something new, so nothing from before is waited for.
+    // The stage has moved on to new work, so no earlier work is outstanding.
     (is_over || since.iter().any(|e| is_work(e, stage))).then_some(false)
 }
 
-/// Whether all of `count` coordinators have a vote, are heard, and follow the leader closely.
+/// Returns whether all `count` coordinators are voters, reachable and caught up with the leader.
 fn is_whole(view: &Value, count: usize) -> bool {
     let members = view["members"].as_array().map_or(&[][..], Vec::as_slice);
     let is_there = |member: &Value| {
         let is_heard = member["heard_ms"]
             .as_u64()
             .is_some_and(|ago| ago < HEARD_MS);
-        // It took what this leader sent, so that it follows it.
+        // A known, small lag shows that the member accepts entries from this leader.
         let is_close = member["lag"].as_u64().is_some_and(|lag| lag < CLOSE);
         is_heard && is_close && member["problem"].is_null()
     };
@@ -306,19 +304,20 @@ fn named(view: &Value, id: u64) -> Option<&Value> {
         .map(|member| &member["name"])
 }
 
-/// Sends a signal to a process that lives.
+/// Sends a signal to a running process.
 ///
 /// # Panics
-/// If it does not.
+/// Panics if the process does not exist.
 pub fn signal(process: i32, signal: Signal) {
     let process = Pid::from_raw(process).expect("a process id");
-    kill_process(process, signal).expect("the process lives");
+    kill_process(process, signal).expect("the process is running");
 }
 
-/// Looks until `look` sees something, or panics; for what no cluster's logs explain.
+/// Polls `look` until it returns a value. Intended for waits where cluster logs would not explain a
+/// timeout.
 ///
 /// # Panics
-/// After [`crate::cluster::TIMEOUT`].
+/// Panics after [`crate::cluster::TIMEOUT`].
 pub fn awaited<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
-    wait_for(look).unwrap_or_else(|| panic!("waited in vain for {what}"))
+    wait_for(look).unwrap_or_else(|| panic!("timed out waiting for {what}"))
 }

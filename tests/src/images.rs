@@ -1,5 +1,5 @@
-//! Small data sets of IDX files: the first images of Fashion-MNIST, and a made-up one which tests may
-//! break, with the job that reads it.
+//! Small IDX datasets: a subset of Fashion-MNIST, and a synthetic dataset that tests may corrupt,
+//! with a job that reads it.
 
 use crate::binaries;
 use flate2::read::GzDecoder;
@@ -8,22 +8,25 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-/// Train-side images of [`fashion()`].
+/// Number of training images in [`fashion()`].
 const FASHION_TRAIN: u32 = 6_000;
-/// Test images of [`fashion()`]: to evaluate all 10,000 would take a third of a small job.
+/// Number of test images in [`fashion()`]. Evaluating all 10,000 would take a third of a small
+/// job's time.
 const FASHION_TEST: u32 = 1_000;
 
-/// Folder with the first images of each side of Fashion-MNIST; written once for each build.
+/// Returns a directory with the first images of each Fashion-MNIST split, written once per build.
 ///
 /// # Panics
-/// If set-up has not fetched the data set, or the folder cannot be written.
+/// Panics if `make setup` has not fetched the dataset or the directory cannot be written.
 pub fn fashion() -> &'static Path {
     static FOLDER: OnceLock<PathBuf> = OnceLock::new();
     FOLDER.get_or_init(|| {
         let place = binaries::folder().join("first-of-fashion-mnist");
         if !place.exists() {
-            // Another test program may do the same: the folder appears whole.
-            let made = tempfile::TempDir::new_in(binaries::folder()).expect("a temporary folder");
+            // Other test binaries may race with this one, so create the directory atomically by
+            // renaming.
+            let made = tempfile::TempDir::new_in(binaries::folder())
+                .expect("create a temporary directory");
             for (name, count) in [("train", FASHION_TRAIN), ("t10k", FASHION_TEST)] {
                 for (kind, header, size) in [
                     ("images-idx3", IMAGES_HEADER, SIDE * SIDE),
@@ -36,14 +39,14 @@ pub fn fashion() -> &'static Path {
                 }
             }
             if std::fs::rename(made.path(), &place).is_err() {
-                assert!(place.exists(), "{} cannot be made", place.display());
+                assert!(place.exists(), "cannot create {}", place.display());
             }
         }
         place
     })
 }
 
-/// The first bytes of an unpacked file of Fashion-MNIST.
+/// Returns the first `count` bytes of a decompressed Fashion-MNIST file.
 fn first_bytes(name: &str, count: u64) -> Vec<u8> {
     let data = std::env::var_os("EVORING_DATA").expect("cargo sets EVORING_DATA");
     let path = Path::new(&data)
@@ -56,28 +59,28 @@ fn first_bytes(name: &str, count: u64) -> Vec<u8> {
     assert_eq!(
         read.expect("a gzip file") as u64,
         count,
-        "{} is short",
+        "{} is truncated",
         path.display()
     );
     bytes
 }
 
-/// Train-side images.
+/// Number of training images in the synthetic dataset.
 pub const TRAIN: u32 = 320;
-/// Test images.
+/// Number of test images in the synthetic dataset.
 pub const TEST: u32 = 40;
-/// Side of an image, in pixels.
+/// Width and height of an image, in pixels.
 pub const SIDE: u32 = 28;
 /// Bytes before the first pixel: magic number, count, height, width.
 pub const IMAGES_HEADER: u64 = 16;
 
-/// Writes the four files into a new folder `place`: ten classes, told apart by the position of a
-/// bright square.
+/// Writes the four IDX files of a synthetic dataset into the new directory `place`. The position of
+/// a bright square identifies each of the ten classes.
 ///
 /// # Panics
-/// If they cannot be written.
+/// Panics if the files cannot be written.
 pub fn write(place: &Path) {
-    std::fs::create_dir(place).expect("a new folder");
+    std::fs::create_dir(place).expect("create the dataset directory");
     for (name, count) in [("train", TRAIN), ("t10k", TEST)] {
         let mut images: Vec<u8> = [0x0803, count, SIDE, SIDE]
             .into_iter()
@@ -92,7 +95,7 @@ pub fn write(place: &Path) {
             let pixels = (0..SIDE * SIDE).map(|pixel| {
                 let (row, column) = (pixel / SIDE, pixel % SIDE);
                 let is_bright = row / 7 * 4 + column / 7 == class;
-                // No two images of a class are equal.
+                // Vary the background so that images of a class differ.
                 if is_bright {
                     255
                 } else {
@@ -109,10 +112,11 @@ pub fn write(place: &Path) {
     }
 }
 
-/// [`write()`], then `damage` done to one file; returns that file.
+/// Writes the dataset like [`write()`], applies `damage` to the file `name`, and returns that
+/// file's path.
 ///
 /// # Panics
-/// If it cannot be written.
+/// Panics if the files cannot be written.
 pub fn write_damaged(place: &Path, name: &str, damage: impl FnOnce(&mut Vec<u8>)) -> PathBuf {
     write(place);
     let file = place.join(name);
@@ -122,7 +126,7 @@ pub fn write_damaged(place: &Path, name: &str, damage: impl FnOnce(&mut Vec<u8>)
     file
 }
 
-/// A job of a second or two on the data set in `place`.
+/// Returns a job file that runs for a second or two on the dataset in `place`.
 pub fn job(place: &Path) -> String {
     format!(
         r#"name = "tiny"

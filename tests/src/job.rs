@@ -2,7 +2,7 @@
 
 use crate::images;
 
-/// Rows of the final table with every baseline on, in order.
+/// Rows of the final results table, in order, when all baselines are enabled.
 pub const ROWS: [&str; 10] = [
     "full",
     "full_finetuned",
@@ -16,21 +16,20 @@ pub const ROWS: [&str; 10] = [
     "random_after",
 ];
 
-/// An `evolve.prune` job on the first images of Fashion-MNIST: every stage is real, only the counts are
-/// small.
+/// A scaled-down `evolve.prune` job that runs every stage on a subset of Fashion-MNIST.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PruneJob {
-    /// Training passes over 1,600 images.
+    /// Training epochs over 1,600 images.
     pub epochs: u32,
-    /// Passes of fine-tuning.
+    /// Fine-tuning epochs.
     pub finetune_epochs: u32,
-    /// Generations after the first.
+    /// Number of generations after the initial one.
     pub generations: u32,
-    /// `ranks` of the gangs.
+    /// Value of the `ranks` key in the job file.
     pub ranks: &'static str,
     /// Random seed.
     pub seed: u64,
-    /// All rows of the final table: every baseline on.
+    /// Enables all baselines, so that the results table has every row.
     pub every_row: bool,
 }
 
@@ -48,7 +47,7 @@ impl Default for PruneJob {
 }
 
 impl PruneJob {
-    /// Long enough in every stage for a strike to hit, short enough for a test.
+    /// Creates a job whose stages last just long enough for fault injection.
     pub fn to_be_struck(generations: u32) -> Self {
         Self {
             epochs: 10,
@@ -58,7 +57,7 @@ impl PruneJob {
         }
     }
 
-    /// The job file.
+    /// Renders the job file.
     pub fn text(&self) -> String {
         let Self {
             epochs,

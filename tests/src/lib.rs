@@ -1,16 +1,14 @@
-//! Process harness: real binaries on loopback, driven through the command line as a user drives
-//! them, killed and restarted, and awaited by visible state (events, job views), never by sleeping
-//! for luck.
+//! End-to-end test harness. Runs the real binaries on loopback, drives them through the CLI, kills
+//! and restarts them, and synchronizes on observable state (events, job views) rather than sleeps.
 //!
-//! Start with [`cluster::Cluster`]; [`binaries`] builds what it runs; [`job`] writes job files
-//! small enough for a test and real in every part, [`images`] data sets; [`scenario`] kills
-//! processes, [`group`] strikes those of several coordinators, [`network`] cuts them off from each
-//! other, and [`evidence`] is what the events say about it. [`machines`] are clusters whose machines have
-//! a network each. [`client`] asks at the same time as others and records what it was answered, which
-//! [`evoring_simulator::linearizability`] judges. [`process`], [`namespace`] and [`python`] are what the
-//! machine has to say and to give.
-//!
-//! [`fuzz`] is about single decoders: what reads bytes from a network, a disk or a user.
+//! - [`cluster::Cluster`] is the entry point, and [`binaries`] builds what it runs.
+//! - [`job`] and [`images`] provide small job files and datasets.
+//! - [`scenario`], [`group`] and [`network`] inject process kills, leader faults and partitions;
+//!   [`evidence`] checks their effect in the event log.
+//! - [`machines`] simulates multi-machine clusters with network namespaces.
+//! - [`client`] records concurrent histories for [`evoring_simulator::linearizability`].
+//! - [`process`], [`namespace`] and [`python`] wrap facilities of the host.
+//! - [`fuzz`] fuzzes the decoders of network, disk and user input.
 
 pub mod binaries;
 pub mod client;

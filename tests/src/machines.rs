@@ -1,4 +1,4 @@
-//! Machines of a cluster of several, each with a network of its own, and what is typed on them.
+//! Simulated machines of a multi-machine cluster, each in its own network namespace.
 
 use crate::binaries::{binary, repository};
 use crate::cluster::wait_for;
@@ -13,39 +13,40 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use tempfile::TempDir;
 
-/// Puts the file `$0` in place of the system's list of hosts, and becomes what follows.
+/// Shell script that bind-mounts the file `$0` over `/etc/hosts` and executes the remaining
+/// arguments.
 const WITH_HOSTS: &str = "mount --bind \"$0\" /etc/hosts && exec env \"$@\"";
 
-/// Gives the folder `$0` a file system of `$1` bytes, and becomes what follows.
+/// Shell script that mounts a tmpfs of `$1` bytes at `$0` and executes the remaining arguments.
 const WITH_DISK: &str = "mount -t tmpfs -o size=\"$1\" none \"$0\" && shift && exec env \"$@\"";
 
-/// Machines with what runs in their foreground, all ended when dropped.
+/// Simulated machines and their foreground processes, which are terminated on drop.
 #[derive(Debug)]
 pub struct Machines {
-    // Dropped before the folder and the network are.
+    // Declared first so that it is dropped before the directory and the network.
     running: BTreeMap<String, Process>,
     folder: TempDir,
-    /// Between them.
+    /// Virtual network that connects the machines.
     pub network: Network,
-    /// The last token that was printed.
+    /// Join token most recently printed by a command.
     pub token: String,
-    /// Bytes of the file systems of those that have their own.
+    /// Size of the state file system, in bytes, for machines with a disk limit.
     disks: BTreeMap<String, u64>,
-    /// What they know each other by, if not by addresses.
+    /// Hosts file, if the machines address each other by name.
     hosts: Option<PathBuf>,
 }
 
 impl Machines {
-    /// A machine for each name, with nothing on it; `None`, and a notice that `test` was not run, if this machine
-    /// allows no such networks.
+    /// Creates an empty machine for each name. If network namespaces are unavailable, reports
+    /// `test` as skipped and returns `None`.
     ///
     /// # Panics
-    /// If there is no temporary folder.
+    /// Panics if a temporary directory cannot be created.
     pub fn new(test: &str, names: &[&str]) -> Option<Self> {
         match Network::new(names) {
             Ok(network) => Some(Self {
                 running: BTreeMap::new(),
-                folder: TempDir::new().expect("a temporary folder"),
+                folder: TempDir::new().expect("create a temporary directory"),
                 network,
                 token: String::new(),
                 disks: BTreeMap::new(),
@@ -58,18 +59,19 @@ impl Machines {
         }
     }
 
-    /// A file or folder that all machines see.
+    /// Returns the path of a file or directory shared by all machines.
     pub fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }
 
-    /// A line as a user types it on a machine, with names of machines in place of their addresses.
+    /// Builds a command from a command line to run on `machine`, substituting addresses for machine
+    /// names.
     ///
     /// # Panics
-    /// If the machine's folder cannot be made.
+    /// Panics if the machine's directory cannot be created.
     pub fn command(&self, machine: &str, line: &str) -> Command {
         let state = self.path(machine);
-        fs::create_dir_all(&state).expect("a folder");
+        fs::create_dir_all(&state).expect("create the state directory");
         let disk = self.disks.get(machine);
         let is_apart = disk.is_some() || self.hosts.is_some();
         let program = Path::new(if is_apart { "unshare" } else { "env" });
@@ -100,41 +102,42 @@ impl Machines {
         command
     }
 
-    /// Gives what runs on a machine from now on a small file system for its state, each command its own.
+    /// Gives each subsequent command on `machine` its own state file system of `bytes`.
     pub fn limit_disk(&mut self, machine: &str, bytes: u64) {
         self.disks.insert(machine.to_owned(), bytes);
     }
 
-    /// The folder with the state of a machine, as what runs in its foreground sees it.
+    /// Returns a machine's state directory, resolved in the mount namespace of its foreground
+    /// process.
     ///
     /// # Panics
-    /// If nothing does.
+    /// Panics if the machine has no foreground process.
     pub fn state_of(&self, machine: &str) -> PathBuf {
         let seen = format!("/proc/{}/root", self.running[machine].id());
         let folder = self.path(machine);
         Path::new(&seen).join(folder.strip_prefix("/").expect("an absolute path"))
     }
 
-    /// From now on machines know each other by their names, which lead to these addresses.
+    /// Makes the machines address each other by host names that resolve to `addresses`.
     ///
     /// # Panics
-    /// If that cannot be written down.
+    /// Panics if the hosts file cannot be written.
     pub fn name(&mut self, addresses: &[(&str, IpAddr)]) {
         let lines = addresses
             .iter()
             .map(|(name, address)| format!("{address} {name}\n"));
         let file = self.path("hosts");
-        // In place: it stays the file that the machines have.
-        fs::write(&file, lines.collect::<String>()).expect("a file of names");
+        // Overwrite in place, because running machines have this inode bind-mounted.
+        fs::write(&file, lines.collect::<String>()).expect("write the hosts file");
         self.hosts = Some(file);
     }
 
-    /// What the machine's foreground has said.
+    /// Returns the output of the machine's foreground process.
     pub fn log(&self, machine: &str) -> String {
         fs::read_to_string(self.path(&format!("{machine}.log"))).unwrap_or_default()
     }
 
-    /// What its processes have said.
+    /// Returns the logs of all of the machine's processes.
     fn all_logs(&self, machine: &str) -> String {
         let folder = self.path(machine).join("evoring/machine");
         let own = [self.path(&format!("{machine}.log"))];
@@ -145,10 +148,10 @@ impl Machines {
         logs.collect()
     }
 
-    /// Starts what stays in the foreground, and waits until it says that it is there.
+    /// Starts a foreground process and waits until it reports that it is ready.
     ///
     /// # Panics
-    /// If it does not.
+    /// Panics on timeout.
     pub fn start(&mut self, machine: &str, line: &str) {
         self.begin(machine, line);
         let said = wait_for(|| Some(self.log(machine)).filter(|log| log.contains("Ctrl-C")));
@@ -156,10 +159,11 @@ impl Machines {
         self.note_token(&said);
     }
 
-    /// Starts what stays in the foreground, in place of what was there, which ends first.
+    /// Terminates the machine's foreground process, if any, and starts a new one without waiting
+    /// for it.
     ///
     /// # Panics
-    /// If it does not start.
+    /// Panics if the process cannot be spawned.
     pub fn begin(&mut self, machine: &str, line: &str) {
         drop(self.running.remove(machine));
         let log = File::create(self.path(&format!("{machine}.log"))).expect("a log");
@@ -171,10 +175,10 @@ impl Machines {
         self.running.insert(machine.to_owned(), process);
     }
 
-    /// What runs in the foreground of a machine, which ends when it is dropped.
+    /// Takes ownership of a machine's foreground process, which is terminated on drop.
     ///
     /// # Panics
-    /// If nothing does.
+    /// Panics if the machine has no foreground process.
     pub fn take(&mut self, machine: &str) -> Process {
         let process = self.running.remove(machine);
         process.unwrap_or_else(|| panic!("nothing runs on {machine}"))
@@ -187,20 +191,20 @@ impl Machines {
         }
     }
 
-    /// Runs a command to its end.
+    /// Runs a command and waits for it to exit.
     ///
     /// # Panics
-    /// If it does not start.
+    /// Panics if the process cannot be spawned.
     pub fn run(&self, machine: &str, line: &str) -> Output {
         self.command(machine, line)
             .output()
             .expect("evoring starts")
     }
 
-    /// What a command that succeeds prints.
+    /// Runs a command and returns its standard output.
     ///
     /// # Panics
-    /// If it fails.
+    /// Panics if the command fails.
     pub fn told(&mut self, machine: &str, line: &str) -> String {
         let output = self.run(machine, line);
         let said = String::from_utf8_lossy(&output.stderr);
@@ -211,19 +215,19 @@ impl Machines {
         text
     }
 
-    /// The same with `--json`.
+    /// Runs a command with `--json` and parses its output.
     ///
     /// # Panics
-    /// If it fails.
+    /// Panics if the command fails.
     pub fn json(&mut self, machine: &str, line: &str) -> Value {
         let text = self.told(machine, &format!("{line} --json"));
         serde_json::from_str(&text).unwrap_or_else(|e| panic!("{line}: {e}: {text}"))
     }
 
-    /// Waits until so many workers are connected, as a machine sees it.
+    /// Waits until `count` workers are connected, as seen from `machine`.
     ///
     /// # Panics
-    /// If that takes too long.
+    /// Panics on timeout.
     pub fn wait_for_workers(&mut self, machine: &str, count: usize) {
         let connected = |workers: &Value| {
             let workers = workers.as_array().expect("a list").iter();
@@ -238,11 +242,11 @@ impl Machines {
                 .keys()
                 .map(|name| self.all_logs(name))
                 .collect();
-            panic!("not {count} workers: {found}\n{logs}");
+            panic!("expected {count} connected workers, found: {found}\n{logs}");
         }
     }
 
-    /// Names of the blobs that a machine's coordinator has.
+    /// Returns the names of the blobs stored by a machine's coordinator.
     pub fn blobs(&self, machine: &str) -> BTreeSet<String> {
         let folder = self.path(machine).join("evoring/machine/blobs/sha256");
         let folders = fs::read_dir(folder).into_iter().flatten().flatten();
@@ -253,16 +257,17 @@ impl Machines {
             .collect()
     }
 
-    /// Waits for a job's end, and gives the digests of what it made, by name, but for measured times.
+    /// Waits for a job to finish and returns its artifact digests by name, excluding artifacts that
+    /// contain timings.
     ///
     /// # Panics
-    /// If it fails, or takes too long.
+    /// Panics if the job fails or times out.
     pub fn artifacts(&mut self, machine: &str, job: u64) -> BTreeMap<String, String> {
         let ended = wait_for(|| {
             let view = self.json(machine, &format!("evoring show {job}"));
             (!view["ended_ms"].is_null()).then_some(view)
         });
-        let view = ended.expect("the end of the job");
+        let view = ended.expect("the job completes");
         assert_eq!(view["status"], "finished", "{view}");
         let made = view["artifacts"]
             .as_object()

@@ -1,5 +1,5 @@
-//! A file system that one process and its children alone see, where the machine allows that, and what
-//! a test says where it does not.
+//! Private file systems in mount namespaces, and skip notices for machines that do not allow
+//! namespaces.
 
 use std::fmt::{self, Display, Formatter};
 use std::fs::File;
@@ -7,13 +7,14 @@ use std::io::Write as _;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-/// Options of `unshare` that lead to a mount namespace: for everybody where user namespaces are
-/// allowed, and for root where they are not.
+/// Alternative `unshare` options for creating a mount namespace: unprivileged with user namespaces,
+/// or as root without them.
 const WAYS: [&[&str]; 2] = [&["--user", "--map-root-user", "--mount"], &["--mount"]];
-/// Mounts `$0` bytes at `$1`, and becomes what follows.
+/// Shell script that mounts a tmpfs of `$0` bytes at `$1` and executes the remaining arguments.
 const SCRIPT: &str = "mount -t tmpfs -o size=\"$0\" none \"$1\" && shift && exec \"$@\"";
 
-/// No namespace of some kind can be made here; says what was tried, and how to allow it.
+/// Error indicating that this machine cannot create a namespace. Lists the attempts and how to
+/// enable support.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NotAllowed {
     kind: &'static str,
@@ -34,7 +35,7 @@ impl NotAllowed {
 
     pub(crate) fn network(tried: Vec<String>) -> Self {
         Self {
-            kind: "a network namespace with wires to others",
+            kind: "a network namespace with veth links",
             needed: "`unshare` and `nsenter` (package util-linux), `ip` (package iproute2)",
             capability: "the capabilities SYS_ADMIN and NET_ADMIN",
             tried,
@@ -42,26 +43,24 @@ impl NotAllowed {
     }
 }
 
-/// Says that a test was not run, past the capture of its output, in the form that `ops/test.py`
-/// repeats.
+/// Prints a notice that a test was skipped, bypassing output capture, in the format that
+/// `ops/test.py` reports.
 ///
 /// # Panics
-/// If standard error cannot be written.
+/// Panics if standard error cannot be written.
 pub fn not_run(test: &str, reason: &dyn Display) {
-    // In one write, or the line of another test may come in between.
+    // Use a single write so that output from other tests cannot interleave.
     let notice = format!("\nnot run: {test} ({reason})\n");
     let written = std::io::stderr().write_all(notice.as_bytes());
     written.expect("standard error");
 }
 
 impl Display for NotAllowed {
-    /// One line.
+    /// Formats the error on a single line.
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "no process gets {} here: {}; needed are {}, and user namespaces (as root: sysctl \
-             user.max_user_namespaces above 0, kernel.unprivileged_userns_clone=1 on Debian, \
-             kernel.apparmor_restrict_unprivileged_userns=0 on Ubuntu) or, in a container, {}",
+            "cannot create {}: {}; requires {}, and user namespaces (as root: sysctl user.max_user_namespaces above 0, kernel.unprivileged_userns_clone=1 on Debian, kernel.apparmor_restrict_unprivileged_userns=0 on Ubuntu) or, in a container, {}",
             self.kind,
             self.tried.join("; "),
             self.needed,
@@ -70,11 +69,11 @@ impl Display for NotAllowed {
     }
 }
 
-/// A command that mounts a tmpfs of `bytes` at `place`, for itself alone, and becomes `program`, with
-/// the arguments that are added; its process is the program's.
+/// Returns a command that mounts a private tmpfs of `bytes` at `place` and then executes `program`
+/// in the same process. Arguments added to the command are passed to `program`.
 ///
 /// # Errors
-/// If the machine does not allow that.
+/// Returns an error if the machine does not allow mount namespaces.
 pub fn with_tmpfs(place: &Path, bytes: u64, program: &Path) -> Result<Command, NotAllowed> {
     let command = |way: &[&str], program: &Path| {
         let mut command = Command::new("unshare");
@@ -92,10 +91,10 @@ pub fn with_tmpfs(place: &Path, bytes: u64, program: &Path) -> Result<Command, N
     Err(NotAllowed::mount(tried))
 }
 
-/// Writes a new file until its file system has no space at all.
+/// Creates a file and writes to it until its file system is full.
 ///
 /// # Panics
-/// If there is such a file, or it cannot be made.
+/// Panics if the file already exists or cannot be created.
 pub fn fill(path: &Path) {
     let mut file = File::create_new(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
     let chunk = vec![1u8; 64 << 10];
@@ -108,7 +107,7 @@ pub fn fill(path: &Path) {
     }
 }
 
-/// Runs the command; what it said, in one line, if it did not succeed.
+/// Runs the command and returns a one-line error message if it fails.
 pub(crate) fn attempt(mut command: Command) -> Result<(), String> {
     let output = command.stdin(Stdio::null()).output();
     let output = output.map_err(|error| error.to_string())?;
@@ -118,7 +117,7 @@ pub(crate) fn attempt(mut command: Command) -> Result<(), String> {
     }
 }
 
-/// How a command ended, and what it said.
+/// Formats a command's exit status and standard error on one line.
 pub(crate) fn one_line(output: &Output) -> String {
     let said = String::from_utf8_lossy(&output.stderr);
     let words: Vec<&str> = said.split_whitespace().collect();
@@ -129,15 +128,16 @@ pub(crate) fn one_line(output: &Output) -> String {
 mod tests {
     use super::*;
 
-    // Claim: what fails is told in one line, with its cause and what to do. Method: a command that
-    // fails as `unshare` does where it may not, and one that is not there.
+    // A namespace error is a single line with the cause and the remedy, both for a denied and for a
+    // missing command.
     #[test]
     fn refusals_are_told_in_one_line() {
         let mut refused = Command::new("sh");
         refused.args(["-c", "echo 'unshare failed:\nNot permitted' >&2; exit 1"]);
-        let said = attempt(refused).expect_err("it fails");
+        let said = attempt(refused).expect_err("the command should fail");
         assert_eq!(said, "exit status: 1, unshare failed: Not permitted");
-        let absent = attempt(Command::new("evoring-absent")).expect_err("it is not there");
+        let absent =
+            attempt(Command::new("evoring-absent")).expect_err("the command should not exist");
         let text = NotAllowed::mount(vec![said, absent]).to_string();
         for part in [
             "Not permitted",

@@ -1,8 +1,8 @@
-//! A network of namespaces, each with one address, joined by a router that can drop what comes from
-//! one or goes to it: without a word, as a broken switch does.
+//! A virtual network for partition tests: one namespace per address, joined by a router that can
+//! silently drop packets in either direction.
 //!
-//! Needs `unshare` and `nsenter` (package util-linux), `ip` (package iproute2), a kernel with virtual
-//! Ethernet and policy routing, and user namespaces or the rights of root.
+//! Requires `unshare` and `nsenter` (package util-linux), `ip` (package iproute2), a kernel with
+//! virtual Ethernet and policy routing, and either user namespaces or root.
 
 use crate::namespace::NotAllowed;
 use crate::process::Process;
@@ -12,8 +12,8 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 use std::process::{ChildStdin, Command, Stdio};
 
-/// Options of `unshare` that lead to a network namespace, and of `nsenter` that lead into it: for
-/// everybody where user namespaces are allowed, and for root where they are not.
+/// Alternative `unshare` and `nsenter` options for creating and entering a network namespace:
+/// unprivileged with user namespaces, or as root without them.
 const WAYS: [Way; 2] = [
     Way {
         unshare: &["--user", "--map-root-user", "--net"],
@@ -24,7 +24,8 @@ const WAYS: [Way; 2] = [
         nsenter: &["--net"],
     },
 ];
-/// Says that it is there, and stays until its input ends, which is when this process does.
+/// Shell script that signals readiness and then runs until its standard input closes, at the latest
+/// when the test process exits.
 const HOLDER: &str = "echo here && exec cat";
 
 #[derive(Debug, Clone, Copy)]
@@ -33,27 +34,28 @@ struct Way {
     nsenter: &'static [&'static str],
 }
 
-/// What a namespace cannot do.
+/// Direction in which a namespace's traffic is dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cut {
-    /// Nothing that it sends arrives.
+    /// Outgoing packets are dropped.
     Sends,
-    /// Nothing that is sent to it arrives.
+    /// Incoming packets are dropped.
     Receives,
-    /// Neither.
+    /// Packets are dropped in both directions.
     Both,
 }
 
-/// A process that keeps a namespace in being.
+/// A namespace, kept alive by a holder process.
 #[derive(Debug)]
 struct Namespace {
-    // The input's end ends it at once.
+    // Closing standard input makes the holder exit.
     _input: ChildStdin,
     holder: Process,
     way: Way,
 }
 
-/// The namespaces, gone when dropped (with the last process in them).
+/// A set of connected network namespaces, destroyed once this is dropped and their last process
+/// exits.
 #[derive(Debug)]
 pub struct Network {
     names: Vec<String>,
@@ -62,10 +64,10 @@ pub struct Network {
 }
 
 impl Network {
-    /// Makes a namespace for each name.
+    /// Creates one namespace per name.
     ///
     /// # Errors
-    /// If the machine does not allow that.
+    /// Returns an error if the machine does not allow network namespaces.
     pub fn new(names: &[&str]) -> Result<Self, NotAllowed> {
         let mut tried = Vec::new();
         for way in WAYS {
@@ -82,7 +84,8 @@ impl Network {
         let router = Namespace::hold(unshare.args(way.unshare), way)?;
         let mut nodes = Vec::new();
         for _ in names {
-            // Within the router's user namespace, so that one side may give the other its end of a wire.
+            // Share the router's user namespace, so that the router can move one end of a veth pair
+            // into the node.
             let mut command = router.enter(Path::new("unshare"));
             nodes.push(Namespace::hold(command.arg("--net"), way)?);
         }
@@ -118,26 +121,27 @@ impl Network {
         Ok(())
     }
 
-    /// A command that becomes `program` in a namespace, with the arguments that are added.
+    /// Returns a command that runs `program` in the named namespace.
     pub fn enter(&self, name: &str, program: &Path) -> Command {
         self.nodes[self.index(name)].enter(program)
     }
 
-    /// The same for a process that is in one of the namespaces already.
+    /// Returns a command like [`Network::enter`], for use by a process that is already in one of
+    /// the namespaces.
     pub fn cross(&self, name: &str, program: &Path) -> Command {
-        // They share their user namespace, which no process can enter a second time.
+        // All nodes share one user namespace, which a process cannot enter twice.
         enter(&self.nodes[self.index(name)].holder, &["--net"], program)
     }
 
-    /// The address of a namespace.
+    /// Returns the IPv4 address of a namespace.
     pub fn address(&self, name: &str) -> Ipv4Addr {
         address(self.index(name))
     }
 
-    /// Gives each namespace an IPv6 address too, and returns them in order.
+    /// Adds an IPv6 address to each namespace and returns the addresses in order.
     ///
     /// # Errors
-    /// If the machine has no IPv6.
+    /// Returns an error if the machine does not support IPv6.
     pub fn add_ipv6(&self) -> Result<Vec<Ipv6Addr>, NotAllowed> {
         let address =
             |index: usize, last: u16| Ipv6Addr::from([0xfd77, index as u16, 0, 0, 0, 0, 0, last]);
@@ -163,28 +167,28 @@ impl Network {
             .collect())
     }
 
-    /// Leaves a namespace its first address alone.
+    /// Removes the IPv6 address of a namespace.
     ///
     /// # Panics
-    /// If that cannot be done.
+    /// Panics if the `ip` command fails.
     pub fn remove_ipv6(&self, name: &str) {
         let script = "ip -6 address flush dev wire scope global";
         let done = self.nodes[self.index(name)].shell(script);
         done.unwrap_or_else(|said| panic!("{name}: {script}: {said}"));
     }
 
-    /// Drops what comes from the namespace, or goes to it, from now on.
+    /// Starts dropping the namespace's packets in the given direction.
     ///
     /// # Panics
-    /// If that cannot be done, or was done before.
+    /// Panics if the rule cannot be added or already exists.
     pub fn cut(&self, name: &str, cut: Cut) {
         self.change("add", name, cut);
     }
 
-    /// Takes a [cut](Network::cut) back.
+    /// Reverts a [cut](Network::cut).
     ///
     /// # Panics
-    /// If there was none.
+    /// Panics if there is no such cut.
     pub fn heal(&self, name: &str, cut: Cut) {
         self.change("delete", name, cut);
     }
@@ -208,18 +212,18 @@ impl Network {
         self.route(&script);
     }
 
-    /// Drops what one namespace sends to another, from now on.
+    /// Starts dropping packets sent from one namespace to another.
     ///
     /// # Panics
-    /// If that cannot be done.
+    /// Panics if the rule cannot be added.
     pub fn cut_between(&self, from: &str, to: &str) {
         self.change_between("add", from, to);
     }
 
-    /// Takes a [cut](Network::cut_between) back.
+    /// Reverts a [cut](Network::cut_between).
     ///
     /// # Panics
-    /// If there was none.
+    /// Panics if there is no such cut.
     pub fn heal_between(&self, from: &str, to: &str) {
         self.change_between("delete", from, to);
     }
@@ -287,11 +291,21 @@ fn enter(holder: &Process, options: &[&str], program: &Path) -> Command {
 }
 
 fn address(index: usize) -> Ipv4Addr {
-    Ipv4Addr::from([10, 77, u8::try_from(index).expect("few namespaces"), 1])
+    Ipv4Addr::from([
+        10,
+        77,
+        u8::try_from(index).expect("at most 256 namespaces"),
+        1,
+    ])
 }
 
 fn gateway(index: usize) -> Ipv4Addr {
-    Ipv4Addr::from([10, 77, u8::try_from(index).expect("few namespaces"), 254])
+    Ipv4Addr::from([
+        10,
+        77,
+        u8::try_from(index).expect("at most 256 namespaces"),
+        254,
+    ])
 }
 
 #[cfg(test)]
@@ -300,7 +314,7 @@ mod tests {
     use crate::namespace::not_run;
     use std::time::{Duration, Instant};
 
-    /// How many datagrams came for a port at which nobody listens.
+    /// Returns the number of UDP datagrams that the namespace has received on closed ports.
     fn received(network: &Network, name: &str) -> u64 {
         let mut command = network.enter(name, Path::new("cat"));
         let output = command.arg("/proc/net/snmp").output().expect("cat starts");
@@ -314,7 +328,7 @@ mod tests {
         count.parse().expect("a number")
     }
 
-    /// Whether a datagram arrives.
+    /// Sends a UDP datagram and returns whether it arrives.
     fn arrives(network: &Network, from: &str, to: &str) -> bool {
         let before = received(network, to);
         let mut command = network.enter(from, Path::new("bash"));
@@ -325,7 +339,7 @@ mod tests {
             command.status().expect("bash starts").success(),
             "{from} to {to}"
         );
-        // The kernel delivers at once, or a little later if it is busy.
+        // Delivery is normally immediate, but may be delayed under load.
         let began = Instant::now();
         while began.elapsed() < Duration::from_millis(300) {
             if received(network, to) > before {
@@ -335,9 +349,8 @@ mod tests {
         false
     }
 
-    // Claim: what is cut is silent in the directions that were named and in no other, and a cut can be
-    // taken back. Method: datagrams between three namespaces, counted by the kernel, before, during and
-    // after each cut.
+    // A cut drops packets only in the requested directions and can be reverted. Checked with the
+    // kernel's UDP counters in three namespaces.
     #[test]
     fn cuts_are_one_way_or_both() {
         let network = match Network::new(&["a", "b", "c"]) {

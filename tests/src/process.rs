@@ -1,5 +1,5 @@
-//! A process of a test, ended and reaped whatever becomes of the test, and what the kernel tells of
-//! all others.
+//! Child processes that are terminated and reaped even if a test fails, and process lookup through
+//! `/proc`.
 
 use crate::cluster::{TIMEOUT, wait_for};
 use rustix::process::{Pid, Signal, kill_process};
@@ -14,10 +14,10 @@ use std::process::{Child, Command, ExitStatus};
 pub struct Process(Child);
 
 impl Process {
-    /// Starts it.
+    /// Spawns the command.
     ///
     /// # Panics
-    /// If it cannot be started.
+    /// Panics if the process cannot be spawned.
     pub fn spawn(command: &mut Command) -> Self {
         Self(
             command
@@ -26,26 +26,27 @@ impl Process {
         )
     }
 
-    /// Its number.
+    /// Returns the process ID.
     pub fn id(&self) -> u32 {
         self.0.id()
     }
 
-    /// Sends a signal; nothing happens if it has ended.
+    /// Sends a signal. Has no effect if the process has exited.
     pub fn signal(&self, signal: Signal) {
         if let Some(process) = Pid::from_raw(self.0.id().cast_signed()) {
-            // It is not reaped yet, so the number is still its own; already gone is as good.
+            // The PID cannot be reused before the child is reaped, and failure only means that it
+            // has exited.
             let _ = kill_process(process, signal);
         }
     }
 
-    /// Waits for its end.
+    /// Waits for the process to exit.
     ///
     /// # Panics
-    /// After [`TIMEOUT`].
+    /// Panics after [`TIMEOUT`].
     pub fn wait(&mut self) -> ExitStatus {
         let ended = wait_for(|| self.0.try_wait().expect("a child of this process"));
-        ended.unwrap_or_else(|| panic!("process {} did not end in {TIMEOUT:?}", self.id()))
+        ended.unwrap_or_else(|| panic!("process {} did not exit within {TIMEOUT:?}", self.id()))
     }
 }
 
@@ -59,21 +60,21 @@ impl Drop for Process {
     fn drop(&mut self) {
         if matches!(self.0.try_wait(), Ok(None)) {
             self.signal(Signal::TERM);
-            // A stopped one would never look.
+            // A stopped process does not handle SIGTERM until it is continued.
             self.signal(Signal::CONT);
             let _ = self.0.wait();
         }
     }
 }
 
-/// Number and command line of every process that lives and has `path` somewhere in its arguments.
+/// Returns the PID and command line of every running process whose arguments contain `path`.
 pub fn living_with(path: &Path) -> Vec<(u32, String)> {
     let wanted = path.as_os_str().as_bytes();
     let entries = std::fs::read_dir("/proc").expect("/proc").flatten();
     let processes = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     processes
         .filter_map(|process: u32| {
-            // One that only waits to be reaped has no command line any more, one that is gone no file.
+            // A zombie has an empty command line, and a reaped process has no `/proc` entry.
             let line = std::fs::read(format!("/proc/{process}/cmdline")).ok()?;
             let has_path = line.windows(wanted.len()).any(|bytes| bytes == wanted);
             let text = String::from_utf8_lossy(&line).replace('\0', " ");
@@ -82,16 +83,18 @@ pub fn living_with(path: &Path) -> Vec<(u32, String)> {
         .collect()
 }
 
-/// The body of a page over plain HTTP.
+/// Fetches a page over plain HTTP and returns its body.
 ///
 /// # Panics
-/// If there is none.
+/// Panics if the request fails or the status is not 200.
 pub fn http_body(address: &str, page: &str) -> String {
     let mut stream = TcpStream::connect(address).expect("a metrics address");
     let request = format!("GET {page} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).expect("a request");
     let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("an answer");
+    stream
+        .read_to_string(&mut answer)
+        .expect("an HTTP response");
     let (head, body) = answer.split_once("\r\n\r\n").expect("head and body");
     assert!(head.starts_with("HTTP/1.1 200 "), "{head}");
     body.to_owned()
@@ -102,11 +105,10 @@ mod tests {
     use super::*;
     use std::process::Stdio;
 
-    // Claim: a process is found by a folder in its arguments while it lives, and not as a zombie.
-    // Method: a `cat` that waits for its input; SIGKILL, looked for before it is reaped.
+    // A process is found by a path in its arguments while it runs, but not once it is a zombie.
     #[test]
     fn the_living_are_found() {
-        let folder = tempfile::TempDir::new().expect("a temporary folder");
+        let folder = tempfile::TempDir::new().expect("create a temporary directory");
         let mut command = Command::new("sh");
         command.args(["-c", "cat; exit 0"]).arg(folder.path());
         let mut process = Process::spawn(command.stdin(Stdio::piped()));
@@ -114,7 +116,7 @@ mod tests {
         wait_for(|| (found().len() == 1).then_some(())).expect("the process");
         assert_eq!(found()[0].0, process.id());
         process.signal(Signal::KILL);
-        wait_for(|| found().is_empty().then_some(())).expect("the end of the process");
+        wait_for(|| found().is_empty().then_some(())).expect("the process exits");
         assert_eq!(process.wait().code(), None, "killed");
     }
 }

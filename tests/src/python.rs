@@ -1,13 +1,14 @@
-//! Interpreters of Python with the libraries that a test needs.
+//! Locates a Python interpreter with the modules that a test needs.
 
 use crate::binaries::repository;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// An interpreter that imports these modules; without one that is told in the form that `ops/test.py` knows.
+/// Returns an interpreter that can import `modules`. If there is none, reports the test `what` as
+/// skipped in the format of `ops/test.py`.
 ///
 /// # Panics
-/// If standard error cannot be written.
+/// Panics if standard error cannot be written.
 pub fn python(modules: &str, what: &str) -> Option<PathBuf> {
     let data = std::fs::canonicalize(repository().join(".evoring-data")).ok();
     let made = data.and_then(|data| Some(data.parent()?.join("python/bin/python")));

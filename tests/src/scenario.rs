@@ -1,10 +1,11 @@
-//! Killing processes in a named stage, and proof from the events that the kill hit.
+//! Kills processes during a given stage and verifies from the events that the kill interrupted
+//! work.
 //!
-//! A kill counts only if, between the stage's start and end, the events say that the victim held a
-//! rank or an item when it died (see `evidence`), and at the end that a new attempt was made (or,
-//! for a coordinator, that a new process became the leader and the work went on). As a victim may be
-//! between two leases when the signal arrives, it is killed again until a kill counts; if the stage
-//! ends first, the test fails.
+//! A kill counts only if the events show that the victim held a rank or an item within the stage
+//! when it died (see `evidence`), and that the work was retried (or, for a coordinator, that a new
+//! leader took over and the work continued). A victim may be between leases when the signal
+//! arrives, so it is killed repeatedly until a kill counts. The test fails if the stage completes
+//! first.
 
 use crate::cluster::{Cluster, Kernels, RepeatableBytes, executors, kill, wait_for};
 use crate::evidence::{
@@ -15,34 +16,34 @@ use evoring_protocol::WorkerId;
 use evoring_protocol::event::{Event, EventKind};
 use serde_json::Value;
 
-/// Who dies.
+/// The process or processes to kill.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Victim {
-    /// An agent; its executors go with it.
+    /// An agent, which takes its executors with it.
     Agent,
-    /// An executor; its agent stays.
+    /// An executor; its agent keeps running.
     Executor,
-    /// The coordinator, started again in the same folder.
+    /// The coordinator, which is restarted with the same state directory.
     Coordinator,
     /// An agent and the coordinator at once.
     AgentAndCoordinator,
 }
 
-/// The worker that was struck, and its processes at that moment.
+/// The worker targeted by a kill, and its processes at that time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Struck {
-    /// Its name.
+    /// ID of the worker.
     pub worker: WorkerId,
-    /// Process of its agent.
+    /// PID of the worker's agent.
     pub agent: i64,
-    /// Process of its only executor.
+    /// PID of the worker's only executor.
     pub executor: i64,
-    /// Number of the last event that had happened for certain before the signal.
+    /// Number of the last event known to precede the signal.
     pub seen: u64,
 }
 
-/// Most times that one scenario kills the same victim; the fifth death of a process within a minute would
-/// end the cluster.
+/// Maximum number of kills per victim in one scenario; a fifth death within a minute would shut
+/// down the cluster.
 const KILLS: usize = 4;
 
 /// Returns the reference artifacts of `job`: those of a run on two workers without faults.
@@ -61,11 +62,11 @@ pub fn undisturbed(kernels: Kernels, job: &PruneJob) -> RepeatableBytes {
     cluster.repeatable_bytes(number)
 }
 
-/// Runs `text` on two workers of one slot, kills in each named stage its victim until a kill counts, and
-/// returns the cluster and the finished job's number.
+/// Runs the job file `text` on two single-slot workers, killing each victim in its stage until a
+/// kill counts. Returns the cluster and the ID of the finished job.
 ///
 /// # Panics
-/// If no kill counts before a stage ends, or the job does not finish.
+/// Panics if no kill counts before a stage completes, or if the job does not finish.
 pub fn run_with_kills(kernels: Kernels, text: &str, kills: &[(&str, Victim)]) -> (Cluster, u64) {
     let cluster = Cluster::start_with_kernels(kernels, 1, 2);
     let job = cluster.submit(text);
@@ -84,14 +85,14 @@ pub fn run_with_kills(kernels: Kernels, text: &str, kills: &[(&str, Victim)]) ->
         );
         assert!(
             was_tried_again(&events, stage, victim, struck),
-            "no attempt was made again after {victim:?} died in {stage}"
+            "no work was retried after {victim:?} died in {stage}"
         );
     }
     assert_nothing_recorded_is_repeated(&events);
     (cluster, job)
 }
 
-/// Kills the victim in a stage until a kill counts; the workers that were struck.
+/// Kills the victim during `stage` until a kill counts, and returns the targeted workers.
 fn kill_in(
     cluster: &Cluster,
     stage: &str,
@@ -108,7 +109,7 @@ fn kill_in(
         let kills = killed.iter().filter(|&&each| each == victim).count();
         let seen = cluster.wait_for("events", || cluster.events()).len();
         struck.extend(strike(cluster, victim, killed.len()));
-        let (counts, events) = cluster.wait_for("the consequence of a kill", || {
+        let (counts, events) = cluster.wait_for("the effect of the kill", || {
             let events = cluster.events()?;
             verdict(&events, seen, stage, victim, &struck).map(|counts| (counts, events))
         });
@@ -126,7 +127,7 @@ fn kill_in(
     }
 }
 
-/// Whether the last kill counts; `None` while that can still turn out.
+/// Returns whether the last kill counts, or `None` if that is not yet known.
 fn verdict(
     events: &[Event],
     seen: usize,
@@ -141,11 +142,11 @@ fn verdict(
     let is_over = later.iter().any(|e| is_end(e, stage));
     let consequence = later.iter().position(is_consequence(victim))?;
     let mut since = later[consequence..].iter();
-    // The stage goes on with something new, so nothing of the victim's is waited for.
+    // The stage has moved on to new work, so none of the victim's work is outstanding.
     (is_over || since.any(|e| is_work(e, stage))).then_some(false)
 }
 
-/// Recognises the event that must follow a kill.
+/// Returns a predicate for the event that must follow the victim's death.
 fn is_consequence(victim: Victim) -> impl Fn(&Event) -> bool {
     move |event| match victim {
         Victim::Agent => matches!(event.kind, EventKind::WorkerLost { .. }),
@@ -156,7 +157,7 @@ fn is_consequence(victim: Victim) -> impl Fn(&Event) -> bool {
     }
 }
 
-/// Kills the victim; returns the worker that was struck, if one was.
+/// Kills the victim and returns the targeted worker, if any.
 fn strike(cluster: &Cluster, victim: Victim, kills: usize) -> Option<Struck> {
     let coordinator =
         || i64::from(wait_for(|| cluster.coordinator_process()).expect("a coordinator"));
@@ -164,8 +165,8 @@ fn strike(cluster: &Cluster, victim: Victim, kills: usize) -> Option<Struck> {
         kill(coordinator());
         return None;
     }
-    // Workers take turns, so that no one reaches the limit of deaths in a minute.
-    let struck = cluster.wait_for("a worker with work", || {
+    // Alternate between workers so that none reaches the limit on restarts per minute.
+    let struck = cluster.wait_for("a busy worker", || {
         let workers = cluster.workers()?;
         let worker = workers.get(kills % workers.len().max(1))?;
         let is_busy = worker["busy"].as_u64().is_some_and(|busy| busy > 0);
@@ -184,7 +185,7 @@ fn strike(cluster: &Cluster, victim: Victim, kills: usize) -> Option<Struck> {
     Some(struck)
 }
 
-/// A connected worker's processes, after event `seen`; `None` while one of them is missing.
+/// Returns the processes of a connected worker as of event `seen`, or `None` while one is missing.
 fn whole(worker: &Value, seen: u64) -> Option<Struck> {
     let [executor] = executors(worker)[..] else {
         return None;
@@ -198,7 +199,7 @@ fn whole(worker: &Value, seen: u64) -> Option<Struck> {
     })
 }
 
-/// An executor dies alone: its agent is the same process as before, with another executor.
+/// Asserts that each killed executor was replaced while its agent kept running.
 fn assert_agents_live(cluster: &Cluster, struck: &[Struck]) {
     for before in struck {
         let after = cluster.wait_for("the worker with a new executor", || {

@@ -1,8 +1,6 @@
-//! Claim: a group of coordinators that users keep by hand, as `docs/coordinators.md` describes, grows,
-//! changes its leader and shrinks by `evoring cluster`; what cannot be is refused with the reason and the
-//! exit code of `docs/cli.md`.
-//!
-//! Method: the real `evoring` and real coordinators, each with its own folder and identity.
+//! A manually managed coordinator group (see `docs/coordinators.md`) can add members, transfer
+//! leadership and remove members with `evoring cluster`. Invalid operations fail with a reason and
+//! the exit code in `docs/cli.md`.
 
 use evoring_protocol::transport::{Authority, Role};
 use evoring_protocol::{ClusterId, EXIT_REMOVED};
@@ -22,12 +20,12 @@ const USAGE: i32 = 2;
 const UNREACHABLE: i32 = 3;
 const REFUSED: i32 = 4;
 const INTERRUPTED: i32 = 130;
-/// Where nobody listens.
+/// An address with no listener.
 const NOWHERE: &str = "127.0.0.1:1";
 
-/// Coordinators that were started one by one, and a cluster file that names them.
+/// Individually started coordinators and a cluster file that lists them.
 struct ManualCluster {
-    // Dropped before the folder is.
+    // Declared first so that it is dropped before the directory.
     coordinators: Vec<Process>,
     authority: Authority,
     folder: TempDir,
@@ -40,7 +38,7 @@ impl ManualCluster {
         let cluster = Self {
             coordinators: Vec::new(),
             authority,
-            folder: TempDir::new().expect("a temporary folder"),
+            folder: TempDir::new().expect("create a temporary directory"),
         };
         cluster.identity(Role::Operator, "client");
         let announced = ["c1.json", "c2.json", "c3.json"];
@@ -62,8 +60,8 @@ impl ManualCluster {
         identity.save(&self.path(name)).expect("an identity");
     }
 
-    /// Starts the next one, of name `c1`, `c2` and so on; the first makes the group. Returns where it
-    /// listens.
+    /// Starts the next coordinator (`c1`, `c2`, and so on) and returns its listen address. The
+    /// first one creates the group.
     fn start(&mut self) -> String {
         let name = format!("c{}", self.coordinators.len() + 1);
         self.identity(Role::Coordinator, &name);
@@ -87,7 +85,8 @@ impl ManualCluster {
             let text = fs::read(&announcement).ok()?;
             serde_json::from_slice::<Value>(&text).ok()
         });
-        let announced = announced.unwrap_or_else(|| panic!("{name} says nothing\n{}", self.logs()));
+        let announced = announced
+            .unwrap_or_else(|| panic!("{name} did not announce its address\n{}", self.logs()));
         announced["listen"].as_str().expect("an address").to_owned()
     }
 
@@ -95,7 +94,7 @@ impl ManualCluster {
         run_at(&self.path("cluster.json"), arguments)
     }
 
-    /// What a command that succeeds prints.
+    /// Runs a command that must succeed and returns its standard output.
     fn told(&self, arguments: &[&str]) -> String {
         let output = self.run(arguments);
         let said = String::from_utf8_lossy(&output.stderr);
@@ -104,13 +103,14 @@ impl ManualCluster {
         String::from_utf8(output.stdout).expect("UTF-8")
     }
 
-    /// The same, with `--json`.
+    /// Runs a command with `--json` and parses its output.
     fn json(&self, arguments: &[&str]) -> Value {
         let text = self.told(&[arguments, &["--json"]].concat());
         serde_json::from_str(&text).unwrap_or_else(|e| panic!("{arguments:?}: {e}: {text}"))
     }
 
-    /// A command that fails with this code, says why for people and as JSON, and prints nothing.
+    /// Asserts that a command exits with `code`, reports `why` both as text and as JSON, and leaves
+    /// standard output empty.
     fn fails(&self, arguments: &[&str], code: i32, name: &str, why: &str) {
         let output = self.run(arguments);
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -127,11 +127,11 @@ impl ManualCluster {
         assert!(message.contains(why), "{arguments:?}: {message}");
     }
 
-    /// The roles in `cluster status --json` by name, in the order of numbers.
+    /// Returns each member's name and role from `cluster status --json`, ordered by member ID.
     fn roles(&self) -> Vec<(String, String)> {
         let status = self.json(&["cluster", "status"]);
         let members = status["members"].as_array().expect("members");
-        let text = |value: &Value| value.as_str().expect("a text").to_owned();
+        let text = |value: &Value| value.as_str().expect("a string").to_owned();
         let role = |member: &Value| (text(&member["name"]), text(&member["role"]));
         members.iter().map(role).collect()
     }
@@ -152,9 +152,8 @@ fn voters(leader: usize, size: usize) -> Vec<(String, String)> {
     (1..=size).map(voter).collect()
 }
 
-/// Claim: one coordinator becomes three by `add`, `status` shows their votes to people and as JSON,
-/// `transfer` moves the leadership, `remove` takes one out, whose process ends with 79; the others go on.
-/// Method: each command once, the output compared with what the next `status` says.
+/// `add` grows the group to three voters, `status` shows them as text and JSON, `transfer` moves
+/// leadership, and `remove` makes a member exit with code 79 while the others continue.
 #[test]
 fn one_becomes_three_and_two() {
     let _alone = alone();
@@ -165,13 +164,13 @@ fn one_becomes_three_and_two() {
         let address = cluster.start();
         let name = format!("c{number}");
         let added = cluster.told(&["cluster", "add", &name, &address]);
-        let expected = format!("member {number} ({name} at {address}) has a vote\n");
+        let expected = format!("member {number} ({name} at {address}) is a voter\n");
         assert_eq!(added, expected);
     }
     assert_eq!(cluster.roles(), voters(1, 3));
     let text = cluster.told(&["cluster", "status"]);
     assert!(text.contains("leader      c1 at 127.0.0.1:"), "{text}");
-    assert!(text.contains("told by     c1\n"), "{text}");
+    assert!(text.contains("reported by c1\n"), "{text}");
     let row = |number: usize| {
         let line = text.lines().nth(8 + number).expect("a line");
         line.split_whitespace().take(3).collect::<Vec<_>>()
@@ -204,16 +203,15 @@ fn one_becomes_three_and_two() {
     let mut expected = voters(leader, 3);
     expected.remove(leaves - 1);
     assert_eq!(cluster.roles(), expected);
-    // The group takes writes: the same member under the number that it had is told nothing new.
+    // The group still accepts writes, and adding an existing member again is idempotent.
     let address = cluster.json(&["cluster", "status"])["members"][0]["address"].clone();
     let address = address.as_str().expect("an address");
     let again = cluster.json(&["cluster", "add", "c1", address]);
     assert_eq!((&again["id"], &again["votes"]), (&1.into(), &true.into()));
 }
 
-/// Claim: wrong uses change nothing, and say what is wrong.
-/// Method: a name and a number that nobody has, the only member, what is no address; a coordinator that
-/// is not there, whose absence is told until somebody stops waiting; a cluster file that leads nowhere.
+/// Invalid operations change nothing and report the problem: unknown members, removing the only
+/// member, malformed addresses, an unreachable new member and an unreachable cluster.
 #[test]
 fn what_cannot_be_is_refused() {
     let _alone = alone();
@@ -237,9 +235,14 @@ fn what_cannot_be_is_refused() {
             &["remove", "c1"],
             REFUSED,
             "refused",
-            "member 1 is the only one",
+            "member 1 is the only voter",
         ),
-        (&["transfer"], REFUSED, "refused", "nobody else can lead"),
+        (
+            &["transfer"],
+            REFUSED,
+            "refused",
+            "the group has only one member",
+        ),
         (&["add", "c2"], USAGE, "usage", "<HOST:PORT>"),
         (
             &["add", "c2", "nowhere"],
@@ -265,11 +268,11 @@ fn what_cannot_be_is_refused() {
         let said = fs::read_to_string(&said).unwrap_or_default();
         said.contains("c2 cannot be reached").then_some(said)
     });
-    let told = told.expect("the problem is told");
+    let told = told.expect("the unreachable member is reported");
     assert!(told.contains(NOWHERE), "{told}");
     add.signal(Signal::INT);
     assert_eq!(add.wait().code(), Some(INTERRUPTED));
-    // It stays a member that is yet to come; the group of one goes on, and takes it out again.
+    // The unreachable member remains pending, and the single voter can still remove it.
     let removed = cluster.json(&["cluster", "remove", "c2"]);
     assert_eq!(
         (&removed["id"], &removed["removed"]),

@@ -1,14 +1,14 @@
-//! Claim: a folder of images becomes a network that tells its classes apart, with the same bytes on one worker
-//! as on two of which one process was killed, and that network tells the classes of other pictures.
-//!
-//! Method: drawn shapes; the digests of all that the job leaves; `evoring predict` as a user types it.
+//! A classifier trained on a directory of synthetic shapes is accurate and has identical artifacts
+//! on one worker and on two with a killed executor. `evoring predict` then classifies images from
+//! another directory.
 
 use evoring_tests::binaries;
 use evoring_tests::cluster::{Cluster, Kernels, alone};
 use evoring_tests::scenario::{Victim, run_with_kills};
 use std::path::Path;
 
-/// A bright cross or ring on a dark ground, in a place of its own.
+/// Writes an image of a bright cross or ring on a dark background, at a position that depends on
+/// `number`.
 fn draw(folder: &Path, number: u32, is_ring: bool) {
     let (left, top) = (6 + number % 5, 6 + number / 5 % 5);
     let picture = image::GrayImage::from_fn(28, 28, |x, y| {
@@ -23,15 +23,15 @@ fn draw(folder: &Path, number: u32, is_ring: bool) {
             20 + (number % 7) as u8
         }])
     });
-    std::fs::create_dir_all(folder).expect("a folder");
+    std::fs::create_dir_all(folder).expect("create a directory");
     let file = folder.join(format!("{number:03}.png"));
-    picture.save(file).expect("a picture is written");
+    picture.save(file).expect("write the image");
 }
 
 #[test]
 fn a_folder_becomes_a_classifier() {
     let _alone = alone();
-    let folder = tempfile::TempDir::new().expect("a temporary folder");
+    let folder = tempfile::TempDir::new().expect("create a temporary directory");
     let (images, others) = (folder.path().join("images"), folder.path().join("others"));
     for number in 0..75 {
         draw(&images.join("cross"), number, false);

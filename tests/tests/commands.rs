@@ -1,8 +1,7 @@
-//! Claim: what a user looks at while a job runs and afterwards shows what really happened: `logs`,
-//! `plot`, `completions`, the metrics.
+//! End-to-end tests of the inspection commands (`logs`, `plot`, `completions`) and the metrics.
 //!
-//! Method: the real binaries and small jobs; what is shown is compared with the events and with the
-//! artifacts. How pictures and tables look is tested in `cli`.
+//! Their output for small jobs is compared with the events and artifacts. The rendering of plots
+//! and tables is tested in `cli`.
 
 use evoring_protocol::event::{Event, EventKind};
 use evoring_tests::binaries;
@@ -15,13 +14,13 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-/// Every command of docs/cli.md beside `completions`.
+/// All commands in docs/cli.md except `completions`.
 const COMMANDS: [&str; 12] = [
     "run", "local", "submit", "jobs", "show", "explain", "logs", "cancel", "fetch", "plot",
     "events", "workers",
 ];
 
-/// A search that outlasts every test.
+/// A search that runs longer than any test.
 const LONG_JOB: &str = r#"name = "long"
 kind = "evolve.function"
 seed = 1
@@ -36,7 +35,7 @@ population_size = 10
 generations = 10_000
 "#;
 
-/// The output of a command that succeeded.
+/// Asserts that a command succeeded and returns its standard output.
 fn told(output: &Output) -> String {
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{}: {said}", output.status);
@@ -52,14 +51,14 @@ fn json(file: &Path) -> Value {
     serde_json::from_slice(&bytes).unwrap_or_else(|e| panic!("{}: {e}", file.display()))
 }
 
-/// Submits the small job on images of its own.
+/// Writes a synthetic dataset and submits a small job on it.
 fn submit(cluster: &Cluster) -> u64 {
     let place = cluster.scratch().join("images");
     images::write(&place);
     cluster.submit(&images::job(&place))
 }
 
-/// What the workers say of the rosters in the events: worker and line.
+/// Returns the worker and expected start log line of every rank in the events' rosters.
 fn starts_of_ranks(events: &[Event]) -> BTreeSet<(String, String)> {
     let rosters = events.iter().filter_map(|event| match &event.kind {
         EventKind::RosterCommitted {
@@ -81,9 +80,8 @@ fn starts_of_ranks(events: &[Event]) -> BTreeSet<(String, String)> {
         .collect()
 }
 
-/// Claim: `logs` shows what each worker said, under its name, beside what the coordinator did, as
-/// text and as JSON; with `-f` it tells the same and ends with the job.
-/// Method: a job with gangs on two workers; the events say which rank started where.
+/// `logs` shows the coordinator's lines and each worker's lines under its name, as text and as
+/// JSON. With `-f` it prints the same and exits when the job completes.
 #[test]
 fn logs_show_what_each_worker_said() {
     let _alone = alone();
@@ -95,7 +93,7 @@ fn logs_show_what_each_worker_said() {
 
     let number = job.to_string();
     let printed = told(&cluster.run(&["logs", &number]));
-    assert_eq!(followed, printed, "-f misses nothing and repeats nothing");
+    assert_eq!(followed, printed, "-f must neither drop nor repeat lines");
     let lines: Vec<Value> = told(&cluster.run(&["logs", &number, "--json"]))
         .lines()
         .map(|line| serde_json::from_str(line).expect("JSON"))
@@ -125,16 +123,14 @@ fn logs_show_what_each_worker_said() {
     let stages = ["train", "search", "finetune", "evaluate"];
     let mut story: Vec<String> = stages
         .iter()
-        .flat_map(|stage| ["begins", "is complete"].map(|what| format!("stage {stage} {what}")))
+        .flat_map(|stage| ["started", "completed"].map(|what| format!("stage {stage} {what}")))
         .collect();
     story.push("finished".to_owned());
     assert_eq!(done, story);
 }
 
-/// Claim: `plot` draws what the job made, the same from the cluster and from its fetched folder; of a
-/// job that has nothing to show yet it says so.
-/// Method: a small job; numbers in the pictures against `population.json`, `report.json` and
-/// `model.json`. A second job that waits for workers that never come.
+/// `plot` matches the job's artifacts and renders the same from the cluster as from a fetched
+/// directory. It reports an error for a job that has no results yet.
 #[test]
 fn plots_show_the_results() {
     let _alone = alone();
@@ -189,22 +185,22 @@ fn plots_show_the_results() {
             let reply = told(&cluster.run(&arguments));
             let reply: Value = serde_json::from_str(&reply).expect("JSON");
             assert_eq!(reply["file"], text(&file));
-            std::fs::read_to_string(&file).expect("a picture")
+            std::fs::read_to_string(&file).expect("read the plot")
         });
         let name = format!("{what}.svg");
-        let made = std::fs::read_to_string(fetched.join(&name)).expect("a picture");
+        let made = std::fs::read_to_string(fetched.join(&name)).expect("read the plot");
         assert!(of_job == of_folder && of_job == made, "{what} differs");
         assert!(
             of_job.starts_with("<svg") && of_job.trim_end().ends_with("</svg>"),
-            "{what} is no whole picture"
+            "{what} is not a complete SVG document"
         );
         for text in texts {
             assert!(of_job.contains(&text), "{what} lacks {text:?}:\n{of_job}");
         }
-        // Without --what, the name of the file decides.
+        // Without --what, the file name selects the plot.
         let file = cluster.scratch().join(&name);
         told(&cluster.run(&["plot", "latest", "-o", text(&file)]));
-        assert_eq!(std::fs::read_to_string(&file).expect("a picture"), made);
+        assert_eq!(std::fs::read_to_string(&file).expect("read the plot"), made);
     }
 
     let large = PruneJob {
@@ -216,18 +212,18 @@ fn plots_show_the_results() {
     let refused = cluster.run(&["plot", &queued, "-o", text(&file)]);
     let said = String::from_utf8_lossy(&refused.stderr);
     assert_eq!(refused.status.code(), Some(4), "{said}");
-    assert!(said.contains("written nothing to draw yet"), "{said}");
-    assert!(!file.exists(), "an empty picture");
+    assert!(said.contains("nothing to draw yet"), "{said}");
+    assert!(!file.exists(), "an empty plot was written");
 }
 
-/// Filters that are left in the first convolution.
+/// Returns the number of filters remaining in the first convolution.
 fn kept(model: &Value) -> usize {
     let layers = model["layers"].as_array().expect("layers");
     let first = layers.iter().find_map(|layer| layer["kept"].as_array());
     first.expect("a layer with filters").len()
 }
 
-/// A count as people read it.
+/// Formats a count with thousands separators.
 fn thousands(count: &Value) -> String {
     let mut text = count.as_u64().expect("a count").to_string();
     let mut at = text.len();
@@ -238,9 +234,8 @@ fn thousands(count: &Value) -> String {
     text
 }
 
-/// Claim: the script of every shell knows every command, and bash completes commands and options
-/// with its one.
-/// Method: the scripts as text; bash loads its script and is asked as its line editor asks.
+/// Every shell's completion script contains every command, and the bash script completes commands
+/// and options when loaded.
 #[test]
 fn completions_complete() {
     let script = |shell: &str| {
@@ -277,10 +272,8 @@ fn completions_complete() {
     );
 }
 
-/// Claim: coordinator and agents serve the metrics of docs/metrics.md, each of the kind that is
-/// written there, and no other; what counts has counted.
-/// Method: after one job and while another runs, whose progress is shown, names and kinds of both pages
-/// against the tables.
+/// The coordinator and agents serve exactly the metrics in docs/metrics.md, with the documented
+/// types, and counters increase.
 #[test]
 fn metrics_are_those_documented() {
     let _alone = alone();
@@ -309,7 +302,7 @@ fn metrics_are_those_documented() {
     cluster.submit(LONG_JOB);
     let of_coordinator = cluster.wait_for("the progress of a running job", || {
         let page = http_body(&field(&announced["http"]), "/metrics");
-        // Each is brought up to date at its own time.
+        // The two metrics are updated independently.
         let has = |name| page.contains(&format!("evoring_coordinator_{name}{{"));
         (has("job_progress") && has("owner_slots")).then_some(page)
     });
@@ -336,7 +329,7 @@ fn metrics_are_those_documented() {
     ] {
         assert!(value(&pages[0], name) > 0.0, "{name}");
     }
-    // Which worker got them is the scheduler's choice.
+    // The scheduler may have assigned the work to either worker.
     for name in [
         "evoring_worker_items_succeeded_total",
         "evoring_worker_ranks_succeeded_total",
@@ -346,9 +339,8 @@ fn metrics_are_those_documented() {
     }
 }
 
-/// Claim: who follows a job goes on where a stopped `evoring local` is started again in its folder, and the
-/// addresses for Prometheus stay.
-/// Method: `submit --follow` of a search that takes seconds; the cluster is restarted as soon as it searches.
+/// `submit --follow` survives a restart of `evoring local` in the same directory, and the
+/// Prometheus addresses do not change.
 #[test]
 fn a_restart_loses_no_follower() {
     let _alone = alone();
@@ -376,19 +368,18 @@ fn a_restart_loses_no_follower() {
         (cluster.job(1)?["evaluated"].as_u64()? > 0).then_some(())
     });
     cluster.restart(|_| {});
-    let followed = follower.wait_with_output().expect("the follower ends");
+    let followed = follower.wait_with_output().expect("the follower exits");
     told(&followed);
     assert_eq!(metrics(&cluster), before);
 }
 
-/// Claim: where two clusters run on a machine, they are listed, a question names the one that it goes to, a
-/// change is refused until one is named, and a name, a folder and a file name one; `--http` is where the
-/// metrics are.
-/// Method: two clusters without workers that share a state folder, as those of one user do.
+/// With two local clusters, both are listed, queries print which cluster they use, and mutating
+/// commands require one to be selected by name, directory or cluster file. `--http` sets the
+/// metrics address.
 #[test]
 fn two_clusters_are_told_apart() {
     let _alone = alone();
-    let folder = tempfile::TempDir::new().expect("a temporary folder");
+    let folder = tempfile::TempDir::new().expect("create a temporary directory");
     let command = |arguments: &[&str]| {
         let mut command = binaries::evoring(folder.path());
         command.args(arguments);
@@ -396,7 +387,7 @@ fn two_clusters_are_told_apart() {
     };
     let evoring = |arguments: &[&str]| command(arguments).output().expect("evoring starts");
     let port = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let http = port.local_addr().expect("its address").to_string();
+    let http = port.local_addr().expect("the local address").to_string();
     drop(port);
     let places = ["x/first", "x/second"];
     let _clusters = places.map(|place| {
@@ -421,7 +412,7 @@ fn two_clusters_are_told_apart() {
     assert!(told(&asked).contains("no jobs"));
     let said = String::from_utf8_lossy(&asked.stderr);
     assert!(
-        said.contains("asking cluster second; also running here: first"),
+        said.contains("using cluster second; also running here: first"),
         "{said}"
     );
     let job = folder.path().join("job.toml");
@@ -444,8 +435,7 @@ fn two_clusters_are_told_apart() {
     assert!(told(&evoring(&["jobs", "--cluster", "second"])).contains("no jobs"));
 }
 
-/// Claim: what a job made before it was cancelled can be fetched, and the report says how it ended.
-/// Method: a search that is cancelled once the full net is trained.
+/// The artifacts of a cancelled job can be fetched, and its report records the cancellation.
 #[test]
 fn an_unfinished_job_can_be_fetched() {
     let _alone = alone();
@@ -453,7 +443,7 @@ fn an_unfinished_job_can_be_fetched() {
     let job = cluster
         .submit(&PruneJob::to_be_struck(900).text())
         .to_string();
-    cluster.wait_for("the trained net", || {
+    cluster.wait_for("the trained model", || {
         let view = cluster.json(&["show", &job])?;
         view["artifacts"].get("full.safetensors").map(drop)
     });
@@ -465,13 +455,12 @@ fn an_unfinished_job_can_be_fetched() {
     assert!(report["result"].is_null() && fetched.join("full.safetensors").exists());
 }
 
-/// Claim: `run` with three coordinators makes one group of them, which runs the job to the same bytes
-/// as one alone.
-/// Method: the small job both ways, in folders that stay; the event files say who knew of the job.
+/// `run` with three coordinators forms one group and produces the same artifacts as with a single
+/// coordinator.
 #[test]
 fn run_with_several_coordinators() {
     let _alone = alone();
-    let folder = tempfile::TempDir::new().expect("a temporary folder");
+    let folder = tempfile::TempDir::new().expect("create a temporary directory");
     let place = folder.path().join("images");
     images::write(&place);
     let job = folder.path().join("job.toml");
@@ -495,7 +484,7 @@ fn run_with_several_coordinators() {
         let file = cluster.join(name).join("events");
         let lines = std::fs::read_to_string(&file);
         let lines = lines.unwrap_or_else(|e| panic!("{}: {e}", file.display()));
-        // The last line may be half there.
+        // The last line may be partially written.
         let mut events = lines
             .lines()
             .filter_map(|line| serde_json::from_str(line).ok());
@@ -503,6 +492,9 @@ fn run_with_several_coordinators() {
     });
     assert_eq!(knew, [true; 3], "each coordinator has the job in its log");
     let (cluster, of_one) = made("1");
-    assert!(!cluster.join("c1").exists(), "one stands alone");
+    assert!(
+        !cluster.join("c1").exists(),
+        "a single coordinator must not form a group"
+    );
     of_three.assert_equals(&of_one, "three coordinators");
 }

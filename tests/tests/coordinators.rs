@@ -1,11 +1,9 @@
-//! Claim: whatever happens to the coordinators of a group, a job completes with the same bytes as with
-//! one coordinator that nothing happens to; nothing that was recorded is computed again; and while
-//! coordinators are away, what runs goes on.
+//! Under any coordinator fault, a job produces the same artifacts as a fault-free run with one
+//! coordinator, no recorded result is recomputed, and running work continues during an outage.
 //!
-//! Method: three coordinators (or five) and two workers, all of them true processes. The one that leads (or all)
-//! is struck in a named stage while work is held, which the event files of all coordinators together
-//! must show (`evidence`): it led, work had been handed out and had no result, and another
-//! process became the leader.
+//! The tests run three or five coordinators and two workers as real processes, and inject faults
+//! during given stages. The merged event files must show that a failover happened while work was
+//! outstanding (see `evidence`).
 
 use evoring_protocol::event::{Event, EventKind};
 use evoring_simulator::linearizability::{JobModel, LabelModel, check};
@@ -22,11 +20,11 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// How long all coordinators are away, if `EVORING_OUTAGE_SECONDS` says nothing else: longer than any
-/// timeout between them, the workers and clients.
+/// Default duration of a total coordinator outage, longer than any timeout between coordinators,
+/// workers and clients. `EVORING_OUTAGE_SECONDS` overrides it.
 const OUTAGE_SECONDS: u64 = 12;
-/// What is done to those that lead while clients ask. One that was stopped may go on as if it still led:
-/// what it has read from clients until then is asked elsewhere meanwhile.
+/// Faults injected into the leader while clients send requests. A resumed leader may act as if it
+/// were still the leader, on requests that clients have since retried elsewhere.
 const STRIKES: [Strike; 8] = [
     Strike::Kill,
     Strike::Stop,
@@ -37,9 +35,9 @@ const STRIKES: [Strike; 8] = [
     Strike::Stop,
     Strike::Kill,
 ];
-/// Operations that clients record at least.
+/// Minimum number of client operations to record.
 const OPERATIONS: usize = 2_000;
-/// Clients that ask at the same time.
+/// Number of concurrent clients.
 const CLIENTS: u64 = 6;
 
 fn outage() -> Duration {
@@ -52,14 +50,15 @@ fn job() -> PruneJob {
     PruneJob::to_be_struck(8)
 }
 
-/// Waits for the result, and returns the job's last view.
+/// Waits for the job to finish successfully and returns its final view.
 fn finish(cluster: &Cluster, job: u64) -> Value {
     let view = cluster.wait_for_end(job);
     assert_eq!(view["status"], "finished", "{view}\n{}", cluster.logs());
     view
 }
 
-/// The job finishes with the same bytes, nothing was computed twice, and the coordinators agree.
+/// Asserts that the job's artifacts match the reference, no result was recomputed, and the
+/// coordinators converge.
 fn assert_undisturbed(cluster: &Cluster, job: u64, what: &str) {
     finish(cluster, job);
     cluster
@@ -70,7 +69,7 @@ fn assert_undisturbed(cluster: &Cluster, job: u64, what: &str) {
     cluster.wait_until_applied_alike();
 }
 
-/// Runs the job on a group of `size` and strikes once in each of the stages.
+/// Runs the job on `size` coordinators and injects each fault in its stage.
 fn check_strikes(size: usize, strikes: &[(&str, Strike)]) {
     let _alone = alone();
     let cluster = Cluster::start_group(size, 2);
@@ -90,16 +89,16 @@ macro_rules! strike_tests {
     };
 }
 
-// Each strike in two stages or three, with the outages below; the simulator has all of them at any time.
+// Together with the outage tests below, these cover each fault in two or three stages. The
+// simulator covers arbitrary timings.
 strike_tests! {
     a_killed_leader_first of 3: Kill in "train", Stop in "search", KillAll in "finetune";
     a_stopped_leader_first of 3: Stop in "train", KillAll in "search", Kill in "finetune";
     two_of_five_killed_at_once of 5: KillMinority in "train", KillMinority in "search";
 }
 
-/// Claim: of an asynchronous search no evaluation is lost and none counts twice, though a third of the workers and the
-/// leader are killed at once; what it decided can be computed again from what it heard.
-/// Method: twice, in a search of 2,000 evaluations; then `replay --verify`.
+/// An asynchronous search neither loses nor double-counts an evaluation when a third of the workers
+/// and the leader are killed together, and `replay --verify` reproduces its decisions.
 #[test]
 fn a_struck_search_counts_each_evaluation_once() {
     const EVALUATIONS: u64 = 2_000;
@@ -126,10 +125,8 @@ fn a_struck_search_counts_each_evaluation_once() {
     assert_eq!(replay["results"], EVALUATIONS, "{replay}");
 }
 
-/// Claim: a leader that the others cannot hear, that cannot hear them, or both, is replaced, as
-/// followers are done without; the job goes on meanwhile, and afterwards all agree again.
-/// Method: each coordinator in a network namespace; one after the other is cut off and healed while the
-/// search runs, each time until something more was recorded.
+/// A leader that is partitioned in either or both directions is replaced, and a partitioned
+/// follower is tolerated. The job continues, and the group converges once the partition heals.
 #[test]
 fn coordinators_cut_off() {
     let _alone = alone();
@@ -150,13 +147,11 @@ fn coordinators_cut_off() {
     cluster.network().cut(&names[0], Cut::Both);
     cluster.wait_for_progress();
     cluster.network().heal(&names[0], Cut::Both);
-    assert_undisturbed(&cluster, job, "coordinators cut off");
+    assert_undisturbed(&cluster, job, "partitioned coordinators");
 }
 
-/// Claim: a coordinator whose log is damaged is told of and done without; once its folder is deleted, it
-/// is taken in anew, under another number.
-/// Method: damage a third of the log of one of three while they are stopped, start, and write; then
-/// delete its folder, and start again.
+/// A coordinator with a corrupt log is reported, and the group continues without it. Once its
+/// directory is deleted, it rejoins with a new member ID.
 #[test]
 fn a_damaged_coordinator_is_done_without() {
     let _alone = alone();
@@ -177,14 +172,20 @@ fn a_damaged_coordinator_is_done_without() {
         }
         std::fs::write(&file, bytes).expect("the log is written");
     });
-    cluster.wait_for("what is said of c3, and that the others run", || {
-        let said = cluster.said();
-        let traces = said.contains("the others go on") && said.contains("corrupt");
-        (traces && said.contains("cluster file:")).then_some(())
-    });
+    cluster.wait_for(
+        "the report that c3 is corrupt and the others are running",
+        || {
+            let said = cluster.said();
+            let traces =
+                said.contains("the other coordinators keep running") && said.contains("corrupt");
+            (traces && said.contains("cluster file:")).then_some(())
+        },
+    );
     let label = cluster.run(&["label", &job.to_string(), "after=damage"]);
     assert!(label.status.success(), "{label:?}");
-    cluster.restart(|folder| std::fs::remove_dir_all(folder.join("c3")).expect("its folder"));
+    cluster.restart(|folder| {
+        std::fs::remove_dir_all(folder.join("c3")).expect("remove c3's directory")
+    });
     cluster.wait_for_group();
     let after = number_of(&cluster, "c3").expect("c3 is a member again");
     assert_ne!(after, before);
@@ -192,7 +193,7 @@ fn a_damaged_coordinator_is_done_without() {
     assert_eq!(view["labels"]["after"], "damage", "{view}");
 }
 
-/// How often each item got a result, and how many were handed out as copies.
+/// Returns the number of recorded results per item, and the number of speculative copies granted.
 fn counts(events: &[Event]) -> (BTreeMap<Item, usize>, usize) {
     let (mut recorded, mut copied) = (BTreeMap::new(), 0);
     for event in events {
@@ -215,7 +216,7 @@ fn counts(events: &[Event]) -> (BTreeMap<Item, usize>, usize) {
     (recorded, copied)
 }
 
-/// Who came, was lost, and what was tried again because of it.
+/// Returns the events about leader changes, worker joins and losses, and retries.
 fn of_workers(events: &[Event]) -> Vec<&Event> {
     let is_such = |event: &&Event| {
         matches!(
@@ -231,7 +232,7 @@ fn of_workers(events: &[Event]) -> Vec<&Event> {
     events.iter().filter(is_such).collect()
 }
 
-/// Where the workers serve their metrics, while coordinators may be away.
+/// Metrics addresses of the workers, which stay reachable during a coordinator outage.
 struct WorkerPages(Vec<String>);
 
 impl WorkerPages {
@@ -245,7 +246,7 @@ impl WorkerPages {
         Self(workers.iter().map(address).collect())
     }
 
-    /// Sum of a metric over all workers.
+    /// Returns the sum of a metric over all workers.
     fn sum(&self, name: &str) -> u64 {
         let value = |address: &String| {
             let page = http_body(address, "/metrics");
@@ -261,12 +262,12 @@ impl WorkerPages {
     }
 }
 
-/// Claim: nothing is lost while all coordinators are away. A running gang takes its steps in the same
-/// roster; what workers evaluate in the search is recorded once afterwards, and is not computed again.
-/// Method: all coordinators killed in training and not started again for a while, then stopped in the
-/// search while all slots are busy. Meanwhile checkpoints must appear in the blob store, and what
-/// workers count must grow. An item that is granted as its coordinator dies may never reach a worker, so
-/// that grants prove nothing.
+/// No work is lost during a total coordinator outage. A running gang keeps training with the same
+/// roster, and items evaluated during the outage are recorded once and not recomputed.
+///
+/// The coordinators are killed during training and suspended during the search. Progress is
+/// observed through checkpoints in the blob store and worker metrics, because a grant made just
+/// before the outage may never reach a worker.
 #[test]
 fn work_outlives_its_coordinators() {
     let _alone = alone();
@@ -287,11 +288,7 @@ fn work_outlives_its_coordinators() {
         });
         of_train.collect::<Vec<_>>()
     };
-    assert_eq!(
-        rosters(&events),
-        rosters(&before),
-        "the gang was formed again"
-    );
+    assert_eq!(rosters(&events), rosters(&before), "the gang was re-formed");
     assert_eq!(workers.sum("evoring_worker_ranks_failed_total"), 0);
 
     let (recorded, copied) = counts(&events);
@@ -300,15 +297,15 @@ fn work_outlives_its_coordinators() {
     let again = workers.items().checked_sub(recorded.len() as u64);
     assert!(
         again.is_some_and(|again| again <= copied as u64),
-        "{again:?} items were computed again, {copied} as copies: {}",
+        "{again:?} items were recomputed, but only {copied} were speculative copies: {}",
         told()
     );
-    assert_undisturbed(&cluster, job, "all coordinators away");
+    assert_undisturbed(&cluster, job, "total coordinator outage");
 }
 
-/// The events before the coordinators went, while a gang trained.
+/// Takes all coordinators down during training and returns the events up to the outage.
 fn outage_of_gang(cluster: &Cluster, how: Away) -> Vec<Event> {
-    cluster.wait_for("a checkpoint of the training", || {
+    cluster.wait_for("a training checkpoint", || {
         let is_checkpoint = |e: &Event| matches!(e.kind, EventKind::Checkpointed { .. });
         cluster
             .merged_events()
@@ -323,12 +320,12 @@ fn outage_of_gang(cluster: &Cluster, how: Away) -> Vec<Event> {
     });
     assert!(
         !before.iter().any(|e| is_end(e, "train")),
-        "the training was over"
+        "training completed before the outage"
     );
-    // One more may have been on its way to the disk; another takes steps.
+    // One checkpoint may already have been in flight; a second one proves that training advanced.
     assert!(
         seen.len() > 2,
-        "the gang went on with nothing meanwhile: {seen:?}"
+        "the gang made no progress during the outage: {seen:?}"
     );
     before
 }
@@ -348,11 +345,11 @@ fn outage_of_search(cluster: &Cluster, workers: &WorkerPages, how: Away) {
     });
     assert!(
         !before.iter().any(|e| is_end(e, "search")),
-        "the search was over"
+        "the search completed before the outage"
     );
     assert!(
         computed.first() < computed.last(),
-        "the workers computed nothing meanwhile: {computed:?}"
+        "the workers made no progress during the outage: {computed:?}"
     );
 }
 
@@ -366,9 +363,8 @@ fn files_below(folder: &std::path::Path) -> usize {
         .sum()
 }
 
-/// Claim: what clients are answered is linearizable while leaders are killed and stopped.
-/// Method: several clients submit, cancel, show and label jobs that wait for workers; the leader is struck
-/// again and again; the record of all their operations is judged.
+/// Concurrent submit, cancel, show and label operations are linearizable while leaders are
+/// repeatedly killed and suspended.
 #[test]
 fn answers_are_linearizable() {
     let _alone = alone();
@@ -410,14 +406,14 @@ fn answers_are_linearizable() {
     let labels = check(&record.labels, &LabelModel, 1_000_000);
     assert!(labels.is_linearizable(), "{labels}");
     println!(
-        "{} answered, {} not, judged in {:?}",
+        "{} completed, {} unknown, checked in {:?}",
         record.answered,
         record.unknown,
         begin.elapsed()
     );
 }
 
-/// Lets the clients end also if the test fails.
+/// Guard that stops the clients even if the test panics.
 struct StopOnDrop<'a>(&'a Clients);
 
 impl Drop for StopOnDrop<'_> {

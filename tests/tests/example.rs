@@ -1,11 +1,10 @@
-//! Claim: the job of `make demo` does what its file and the README say: it finishes with two
-//! workers, the full net learns, the compressed net has at most an eighth of its parameters, every row
-//! of the table is there, and every file can be read.
+//! The `make demo` job behaves as its job file and the README describe: it finishes on two workers,
+//! the full network learns, the pruned one has at most an eighth of the parameters, the results
+//! table is complete, and every artifact parses.
 //!
-//! Method: `evoring run` with the example, then its artifacts from the outside: JSON, safetensors by
-//! their published layout, pictures by a foreign XML parser. The job takes minutes on two cores, so it
-//! runs with fewer images, epochs and generations; `make soak` runs it as it is
-//! (`EVORING_WHOLE_EXAMPLE`), and then the full net must reach 90 % on the test images.
+//! Artifacts are parsed independently of our own readers. The full job takes minutes on two cores,
+//! so by default it runs with fewer images, epochs and generations. `make soak` runs it unchanged
+//! (`EVORING_WHOLE_EXAMPLE`) and requires 90% test accuracy of the full network.
 
 use evoring_tests::binaries;
 use evoring_tests::cluster::alone;
@@ -14,9 +13,9 @@ use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
 
-/// Genes of LeNet 20-50-500.
+/// Number of genes for LeNet 20-50-500.
 const GENES: usize = 570;
-/// What a quick run has less of.
+/// Job file substitutions that shorten the default run.
 const LESS: [(&str, &str); 5] = [
     (
         "validation_images = 8_000",
@@ -27,14 +26,14 @@ const LESS: [(&str, &str); 5] = [
     ("l1_allocations = 48", "l1_allocations = 4"),
     ("epochs = 3", "epochs = 1"),
 ];
-/// `[search]` and `[data]` of the example.
+/// Sizes from the example's `[search]` and `[data]` sections.
 const POPULATION: usize = 32;
 const FITNESS_IMAGES: u64 = 4_000;
 
 #[test]
 fn the_example_job_keeps_its_promises() {
     let _alone = alone();
-    let folder = tempfile::TempDir::new().expect("a temporary folder");
+    let folder = tempfile::TempDir::new().expect("create a temporary directory");
     let out = folder.path().join("out");
     let is_whole = std::env::var_os("EVORING_WHOLE_EXAMPLE").is_some();
     let (generations, accuracy) = if is_whole { (51, 0.9) } else { (9, 0.8) };
@@ -94,7 +93,10 @@ fn check_rows(report: &Value, accuracy: f64) {
         );
     }
     let full = row(report, "full")["accuracy"].as_f64().expect("a number");
-    assert!(full >= accuracy, "the full net answers {full}");
+    assert!(
+        full >= accuracy,
+        "the full network's accuracy is only {full}"
+    );
     assert_eq!(report["result"]["winner"]["compression_reached"], true);
 }
 
@@ -113,7 +115,7 @@ fn check_population(population: &Value, expected: usize) {
     }
 }
 
-/// The tensors that `model.json` names, with their shapes, and no others.
+/// Checks that the file contains exactly the tensors listed in `model.json`, with matching shapes.
 fn check_tensors(model: &Value, file: &Path) {
     let found = tensors(file);
     let named = array(&model["tensors"]);
@@ -124,7 +126,8 @@ fn check_tensors(model: &Value, file: &Path) {
     }
 }
 
-/// Header of a safetensors file: its length (8 bytes), JSON, then the numbers without gaps.
+/// Validates a safetensors file (8-byte header length, JSON header, contiguous data) and returns
+/// its header.
 fn tensors(file: &Path) -> serde_json::Map<String, Value> {
     let bytes = read(file);
     let (length, rest) = bytes.split_first_chunk::<8>().expect("a length");
@@ -148,14 +151,15 @@ fn tensors(file: &Path) -> serde_json::Map<String, Value> {
     }
     pieces.sort_unstable();
     let end = pieces.iter().fold(0, |end, [from, to]| {
-        assert_eq!(*from, end, "{}: a gap", file.display());
+        assert_eq!(*from, end, "{}: gap between tensors", file.display());
         *to
     });
     assert_eq!(end, numbers.len() as u64, "{}", file.display());
     header
 }
 
-/// Python is there wherever this repository is built, and its parser is not ours.
+/// Parses the SVG plots with Python's XML parser, which is independent of our code and available on
+/// every build machine.
 fn check_pictures(out: &Path) {
     let script = "import sys, xml.etree.ElementTree as e\n\
         for f in sys.argv[1:]: assert e.parse(f).getroot().tag == '{http://www.w3.org/2000/svg}svg', f";
@@ -181,7 +185,7 @@ fn row<'a>(report: &'a Value, name: &str) -> &'a Value {
 fn array(value: &Value) -> &[Value] {
     value
         .as_array()
-        .unwrap_or_else(|| panic!("no array: {value}"))
+        .unwrap_or_else(|| panic!("expected an array: {value}"))
 }
 
 fn read(file: &Path) -> Vec<u8> {

@@ -1,13 +1,12 @@
-//! Claim: while the coordinator's disk is full, new work is refused with the disk as the reason, and
-//! nothing that was acknowledged is lost, neither if the coordinator dies meanwhile nor if it dies
-//! after there is space again; the job then goes on by itself.
+//! While the coordinator's disk is full, new work is rejected with that reason. No acknowledged
+//! data is lost if the coordinator dies then or after space is freed, and the job resumes
+//! automatically.
 //!
-//! Method: a real job on two workers and one that waits, the coordinator's folder on a small file
-//! system of its own. That is filled while the search runs, the coordinator is killed and started
-//! again on the full disk, the space is freed, and the coordinator is killed once more. No item with
-//! a recorded result may be granted again. What the coordinator says to others meanwhile is tested in
-//! `coordinator/tests/full_disk.rs`. A machine that lets nobody mount a file system is told as one
-//! where this was not run.
+//! The coordinator's directory is on a small tmpfs, with one running and one queued job. The test
+//! fills the disk during the search, kills and restarts the coordinator, frees the space, and kills
+//! it again. No item with a recorded result may be granted again. The coordinator's responses in
+//! this state are tested in `coordinator/tests/full_disk.rs`. The tests are skipped where mounting
+//! is not permitted.
 
 use evoring_protocol::event::{Event, EventKind};
 use evoring_protocol::{DemandId, ItemIndex, JobId};
@@ -18,10 +17,10 @@ use evoring_tests::namespace::{fill, not_run};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// Room for the log of a job of this size, and for little more.
+/// Disk size in bytes: slightly more than the log of the test job needs.
 const DISK_BYTES: u64 = 32 << 20;
 
-/// A job that nothing is computed for: it needs more slots than there are.
+/// Returns a job file that stays queued because it needs more slots than the cluster has.
 fn waiting() -> String {
     let job = PruneJob {
         ranks: "4",
@@ -30,10 +29,10 @@ fn waiting() -> String {
     job.text()
 }
 
-/// What `submit` says while the coordinator only reads. Until it has noticed, it accepts: those jobs
-/// are added to `accepted`.
+/// Submits jobs until the coordinator is read-only, and returns the error message. Jobs accepted
+/// before then are added to `accepted`.
 fn refusal(cluster: &Cluster, accepted: &mut Vec<u64>) -> String {
-    cluster.wait_for("a refusal", || {
+    cluster.wait_for("a rejected submission", || {
         let output = cluster.try_submit(&waiting());
         match output.status.code() {
             Some(4) => Some(String::from_utf8_lossy(&output.stderr).into_owned()),
@@ -56,7 +55,7 @@ fn kill_coordinator(cluster: &Cluster) {
     });
 }
 
-/// Items that have their one result.
+/// Returns the items that have a recorded result.
 fn recorded(events: &[Event]) -> BTreeSet<(JobId, DemandId, ItemIndex)> {
     let mut found = BTreeSet::new();
     for event in events {
@@ -70,7 +69,7 @@ fn recorded(events: &[Event]) -> BTreeSet<(JobId, DemandId, ItemIndex)> {
     found
 }
 
-/// Numbers of all jobs.
+/// Returns the IDs of all jobs, sorted.
 fn jobs(cluster: &Cluster) -> Vec<u64> {
     let views = cluster.wait_for("the jobs", || cluster.json(&["jobs"]));
     let views = views.as_array().expect("a list of jobs");
@@ -82,7 +81,7 @@ fn jobs(cluster: &Cluster) -> Vec<u64> {
     numbers
 }
 
-/// Whether the search has results and goes on.
+/// Returns whether the search stage has recorded any results.
 fn is_searched(events: &[Event]) -> bool {
     let is_recorded = |kind: &EventKind| matches!(kind, EventKind::ItemsRecorded { stage, .. } if stage == "search");
     events.iter().any(|e| is_work(e, "search")) && events.iter().any(|e| is_recorded(&e.kind))
@@ -110,13 +109,14 @@ fn full_disk_loses_nothing() {
 
     let said = refusal(&cluster, &mut accepted);
     let disk = cluster.folder().join("coordinator").display().to_string();
-    for part in ["read_only", "only reads", &disk, "free some"] {
+    for part in ["read_only", "read-only", &disk, "free up space"] {
         assert!(said.contains(part), "no {part:?}: {said}");
     }
-    let before = cluster.job(job).expect("reads are answered");
+    let before = cluster.job(job).expect("reads still succeed");
     assert_eq!(before["status"], "running", "{before}");
-    let events = cluster.events().expect("reads are answered");
-    // Asked of the coordinator that says so: what it cannot write down ends with it.
+    let events = cluster.events().expect("reads still succeed");
+    // Check before the kill: the read-only event cannot be persisted, so it is lost with the
+    // process.
     let full = |kind: &EventKind| matches!(kind, EventKind::CoordinatorReadOnly { reason } if reason.contains(&disk));
     assert!(events.iter().any(|event| full(&event.kind)));
     let done = recorded(&events);
@@ -131,7 +131,7 @@ fn full_disk_loses_nothing() {
         assert!(lost.is_empty(), "{when}: lost results: {lost:?}");
         assert_eq!(jobs(&cluster), accepted, "{when}: the accepted jobs");
         for waits in &accepted[1..] {
-            let view = cluster.wait_for("a job that waits", || cluster.job(*waits));
+            let view = cluster.wait_for("a queued job", || cluster.job(*waits));
             assert_eq!(view["status"], "queued", "{when}: {view}");
         }
     };
@@ -139,11 +139,11 @@ fn full_disk_loses_nothing() {
     kill_coordinator(&cluster);
     let said = refusal(&cluster, &mut accepted);
     assert!(said.contains(&disk), "{said}");
-    assert_kept(&accepted, "started again on the full disk");
+    assert_kept(&accepted, "after restart on the full disk");
 
-    std::fs::remove_file(&filler).expect("the filler");
+    std::fs::remove_file(&filler).expect("remove the filler file");
     kill_coordinator(&cluster);
-    assert_kept(&accepted, "started again with space");
+    assert_kept(&accepted, "after restart with free space");
     let view = cluster.wait_for_end(job);
     assert_eq!(view["status"], "finished", "{view}\n{}", cluster.logs());
     let events = cluster.wait_for("events", || cluster.events());
@@ -155,16 +155,14 @@ fn full_disk_loses_nothing() {
     assert_eq!(jobs(&cluster), accepted);
 }
 
-/// Claim: where the leader's disk is full, another coordinator takes over, and the group goes on writing;
-/// why the one does not is told, and it follows again once there is space.
-/// Method: the first of three coordinators on a small file system leads; that is filled while the search
-/// runs, a job is submitted at once, and the disk is emptied when another leader has accepted one more.
+/// When the leader's disk fills up, another coordinator takes over and the group keeps accepting
+/// writes. The status shows the cause, and the former leader catches up once space is freed.
 #[test]
 fn full_disk_of_a_leader_stops_nobody() {
     let _alone = alone();
     let cluster = match Cluster::start_on_small_disk("c1", 3, 2, DISK_BYTES) {
         Ok(cluster) => cluster,
-        Err(reason) => return not_run("full_disk_of_a_leader_stops_nobody", &reason),
+        Err(reason) => return not_run("leader_with_full_disk_is_replaced", &reason),
     };
     let full = "c1".to_owned();
     cluster.wait_for("the first coordinator to lead", || {
@@ -180,9 +178,9 @@ fn full_disk_of_a_leader_stops_nobody() {
     });
     let filler = cluster.folder_of(&full).join("filler");
     fill(&filler);
-    // Whoever leads just now: the command finds one that can write by itself.
+    // The CLI finds a writable leader by itself, regardless of which node leads now.
     let mut accepted = vec![job, cluster.submit(&waiting())];
-    cluster.wait_for("another leader, and what ails the last one", || {
+    cluster.wait_for("a new leader and the former leader's disk problem", || {
         let view = cluster.status()?;
         let members = view["members"].as_array()?;
         let ailing = members.iter().find(|member| member["name"] == *full)?;
@@ -192,17 +190,15 @@ fn full_disk_of_a_leader_stops_nobody() {
     accepted.push(cluster.submit(&waiting()));
     let view = cluster.wait_for_end(job);
     assert_eq!(view["status"], "finished", "{view}\n{}", cluster.logs());
-    std::fs::remove_file(&filler).expect("the filler");
+    std::fs::remove_file(&filler).expect("remove the filler file");
     cluster.wait_for_group();
     accepted.push(cluster.submit(&waiting()));
     assert_eq!(jobs(&cluster), accepted);
     assert_nothing_recorded_is_repeated(&cluster.merged_events());
 }
 
-/// Claim: a training with a worker that has no space for a checkpoint waits until it has, says so in
-/// the job's log, and loses nothing.
-/// Method: the first of two workers on a small file system, which is filled while it trains and
-/// emptied once the log says that it waits.
+/// When a worker has no space for a checkpoint, training pauses, logs the reason and resumes
+/// without a retry once space is freed.
 #[test]
 fn a_training_waits_for_space() {
     let _alone = alone();
@@ -213,16 +209,16 @@ fn a_training_waits_for_space() {
     let job = cluster.submit(&PruneJob::to_be_struck(1).text());
     let number = job.to_string();
     let log = || String::from_utf8_lossy(&cluster.run(&["logs", &number]).stdout).into_owned();
-    cluster.wait_for("the training", || {
+    cluster.wait_for("training to start", || {
         log().contains("starts at step 0").then_some(())
     });
     let filler = cluster.folder_of("w1").join("filler");
     fill(&filler);
-    cluster.wait_for("the worker to say why it waits", || {
+    cluster.wait_for("the worker to log that its disk is full", || {
         log().contains("the disk is full").then_some(())
     });
     assert_eq!(cluster.job(job).expect("a view")["status"], "running");
-    std::fs::remove_file(&filler).expect("the filler");
+    std::fs::remove_file(&filler).expect("remove the filler file");
     let view = cluster.wait_for_end(job);
     assert_eq!(view["status"], "finished", "{view}\n{}", cluster.logs());
     assert_eq!(view["retries"], 0, "{view}");

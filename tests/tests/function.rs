@@ -1,15 +1,13 @@
-//! Claim: `evoring function` is a cluster's first job: one command finds the best point, with the same
-//! numbers whatever the number of workers, and, without generations, with every evaluation that was asked.
-//!
-//! Method: the command as a user types it, on a cluster of its own; `report.json` is read afterwards.
+//! `evoring function` finds the optimum with results that do not depend on the number of workers,
+//! and performs every requested evaluation in asynchronous mode.
 
 use evoring_tests::binaries;
 use evoring_tests::cluster::alone;
 use serde_json::Value;
 
-/// `report.json` of `evoring function onemax` with these options.
+/// Runs `evoring function onemax` with `options` and returns its `report.json`.
 fn report(options: &[&str]) -> Value {
-    let folder = tempfile::TempDir::new().expect("a temporary folder");
+    let folder = tempfile::TempDir::new().expect("create a temporary directory");
     let run = binaries::evoring(folder.path())
         .args(["function", "onemax", "--dimensions", "16"])
         .args(["--population-size", "12", "--generations", "60"])

@@ -1,15 +1,14 @@
-//! Every target, a decoder that reads from a network, a disk or a user, stands its corpus and what
-//! mutations make of it: no panic, no hang, no more memory than its target says, and what it decodes
-//! survives another round.
+//! Runs every fuzz target on its corpus and on mutated inputs. A target must not panic, hang or
+//! exceed its memory limit, and decoded values must round-trip.
 //!
-//! A failure names the input's file and the command that tries it again. `docs/fuzzing.md` is the
-//! guide; the variables are
-//! - `EVORING_FUZZ_SEED`: decides all mutations;
-//! - `EVORING_FUZZ_ROUNDS`: so many times more of them;
-//! - `EVORING_FUZZ_INPUT`: a file that is tried instead;
-//! - `EVORING_FUZZ_WRITE`: set to 1, the seeds are written rather than compared.
+//! A failure prints the path of the input and a reproduction command. See `docs/fuzzing.md`.
+//! Environment variables:
+//! - `EVORING_FUZZ_SEED`: seed for all mutations.
+//! - `EVORING_FUZZ_ROUNDS`: multiplier for the number of mutated inputs.
+//! - `EVORING_FUZZ_INPUT`: runs only this input file.
+//! - `EVORING_FUZZ_WRITE`: if set to 1, regenerates the seed files instead of only comparing them.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests")]
+#![expect(clippy::unwrap_used, reason = "test helpers")]
 
 use evoring_tests::fuzz::campaign::{self, Corpus, Fault, Finding, Meter, Plan};
 use evoring_tests::fuzz::seeds::{self, PREFIX};
@@ -23,11 +22,12 @@ use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 #[global_allocator]
 static MEMORY: PeakAlloc = PeakAlloc;
 
-/// Seed of a plain test run.
+/// Default mutation seed.
 const SEED: u64 = 1;
-/// Address space of the test program: an allocation without bound ends it before the machine suffers.
+/// Address space limit of the test process, so that an unbounded allocation aborts it before
+/// exhausting the machine's memory.
 const ADDRESS_BYTES: u64 = 16 << 30;
-/// Bytes of all corpora together.
+/// Maximum total size of the checked-in corpora in bytes.
 const CORPUS_BYTES: usize = 300_000;
 
 struct Process;
@@ -43,7 +43,8 @@ impl Meter for Process {
     }
 }
 
-/// The allocator counts for the whole process, so one test runs at a time.
+/// Serializes the tests, because allocation tracking is process-wide. Also sets the address space
+/// limit.
 fn alone() -> MutexGuard<'static, ()> {
     static ALONE: Mutex<()> = Mutex::new(());
     static BOUND: Once = Once::new();
@@ -65,7 +66,7 @@ fn corpus_folder(name: &str) -> PathBuf {
     checkout().join("fuzz/corpus").join(name)
 }
 
-/// Where the input that is being tried lies.
+/// Returns the path of the file that holds a target's current input.
 fn last_path(name: &str) -> PathBuf {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("fuzz");
     fs::create_dir_all(&folder).unwrap();
@@ -81,7 +82,7 @@ fn number(variable: &str, default: u64) -> u64 {
     }
 }
 
-/// Tries a target as this run says.
+/// Fuzzes a target with the settings from the environment.
 fn check(name: &str) {
     let _alone = alone();
     let target = target(name).unwrap();
@@ -100,7 +101,7 @@ fn check(name: &str) {
         Err(_) => (campaign::corpus(&corpus_folder(name)).unwrap(), plan),
     };
     let path = last_path(name);
-    // An input that ends the process (no memory, no stack) is the one that is left here.
+    // If an input aborts the process (out of memory, stack overflow), it remains in this file.
     let last = File::create(&path).unwrap();
     if let Some(finding) = campaign::run(&target, &corpus, plan, &last, &Process).unwrap() {
         panic!("{}", told(name, plan.seed, &finding, &path));
@@ -120,7 +121,7 @@ fn told(name: &str, seed: u64, finding: &Finding, path: &Path) -> String {
     let test = format!("cargo test --locked -p evoring-tests --test fuzz -- --exact {name}");
     let path = path.display();
     format!(
-        "{name}: {origin} ({} bytes): {what:?}\ninput: {}{cut}\n  again: EVORING_FUZZ_INPUT={path} {test}\n  the whole run: EVORING_FUZZ_SEED={seed} {test}\nOnce mended, keep it: cp {path} fuzz/corpus/{name}/found-WORD",
+        "{name}: {origin} ({} bytes): {what:?}\ninput: {}{cut}\n  reproduce: EVORING_FUZZ_INPUT={path} {test}\n  repeat the full run: EVORING_FUZZ_SEED={seed} {test}\nAfter fixing it, add the input to the corpus: cp {path} fuzz/corpus/{name}/found-WORD",
         input.len(),
         hexadecimal(shown),
     )
@@ -129,15 +130,15 @@ fn told(name: &str, seed: u64, finding: &Finding, path: &Path) -> String {
 macro_rules! targets {
     ($($name:ident)*) => {
         $(
-            /// Claim: the decoder of this name stands any input.
-            /// Method: its corpus, then mutations of it, all decided by one seed.
+            /// The fuzz target of this name passes on its corpus and on deterministic mutations of
+            /// it.
             #[test]
             fn $name() {
                 check(stringify!($name));
             }
         )*
 
-        /// Targets that have a test.
+        /// Names of the targets that have a test.
         const TESTED: &[&str] = &[$(stringify!($name)),*];
     };
 }
@@ -148,8 +149,7 @@ targets! {
     pictures_of_results npy npz idx picture weights checkpoint
 }
 
-/// Claim: every target has a test, a program for libFuzzer, a corpus and a row in the guide.
-/// Method: compare the files with the table of targets.
+/// Every target has a test, a libFuzzer binary, a corpus and a row in `docs/fuzzing.md`.
 #[test]
 fn targets_are_complete() {
     let _alone = alone();
@@ -164,7 +164,10 @@ fn targets_are_complete() {
         );
         assert_eq!(program.unwrap(), expected, "{name}");
         let entry = format!("[[bin]]\nname = \"{name}\"\npath = \"fuzz_targets/{name}.rs\"\n");
-        assert!(manifest.contains(&entry), "fuzz/Cargo.toml lacks {name}");
+        assert!(
+            manifest.contains(&entry),
+            "fuzz/Cargo.toml has no entry for {name}"
+        );
         let row = guide
             .lines()
             .find(|line| line.starts_with(&format!("| `{name}` |")));
@@ -187,8 +190,8 @@ fn targets_are_complete() {
     assert_eq!(listed("corpus", ""), all);
 }
 
-/// Claim: the seeds in the corpus are what today's code writes, and the corpus is small.
-/// Method: make them again and compare; `EVORING_FUZZ_WRITE=1` writes them.
+/// The checked-in seeds match the generated ones, and the corpus is small. `EVORING_FUZZ_WRITE=1`
+/// regenerates them.
 #[test]
 fn seeds_are_current() {
     let _alone = alone();
@@ -213,7 +216,7 @@ fn seeds_are_current() {
         }
         let corpus = campaign::corpus(&folder).unwrap();
         assert!(!corpus.is_empty(), "{name}");
-        // What libFuzzer added here has a digest for its name, and is not checked in.
+        // Inputs added by libFuzzer are named by their hash and are not checked in.
         let is_kept = |file: &str| file.contains('-');
         let kept = corpus.iter().filter(|(file, _)| is_kept(file));
         bytes += kept.map(|(_, bytes)| bytes.len()).sum::<usize>();
@@ -228,16 +231,14 @@ fn seeds_are_current() {
         for ((file, kept), (_, made)) in kept.iter().zip(&made) {
             assert!(
                 kept == made,
-                "fuzz/corpus/{name}/{file} is not what today's code writes. If the format changed, so did its version; then: EVORING_FUZZ_WRITE=1 cargo test --locked -p evoring-tests --test fuzz -- --exact seeds_are_current"
+                "fuzz/corpus/{name}/{file} is out of date. If the format changed, bump its version, then run: EVORING_FUZZ_WRITE=1 cargo test --locked -p evoring-tests --test fuzz -- --exact seeds_are_current"
             );
         }
     }
-    assert!(bytes < CORPUS_BYTES, "{bytes} bytes of corpora");
+    assert!(bytes < CORPUS_BYTES, "corpora are too large: {bytes} bytes");
 }
 
-/// Claim: inputs as large as they may be, of as many small parts as fit, take no more memory for each
-/// byte than small ones, and no more than a second.
-/// Method: every crowd, once.
+/// Stress inputs stay within each target's memory limit and the one-second time limit.
 #[test]
 fn crowds_are_stood() {
     let _alone = alone();
@@ -246,7 +247,7 @@ fn crowds_are_stood() {
         let last = File::create(&path).unwrap();
         let fault = campaign::attempt(&target(name).unwrap(), &input, &last, &Process).unwrap();
         if let Some(fault) = fault {
-            let origin = format!("crowd of {what}");
+            let origin = format!("stress input ({what})");
             let finding = Finding {
                 input,
                 origin,
@@ -257,7 +258,7 @@ fn crowds_are_stood() {
     }
 }
 
-/// Runs a decoder that is known to be bad; what the harness says about it.
+/// Fuzzes a test decoder and returns the harness's finding, if any.
 fn findings_of(run: fn(&[u8]), corpus: &[u8]) -> Option<Finding> {
     let target = Target {
         name: "injected",
@@ -274,7 +275,7 @@ fn findings_of(run: fn(&[u8]), corpus: &[u8]) -> Option<Finding> {
     };
     let finding = campaign::run(&target, &corpus, plan, &last, &Process).unwrap();
     if let Some(finding) = &finding {
-        // It can be tried again.
+        // The finding must be reproducible.
         let again = campaign::attempt(&target, &finding.input, &last, &Process).unwrap();
         assert!(again.is_some(), "{finding:?}");
         assert_eq!(fs::read(last_path("injected")).unwrap(), finding.input);
@@ -282,13 +283,11 @@ fn findings_of(run: fn(&[u8]), corpus: &[u8]) -> Option<Finding> {
     finding
 }
 
-/// Claim: the harness finds a panic, memory taken on the word of a length, and a decoder
-/// that takes too long, and nothing where nothing is wrong.
-/// Method: four small decoders of the same records, three of them with an injected defect that the
-/// seed alone does not show.
+/// The harness finds a panic, an allocation sized by an untrusted length and a slow decoder, none
+/// of which the seed input triggers. It reports nothing for a correct decoder.
 #[test]
 fn injected_defects_are_found() {
-    /// Tag, length (4 bytes), content.
+    /// A valid record: tag, length (4 bytes), content.
     const RECORD: &[u8] = &[7, 3, 0, 0, 0, 1, 2, 3];
     fn parts(data: &[u8]) -> Option<(u8, usize, &[u8])> {
         let ([tag, a, b, c, d], content) = data.split_first_chunk()?;

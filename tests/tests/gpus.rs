@@ -1,8 +1,8 @@
-//! Claim: each slot of a machine's worker for GPUs has one of them, its programs see that one and no other, and jobs
-//! that ask for none never run there; what no GPU can give is said at once.
+//! Each GPU slot is assigned one GPU, and its programs see only that one. Jobs that request no GPU
+//! never run on such a slot, and unsatisfiable requests are rejected immediately.
 //!
-//! Method: the real programs with a library in place of NVIDIA's, which tells of two GPUs; no machine that runs these
-//! tests has any. What computes on a GPU is tested by `ops/gpu/check.sh`.
+//! The test machines have no GPUs, so a fake NVML library reports two. Computation on real GPUs is
+//! tested by `ops/gpu/check.sh`.
 
 use evoring_tests::binaries::binary;
 use evoring_tests::cluster::alone;
@@ -12,7 +12,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 use tempfile::TempDir;
 
-/// The part of the library (NVML) that workers ask.
+/// C source of a fake NVML with the functions that workers call.
 const LIBRARY: &str = r#"
 #include <string.h>
 struct memory { unsigned version; unsigned long long total, reserved, free, used; };
@@ -32,7 +32,7 @@ struct Machine(TempDir);
 
 impl Machine {
     fn new() -> Self {
-        let folder = TempDir::new().expect("a folder");
+        let folder = TempDir::new().expect("create a directory");
         let source = folder.path().join("nvml.c");
         std::fs::write(&source, LIBRARY).expect("a source");
         let mut compiler = Command::new("cc");
@@ -47,10 +47,10 @@ impl Machine {
         self.0.path().join(name).display().to_string()
     }
 
-    /// Runs `evoring` with a cluster of its own: one slot without a GPU, and two with.
+    /// Runs `evoring` on a temporary cluster with one CPU slot and two GPU slots.
     fn run(&self, command: &[&str], more: &[&str]) -> Output {
         let empty = self.path("empty");
-        std::fs::create_dir_all(&empty).expect("a folder");
+        std::fs::create_dir_all(&empty).expect("create a directory");
         Command::new(binary("evoring"))
             .args(command)
             .args([
@@ -89,7 +89,7 @@ fn slots_have_their_gpu() {
             |line: &str| serde_json::from_str::<Value>(line).expect("JSON")["value"].clone();
         let values = lines.lines().map(value);
         values
-            .map(|value| value.as_str().expect("a text").to_owned())
+            .map(|value| value.as_str().expect("a string").to_owned())
             .collect::<BTreeSet<_>>()
     };
     assert_eq!(
@@ -99,8 +99,8 @@ fn slots_have_their_gpu() {
     assert_eq!(seen("0"), BTreeSet::from([String::new()]));
 }
 
-/// Claim: ranks of a program see the GPUs of their machine, in the order of LOCAL_RANK; three ranks, or more memory
-/// than there is, are refused with what is there.
+/// A program's ranks see their machine's GPUs in `LOCAL_RANK` order. Requests for too many GPUs or
+/// too much GPU memory are rejected, with the available resources in the message.
 #[test]
 fn ranks_have_their_gpus() {
     let _alone = alone();

@@ -1,9 +1,8 @@
-//! Claim: whatever process is killed in whatever stage, the job completes with the same bytes.
+//! A job produces byte-identical artifacts no matter which process is killed in which stage.
 //!
-//! Method: one undisturbed run is the reference; each scenario runs the same job on two workers,
-//! kills the victim with SIGKILL in each named stage while it holds a rank or a lease
-//! (shown by the events, see `evidence`), and compares `population.json`, `model.safetensors` and
-//! `report.json`'s `result`.
+//! Each scenario runs the same job on two workers and sends SIGKILL to the victim in each listed
+//! stage while it holds a rank or a lease (see `evidence`). It then compares `population.json`,
+//! `model.safetensors` and the `result` of `report.json` with a fault-free run.
 
 use evoring_tests::cluster::{Kernels, alone};
 use evoring_tests::job::PruneJob;
@@ -31,8 +30,8 @@ macro_rules! kill_tests {
     };
 }
 
-// Together: each victim in each stage that has work for it. A local cluster ends at the fifth death of
-// one process in a minute, hence no more coordinators in one run.
+// Together these cover each victim in each stage where it has work. A local cluster shuts down when
+// one process dies five times in a minute, which limits the coordinator kills per run.
 kill_tests! {
     kills_from_agent_to_both: Agent in "train", Executor in "search", AgentAndCoordinator in "finetune";
     kills_from_executor_to_agent: Executor in "train", Coordinator in "search", Agent in "finetune";

@@ -1,7 +1,7 @@
-//! Claims about what goes wrong between machines: nothing is lost, numbers stay the same, and a message says what
-//! it was.
+//! Failures between machines lose no work, do not change results, and are reported with their
+//! cause.
 //!
-//! Method: as in `machines.rs`, a network namespace in place of each machine, and the real programs.
+//! As in `machines.rs`, each machine is a network namespace running the real binaries.
 
 use evoring_tests::cluster::{alone, executors, wait_for};
 use evoring_tests::images;
@@ -12,7 +12,7 @@ use serde_json::Value;
 use std::fs;
 use std::process::Command;
 
-/// A small job on so many slots.
+/// Writes a small training job with the given `ranks` and returns the file's path.
 fn training(machines: &Machines, ranks: &str, epochs: u32) -> String {
     let place = machines.path("images");
     if !place.exists() {
@@ -25,16 +25,19 @@ fn training(machines: &Machines, ranks: &str, epochs: u32) -> String {
     file.display().to_string()
 }
 
-/// The worker of a machine, as `evoring workers` shows it.
+/// Returns a machine's worker as listed by `evoring workers`.
 fn worker_of(machines: &mut Machines, machine: &str) -> Value {
     let workers = machines.json("gpu1", "evoring workers");
     let mut workers = workers.as_array().expect("a list").iter();
     let log = machines.log(machine);
     let is_its = |worker: &&Value| log.contains(worker["worker"].as_str().unwrap_or("?"));
-    workers.find(is_its).expect("its worker").clone()
+    workers
+        .find(is_its)
+        .expect("the machine's worker is listed")
+        .clone()
 }
 
-/// Waits until a job trains on so many slots.
+/// Waits until a job is training on `slots` slots.
 fn wait_for_ranks(machines: &mut Machines, job: u64, slots: u64) {
     let trains = wait_for(|| {
         let view = machines.json("gpu1", &format!("evoring show {job}"));
@@ -44,15 +47,15 @@ fn wait_for_ranks(machines: &mut Machines, job: u64, slots: u64) {
     trains.unwrap_or_else(|| panic!("{}", machines.json("gpu1", &format!("evoring show {job}"))));
 }
 
-/// Claim: a rank that is slow is named; one that is stopped, and a path between two machines that loses one direction while both still reach
-/// the coordinator, cost a training time and no number; it goes on with the ranks that are together, and `explain`
-/// names the machine that the other one does not reach.
-/// Method: SIGSTOP and a cut to a training on two machines; the digests of all that one rank makes.
+/// `explain` names a straggler. A suspended rank and a one-way partition between two workers delay
+/// training without changing its results: it resumes on the connected ranks, and `explain` names
+/// the unreachable machine.
 #[test]
 fn ranks_that_are_apart_change_no_number() {
     let _alone = alone();
     let names = ["gpu1", "gpu2", "gpu3"];
-    let Some(mut machines) = Machines::new("ranks_that_are_apart_change_no_number", &names) else {
+    let Some(mut machines) = Machines::new("partitioned_ranks_do_not_change_results", &names)
+    else {
         return;
     };
     machines.start("gpu1", "evoring init --no-worker");
@@ -67,13 +70,13 @@ fn ranks_that_are_apart_change_no_number() {
     wait_for_ranks(&mut machines, 2, 2);
     let third = worker_of(&mut machines, "gpu3");
     let victim = Pid::from_raw(executors(&third)[0] as i32).expect("an executor");
-    let signal = |signal| kill_process(victim, signal).expect("it lives");
+    let signal = |signal| kill_process(victim, signal).expect("the executor is running");
     let slow = format!(
         "of {}) is a straggler",
         third["worker"].as_str().expect("a name")
     );
     let named = wait_for(|| {
-        // It computes between two looks only.
+        // Let the executor run only between polls, to make it a straggler.
         signal(Signal::STOP);
         let said = machines.told("gpu1", "evoring explain 2");
         signal(Signal::CONT);
@@ -90,22 +93,24 @@ fn ranks_that_are_apart_change_no_number() {
         let said = machines.told("gpu1", "evoring explain 2");
         said.contains("multi-host training paused").then_some(said)
     });
-    let explained = explained.expect("the reason why it has one rank");
+    let explained = explained.expect("`explain` reports the unreachable machine");
     assert!(explained.contains("is UDP blocked?"), "{explained}");
     let [expected, made] = [1, 2].map(|job| machines.artifacts("gpu1", job));
     assert_eq!(made, expected);
     let events = machines.told("gpu1", "evoring events");
-    assert!(events.contains("it gave no sign of life"), "{events}");
+    assert!(
+        events.contains("killed after a heartbeat timeout"),
+        "{events}"
+    );
 }
 
-/// Claim: machines may know each other by names, also over IPv6 alone, or by addresses of IPv6, and are found again when a name leads
-/// elsewhere; who comes with the name of another machine is told so, and so is one of two that run from copies of one
-/// folder.
-/// Method: a list of hosts on each machine, which changes; the first one loses the address that the others knew.
+/// Machines can connect by host name or IPv6 address, and reconnect when a name resolves to a new
+/// address. Joining with a duplicate name is reported, as is running two agents from copies of one
+/// state directory.
 #[test]
 fn names_may_lead_elsewhere() {
     let _alone = alone();
-    const TEST: &str = "names_may_lead_elsewhere";
+    const TEST: &str = "host_names_are_resolved_again";
     let Some(mut machines) = Machines::new(TEST, &["gpu1", "gpu2", "gpu3"]) else {
         return;
     };
@@ -120,7 +125,7 @@ fn names_may_lead_elsewhere() {
     );
     let twice = machines.run("gpu2", "evoring join gpu1 --token evoring- --name one");
     let said = String::from_utf8_lossy(&twice.stderr);
-    assert!(said.contains("the name one is there already"), "{said}");
+    assert!(said.contains("named one already exists"), "{said}");
     machines.start(
         "gpu2",
         "evoring join gpu1 --token evoring- --slots 1 --name two",
@@ -158,12 +163,12 @@ fn names_may_lead_elsewhere() {
     machines.wait_for_workers("gpu1", 2);
 }
 
-/// Claim: a machine whose disk is full costs no job, and the job's log names it.
-/// Method: a file system of its own, which is filled before a job comes whose images it would have to keep.
+/// A machine with a full disk does not fail the job, and the job's log names it.
 #[test]
 fn a_full_machine_costs_no_job() {
     let _alone = alone();
-    let Some(mut machines) = Machines::new("a_full_machine_costs_no_job", &["gpu1", "gpu2"]) else {
+    let Some(mut machines) = Machines::new("a_full_disk_does_not_fail_the_job", &["gpu1", "gpu2"])
+    else {
         return;
     };
     machines.start("gpu1", "evoring init --slots 1");

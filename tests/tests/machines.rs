@@ -1,8 +1,8 @@
-//! Claims about clusters of several machines, each with a network of its own: what `docs/machines.md` says can be
-//! typed as it stands; a training that spans machines, and loses ranks, gives the bytes of one process; the first
-//! of three machines may be lost for good.
+//! Tests of multi-machine clusters: the commands in `docs/machines.md` work, training across
+//! machines is bitwise reproducible despite lost ranks, and the first of three machines can be lost
+//! permanently.
 //!
-//! Method: a network namespace in place of each machine, with its own folder for state, and the real programs.
+//! Each machine is a network namespace with its own state directory, running the real binaries.
 
 use evoring_tests::binaries::repository;
 use evoring_tests::cluster::{alone, executors, kill, wait_for};
@@ -17,12 +17,12 @@ use std::fs;
 use std::path::Path;
 use std::process::Stdio;
 
-/// Claim: every command of the guide works as it stands.
-/// Method: the page's own lines, but for addresses and the token, which each cluster has anew.
+/// Every command in the guide works verbatim, apart from substituting addresses and the token.
 #[test]
 fn the_guide_can_be_typed() {
     let _alone = alone();
-    let Some(mut machines) = Machines::new("the_guide_can_be_typed", &["gpu1", "gpu2", "laptop"])
+    let Some(mut machines) =
+        Machines::new("commands_in_the_guide_work", &["gpu1", "gpu2", "laptop"])
     else {
         return;
     };
@@ -48,14 +48,13 @@ fn the_guide_can_be_typed() {
     assert!(machines.path("result/model.safetensors").exists());
 }
 
-/// Claim: two ranks on each of two machines, of which one is killed, make the files that one rank makes; images
-/// that only the first machine has travel to the other.
-/// Method: SIGKILL to an executor of the second machine while it trains; the digests of all that the job made.
+/// Training with two ranks on each of two machines, one rank being killed, produces the same
+/// artifacts as a single rank. Images present only on the first machine are transferred to the
+/// second.
 #[test]
 fn machines_give_the_bytes_of_one() {
     let _alone = alone();
-    let Some(mut machines) = Machines::new("machines_give_the_bytes_of_one", &["gpu1", "gpu2"])
-    else {
+    let Some(mut machines) = Machines::new("two_machines_match_one_rank", &["gpu1", "gpu2"]) else {
         return;
     };
     machines.start("gpu1", "evoring init --slots 2");
@@ -72,8 +71,8 @@ fn machines_give_the_bytes_of_one() {
     }
     let wide = machines.path("wide.toml");
     machines.told("gpu1", &format!("evoring submit {}", wide.display()));
-    // The second machine shares this one's disk.
-    fs::remove_dir_all(&place).expect("a folder");
+    // Remove the images, or the second machine would see them on the shared disk.
+    fs::remove_dir_all(&place).expect("remove the images");
     let progress = |view: &Value| view["progress"].to_string();
     let victim = wait_for(|| {
         let view = machines.json("gpu1", "evoring show 1");
@@ -86,7 +85,7 @@ fn machines_give_the_bytes_of_one() {
         let second = workers.as_array()?.iter().find(is_second)?;
         trains.then(|| executors(second)[0])
     });
-    kill(victim.expect("a training on four slots"));
+    kill(victim.expect("training runs on four slots"));
     images::write(&place);
     machines.told(
         "gpu1",
@@ -101,10 +100,10 @@ fn machines_give_the_bytes_of_one() {
     let view = machines.json("gpu1", "evoring show 1");
     assert!(view["retries"].as_u64() >= Some(1), "{view}");
     let log = machines.told("gpu1", "evoring logs 1");
-    assert!(log.contains("goes on after step"), "{log}");
+    assert!(log.contains("resuming after step"), "{log}");
 }
 
-/// The smallest training of an encoder for people.
+/// A minimal re-identification training job.
 const REID: &str = r#"
 name = "people"
 kind = "reid.train"
@@ -123,9 +122,8 @@ num_views = 1
 ghost_batch_size = 4
 "#;
 
-/// Claim: however four ranks are spread over two machines, `reid.train` and `evolve.prune` make the files that one
-/// rank makes; an unchanged script of PyTorch trains over both.
-/// Method: short jobs on 3 + 1 slots and on 2 + 2; the digests of all that they leave.
+/// `reid.train` and `evolve.prune` produce the same artifacts with four ranks on two machines (3 +
+/// 1 or 2 + 2) as with one rank. An unmodified PyTorch script also trains across both.
 #[test]
 fn any_spread_gives_the_same_bytes() {
     let _alone = alone();
@@ -150,7 +148,7 @@ fn any_spread_gives_the_same_bytes() {
         machines.artifacts("gpu1", job.expect("a number"))
     };
     machines.wait_for_workers("gpu1", 2);
-    // What encoders learn before anything else takes longer than all the rest.
+    // Pretrain the encoder only once, since that takes longer than the rest of the test.
     digests(&mut machines, &REID.replace("epochs = 1", "epochs = 0"), 1);
     machines.told("gpu1", "evoring fetch latest result");
     let learned = machines.path("result/model.safetensors");
@@ -177,9 +175,9 @@ fn any_spread_gives_the_same_bytes() {
     assert!(machines.path("trained/files/0/model.pt").exists());
 }
 
-/// Claim: of three machines with coordinators the first may be lost for good: the others go on, have its blobs,
-/// also those from before they came, and take a new machine in. Who is revoked is shut out, and a token that was used up says so.
-/// Method: the first machine is cut off and killed.
+/// After the first of three coordinator machines is lost permanently, the others continue, hold all
+/// its blobs and admit a new machine. Revoked machines are disconnected, and an exhausted token is
+/// reported as such.
 #[test]
 fn the_first_machine_may_be_lost() {
     let _alone = alone();
@@ -199,7 +197,7 @@ fn the_first_machine_may_be_lost() {
         );
     }
     machines.wait_for_workers("gpu1", 3);
-    // Also those from before the others came.
+    // Blobs written before the other machines joined must be replicated too.
     let all = machines.blobs("gpu1");
     let copied = wait_for(|| (machines.blobs("gpu2").is_superset(&all)).then_some(()));
     assert!(copied.is_some() && !all.is_empty(), "{all:?}");
@@ -216,10 +214,10 @@ fn the_first_machine_may_be_lost() {
     machines.start("gpu4", "evoring join gpu3 --token evoring- --name late");
     machines.wait_for_workers("gpu2", 3);
     drop(machines.take("gpu4"));
-    fs::remove_dir_all(machines.path("gpu4")).expect("a folder");
+    fs::remove_dir_all(machines.path("gpu4")).expect("remove the state directory");
     let again = machines.run("gpu4", "evoring join gpu3 --token evoring-");
     let said = String::from_utf8_lossy(&again.stderr);
-    assert!(said.contains("used as often as it may be"), "{said}");
+    assert!(said.contains("no uses left"), "{said}");
 
     machines.told("gpu2", "evoring token");
     machines.start("gpu4", "evoring join gpu3 --token evoring- --name later");
@@ -231,13 +229,13 @@ fn the_first_machine_may_be_lost() {
     assert!(said.contains("was revoked"), "{said}");
 }
 
-/// Claim: a data set that a job calls by its name is needed on the submitting machine alone, and the job makes what it
-/// makes where the workers have it. Method: a worker that finds no data sets; then a cluster on one machine.
+/// A named dataset needs to exist only on the submitting machine, and the job produces the same
+/// model as when workers have it locally.
 #[test]
 fn sets_by_name_travel() {
     let _alone = alone();
     let names = ["gpu1", "gpu2", "gpu3"];
-    let Some(mut machines) = Machines::new("sets_by_name_travel", &names) else {
+    let Some(mut machines) = Machines::new("named_datasets_are_uploaded", &names) else {
         return;
     };
     machines.start("gpu1", "evoring init --no-worker");
@@ -271,9 +269,8 @@ shards = 2
     assert_eq!(sent["model.safetensors"], own, "{sent:?}");
 }
 
-/// Claim: whoever leaves a cluster gives back what it computes, is not counted any more and keeps nothing; the first
-/// machine may go as well, but not the last one with a coordinator unless that is said.
-/// Method: a training on three machines, which leave one after the other.
+/// A machine that leaves releases its work, is removed from the cluster and deletes its state. The
+/// first machine can leave too, but the last coordinator requires `--last`.
 #[test]
 fn machines_leave() {
     let _alone = alone();
@@ -311,9 +308,8 @@ fn machines_leave() {
     assert!(said.contains("belongs to no cluster"), "{said}");
 }
 
-/// Claim: a cluster keeps its files in an object store as it does with its coordinators: two machines train on
-/// images that one of them has, and give the model back.
-/// Method: a server that speaks S3, on the first machine; nothing is left in the machines' own folders.
+/// With an S3 blob store, two machines train on images from one of them and the model can be
+/// fetched. No blobs are stored with the coordinator.
 #[test]
 fn files_in_an_object_store() {
     let _alone = alone();
@@ -375,11 +371,11 @@ fn files_in_an_object_store() {
     );
 }
 
-/// Debian's package `faketime`.
+/// Path of the library from Debian's `faketime` package.
 const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1";
 
-/// Claim: machines whose clocks are some hours late or weeks early train together, and one whose clock is months late
-/// is told to look at it. Method: what runs there has another time of day.
+/// Machines with clocks hours behind or weeks ahead train together. A machine that is months behind
+/// gets an error that points to its clock.
 #[test]
 fn clocks_may_be_off() {
     let _alone = alone();
@@ -410,7 +406,7 @@ fn clocks_may_be_off() {
     let submit = format!("evoring submit {} --follow", file.display());
     machines.told("gpu1", &submit);
     drop(machines.take("gpu3"));
-    fs::remove_dir_all(machines.path("gpu3")).expect("a folder");
+    fs::remove_dir_all(machines.path("gpu3")).expect("remove the images");
     let join = format!("{} evoring join gpu1 --token evoring-", off("-60d"));
     machines.begin("gpu3", &join);
     let is_told = || {

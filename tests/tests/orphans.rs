@@ -1,9 +1,8 @@
-//! Claim: a cluster outlives its `evoring` in no case: killed with SIGKILL in the middle of work, it
-//! leaves no coordinator, agent or executor behind.
+//! Killing `evoring run` with SIGKILL in mid-training leaves no coordinator, agent or executor
+//! behind.
 //!
-//! Method: `evoring run` with a job that trains on every worker; every process of the cluster has the
-//! cluster's folder in its command line, and `/proc` is looked through until none is left. The same
-//! for children that do nothing is tested in `cli/tests`.
+//! Every cluster process has the cluster directory in its command line, so the test polls `/proc`
+//! until none is left. Idle child processes are covered in `cli/tests`.
 
 use evoring_tests::binaries;
 use evoring_tests::cluster::{alone, run_at, wait_for};
@@ -14,15 +13,16 @@ use rustix::process::Signal;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-/// Far more than the end of a pipe takes to be read, far less than the job.
+/// Time limit for all processes to exit: far longer than detecting a closed pipe, far shorter than
+/// the job.
 const BOUND: Duration = Duration::from_secs(10);
-/// Workers of one slot.
+/// Number of single-slot workers.
 const WORKERS: usize = 2;
 
 #[test]
 fn a_killed_run_leaves_no_process() {
     let _alone = alone();
-    let scratch = tempfile::TempDir::new().expect("a temporary folder");
+    let scratch = tempfile::TempDir::new().expect("create a temporary directory");
     let folder = scratch.path().join("cluster");
     let job = scratch.path().join("job.toml");
     let long = PruneJob {
@@ -57,13 +57,13 @@ fn a_killed_run_leaves_no_process() {
     }
 
     run.signal(Signal::KILL);
-    assert_eq!(run.wait().code(), None, "it was killed");
+    assert_eq!(run.wait().code(), None, "expected death by signal");
     let killed = Instant::now();
     let left = || living_with(&folder);
     wait_for(|| (left().is_empty() || killed.elapsed() > BOUND).then_some(()));
     assert_eq!(
         left(),
         [],
-        "alive {BOUND:?} after the end of their `evoring`"
+        "processes still running {BOUND:?} after `evoring` was killed"
     );
 }

@@ -1,8 +1,7 @@
-//! Claim: users' programs run on a cluster as they are, whatever happens to the processes around them, and
-//! leave nothing behind.
+//! Unmodified user programs run on a cluster, survive process failures and leave nothing behind.
 //!
-//! Method: the real binaries with shell scripts, the Python package's own tests, three libraries for
-//! searches, and a script of PyTorch. What a program may do wrong is tested beside its kernel.
+//! Covers shell scripts, the Python package's test suite, three optimization libraries and a
+//! PyTorch script. Misbehaving programs are tested with their kernel.
 
 mod sandbox;
 mod verify;
@@ -31,7 +30,7 @@ fn told(output: &Output) -> String {
     told.into_owned()
 }
 
-/// Values of `results.jsonl` by item.
+/// Reads `results.jsonl`, which has one value per item.
 fn results(folder: &Path) -> Vec<Value> {
     let lines = std::fs::read_to_string(folder.join("results.jsonl")).expect("results");
     let lines = lines
@@ -40,7 +39,7 @@ fn results(folder: &Path) -> Vec<Value> {
     lines.collect()
 }
 
-/// The interpreter with the package of this checkout, and the programs that were built for this test.
+/// Returns a Python command that uses this checkout's package and the binaries under test.
 fn with_package(python: &Path, state: &Path) -> Command {
     let mut command = Command::new(python);
     command
@@ -50,15 +49,15 @@ fn with_package(python: &Path, state: &Path) -> Command {
     command
 }
 
-/// Claim: `map` runs a program for every item on the cluster that is named, gives the answers in order and the
-/// files that it left; items of a file too; one that is not there ends the job soon, with its name.
+/// `map` runs a program for each item of an array or file and returns the results in order, with
+/// output files. A missing program fails the job promptly and is named in the error.
 #[test]
 fn a_program_answers_every_item() {
     let _alone = alone();
     let cluster = Cluster::start(2);
     let out = cluster.scratch().join("out");
     let empty = cluster.scratch().join("empty");
-    std::fs::create_dir(&empty).expect("a folder");
+    std::fs::create_dir(&empty).expect("create a directory");
     let options = ["--workdir", text(&empty), "--out", text(&out), "--"];
     let script = "echo $(( {} * 2 )); test {} = 7 && echo seven > $EVORING_OUTPUT/it; true";
     let map = |first: &[&str], program: &[&str]| cluster.run(&[first, &options, program].concat());
@@ -73,7 +72,7 @@ fn a_program_answers_every_item() {
     }
     let file = found[6]["files"][0].as_str().expect("a file");
     assert_eq!(
-        std::fs::read_to_string(out.join(file)).expect("its text"),
+        std::fs::read_to_string(out.join(file)).expect("read the output file"),
         "seven\n"
     );
 
@@ -92,12 +91,12 @@ fn a_program_answers_every_item() {
     assert!(said.contains("\"no-such-program\" was not found"), "{said}");
 }
 
-/// Claim: the Python package does what its own tests say, and runs searches of DEAP, pymoo and Nevergrad as
-/// their users write them; without a cluster it starts one, and leaves no process behind.
+/// The Python package passes its test suite and runs unmodified DEAP, pymoo and Nevergrad searches.
+/// It starts a cluster if there is none, and shuts it down afterwards.
 #[test]
 fn python_calls() {
     let _alone = alone();
-    let state = tempfile::tempdir().expect("a folder");
+    let state = tempfile::tempdir().expect("create a directory");
     let tests = root().join("python/tests");
     let Some(interpreter) = python("deap, pymoo, nevergrad", "the Python package") else {
         return;
@@ -123,15 +122,14 @@ fn python_calls() {
     assert_eq!(clusters.map_or(0, Iterator::count), 0);
 }
 
-/// Process ids that the test's functions wrote.
+/// Reads the PIDs that the test's Python functions wrote to `file`.
 fn pids(file: &Path) -> Vec<String> {
     let text = std::fs::read_to_string(file).unwrap_or_default();
     text.lines().map(str::to_owned).collect()
 }
 
-/// Claim: what a Python program has asked for ends with it, also while it runs, and its job is cancelled.
-/// Method: calls that take ten minutes; the program is killed, then another one with its child, so that nobody
-/// can say anything to the cluster.
+/// When a Python program is killed, its job is cancelled and its running calls are terminated, even
+/// if its helper process is killed too and cannot notify the cluster.
 #[test]
 fn calls_end_with_their_caller() {
     let _alone = alone();
@@ -153,7 +151,7 @@ fn calls_end_with_their_caller() {
             .args(["-c", &program])
             .stdout(Stdio::piped());
         let caller = Process::spawn(&mut command);
-        let running = cluster.wait_for("two calls that run", || {
+        let running = cluster.wait_for("two running calls", || {
             let running = pids(&file);
             (running.len() == 2).then_some(running)
         });
@@ -163,7 +161,7 @@ fn calls_end_with_their_caller() {
             for child in children.split_whitespace() {
                 let child = child.parse().ok().and_then(rustix::process::Pid::from_raw);
                 rustix::process::kill_process(child.expect("a number"), Signal::KILL)
-                    .expect("a kill");
+                    .expect("kill the helper process");
             }
         }
         caller.signal(Signal::KILL);
@@ -173,12 +171,12 @@ fn calls_end_with_their_caller() {
             let is_gone = |pid: &String| !Path::new("/proc").join(pid).exists();
             running.iter().all(is_gone).then_some(())
         };
-        wait_for(gone).unwrap_or_else(|| panic!("{running:?} go on"));
+        wait_for(gone).unwrap_or_else(|| panic!("processes {running:?} are still running"));
     }
 }
 
-/// Claim: calls outlive the coordinator: each has its one right answer.
-/// Method: the coordinator is killed several times while 100,000 calls are on their way.
+/// Each of 100,000 calls returns exactly one correct result while the coordinator is killed several
+/// times.
 #[test]
 fn calls_outlive_the_coordinator() {
     let _alone = alone();
@@ -204,15 +202,16 @@ fn calls_outlive_the_coordinator() {
             .coordinator_process()
             .and_then(rustix::process::Pid::from_raw);
         rustix::process::kill_process(process.expect("a coordinator"), Signal::KILL)
-            .expect("a kill");
+            .expect("kill the coordinator");
     }
-    told(&caller.wait_with_output().expect("its end"));
+    told(&caller.wait_with_output().expect("the caller exits"));
     assert_eq!(cluster.wait_for_end(1)["status"], "finished");
 }
 
-/// The process that started another one.
+/// Returns the PID of a process's parent.
 fn parent(process: &str) -> String {
-    let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).expect("its state");
+    let stat =
+        std::fs::read_to_string(format!("/proc/{process}/stat")).expect("read the process status");
     let (_, fields) = stat.rsplit_once(')').expect("a name");
     fields
         .split_whitespace()
@@ -221,9 +220,8 @@ fn parent(process: &str) -> String {
         .to_owned()
 }
 
-/// Claim: a worker that is killed under a program costs time and no item; what the program had started ends.
-/// Method: the first item waits ten minutes for a process of its own; the executor is killed, then in another
-/// job the whole worker.
+/// Killing the executor or the agent under a running program loses no item, and terminates the
+/// program's child processes.
 #[test]
 fn items_outlive_their_worker() {
     let _alone = alone();
@@ -257,12 +255,12 @@ fn items_outlive_their_worker() {
         let expected: Vec<Value> = (1..=50).map(|item| Value::from(2 * item)).collect();
         assert_eq!(values, expected);
         let is_gone = || (!Path::new("/proc").join(&sleeper).exists()).then_some(());
-        wait_for(is_gone).unwrap_or_else(|| panic!("{sleeper} goes on"));
+        wait_for(is_gone).unwrap_or_else(|| panic!("process {sleeper} is still running"));
     }
 }
 
-/// Claim: jobs of a million items can be cancelled at once, while they run and while they wait; the next one
-/// begins.
+/// Jobs with a million items can be cancelled promptly, whether running or queued, and the next job
+/// then starts.
 #[test]
 fn jobs_of_a_million_items() {
     let _alone = alone();
@@ -283,8 +281,8 @@ fn jobs_of_a_million_items() {
     }
 }
 
-/// Claim: an unchanged script of PyTorch trains over two ranks, and what its first rank saves is kept; a rank
-/// that fails once starts all of them again, and one that always fails ends the job with its own words.
+/// An unmodified PyTorch script trains on two ranks and rank 0's output is kept. One rank failure
+/// restarts all ranks; a persistent failure fails the job with the program's error output.
 #[test]
 fn a_program_as_ranks() {
     let _alone = alone();
@@ -330,11 +328,11 @@ fn a_program_as_ranks() {
     assert!(out.join("files/0/model.pt").exists());
 }
 
-/// Runs a job file of a folder, on a cluster of its own; gives its report and its results.
+/// Runs a job file from `folder` on a temporary cluster and returns its report and results.
 fn run_file(folder: &Path, file: &str) -> (Value, Vec<Value>) {
-    let out = tempfile::tempdir().expect("a folder");
+    let out = tempfile::tempdir().expect("create a directory");
     let state = out.path().join("state");
-    std::fs::create_dir(&state).expect("a folder");
+    std::fs::create_dir(&state).expect("create a directory");
     let mut command = Command::new(binaries::binary("evoring"));
     command
         .args(["run", file, "--json", "--out"])
@@ -348,7 +346,7 @@ fn run_file(folder: &Path, file: &str) -> (Value, Vec<Value>) {
     (report["result"].clone(), results(&folder))
 }
 
-/// Claim: the example of a search with a program finds springs that are light, and ones that are stiff.
+/// The example search with a program as fitness function finds both light and stiff springs.
 #[test]
 fn a_program_as_fitness() {
     let _alone = alone();
@@ -360,13 +358,13 @@ fn a_program_as_fitness() {
     assert_eq!(lines.len(), 4_000);
 }
 
-/// Claim: programs that say a bad intermediate value are ended there, and a search can go on from the results of an
-/// earlier one, however many there are. Method: a program that comes closer to its goal in each of eight steps, as
-/// a training does, at a rate that is the genome; its results are the start of a second search.
+/// Evaluations that report poor intermediate values are stopped early, and a search can be
+/// warm-started from any number of earlier results. The program simulates eight epochs with the
+/// genome as learning rate.
 #[test]
 fn searches_end_early_and_go_on() {
     let _alone = alone();
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("create a directory");
     let write = |name: &str, text: &str| {
         std::fs::write(folder.path().join(name), text).expect("a file");
     };
@@ -401,7 +399,10 @@ for line in sys.stdin:
     let (result, lines) = run_file(folder.path(), "third.toml");
     let ended = lines.iter().filter(|line| !line["stopped_early"].is_null());
     let ended = ended.count();
-    assert!((10..80).contains(&ended), "{ended} ended early");
+    assert!(
+        (10..80).contains(&ended),
+        "{ended} evaluations stopped early"
+    );
     assert_eq!(result["stopped_early"], ended);
     assert_eq!(result["failed"], 0);
 }

@@ -1,9 +1,9 @@
-//! Claim: what cannot work is refused, at once and with the reason, and costs the cluster nothing.
+//! Invalid input and broken setups are rejected promptly, with the reason, and do not harm the
+//! cluster.
 //!
-//! Method: the real binaries on loopback; broken data files, wrong job files, gangs that do not
-//! fit, certificates of another cluster, ports that are taken, an executor without libtorch. What
-//! `run` refuses before it starts anything beside wrong fields is tested in `cli/tests`, a client's
-//! messages to a coordinator in `coordinator/tests`.
+//! Covers corrupt data files, invalid job files, oversized gangs, foreign certificates, ports in
+//! use and a missing libtorch. Other up-front checks of `run` are tested in `cli/tests`, and client
+//! messages in `coordinator/tests`.
 
 use evoring_protocol::JobId;
 use evoring_protocol::event::{Event, EventKind};
@@ -22,23 +22,23 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-/// A file of a data set that is damaged, and what is said about it.
+/// A corruption of a dataset file, with the expected error.
 struct Broken {
     file: &'static str,
     damage: fn(&mut Vec<u8>),
     offset: u64,
     reason: &'static str,
-    /// The stage that reads it.
+    /// Stage in which the job is expected to fail.
     stage: &'static str,
 }
 
-/// Whether any work of the job was handed out more than once; a second run of a slow lease beside the
-/// first is none.
+/// Returns whether any of the job's work was granted more than once, not counting speculative
+/// execution.
 fn is_repeated(events: &[Event], job: JobId) -> bool {
     let mut gangs = BTreeSet::new();
     let mut items = BTreeSet::new();
     let mut is_new = |event: &Event| match &event.kind {
-        // The gang's next roster is not another attempt.
+        // Scaling up a gang is not a retry.
         EventKind::RosterBroken { job: j, demand, .. } if *j == job && is_growth(&event.kind) => {
             gangs.remove(demand)
         }
@@ -62,10 +62,8 @@ fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// Claim: a truncated or corrupt data file fails the job at the first attempt, with file and byte,
-/// and the cluster goes on with the next job.
-/// Method: an IDX data set with one damaged file for each job; the events say what was tried. The
-/// last job reads the same data undamaged.
+/// A truncated or corrupt data file fails the job on the first attempt, naming the file and byte
+/// offset, and the cluster then runs the next job.
 #[test]
 fn broken_data_fails_the_job_at_once() {
     let _alone = alone();
@@ -86,7 +84,7 @@ fn broken_data_fails_the_job_at_once() {
             reason: "expected 0 to 9",
             stage: "train",
         },
-        // Needed by the last stage alone, and checked before the first one all the same.
+        // Only the last stage needs this file, but it is validated before the first.
         Broken {
             file: "t10k-images-idx3-ubyte",
             damage: |bytes| bytes.push(0),
@@ -109,8 +107,11 @@ fn broken_data_fails_the_job_at_once() {
             error.contains(&at) && error.contains(broken.reason),
             "{error}"
         );
-        let events = cluster.events().expect("events of a living coordinator");
-        assert!(!is_repeated(&events, JobId(job)), "tried again: {error}");
+        let events = cluster.events().expect("the coordinator is reachable");
+        assert!(
+            !is_repeated(&events, JobId(job)),
+            "work was retried: {error}"
+        );
         assert_eq!(view["retries"], 0, "{view}");
     }
     let place = cluster.scratch().join("whole");
@@ -118,23 +119,23 @@ fn broken_data_fails_the_job_at_once() {
     let job = cluster.submit(&images::job(&place));
     let view = cluster.wait_for_end(job);
     assert_eq!(view["status"], "finished", "{view}\n{}", cluster.logs());
-    let events = cluster.events().expect("events of a living coordinator");
+    let events = cluster.events().expect("the coordinator is reachable");
     let lost = |event: &Event| {
         matches!(
             event.kind,
             EventKind::ExecutorExited { .. } | EventKind::WorkerLost { .. }
         )
     };
-    assert!(!events.iter().any(lost), "a broken file ended a process");
+    assert!(!events.iter().any(lost), "a corrupt file crashed a process");
 }
 
-/// Claim: a wrong job file is refused by `run` and by `submit` with file, line, field, what was
-/// expected and the nearest name, and exit code 2, before anything is started.
-/// Method: one defect at a time in a file that is else right, then all at once.
+/// `run` and `submit` reject an invalid job file before starting anything, with exit code 2 and a
+/// message giving the file, line, field, expected value and closest name.
 #[test]
 fn wrong_fields_are_named() {
     let right = PruneJob::default().text();
-    // What is written instead of which line, and what is said about it.
+    // Each case is the original line, its replacement, the expected error and the expected
+    // suggestion.
     let cases = [
         (
             "population_size = 12",
@@ -179,7 +180,7 @@ fn wrong_fields_are_named() {
             "",
         ),
     ];
-    let folder = tempfile::TempDir::new().expect("a temporary folder");
+    let folder = tempfile::TempDir::new().expect("create a temporary directory");
     for (before, after, says, nearest) in cases {
         assert!(right.contains(before), "{before}");
         let text = right.replacen(before, after, 1);
@@ -207,10 +208,10 @@ fn wrong_fields_are_named() {
         .collect();
     assert!(
         fields.len() == 3 && fields.is_sorted(),
-        "all, by line: {said}"
+        "expected all errors in line order: {said}"
     );
     let left: Vec<_> = std::fs::read_dir(folder.path())
-        .expect("the folder")
+        .expect("list the directory")
         .flatten()
         .collect();
     assert_eq!(left.len(), 1, "only the job file: {left:?}");
@@ -224,9 +225,8 @@ fn with_job(folder: &Path, command: &str, text: &str) -> Output {
     evoring.output().expect("evoring starts")
 }
 
-/// Claim: a job that needs more slots than there are waits in the queue of `submit`, and `explain`
-/// says for what; `run` refuses it.
-/// Method: four ranks on two workers of one slot each; another job is submitted behind it and runs.
+/// A job that needs more slots than exist is rejected by `run`. With `submit` it is queued without
+/// blocking later jobs, and `explain` shows why.
 #[test]
 fn too_many_ranks_are_queued_and_explained() {
     let _alone = alone();
@@ -257,9 +257,8 @@ fn too_many_ranks_are_queued_and_explained() {
     assert_eq!(cluster.wait_for_end(job)["status"], "cancelled");
 }
 
-/// Claim: a certificate of another cluster opens nothing, and the user is told that this is why.
-/// Method: two clusters; the address of one with the identity of the other, in both forms of a
-/// cluster file; the other way round as the right combination.
+/// A certificate from another cluster is rejected with a message that gives this reason, for both
+/// forms of cluster file.
 #[test]
 fn foreign_certificates_are_refused() {
     let _alone = alone();
@@ -293,9 +292,9 @@ fn foreign_certificates_are_refused() {
     }
 }
 
-/// A coordinator that is started by hand, in a folder of its own.
+/// A manually started coordinator with its own state directory.
 struct Coordinator {
-    /// Of a role that may listen.
+    /// Directory of an identity whose role is allowed to listen.
     identity: PathBuf,
     folder: PathBuf,
 }
@@ -305,7 +304,7 @@ impl Coordinator {
         self.folder.with_extension("json")
     }
 
-    /// Starts it; what it says is in the file beside its folder.
+    /// Starts the coordinator, logging to a file next to its state directory.
     fn start(&self, listen: SocketAddr, http: SocketAddr) -> Process {
         let said = File::create(self.folder.with_extension("stderr")).expect("a log file");
         let mut command = Command::new(binaries::binary("evoring-coordinator"));
@@ -329,7 +328,7 @@ impl Coordinator {
         std::fs::read_to_string(self.folder.with_extension("stderr")).expect("a log file")
     }
 
-    /// Where it listens, once it does.
+    /// Waits for the coordinator's announcement and returns its listen address.
     fn address(&self) -> SocketAddr {
         let seen = wait_for(|| {
             let text = std::fs::read(self.announcement()).ok()?;
@@ -340,11 +339,9 @@ impl Coordinator {
     }
 }
 
-/// Claim: a coordinator whose port is taken ends at once, with exit code 1, and says which port and
-/// what to do; neither a process nor the lock of its folder stays. Where it may choose the port, it
-/// takes another one.
-/// Method: sockets on the ports for workers (UDP) and for metrics (TCP); then a start in the same
-/// folder at free ports, and one more while a socket has the port that it got.
+/// A coordinator whose UDP or metrics port is in use exits with code 1, names the port and the
+/// remedy, and leaves no process or lock behind. With port 0, it picks a new port if its previous
+/// one is taken.
 #[test]
 fn taken_ports_are_named() {
     let _alone = alone();
@@ -363,15 +360,16 @@ fn taken_ports_are_named() {
         (
             (for_workers, free),
             vec![
-                format!("UDP port {port} of 127.0.0.1 is taken"),
-                "stop the process that holds it, choose another port, or 0 for a free one".into(),
+                format!("UDP port {port} of 127.0.0.1 is already in use"),
+                "stop the process that holds it, choose another port, or use 0 for a free one"
+                    .into(),
             ],
         ),
         (
             (free, for_metrics),
             vec![
-                format!("--http {for_metrics}: cannot listen there"),
-                "port 0 takes a free one".into(),
+                format!("--http {for_metrics}: cannot bind this address"),
+                "use port 0 to pick a free port".into(),
                 "in use".into(),
             ],
         ),
@@ -397,9 +395,9 @@ fn taken_ports_are_named() {
     assert_ne!(coordinator.address(), first);
 }
 
-/// Copies the programs into `place`, with an executor that looks for libtorch where nothing is.
+/// Copies the binaries into `place`, patching the executor so that it cannot find libtorch.
 fn programs_without_libtorch(place: &Path) {
-    std::fs::create_dir(place).expect("a new folder");
+    std::fs::create_dir(place).expect("create the directory");
     for name in [
         "evoring",
         "evoring-coordinator",
@@ -414,14 +412,20 @@ fn programs_without_libtorch(place: &Path) {
     let link = binaries::repository().join(".libtorch").join("lib");
     let real = link.canonicalize().expect("libtorch");
     let replaced = [link, real].map(|path| replace(&mut program, path.as_os_str().as_bytes()));
-    assert_ne!(replaced, [0, 0], "the executor finds libtorch elsewhere");
+    assert_ne!(
+        replaced,
+        [0, 0],
+        "the executor contains neither libtorch path"
+    );
     let executor = place.join("evoring-executor-torch");
     std::fs::write(&executor, program).expect("a copy");
     let permissions = std::fs::metadata(&original).expect("the executor");
-    std::fs::set_permissions(&executor, permissions.permissions()).expect("the copy's mode");
+    std::fs::set_permissions(&executor, permissions.permissions())
+        .expect("set the copy's permissions");
 }
 
-/// Turns every occurrence of a path into one of the same length that does not exist; how many.
+/// Overwrites every occurrence of `path` with a nonexistent path of the same length, and returns
+/// the count.
 fn replace(program: &mut [u8], path: &[u8]) -> usize {
     let mut count = 0;
     let mut from = 0;
@@ -440,11 +444,11 @@ fn replace(program: &mut [u8], path: &[u8]) -> usize {
 #[test]
 fn a_node_without_libtorch_runs_programs() {
     let _alone = alone();
-    let scratch = tempfile::TempDir::new().expect("a temporary folder");
+    let scratch = tempfile::TempDir::new().expect("create a temporary directory");
     let programs = scratch.path().join("programs");
     programs_without_libtorch(&programs);
     let project = scratch.path().join("project");
-    std::fs::create_dir(&project).expect("a new folder");
+    std::fs::create_dir(&project).expect("create the directory");
     let command = |program: &Path| {
         let mut command = Command::new(program);
         command

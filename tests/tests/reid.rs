@@ -1,8 +1,6 @@
-//! Claim: an encoder that is trained without labels finds people much better than before, leaves the same
-//! bytes on one worker as on two of which one process was killed, and finds a person in a folder.
-//!
-//! Method: a short job on drawn people; the digests of all that it leaves; `evoring reid search` as a user
-//! types it, on pictures of two colours each.
+//! Unsupervised re-identification training improves mAP substantially and produces identical
+//! artifacts on one worker and on two with a killed executor. `evoring reid search` then retrieves
+//! the right identity from a directory of synthetic images.
 
 use evoring_tests::binaries;
 use evoring_tests::cluster::{Cluster, Kernels, alone};
@@ -20,14 +18,14 @@ epochs = 8
 checkpoint_steps = 10
 "#;
 
-/// The job as `evoring show` tells it.
+/// Returns the job's view from `evoring show`.
 fn show(cluster: &Cluster, job: u64) -> Value {
     let output = cluster.run(&["show", &job.to_string(), "--json"]);
     assert!(output.status.success(), "{}", cluster.logs());
     serde_json::from_slice(&output.stdout).expect("JSON")
 }
 
-/// Six people in clothes of their own before two cameras, of which one sees darker.
+/// Writes images of six identities with distinct clothing from two cameras, one of them darker.
 fn write_people(folder: &Path) {
     let clothes = [
         [[200, 40, 40], [40, 40, 160]],
@@ -48,9 +46,7 @@ fn write_people(folder: &Path) {
                 image::Rgb(colour.map(|value| (value * light / 10) as u8))
             });
             let name = format!("{:04}_c{camera}.png", person + 1);
-            picture
-                .save(folder.join(name))
-                .expect("a picture is written");
+            picture.save(folder.join(name)).expect("write the image");
         }
     }
 }
@@ -72,13 +68,13 @@ fn people_are_found_whatever_dies() {
     let (cluster, job) = run_with_kills(Kernels::Real, JOB, &[("train", Victim::Executor)]);
     assert_eq!(show(&cluster, job)["artifacts"], expected["artifacts"]);
 
-    let folder = tempfile::TempDir::new().expect("a temporary folder");
+    let folder = tempfile::TempDir::new().expect("create a temporary directory");
     let model = folder.path().join("model");
     let fetched = cluster.run(&["fetch", &job.to_string(), model.to_str().expect("UTF-8")]);
     assert!(fetched.status.success(), "{}", cluster.logs());
     drop(cluster);
     let people = folder.path().join("people");
-    std::fs::create_dir(&people).expect("a folder is made");
+    std::fs::create_dir(&people).expect("create the gallery directory");
     write_people(&people);
     let search = binaries::evoring(folder.path())
         .args(["reid", "search", "model", "people/0003_c1.png", "people"])
@@ -87,7 +83,8 @@ fn people_are_found_whatever_dies() {
         .expect("evoring starts");
     let said = String::from_utf8_lossy(&search.stderr);
     assert_eq!(search.status.code(), Some(0), "{said}");
-    let found = std::fs::read(folder.path().join("out/matches.json")).expect("what was found");
+    let found =
+        std::fs::read(folder.path().join("out/matches.json")).expect("read the search results");
     let found: Value = serde_json::from_slice(&found).expect("JSON");
     assert_eq!(found[0]["file"], "0003_c2.png", "{found}");
     assert_eq!(found.as_array().map(Vec::len), Some(3));

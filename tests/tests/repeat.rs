@@ -1,9 +1,8 @@
-//! Claim: the number of workers does not change a byte of what a job leaves behind, whichever row
-//! of the final table it is about.
+//! A job's artifacts are byte-identical on 1, 2 and 4 single-slot workers, for every row of the
+//! results table.
 //!
-//! Method: the same job (`ranks = "1..4"`, `shards = 4`, every baseline on) on clusters of 1, 2 and
-//! 4 one-slot workers; `population.json`, `model.safetensors` and `report.json`'s `result` are
-//! compared.
+//! The job uses `ranks = "1..4"`, `shards = 4` and all baselines. The test compares
+//! `population.json`, `model.safetensors` and the `result` of `report.json`.
 
 use evoring_protocol::event::EventKind;
 use evoring_tests::cluster::Cluster;
@@ -22,7 +21,7 @@ fn one_two_and_four_workers_give_equal_bytes() {
         let number = cluster.submit(&job.text());
         let view = cluster.wait_for_end(number);
         assert_eq!(view["status"], "finished", "{view}\n{}", cluster.logs());
-        let events = cluster.events().expect("events of a living coordinator");
+        let events = cluster.events().expect("the coordinator is reachable");
         let ranks = events.iter().find_map(|e| match &e.kind {
             EventKind::RosterCommitted { stage, members, .. } if stage == "train" => {
                 Some(members.len())
@@ -32,14 +31,14 @@ fn one_two_and_four_workers_give_equal_bytes() {
         assert_eq!(
             ranks,
             Some(workers),
-            "the gang uses every slot, or the comparison says little"
+            "the gang must use every slot for the comparison to be meaningful"
         );
         cluster.repeatable_bytes(number)
     });
     let result: Value = serde_json::from_slice(&runs[0].result).expect("the result is JSON");
     let rows = result["rows"].as_array().expect("rows");
     let names: Vec<&str> = rows.iter().filter_map(|row| row["name"].as_str()).collect();
-    assert_eq!(names, ROWS, "a row that is absent is not compared");
+    assert_eq!(names, ROWS, "every row must be present to be compared");
     runs[1].assert_equals(&runs[0], "2 workers against 1");
     runs[2].assert_equals(&runs[0], "4 workers against 1");
 }

@@ -1,6 +1,7 @@
-//! Claim: `evoring ui` and `evoring top` show what the cluster says, and cannot be made to show or do anything else.
+//! `evoring ui` and `evoring top` show the cluster's state, and the UI resists markup injection and
+//! invalid requests.
 //!
-//! Method: the real binaries and a small job; pages as a browser gets them. What a browser makes of them is seen in
+//! Pages are checked at the HTTP level. Rendering in a browser is tested in
 //! `ops/deploy/test_compose.py`.
 
 use evoring_tests::binaries;
@@ -10,18 +11,18 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
-/// A search of some seconds.
+/// A search that takes a few seconds.
 const JOB: &str = include_str!("../../examples/function.toml");
 
-/// Status and body of a request in HTTP 1.0, which may be any.
+/// Sends an arbitrary HTTP/1.0 request and returns the response's status and body.
 fn answer(address: &str, request: &str, host: &str) -> (String, Vec<u8>) {
-    let mut stream = TcpStream::connect(address).expect("the page's address");
+    let mut stream = TcpStream::connect(address).expect("connect to the UI");
     write!(stream, "{request} HTTP/1.0\r\nHost: {host}\r\n\r\n").expect("a request");
     let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).expect("an answer");
+    stream.read_to_end(&mut answer).expect("an HTTP response");
     let end = answer.windows(4).position(|bytes| bytes == b"\r\n\r\n");
-    let body = answer.split_off(end.expect("a head") + 4);
-    let head = String::from_utf8(answer).expect("a head in ASCII");
+    let body = answer.split_off(end.expect("the end of the headers") + 4);
+    let head = String::from_utf8(answer).expect("ASCII headers");
     let status = head.split(' ').nth(1).expect("a status");
     (status.to_owned(), body)
 }
@@ -43,11 +44,11 @@ fn pages_show_the_cluster_and_only_that() {
         .stderr(Stdio::null());
     let mut ui = ui.spawn().expect("evoring ui");
     let mut url = String::new();
-    let said = ui.stdout.take().expect("its output");
+    let said = ui.stdout.take().expect("piped standard output");
     let _ui = Process::from(ui);
     BufReader::new(said)
         .read_line(&mut url)
-        .expect("its address");
+        .expect("the UI prints its address");
     let address = url
         .trim()
         .trim_start_matches("http://")
@@ -86,7 +87,7 @@ fn pages_show_the_cluster_and_only_that() {
         assert_eq!(answer(address, request, host).0, expected, "{request}");
     }
 
-    // As many browsers as a laboratory has, each with the page open and loading it again.
+    // Simulate 200 browsers that each reload a page.
     let pages = ["/", "/cluster", &format!("/jobs/{job}")].map(str::to_owned);
     let browsers: Vec<_> = (0..200)
         .map(|number| {
@@ -101,7 +102,7 @@ fn pages_show_the_cluster_and_only_that() {
     let taken = cluster.run(&["ui", "--no-browser", "--http", address]);
     let said = String::from_utf8_lossy(&taken.stderr);
     assert!(
-        said.contains("cannot listen there; port 0 takes a free one"),
+        said.contains("cannot bind this address; use port 0 to pick a free port"),
         "{said}"
     );
 

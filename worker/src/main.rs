@@ -1,4 +1,4 @@
-//! `evoring-worker`: the agent of a host.
+//! `evoring-worker`: the agent process of a host.
 
 use anyhow::Context as _;
 use clap::error::ErrorKind;
@@ -24,43 +24,46 @@ struct Arguments {
     /// Name of this worker, as in its certificate
     #[arg(long)]
     name: String,
-    /// Folder for files of this agent
+    /// Working directory of this agent
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// Folder with certificate.pem, key.pem and authority.pem
+    /// Directory with certificate.pem, key.pem and authority.pem
     #[arg(long, value_name = "DIR")]
     identity: PathBuf,
-    /// Where a coordinator listens; may be given for several
+    /// Address of a coordinator; can be repeated
     #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port)]
     coordinator: Vec<String>,
-    /// File in which a coordinator announces its address; may be given for several
+    /// File in which a coordinator publishes its address; can be repeated
     #[arg(long, value_name = "FILE")]
     announce: Vec<PathBuf>,
-    /// Slots, each with one executor process [default: 1, or with --gpus one for each GPU]
+    /// Number of slots, each with one executor process [default: 1, or one per GPU with --gpus]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(WORKER_SLOTS)))]
     slots: Option<u32>,
-    /// Give each slot one of this machine's GPUs; where there are more slots, they share them
+    /// Assign a GPU to each slot; GPUs are shared if there are more slots than GPUs
     #[arg(long)]
     gpus: bool,
-    /// Where to serve /metrics, /healthz and /readyz
+    /// Address for /metrics, /healthz and /readyz
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:0")]
     http: SocketAddr,
-    /// Where other workers reach this one, so that ranks on both can train together; port 0 takes a free one
+    /// Address at which other workers reach this one for multi-host training; port 0 picks a free
+    /// port
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = own_address)]
     listen: Option<SocketAddr>,
-    /// Blob store of a coordinator on this machine (file:///DIR): what is in it is read there, not sent
+    /// Blob store of a coordinator on this machine (file:///DIR), read directly instead of over the
+    /// network
     #[arg(long, value_name = "URL")]
     near_blobs: Option<String>,
-    /// Whether programs of jobs run in a sandbox (docs/security.md): always, where bubblewrap is installed, or never
+    /// Sandbox policy for user programs (docs/security.md); auto uses a sandbox if bubblewrap is
+    /// installed
     #[arg(long, value_name = "RULE", env = "EVORING_SANDBOX", value_parser = ["required", "auto", "off"], default_value = "auto")]
     sandbox: String,
-    /// Most memory of each program, as "8 GB", whatever its job says
+    /// Memory limit per program, such as "8 GB"; caps any limit set by the job
     #[arg(long, value_name = "SIZE", env = "EVORING_MEMORY", value_parser = memory)]
     program_memory: Option<u64>,
-    /// Most processes and threads of each program in a sandbox
+    /// Limit on processes and threads per sandboxed program
     #[arg(long, value_name = "N", env = "EVORING_PROCESSES", value_parser = clap::value_parser!(u32).range(1..), default_value_t = 4_096)]
     program_processes: u32,
-    /// Inherited pipe at whose end of file the worker stops
+    /// Inherited pipe descriptor; the worker exits when it reaches EOF
     #[arg(long, value_name = "N")]
     lifeline_fd: Option<u32>,
 }
@@ -76,7 +79,7 @@ fn host_and_port(text: &str) -> Result<String, String> {
     }
 }
 
-/// An address that others can use.
+/// Parses an address that other workers can connect to, rejecting wildcard IPs.
 fn own_address(text: &str) -> Result<SocketAddr, String> {
     match text.parse::<SocketAddr>() {
         Ok(address) if !address.ip().is_unspecified() => Ok(address),
@@ -91,7 +94,7 @@ fn main() -> ExitCode {
     tracing_subscriber::fmt()
         .with_writer(std::io::stderr)
         .with_ansi(false)
-        // A standard error that cannot be written (full disk, reader gone) must not end the process.
+        // An unwritable standard error (full disk, closed pipe) must not terminate the process.
         .log_internal_errors(false)
         .with_env_filter(
             tracing_subscriber::EnvFilter::try_from_default_env().unwrap_or_else(|_| "info".into()),
@@ -99,7 +102,7 @@ fn main() -> ExitCode {
         .init();
     let arguments = match Arguments::try_parse() {
         Ok(arguments) => arguments,
-        // A restart does not help against a wrong value, such as that of EVORING_MEMORY.
+        // A restart cannot fix an invalid value, such as a bad EVORING_MEMORY.
         Err(error)
             if matches!(
                 error.kind(),
@@ -165,18 +168,18 @@ fn start(arguments: Arguments) -> anyhow::Result<()> {
         };
         run(settings, stop).await
     });
-    // Threads that wait for executors end with them; they are killed by now.
+    // Do not wait for background threads: the executors that they wait for are already killed.
     runtime.shutdown_background();
     outcome
 }
 
-/// A handle of our own on an inherited pipe, without taking over a raw number.
+/// Reopens an inherited pipe through `/proc`, to avoid taking ownership of a raw descriptor.
 fn open_lifeline(descriptor: u32) -> anyhow::Result<File> {
     let path = format!("/proc/self/fd/{descriptor}");
     File::open(&path).with_context(|| format!("--lifeline-fd {descriptor}: {path}"))
 }
 
-/// Completes when the parent is gone; never without a lifeline.
+/// Completes when the parent process exits, or never if there is no lifeline.
 async fn end_of_lifeline(lifeline: Option<File>) {
     let Some(lifeline) = lifeline else {
         return std::future::pending().await;

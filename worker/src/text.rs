@@ -1,9 +1,9 @@
-//! Texts of bounded length.
+//! Truncation of strings to the protocol's length limit.
 
 use evoring_protocol::limits::TEXT_BYTES;
 use evoring_protocol::work::WorkError;
 
-/// The text, cut to [`TEXT_BYTES`] where a character ends; an ellipsis says so.
+/// Truncates `text` to [`TEXT_BYTES`] at a character boundary, marking the cut with an ellipsis.
 pub fn cut(mut text: String) -> String {
     if text.len() > TEXT_BYTES {
         let end = text.floor_char_boundary(TEXT_BYTES - '…'.len_utf8());
@@ -13,7 +13,7 @@ pub fn cut(mut text: String) -> String {
     text
 }
 
-/// The error with a cut message.
+/// Truncates the message of `error` to the same limit as [`cut`].
 pub fn bounded(error: WorkError) -> WorkError {
     WorkError {
         message: cut(error.message),
@@ -25,7 +25,7 @@ pub fn bounded(error: WorkError) -> WorkError {
 mod tests {
     use super::*;
 
-    /// Claim: a long text is cut between characters and fits; a short one stays.
+    /// Long strings are truncated at a character boundary, and short ones are unchanged.
     #[test]
     fn long_texts_are_cut() {
         let text = cut("é".repeat(TEXT_BYTES));

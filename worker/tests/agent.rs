@@ -1,5 +1,5 @@
-//! The real agent with a real executor, against a coordinator that this test plays over the real
-//! transport: what it says, what survives, and what ends with it.
+//! Tests of a real agent and executor against a fake coordinator over the real transport: reports,
+//! recovery and shutdown.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use evoring_protocol::transport::{Announcement, Authority, Identity, Listener, Role};
@@ -17,14 +17,15 @@ use std::time::{Duration, Instant, SystemTime};
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 
-// Runtimes of two threads: while a test waits for a process, the transport must go on.
+// The tests use two runtime threads, so that the transport keeps running while a test blocks on a
+// process.
 
-/// Bound on every wait; test machines are slow and shared.
+/// Timeout for every wait; generous because test machines are slow and shared.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Pause between two looks at visible state.
+/// Polling interval.
 const POLL: Duration = Duration::from_millis(10);
 
-/// An agent and the identities of its cluster.
+/// An agent process, with the coordinator identity of its cluster.
 struct Agent {
     child: Child,
     folder: TempDir,
@@ -36,7 +37,7 @@ impl Agent {
         Self::start_program(Path::new(env!("CARGO_BIN_EXE_evoring-worker")))
     }
 
-    /// Starts `program` as agent `w1` whose coordinator announces itself in a file.
+    /// Starts `program` as agent `w1`, which finds its coordinator through an announcement file.
     fn start_program(program: &Path) -> Self {
         let folder = TempDir::new().unwrap();
         let now = SystemTime::now();
@@ -78,7 +79,7 @@ impl Agent {
         }
     }
 
-    /// Opens a port and announces it, as a coordinator does that was started again.
+    /// Binds a new port and announces it, like a restarted coordinator.
     fn announce(&self) -> Listener {
         let listener = Listener::bind(
             SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
@@ -95,9 +96,9 @@ impl Agent {
         listener
     }
 
-    /// Waits for the agent to end by itself; its standard error, and whether it succeeded.
+    /// Waits for the agent to exit and returns its exit status and standard error.
     fn end(&mut self) -> (ExitStatus, String) {
-        let status = poll("the end of the agent", || self.child.try_wait().unwrap());
+        let status = poll("the agent to exit", || self.child.try_wait().unwrap());
         let mut text = String::new();
         self.child
             .stderr
@@ -116,7 +117,7 @@ impl Drop for Agent {
     }
 }
 
-/// One session, from the coordinator's side.
+/// The coordinator's side of one session.
 struct Session {
     commands: mpsc::Sender<WorkerCommand>,
     reports: mpsc::Receiver<Result<WorkerReport, evoring_protocol::transport::TransportError>>,
@@ -124,7 +125,7 @@ struct Session {
 }
 
 impl Session {
-    /// Takes the agent's connection and its hello, which must come first.
+    /// Accepts the agent's connection and receives its hello, which must be the first report.
     async fn accept(listener: &mut Listener) -> (Self, Hello) {
         let connection = in_time("a connection", listener.accept())
             .await
@@ -163,11 +164,11 @@ impl Session {
     async fn next(&mut self) -> WorkerReport {
         in_time("a report", self.reports.recv())
             .await
-            .expect("the stream goes on")
+            .expect("the stream is still open")
             .unwrap()
     }
 
-    /// Skips reports until `look` finds what it wants.
+    /// Skips reports until `look` returns `Some`.
     async fn until<T>(&mut self, mut look: impl FnMut(&WorkerReport) -> Option<T>) -> T {
         loop {
             if let Some(found) = look(&self.next().await) {
@@ -176,7 +177,7 @@ impl Session {
         }
     }
 
-    /// Process id of the executor, as heartbeats tell it, once it is not `other`.
+    /// Waits for a heartbeat with an executor PID other than `other` and returns that PID.
     async fn executor_but(&mut self, other: u32) -> u32 {
         self.until(|report| match report {
             WorkerReport::Heartbeat { executors } => executors
@@ -206,7 +207,7 @@ fn poll<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// Whether a process computes: a zombie that nobody has waited for yet does not.
+/// Returns whether a process is running. Zombies do not count.
 fn is_alive(process: u32) -> bool {
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
     !status.is_empty()
@@ -220,7 +221,7 @@ fn kill(process: u32) {
     rustix::process::kill_process(process, rustix::process::Signal::KILL).unwrap();
 }
 
-/// A lease of one item whose payload no kernel understands: its outcome is an error, at once.
+/// Creates a grant of one item with an invalid payload, which fails immediately.
 fn grant() -> WorkerCommand {
     let lease = Lease {
         job: JobId(1),
@@ -261,9 +262,8 @@ fn get(address: SocketAddr, request: &str) -> String {
     answer
 }
 
-/// Claim: an agent waits for its coordinator, introduces itself, and names its executor; a killed
-/// executor is reported with its signal and started again; when the agent is killed by SIGKILL,
-/// its executor ends too.
+/// An agent connects, sends its hello and reports its executor's PID. A killed executor is reported
+/// with its signal and restarted. The executor exits when the agent gets SIGKILL.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_executor_dies_and_comes_back_and_ends_with_its_agent() {
     let mut agent = Agent::start();
@@ -292,12 +292,12 @@ async fn an_executor_dies_and_comes_back_and_ends_with_its_agent() {
     let second = session.executor_but(first).await;
     assert!(is_alive(second));
     agent.child.kill().unwrap();
-    poll("the executor's end", || (!is_alive(second)).then_some(()));
+    poll("the executor to exit", || (!is_alive(second)).then_some(()));
 }
 
-/// Claim (AGENT-1): what a coordinator does not acknowledge is told again, with the same number,
-/// to the next one, which listens elsewhere; the hello lists its lease; after the acknowledgement
-/// it is not told a third time. Method: two coordinators one after the other, then a third session.
+/// AGENT-1: an unacknowledged report is resent with the same sequence number to the next
+/// coordinator, and its lease is listed in the hello. It is not sent again after the
+/// acknowledgment.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn results_outlive_a_coordinator() {
     let agent = Agent::start();
@@ -317,7 +317,7 @@ async fn results_outlive_a_coordinator() {
     let error = outcomes[0].result.as_ref().unwrap_err();
     assert!(
         !error.cause.can_retry(),
-        "a payload that is no call will never be one: {error}"
+        "an invalid payload is a permanent failure: {error}"
     );
     listener.close("this coordinator is gone").await;
 
@@ -334,7 +334,7 @@ async fn results_outlive_a_coordinator() {
     session.welcome(&blobs, vec![(Term(1), 9)]).await;
     assert_eq!(session.until(results).await, (sequence, outcomes));
     session.send(WorkerCommand::Acknowledge { sequence }).await;
-    // The agent's next answer proves that it has read the acknowledgement.
+    // The agent's next result proves that it has processed the acknowledgment.
     session.send(grant()).await;
     let (second, _) = session.until(results).await;
     session
@@ -354,8 +354,8 @@ async fn results_outlive_a_coordinator() {
     assert_eq!(hello.leases, []);
 }
 
-/// Claim: metrics are read-only, for a Host that names this machine; `/readyz` says whether a
-/// session stands.
+/// The HTTP server is read-only and only accepts local `Host` headers. `/readyz` reflects whether
+/// there is a session.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn http_is_read_only_and_local() {
     let agent = Agent::start();
@@ -391,7 +391,7 @@ async fn http_is_read_only_and_local() {
     assert!(ask("POST /metrics", &own).starts_with("HTTP/1.1 405"));
 }
 
-/// Claim: an agent that is refused for good ends and repeats the coordinator's sentence.
+/// A permanently rejected agent exits and prints the coordinator's message.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_refused_agent_ends() {
     let mut agent = Agent::start();
@@ -410,7 +410,7 @@ async fn a_refused_agent_ends() {
     assert_eq!(status.code(), Some(EXIT_CONFIG.into()));
 }
 
-/// Claim: an agent ends, with its executor, when its parent's end of the lifeline closes.
+/// An agent and its executor exit when the parent closes the lifeline pipe.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_agent_ends_with_its_parent() {
     let mut agent = Agent::start();
@@ -426,13 +426,11 @@ async fn an_agent_ends_with_its_parent() {
     assert!(!is_alive(executor), "the agent waits for its executors");
 }
 
-/// Claim: an agent whose executor cannot load libtorch says what is missing and how to get it, and
-/// ends at once, as starting it again would not help; one whose executor dies in another way tries
-/// five times. Method: the agent beside an executor that says and does what the dynamic loader does;
-/// then beside one that ends as by an instruction that the processor does not have.
+/// If the executor cannot load libtorch, the agent names the library and the fix, and exits
+/// immediately. For other startup crashes it tries five times.
 #[test]
 fn an_executor_that_cannot_start_is_explained() {
-    // Beside the build, so that the agent can be linked to rather than copied.
+    // Use the build's file system, so that the agent can be hard-linked instead of copied.
     let folder = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let program = folder.path().join("evoring-worker");
     std::fs::hard_link(env!("CARGO_BIN_EXE_evoring-worker"), &program).unwrap();
@@ -454,13 +452,13 @@ fn an_executor_that_cannot_start_is_explained() {
         "{text}"
     );
     assert_eq!(
-        text.matches("the executor of slot 0 ended").count(),
+        text.matches("the executor of slot 0 exited").count(),
         2,
         "{text}"
     );
     let (code, text, time) = end("illegal instruction");
     assert_eq!(code, Some(1), "{text}");
-    assert!(text.contains("5 deaths within a minute"), "{text}");
+    assert!(text.contains("exited 5 times within a minute"), "{text}");
     // Four restarts: after 0, 0.5, 1 and 2 s.
     assert!(time >= Duration::from_millis(3_500), "{text}");
 }

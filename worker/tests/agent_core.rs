@@ -1,6 +1,5 @@
-//! Claims about the agent's decisions (`AGENT-1` to `AGENT-5`).
-//!
-//! Method: events and times in, actions out; no process, socket or clock.
+//! Tests of the agent's state machine (`AGENT-1` to `AGENT-5`), without processes, sockets or a
+//! clock.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -32,7 +31,7 @@ fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-/// An agent with one slot whose executor has process id 7 and is ready.
+/// Creates an agent with one slot whose executor has PID 7 and is ready.
 fn ready_core() -> Core {
     let profile = Profile {
         worker: worker(),
@@ -53,7 +52,7 @@ fn ready_core() -> Core {
     );
     assert!(
         !core.can_connect(),
-        "an agent without an executor has no numerics class to tell"
+        "an agent without an executor has no numerics class to report"
     );
     start_executor(&mut core, 7);
     core
@@ -176,7 +175,7 @@ fn sent(actions: &[Action]) -> Vec<&WorkerReport> {
         .collect()
 }
 
-/// The inputs are there: the executor is given the work.
+/// Signals that a task's inputs are fetched, and asserts that the task is sent to the executor.
 fn hand_over(core: &mut Core, task: u64) {
     let command = ExecutorCommand::RunItems {
         task,
@@ -208,8 +207,8 @@ fn outcomes(task: u64, indices: &[u32]) -> Event {
     }
 }
 
-/// AGENT-1: a result without an acknowledgement is sent again, with the same number, on the next
-/// connection; an acknowledged one is not.
+/// AGENT-1: an unacknowledged result is resent with the same sequence number on the next
+/// connection, and an acknowledged one is dropped.
 #[test]
 fn results_wait_for_their_acknowledgement() {
     let mut core = connected_core();
@@ -242,7 +241,7 @@ fn results_wait_for_their_acknowledgement() {
     assert_eq!(core.outbox_len(), 0);
 }
 
-/// AGENT-1: the hello lists leases that run and leases whose results are on their way.
+/// AGENT-1: the hello lists running work and leases with unacknowledged results.
 #[test]
 fn the_hello_lists_what_is_held() {
     let mut core = connected_core();
@@ -312,17 +311,17 @@ fn ran(actions: &[Action]) -> Option<Ran> {
         } => Some(ran.clone()),
         _ => None,
     });
-    ran.expect("the coordinator is told")
+    ran.expect("the exit is reported to the coordinator")
 }
 
-/// AGENT-3: when an executor dies, the item that it was computing is reported as failed, those
-/// behind it in the lease as lost, finished ones not at all; the coordinator hears what it ran,
-/// and the executor is started again at once.
+/// AGENT-3: when an executor dies, its current item is reported as failed, later items as lost, and
+/// finished items not again. The exit report names the lease, and the executor restarts
+/// immediately.
 #[test]
 fn a_dead_executors_items_may_be_tried_again() {
     let mut core = connected_core();
     let mut grant = grant(1, 4);
-    // The order of the lease counts, not that of the indices.
+    // Execution follows lease order, not index order.
     if let Event::Command(WorkerCommand::Grant { lease, .. }) = &mut grant {
         lease.items.reverse();
     }
@@ -347,7 +346,7 @@ fn a_dead_executors_items_may_be_tried_again() {
     }));
 }
 
-/// AGENT-3: an executor that dies before it was given its work has not failed at it.
+/// AGENT-3: work that was not yet sent to a dead executor counts as lost, not failed.
 #[test]
 fn work_that_was_not_handed_over_is_lost() {
     let mut core = connected_core();
@@ -358,7 +357,8 @@ fn work_that_was_not_handed_over_is_lost() {
     assert_eq!(ran(&actions), None);
 }
 
-/// AGENT-3: a rank whose executor dies has failed; one that was not handed over is lost.
+/// AGENT-3: a rank whose executor dies counts as failed, or as lost if it was not yet sent to the
+/// executor.
 #[test]
 fn a_dead_executors_rank_is_named() {
     for (is_handed_over, expected) in [(true, FailureCause::Failed), (false, FailureCause::Lost)] {
@@ -380,8 +380,8 @@ fn a_dead_executors_rank_is_named() {
     }
 }
 
-/// AGENT-5: a report carries the number of the session that stood when it was made, also a hello
-/// that comes too late: only the newest session's is its first report.
+/// AGENT-5: every report, including a stale hello, is tagged with the session in which it was
+/// created, so each session starts with its own hello.
 #[test]
 fn reports_carry_their_session() {
     let mut core = ready_core();
@@ -394,7 +394,7 @@ fn reports_carry_their_session() {
     };
     let first = core.handle(Event::Connected { session: 1 }, seconds(0));
     assert_eq!(sessions(&first), [1]);
-    // That session ends before its hello is read.
+    // That session closes before its hello is read.
     core.handle(Event::Disconnected, seconds(0));
     let second = core.handle(Event::Connected { session: 2 }, seconds(0));
     let [WorkerReport::Hello(_)] = sent(&second)[..] else {
@@ -406,9 +406,9 @@ fn reports_carry_their_session() {
     assert!(sessions(&welcomed).iter().all(|session| *session == 2));
 }
 
-/// AGENT-3: five deaths within a minute, never ready in between, end the agent with the last lines;
-/// five in five minutes do not. A library that the loader does not find ends it at once, with what
-/// to do.
+/// AGENT-3: five deaths within a minute without becoming ready terminate the agent with the
+/// executor's last output, but five in five minutes do not. A missing library terminates it
+/// immediately, with a suggested fix.
 #[test]
 fn an_executor_that_cannot_live_ends_the_agent() {
     let die = |core: &mut Core, at: u64, last_lines: &str| {
@@ -443,7 +443,7 @@ fn an_executor_that_cannot_live_ends_the_agent() {
     );
 }
 
-/// AGENT-4: a rank finishes without a coordinator; its file is stored first, and the result is
+/// AGENT-4: a rank can finish while disconnected. Its file is stored first, and the result is
 /// delivered on the next connection.
 #[test]
 fn a_rank_finishes_while_nobody_answers() {
@@ -477,8 +477,8 @@ fn a_rank_finishes_while_nobody_answers() {
     assert!(finished, "{actions:?}");
 }
 
-/// AGENT-4: a coordinator that does not lead changes nothing but the connection: work goes on, and is
-/// delivered to the one that does.
+/// AGENT-4: work continues through a `NotLeader` reply, and its results are delivered to the
+/// leader.
 #[test]
 fn work_goes_on_while_the_leader_is_looked_for() {
     let mut core = connected_core();
@@ -521,7 +521,8 @@ fn a_checkpoint_is_stored_before_it_is_reported() {
     assert!(sent(&actions).into_iter().any(is_checkpoint), "{actions:?}");
 }
 
-/// An item's result is reported once its files are in the blob store; if they cannot be, it failed.
+/// An item's result is reported once its files are in the blob store. If the upload fails, the item
+/// fails.
 #[test]
 fn files_of_an_item_are_stored_before_its_result() {
     let failure = WorkError {
@@ -559,8 +560,8 @@ fn files_of_an_item_are_stored_before_its_result() {
     }
 }
 
-/// What a welcome does not list is stopped; an executor that does not obey is killed, and what it
-/// says about stopped work is not passed on.
+/// Work that a welcome does not list is stopped. An executor that does not stop is killed, and its
+/// reports about the stopped work are dropped.
 #[test]
 fn unwanted_work_is_stopped() {
     let mut core = connected_core();
@@ -591,7 +592,7 @@ fn unwanted_work_is_stopped() {
     );
 }
 
-/// A refusal that no repetition mends ends the agent with the coordinator's sentence; another one
+/// A permanent refusal terminates the agent with the coordinator's message, and a retryable one
 /// does not.
 #[test]
 fn a_refused_agent_says_why() {
@@ -611,8 +612,8 @@ fn a_refused_agent_says_why() {
     assert!(!actions.iter().any(|a| matches!(a, Action::Exit { .. })));
 }
 
-/// AGENT-6: whatever a worker holds, the coordinator can read its hello; what does not fit is told.
-/// Method: results of more leases of the most items than a hello may have, as a slot refuses most of them.
+/// AGENT-6: the hello stays within the decoder's limits however many leases the worker holds, and
+/// truncation is logged.
 #[test]
 fn a_hello_lists_no_more_than_is_taken() {
     let mut core = connected_core();

@@ -1,7 +1,5 @@
-//! Claims about the agent's decisions when things go wrong out of step: stops that overtake
-//! hand-overs, executors that die after they were ready, orders that come twice or too late.
-//!
-//! Method: events and times in, actions out; no process, socket or clock.
+//! Tests of the agent's state machine under races and failures: stops during input fetching,
+//! executor crashes, and duplicate or late commands. They use no processes, sockets or clock.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use evoring_protocol::codec::encode;
@@ -22,7 +20,7 @@ use std::time::Duration;
 const SLOT: SlotIndex = SlotIndex(0);
 const START: Duration = Duration::ZERO;
 
-/// An agent with one slot, whose first executor is process 7, in a session.
+/// Creates a connected agent with one slot whose executor has PID 7.
 fn core() -> Core {
     let worker = WorkerId::new("w1").unwrap();
     let profile = Profile {
@@ -181,9 +179,8 @@ fn outcomes(actions: &[Action]) -> Vec<ItemOutcome> {
     actions.iter().flat_map(outcomes).collect()
 }
 
-/// Claim: a panic is its item's alone: the items behind it in the lease are lost, not failed, and
-/// the dying executor gets nothing more.
-/// Method: an executor panics in the second of three items and dies, a second lease waiting.
+/// A panic fails only its own item. Later items in the lease are lost, not failed, and the dying
+/// executor gets no more work.
 #[test]
 fn a_panic_is_its_items_alone() {
     let mut core = core();
@@ -214,7 +211,8 @@ fn a_panic_is_its_items_alone() {
         assert_eq!(run_of(&actions), None);
     }
     let actions = core.handle(dies(7), START);
-    // The coordinator would blame the first open item of what an executor ran at its end.
+    // If the exit report named the lease, the coordinator would count its first pending item as
+    // failed.
     let is_blamed = |action: &Action| {
         matches!(
             action,
@@ -234,7 +232,7 @@ fn a_panic_is_its_items_alone() {
     );
     assert_eq!(run_of(&make_ready(&mut core, 8)), Some(task + 1));
 
-    // One that is killed before it tells with what dies like any other.
+    // An executor killed before it reports the panic's error is treated like any other crash.
     let task = task + 1;
     core.handle(prepared(8, task), START);
     core.handle(report(ExecutorReport::Panicked { task }), START);
@@ -246,7 +244,7 @@ fn a_panic_is_its_items_alone() {
     core.handle(grant(4, 1), START);
     assert_eq!(run_of(&make_ready(&mut core, 8)), Some(task + 1));
 
-    // The same for a rank, whose end frees its slot while the executor is dying.
+    // Likewise for a rank: its failure frees the slot, but the dying executor gets no work.
     let task = task + 1;
     core.handle(prepared(8, task), START);
     core.handle(report(ExecutorReport::ItemsDone { task }), START);
@@ -259,7 +257,7 @@ fn a_panic_is_its_items_alone() {
     };
     let actions = core.handle(report(ExecutorReport::RankFailed { task, error }), START);
     assert_eq!(run_of(&actions), None);
-    // One that hangs at its end is killed.
+    // An executor that hangs after a panic is killed.
     let is_killed = |core: &mut Core, ms| {
         let actions = core.handle(Event::Tick, Duration::from_millis(ms));
         actions.contains(&Action::Kill { slot: SLOT })
@@ -269,8 +267,8 @@ fn a_panic_is_its_items_alone() {
     assert_eq!(run_of(&make_ready(&mut core, 9)), Some(task + 1));
 }
 
-/// Claim: an executor that becomes ready each time may die as often as it likes: its work, or a
-/// person, kills it, and the agent goes on.
+/// The agent tolerates any number of executor deaths, as long as the executor becomes ready in
+/// between.
 #[test]
 fn an_executor_that_was_ready_may_die_often() {
     let mut core = core();
@@ -293,8 +291,8 @@ fn an_executor_that_was_ready_may_die_often() {
     }
 }
 
-/// Claim: an executor that does not stop is killed after two seconds, not before, and not again at
-/// every tick; the work it was told to stop is not reported as failed, and the next work runs.
+/// An executor that ignores a stop is killed once, after two seconds. The stopped work is not
+/// reported as failed, and the next work runs.
 #[test]
 fn a_deaf_executor_is_killed_and_its_slot_goes_on() {
     let mut core = core();
@@ -324,8 +322,8 @@ fn a_deaf_executor_is_killed_and_its_slot_goes_on() {
     assert_eq!(run_of(&make_ready(&mut core, 8)), Some(task + 1));
 }
 
-/// Claim: work that is stopped while its inputs are fetched never reaches the executor, which is
-/// not killed for it, and the slot takes the next piece at once.
+/// Work stopped while its inputs are being fetched never reaches the executor. The executor is not
+/// killed, and the next work starts immediately.
 #[test]
 fn a_stop_overtakes_the_hand_over() {
     let mut core = core();
@@ -349,7 +347,7 @@ fn a_stop_overtakes_the_hand_over() {
     );
 }
 
-/// Claim: a command that was prepared for an executor that has died is not given to the next one.
+/// A command prepared for a dead executor is not sent to its replacement.
 #[test]
 fn a_hand_over_to_the_dead_is_dropped() {
     let mut core = core();
@@ -358,14 +356,14 @@ fn a_hand_over_to_the_dead_is_dropped() {
     assert_eq!(
         outcomes(&actions).len(),
         2,
-        "both items are given back: {actions:?}"
+        "both items are reported as lost: {actions:?}"
     );
     make_ready(&mut core, 8);
     let actions = core.handle(prepared(7, task), START);
     assert!(!actions.iter().any(is_delivery), "{actions:?}");
 }
 
-/// Claim: work that waits for its slot can be stopped; it never runs and is not reported.
+/// Queued work that is stopped never runs and is not reported.
 #[test]
 fn waiting_work_can_be_stopped() {
     let mut core = core();
@@ -383,7 +381,7 @@ fn waiting_work_can_be_stopped() {
     assert_eq!(run_of(&done), None);
 }
 
-/// Claim: a lease granted twice runs once, and an outcome reported twice is passed on once.
+/// A lease granted twice runs once, and an outcome reported twice is forwarded once.
 #[test]
 fn what_comes_twice_counts_once() {
     let mut core = core();
@@ -403,8 +401,8 @@ fn what_comes_twice_counts_once() {
     assert_eq!(outcomes(&done), [], "nothing was left out");
 }
 
-/// Claim: a rank of a newer roster stops the older one, also if its stop was lost; what the older
-/// one then says is not passed on, and the newer one starts.
+/// A rank of a newer roster stops the older rank even if its stop command was lost. The older
+/// rank's result is dropped, and the newer rank starts.
 #[test]
 fn a_newer_roster_voids_the_older() {
     let mut core = core();
@@ -430,8 +428,8 @@ fn a_newer_roster_voids_the_older() {
     assert_eq!(run_of(&actions), Some(task + 1));
 }
 
-/// Claim: a rank that is stopped, because a peer that lost it was heard first, still says why its work
-/// failed; that it was stopped is not reported.
+/// A stopped rank still reports its own failure, which may be the root cause, but does not report
+/// merely being stopped.
 #[test]
 fn a_stopped_rank_says_why_it_failed() {
     for cause in [
@@ -444,7 +442,7 @@ fn a_stopped_rank_says_why_it_failed() {
         core.handle(prepared(7, task), START);
         let stop = WorkerCommand::StopRank { held: held(1) };
         core.handle(Event::Command(stop), START);
-        let message = "made up".to_owned();
+        let message = "test failure".to_owned();
         let error = WorkError { message, cause };
         let failed = ExecutorReport::RankFailed { task, error };
         let actions = core.handle(report(failed), START);
@@ -457,7 +455,7 @@ fn a_stopped_rank_says_why_it_failed() {
     }
 }
 
-/// Claim: a lease that the coordinator wants kept after a reconnect runs on.
+/// A lease that the coordinator keeps after a reconnect continues to run.
 #[test]
 fn a_kept_lease_runs_on() {
     let mut core = core();
@@ -478,8 +476,8 @@ fn a_kept_lease_runs_on() {
     );
 }
 
-/// Claim: a result whose files cannot be stored is a failure that allows another attempt; a
-/// checkpoint that cannot be stored only costs itself.
+/// A failed upload of result files is a retryable failure. A failed checkpoint upload only loses
+/// that checkpoint.
 #[test]
 fn what_cannot_be_stored_is_not_promised() {
     let mut core = core();
@@ -527,9 +525,8 @@ fn assert_fits(actions: &[Action]) -> usize {
         .count()
 }
 
-/// Claim: whatever an executor says, what the coordinator is told of it fits into frames
-/// (`AGENT-6`), and nothing is left out. Method: texts and results of the size of an executor's
-/// frame; the encoder's own limit decides.
+/// AGENT-6: reports to the coordinator fit in frames and lose no outcomes, however large the
+/// executor's messages are.
 #[test]
 fn every_report_fits_into_a_frame() {
     let long = || "é".repeat(3 << 20);
@@ -579,8 +576,8 @@ fn every_report_fits_into_a_frame() {
     assert_eq!(assert_fits(&core.handle(report(failed), START)), 1);
 }
 
-/// Claim: a hello fits into a frame however much waits for delivery, and names what runs before
-/// what is only to be delivered. Method: many full leases without a coordinator.
+/// A hello fits in a frame however many results are pending, and lists running leases before those
+/// that only await delivery.
 #[test]
 fn a_hello_of_many_leases_fits() {
     let mut core = core();

@@ -1,5 +1,4 @@
-//! The agent's way to the coordinator that leads, among several that this test plays over the real
-//! transport.
+//! Tests of the agent's leader discovery against several fake coordinators over the real transport.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use evoring_protocol::ClusterId;
@@ -18,10 +17,10 @@ use tempfile::TempDir;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
-/// Bound on every wait; test machines are slow and shared.
+/// Timeout for every wait; generous because test machines are slow and shared.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A session's loop, and the authority of its cluster.
+/// A running session task, with the CA of its cluster.
 struct Agent {
     authority: Authority,
     events: mpsc::Receiver<Event>,
@@ -64,7 +63,7 @@ impl Agent {
         in_time("an event", self.events.recv()).await.unwrap()
     }
 
-    /// The next session begins; speaks on it, as the core does.
+    /// Waits for the next session and sends a report on it, as the core would.
     async fn greet(&mut self) -> u64 {
         let event = self.next().await;
         let Event::Connected { session } = event else {
@@ -90,7 +89,7 @@ fn coordinator(authority: &Authority, address: &str) -> Listener {
     Listener::bind(address.parse().unwrap(), &identity).unwrap()
 }
 
-/// Takes a session's first report; the connection, and the way to speak on it.
+/// Accepts a session and its first report. Returns the connection and the command sender.
 async fn take(listener: &mut Listener) -> (Connection, Sender) {
     let connection = in_time("a connection", listener.accept())
         .await
@@ -102,7 +101,7 @@ async fn take(listener: &mut Listener) -> (Connection, Sender) {
     (connection, commands)
 }
 
-/// Says to every agent that it does not lead.
+/// Acts as a follower: replies `NotLeader` to every agent.
 async fn follow(mut listener: Listener, leader: Option<SocketAddr>) {
     let leader = leader.map(|address| LeaderHint {
         name: "leader".to_owned(),
@@ -137,9 +136,8 @@ fn announce(path: &Path, listen: SocketAddr, process: u32) {
     announcement.write(path).unwrap();
 }
 
-/// Claim: the leader is found behind a dead coordinator and one that does not lead, by its hint
-/// although it is not listed, and the core hears of commands of the leader only.
-/// Method: a silent socket, a follower with a hint, the leader.
+/// The agent skips a dead coordinator and follows a follower's hint to an unlisted leader. The
+/// redirect is not forwarded to the core.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_is_found_by_its_hint() {
     let authority = authority();
@@ -158,9 +156,7 @@ async fn the_leader_is_found_by_its_hint() {
     take(&mut leader).await;
 }
 
-/// Claim: without a hint every coordinator is tried, as long as none leads, and the one that is elected
-/// at last is found. Method: two followers that know nobody; the third announces itself after some
-/// rounds.
+/// Without a hint, the agent keeps trying all coordinators until one becomes leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_agent_never_gives_up() {
     let (authority, folder) = (authority(), TempDir::new().unwrap());
@@ -192,8 +188,7 @@ async fn an_agent_never_gives_up() {
     }
 }
 
-/// Claim: a coordinator that was started again at its old address is noticed by its announcement.
-/// Method: the announcement names another process; the listener stays, and says nothing.
+/// A coordinator that restarts at the same address is detected by the new PID in its announcement.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_process_at_the_same_address_is_noticed() {
     let (authority, folder) = (authority(), TempDir::new().unwrap());
@@ -209,10 +204,8 @@ async fn another_process_at_the_same_address_is_noticed() {
     take(&mut listener).await;
 }
 
-/// Claim: a coordinator that takes connections at its old address before it announces itself again
-/// is not left for that once it spoke, and is when it announces itself once more.
-/// Method: the announcement names the former process until the connection is made, the new one when
-/// the first command comes, and another one later.
+/// A starting coordinator may accept a connection before updating its announcement. The agent keeps
+/// that session once a command arrives, and drops it on a later announcement.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_coordinator_that_just_started_is_kept() {
     let (authority, folder) = (authority(), TempDir::new().unwrap());
@@ -223,7 +216,7 @@ async fn a_coordinator_that_just_started_is_kept() {
     agent.greet().await;
     let (_connection, mut commands) = take(&mut listener).await;
     announce(&path, listener.local_addr(), 2);
-    // Longer than an agent takes to see an announcement: this pause is the scenario.
+    // Sleep longer than the announcement poll interval; this delay is the scenario under test.
     tokio::time::sleep(Duration::from_millis(400)).await;
     let command = WorkerCommand::Acknowledge { sequence: 7 };
     commands.send(&command).await.unwrap();

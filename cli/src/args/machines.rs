@@ -1,4 +1,4 @@
-//! Arguments of the commands about the machines of a cluster, and who belongs to it.
+//! Arguments of the commands that manage cluster nodes and access.
 
 use super::{host_and_port, member_name, path};
 use clap::{Args, Subcommand};
@@ -9,43 +9,45 @@ use std::net::{Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::str::FromStr;
 
-/// Port of a coordinator, unless another is named.
+/// Default coordinator port.
 pub const PORT: u16 = 7400;
 
-/// What this machine gives, and where it keeps that.
+/// Resources, addresses and state directory of this machine.
 #[derive(Debug, Args)]
 pub struct MachineArgs {
-    /// Slots of this machine's worker: how many executors compute at once [default: one for each core]
+    /// Number of slots (concurrent executors) on this machine [default: one per core]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(WORKER_SLOTS)))]
     pub slots: Option<u32>,
-    /// Slots that have a GPU each; more than there are GPUs share them [default: one for each of this machine's]
+    /// Number of GPU slots; GPUs are shared if there are more slots than GPUs [default: one per
+    /// GPU]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=i64::from(WORKER_SLOTS)))]
     pub gpu_slots: Option<u32>,
-    /// Start no worker here
+    /// Do not start a worker on this machine
     #[arg(long, conflicts_with_all = ["slots", "gpu_slots"])]
     pub no_worker: bool,
-    /// Where others reach this machine's coordinator [default: the address on the way to them, port 7400]
+    /// Advertised address of this machine's coordinator [default: auto-detected, port 7400]
     #[arg(long, value_name = "HOST[:PORT]", value_parser = host_or_port)]
     pub address: Option<String>,
-    /// Name of this machine in the cluster [default: the host's, and four digits]
+    /// Name of this machine in the cluster [default: host name plus a four-digit suffix]
     #[arg(long, value_parser = machine_name)]
     pub name: Option<String>,
-    /// Folder for all state of this machine; with one that is in use already, it goes on [default:
+    /// State directory of this machine; existing state is resumed [default:
     /// ${XDG_STATE_HOME:-~/.local/state}/evoring/machine]
     #[arg(long, value_name = "DIR", value_parser = path())]
     pub dir: Option<PathBuf>,
-    /// Where the cluster's files are, instead of with its coordinators: s3://BUCKET/FOLDER, gs://BUCKET/FOLDER,
-    /// az://CONTAINER/FOLDER, or a folder that all machines see. The same for each machine with a coordinator
+    /// External blob store: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or a
+    /// shared directory; must be the same on every coordinator [default: stored on the
+    /// coordinators]
     #[arg(long, value_name = "URL", value_parser = blobs)]
     pub blobs: Option<String>,
-    /// Where this machine's coordinator serves its metrics and health; its workers take the next ports. Others see
-    /// them at 0.0.0.0:9464 [default: free ports of 127.0.0.1]
+    /// Metrics and health address of this machine's coordinator; workers use the following ports.
+    /// Use 0.0.0.0:9464 for remote access [default: free ports on 127.0.0.1]
     #[arg(long, value_name = "IP:PORT")]
     pub http: Option<SocketAddr>,
-    /// Also print what the processes log, as containers and services want it
+    /// Also print the logs of the child processes (for containers and services)
     #[arg(long)]
     pub logs: bool,
-    /// Write a unit of systemd that starts this machine again, say how to enable it, and end
+    /// Write a systemd unit for this machine, print how to enable it, and exit
     #[arg(long)]
     pub service: bool,
 }
@@ -53,21 +55,21 @@ pub struct MachineArgs {
 /// Arguments of `init`.
 #[derive(Debug, Args)]
 pub struct InitArgs {
-    /// The machine.
+    /// Options for this machine.
     #[command(flatten)]
     pub machine: MachineArgs,
-    /// Also keep tokens in this folder, each role's in ROLE/token, that stay good for ten years: for containers and
-    /// machines that see it, too, and join with `--token FILE`
+    /// Also write a ten-year token for each role to DIR/ROLE/token, for containers and machines
+    /// that share the directory and join with `--token FILE`
     #[arg(long, value_name = "DIR", value_parser = path())]
     pub tokens: Option<PathBuf>,
 }
 
-/// A token, or the file that it is in.
+/// A join token, given directly or as a file path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TokenSource {
-    /// The token.
+    /// A literal token.
     Token(Token),
-    /// The file, which may not be there yet.
+    /// Path of a token file, which may not exist yet.
     File(PathBuf),
 }
 
@@ -85,10 +87,10 @@ impl FromStr for TokenSource {
 /// Arguments of `join`.
 #[derive(Debug, Args)]
 pub struct JoinArgs {
-    /// A coordinator of the cluster; not needed to go on after a restart
+    /// Address of any coordinator; not needed when resuming after a restart
     #[arg(value_name = "HOST[:PORT]", value_parser = host_or_port, requires = "token")]
     pub coordinator: Option<String>,
-    /// What `evoring init` or `evoring token` printed, or the path of a file with it
+    /// Join token from `evoring init` or `evoring token`, or a file containing it
     #[arg(
         long,
         value_name = "TOKEN|FILE",
@@ -96,10 +98,10 @@ pub struct JoinArgs {
         hide_env_values = true
     )]
     pub token: Option<TokenSource>,
-    /// Also start a coordinator here, which gets a vote: of three, one may be lost
+    /// Also run a voting coordinator on this machine (three tolerate one failure)
     #[arg(long = "coordinator")]
     pub is_coordinator: bool,
-    /// The machine.
+    /// Options for this machine.
     #[command(flatten)]
     pub machine: MachineArgs,
 }
@@ -107,10 +109,10 @@ pub struct JoinArgs {
 /// Arguments of `leave`.
 #[derive(Debug, Args)]
 pub struct LeaveArgs {
-    /// Folder of this machine's state [default: ${XDG_STATE_HOME:-~/.local/state}/evoring/machine]
+    /// State directory of this machine [default: ${XDG_STATE_HOME:-~/.local/state}/evoring/machine]
     #[arg(long, value_name = "DIR", value_parser = path())]
     pub dir: Option<PathBuf>,
-    /// Leave although no other machine has a coordinator: the cluster ends, with its jobs and results
+    /// Leave even if this is the last coordinator, destroying the cluster with its jobs and results
     #[arg(long)]
     pub last: bool,
 }
@@ -118,7 +120,7 @@ pub struct LeaveArgs {
 /// Arguments of `health`.
 #[derive(Debug, Args)]
 pub struct HealthArgs {
-    /// Folder of this machine's state [default: ${XDG_STATE_HOME:-~/.local/state}/evoring/machine]
+    /// State directory of this machine [default: ${XDG_STATE_HOME:-~/.local/state}/evoring/machine]
     #[arg(long, value_name = "DIR", value_parser = path())]
     pub dir: Option<PathBuf>,
 }
@@ -126,10 +128,10 @@ pub struct HealthArgs {
 /// Arguments of `login`.
 #[derive(Debug, Args)]
 pub struct LoginArgs {
-    /// A coordinator of the cluster
+    /// Address of any coordinator
     #[arg(value_name = "HOST[:PORT]", value_parser = host_or_port)]
     pub coordinator: String,
-    /// What `evoring token --role submitter` (or viewer, operator) printed, or the path of a file with it
+    /// Token from `evoring token --role submitter` (or viewer, operator), or a file containing it
     #[arg(
         long,
         value_name = "TOKEN|FILE",
@@ -137,10 +139,10 @@ pub struct LoginArgs {
         hide_env_values = true
     )]
     pub token: TokenSource,
-    /// What the token is for
+    /// Role that the token was created for
     #[arg(long, default_value = "submitter", value_parser = role)]
     pub role: Role,
-    /// Your name in the cluster [default: the host's, and four digits]
+    /// Your user name in the cluster [default: host name plus a four-digit suffix]
     #[arg(long, value_parser = member_name)]
     pub name: Option<String>,
 }
@@ -149,31 +151,31 @@ pub struct LoginArgs {
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct TokenArgs {
-    /// What to do instead of making one.
+    /// Subcommand to run; without one, a token is created.
     #[command(subcommand)]
     pub command: Option<TokenCommand>,
-    /// What it makes of those who use it: worker, coordinator, submitter, viewer or operator
+    /// Role granted by the token: worker, coordinator, submitter, viewer or operator
     #[arg(long, default_value = "worker", value_parser = role)]
     pub role: Role,
-    /// Whose jobs those are who log in with it [default: each one's own]
+    /// Owner of the jobs submitted by users of this token [default: each user's own name]
     #[arg(long, value_name = "NAME", value_parser = member_name)]
     pub owner: Option<String>,
-    /// How many may use it [default: any number]
+    /// Maximum number of uses [default: unlimited]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub uses: Option<u32>,
-    /// For how long, in hours
+    /// Lifetime of the token, in hours
     #[arg(long, value_name = "HOURS", default_value_t = 24, value_parser = clap::value_parser!(u64).range(1..=24 * 365))]
     pub hours: u64,
 }
 
-/// The other commands about tokens.
+/// Subcommands of `token`.
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
-    /// List those that can still be used, without their secrets
+    /// List valid tokens, without their secrets
     List,
-    /// Make one useless; who joined with it stays
+    /// Revoke a token; certificates already issued stay valid
     Revoke {
-        /// Its id (`evoring token list`), or the token itself
+        /// Token ID (see `evoring token list`), or the token itself
         #[arg(value_name = "ID|TOKEN")]
         token: String,
     },
@@ -182,10 +184,10 @@ pub enum TokenCommand {
 /// Arguments of `revoke`.
 #[derive(Debug, Args)]
 pub struct RevokeArgs {
-    /// Name of the machine or person
+    /// Name of the node or user
     #[arg(value_parser = member_name)]
     pub name: String,
-    /// Its role: worker, coordinator, submitter, viewer or operator
+    /// Role of the certificate: worker, coordinator, submitter, viewer or operator
     #[arg(long, default_value = "worker", value_parser = role)]
     pub role: Role,
 }
@@ -193,15 +195,15 @@ pub struct RevokeArgs {
 /// Arguments of `quota`.
 #[derive(Debug, Args)]
 pub struct QuotaArgs {
-    /// Whose jobs (`evoring quota` lists owners)
+    /// Owner whose quota to set (`evoring quota` lists owners)
     #[arg(value_name = "OWNER", value_parser = member_name, requires = "slots")]
     pub owner: Option<String>,
-    /// Slots that these jobs get back from others when they need them, or `none` for an equal part of the rest
+    /// Number of guaranteed slots, or `none` for an equal share of the remainder
     #[arg(value_name = "SLOTS|none", value_parser = quota)]
     pub slots: Option<Quota>,
 }
 
-/// Slots that an owner counts on.
+/// Number of slots guaranteed to an owner; `None` clears the quota.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Quota(pub Option<u32>);
 
@@ -218,13 +220,13 @@ fn quota(text: &str) -> Result<Quota, String> {
 /// Arguments of `drain`.
 #[derive(Debug, Args)]
 pub struct DrainArgs {
-    /// Name of the worker (`evoring workers`)
+    /// Name of the worker (see `evoring workers`)
     #[arg(value_name = "WORKER", value_parser = member_name)]
     pub worker: String,
-    /// Give it work again
+    /// Resume scheduling work on the worker
     #[arg(long)]
     pub undo: bool,
-    /// Return at once, while it still computes what it has
+    /// Return immediately, without waiting for running work to finish
     #[arg(long)]
     pub no_wait: bool,
 }
@@ -234,16 +236,16 @@ fn role(text: &str) -> Result<Role, String> {
         .ok_or_else(|| "expected worker, coordinator, submitter, viewer or operator".to_owned())
 }
 
-/// The name of a new machine, with room for what that of its worker for GPUs ends with.
+/// Parses a machine name, leaving room for the suffix of its GPU worker's ID.
 fn machine_name(text: &str) -> Result<String, String> {
     let is_free = !text.ends_with(WorkerId::GPUS);
     match WorkerId::new(&format!("{text}{}", WorkerId::GPUS)) {
         Ok(_) if is_free => Ok(text.to_owned()),
-        _ => Err("expected 1 to 58 characters of a-z, 0-9 and `-`, neither first nor last `-`, and no `-gpus` at the end".to_owned()),
+        _ => Err("expected 1 to 58 characters from a-z, 0-9 and `-`, not starting or ending with `-` and not ending with `-gpus`".to_owned()),
     }
 }
 
-/// A URL, or the absolute path of a folder.
+/// Parses a blob store URL or an absolute directory path.
 fn blobs(text: &str) -> Result<String, String> {
     if text.starts_with('/') {
         return Ok(file_url::from_path(text));
@@ -258,7 +260,7 @@ fn blobs(text: &str) -> Result<String, String> {
     }
 }
 
-/// An address, with the usual port if none is named.
+/// Parses an address, adding the default port if none is given.
 fn host_or_port(text: &str) -> Result<String, String> {
     if let Ok(address) = text.parse::<Ipv6Addr>() {
         return Ok(SocketAddr::from((address, PORT)).to_string());
@@ -277,7 +279,7 @@ fn host_or_port(text: &str) -> Result<String, String> {
 mod tests {
     use super::*;
 
-    /// Claim: a port may be left out, with names and addresses of both families.
+    /// The port is optional for host names, IPv4 addresses and IPv6 addresses.
     #[test]
     fn ports_may_be_left_out() {
         for (text, address) in [

@@ -1,4 +1,4 @@
-//! Arguments of commands that show what a cluster does and made.
+//! Arguments of the commands that monitor a cluster and retrieve results.
 
 use super::{JobRef, path};
 use clap::Args;
@@ -11,9 +11,9 @@ use std::str::FromStr;
 /// Arguments of `fetch`.
 #[derive(Debug, Args)]
 pub struct FetchArgs {
-    /// Number of the job, or `latest`
+    /// Job ID, or `latest`
     pub job: JobRef,
-    /// Folder for the results; earlier results there are replaced, other files of yours stay
+    /// Output directory; previous results are replaced, other files are kept
     #[arg(value_parser = path())]
     pub dir: PathBuf,
 }
@@ -21,30 +21,31 @@ pub struct FetchArgs {
 /// Arguments of `plot`.
 #[derive(Debug, Args)]
 pub struct PlotArgs {
-    /// Number of a job, `latest`, or a folder written by `run` or `fetch` (./latest is a folder)
+    /// Job ID, `latest`, or a directory written by `run` or `fetch` (./latest is a directory)
     #[arg(value_name = "JOB|DIR")]
     pub source: PlotSource,
-    /// The picture (SVG)
+    /// Output SVG file
     #[arg(long, short, value_name = "FILE.svg", value_parser = svg())]
     pub output: PathBuf,
-    /// Which picture, as fitness, comparison or filters [default: by the name of FILE, else the first]
-    #[arg(long, value_name = "PICTURE")]
+    /// Plot to draw, e.g. fitness, comparison or filters [default: the one named like FILE, else
+    /// the first]
+    #[arg(long, value_name = "PLOT")]
     pub what: Option<String>,
 }
 
-/// What `plot` draws.
+/// Data source of `plot`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PlotSource {
-    /// A job of a cluster.
+    /// A job on a cluster.
     Job(JobRef),
-    /// A folder of results.
+    /// A results directory.
     Folder(PathBuf),
 }
 
 impl FromStr for PlotSource {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        // A job's name has no separator, so `./7` and `7/` are the folder.
+        // Job references contain no separator, so `./7` and `7/` are directories.
         if !text.contains(MAIN_SEPARATOR)
             && let Ok(job) = text.parse()
         {
@@ -55,21 +56,21 @@ impl FromStr for PlotSource {
     }
 }
 
-/// A file for a picture.
+/// Parser for the path of an SVG file.
 fn svg() -> impl TypedValueParser<Value = PathBuf> {
     path().try_map(|path: PathBuf| match path.extension() {
         Some(extension) if extension.eq_ignore_ascii_case("svg") => Ok(path),
-        _ => Err("pictures are drawn as SVG, which browsers and editors open and convert: expected a name that ends with .svg"),
+        _ => Err("only SVG output is supported: expected a name that ends with .svg"),
     })
 }
 
 /// Arguments of `events`.
 #[derive(Debug, Args)]
 pub struct EventsArgs {
-    /// Go on with new events
+    /// Keep streaming new events
     #[arg(long, short)]
     pub follow: bool,
-    /// Number of the first event wanted
+    /// Sequence number of the first event to print
     #[arg(long, default_value_t = 1, value_name = "NUMBER")]
     pub from: u64,
 }
@@ -77,10 +78,10 @@ pub struct EventsArgs {
 /// Arguments of `ui`.
 #[derive(Debug, Args)]
 pub struct UiArgs {
-    /// Where the page is served; port 0 takes the last one again, or a free one
+    /// Address to listen on; port 0 reuses the previous port or picks a free one
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:0")]
     pub http: SocketAddr,
-    /// Open no browser
+    /// Do not open a browser
     #[arg(long)]
     pub no_browser: bool,
 }
@@ -88,10 +89,10 @@ pub struct UiArgs {
 /// Arguments of `tensorboard`.
 #[derive(Debug, Args)]
 pub struct TensorboardArgs {
-    /// Folder with one folder for each job
+    /// Log directory; each job gets a subdirectory
     #[arg(value_name = "DIR", value_parser = path())]
     pub dir: PathBuf,
-    /// Write what there is, and end
+    /// Export the current data and exit
     #[arg(long)]
     pub once: bool,
 }

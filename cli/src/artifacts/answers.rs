@@ -1,4 +1,4 @@
-//! Answers of programs: what jobs keep in pieces, put together as one file in the order of the items.
+//! Merges the chunked results of a program job into one file, in item order.
 
 use super::{download, fetch_memory};
 use crate::client::Client;
@@ -13,35 +13,36 @@ use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::Path;
 
-/// The file.
+/// Name of the merged results file.
 pub const RESULTS: &str = "results.jsonl";
-/// Folder of the pieces among a job's artifacts.
+/// Name prefix of the artifacts that hold result chunks.
 const PIECES: &str = "results/";
-/// Folder for files that programs left, with one for each item.
+/// Directory for output files of programs, with one subdirectory per item.
 const FILES: &str = "files";
-/// Blobs with long answers that are in memory at once.
+/// Maximum number of large-result blobs cached in memory.
 const KEPT: usize = 8;
 
-/// Whether this artifact is a piece of [`RESULTS`].
+/// Returns whether the artifact is a chunk of [`RESULTS`].
 pub fn is_piece(name: &str) -> bool {
     name.starts_with(PIECES)
 }
 
-/// What has to be known of an answer as a job keeps it. Its value stays the text that it is: numbers may have more
-/// digits than any type here.
+/// Metadata of a stored result line. The value itself is not parsed, because its numbers may exceed
+/// the precision of any Rust type.
 #[derive(Deserialize)]
 struct Line {
     item: i64,
-    /// The name of its field, and where its text lies: blob, first byte, bytes.
+    /// Location of a large result: field name, blob digest, offset and length in bytes.
     stored: Option<(String, String, u64, u64)>,
-    /// A tar file.
+    /// Digest of a tar archive of the item's output files.
     files: Option<String>,
-    /// The item's earlier line does not count: its worker answers wrongly.
+    /// Whether this line retracts the item's earlier result, because its worker returned wrong
+    /// results.
     #[serde(default)]
     retracted: bool,
 }
 
-/// Writes the answers, and the files that came with them; gives the names of what was written.
+/// Writes the results and their output files, and returns the names of the files written.
 pub async fn write(client: &mut Client, view: &JobView, to: &Path) -> Result<Vec<String>, Failure> {
     let mut lines: BTreeMap<i64, String> = BTreeMap::new();
     let wrong = |name: &str, error: &dyn std::fmt::Display| {
@@ -88,7 +89,8 @@ pub async fn write(client: &mut Client, view: &JobView, to: &Path) -> Result<Vec
     Ok(written)
 }
 
-/// A long answer as a field of its line. It comes from a worker's blob, which no coordinator has checked.
+/// Formats a large result as a JSON field. The bytes are untrusted: no coordinator has validated
+/// the worker's blob.
 fn stored_field(field: &str, text: &[u8]) -> String {
     match Answer::json_line(text) {
         Some(text) => format!("\"{field}\":{text}"),
@@ -98,17 +100,17 @@ fn stored_field(field: &str, text: &[u8]) -> String {
 
 fn digest_of(text: &str) -> Result<Digest, Failure> {
     let parsed = text.parse();
-    parsed.map_err(|_| Failure::new(Exit::Local, format!("{text:?} names no blob")))
+    parsed.map_err(|_| Failure::new(Exit::Local, format!("{text:?} is not a valid blob digest")))
 }
 
-/// Blobs with long answers, the last ones.
+/// Cache of the most recently downloaded blobs that hold large results.
 #[derive(Default)]
 pub struct Texts {
     blobs: Vec<(Digest, Vec<u8>)>,
 }
 
 impl Texts {
-    /// A part of a blob.
+    /// Returns a byte range of a blob, downloading the blob if it is not cached.
     pub async fn bytes(
         &mut self,
         client: &mut Client,
@@ -118,7 +120,7 @@ impl Texts {
     ) -> Result<&[u8], Failure> {
         if !self.blobs.iter().any(|(known, _)| *known == digest) {
             let mut blob = Vec::new();
-            download::blob(client, "an answer", digest, BLOB_BYTES, &mut blob).await?;
+            download::blob(client, "result blob", digest, BLOB_BYTES, &mut blob).await?;
             if self.blobs.len() == KEPT {
                 self.blobs.remove(0);
             }
@@ -131,7 +133,7 @@ impl Texts {
     }
 }
 
-/// Unpacks the files of an item into a folder of its own.
+/// Unpacks an item's output files into the item's own directory.
 async fn unpack(
     client: &mut Client,
     digest: &str,
@@ -148,7 +150,7 @@ async fn unpack(
     let mut archive = tar::Archive::new(std::io::BufReader::new(blob));
     for entry in archive.entries().map_err(error)? {
         let mut entry = entry.map_err(error)?;
-        // Links could lead anywhere; folders come with their files.
+        // Skip links, which could point anywhere. Directories are created along with their files.
         if !entry.header().entry_type().is_file() {
             continue;
         }
@@ -165,7 +167,7 @@ async fn unpack(
 mod tests {
     use super::stored_field;
 
-    /// Claim: a long answer cannot pass for that of another item. Method: a text that ends its line and begins another.
+    /// A large result with an embedded newline cannot forge another item's result.
     #[test]
     fn long_answers_stay_in_their_field() {
         assert_eq!(stored_field("value", b"[1]"), r#""value":[1]"#);

@@ -1,4 +1,4 @@
-//! Blobs on their way from the cluster, bounded and checked by digest.
+//! Blob downloads with a size limit and digest verification.
 
 use crate::client::{Client, RequestError, unexpected};
 use crate::exit::{Exit, Failure};
@@ -9,11 +9,11 @@ use std::fs::File;
 use std::io::{Seek, Write};
 use std::time::Instant;
 
-/// Where a blob goes; a lost connection begins it anew.
+/// Destination of a blob download, which restarts if the connection is lost.
 pub trait Sink {
-    /// Forgets what came so far.
+    /// Discards the bytes received so far.
     fn restart(&mut self) -> std::io::Result<()>;
-    /// The next piece.
+    /// Appends the next chunk.
     fn piece(&mut self, bytes: &[u8]) -> std::io::Result<()>;
 }
 
@@ -40,7 +40,7 @@ impl Sink for File {
     }
 }
 
-/// Brings one blob of at most `limit` bytes into `sink`. `name` is for messages.
+/// Downloads a blob of at most `limit` bytes into `sink`. `name` is used in error messages.
 pub async fn blob(
     client: &mut Client,
     name: &str,
@@ -100,12 +100,14 @@ async fn attempt(
         return Ok(());
     }
     let message = format!(
-        "artifact {name} is damaged: expected digest {digest}, got {found}; the blob store of the cluster has to be restored"
+        "artifact {name} is corrupt: expected digest {digest}, got {found}; restore the cluster's blob store"
     );
     Err(RequestError::Final(Failure::new(Exit::Local, message)))
 }
 
 fn broken_off(name: &str, got: u64, expected: u64) -> RequestError {
-    let message = format!("artifact {name} broke off: expected {expected} bytes, got {got}");
+    let message = format!(
+        "download of artifact {name} was interrupted: expected {expected} bytes, got {got}"
+    );
     RequestError::Temporary(Failure::new(Exit::Unreachable, message))
 }

@@ -1,10 +1,10 @@
-//! The folder for results: checked before the job runs, filled in a folder of its own, and put in
-//! place once everything is there.
+//! The output directory: validated before the job runs, filled in a staging directory, and
+//! committed once complete.
 //!
-//! OUT-1: nothing is overwritten, renamed or deleted but what an earlier run wrote, as its
-//! `report.json` says. Everything else in the folder is the user's and stays.
-//! OUT-2: of several files `report.json` is taken away first and put in place last, so a folder
-//! that has one is complete.
+//! OUT-1: only files that an earlier run lists in its `report.json` are overwritten, renamed or
+//! deleted. All other files belong to the user and are kept.
+//! OUT-2: `report.json` is removed first and moved into place last, so a directory that has one is
+//! complete.
 
 use super::report;
 use crate::exit::{Exit, Failure};
@@ -15,19 +15,19 @@ use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// File by which a folder is known to hold results.
+/// File that marks a directory as holding results.
 pub const REPORT: &str = "report.json";
-/// Beginning of the names of folders that are being filled; a killed process leaves one behind.
+/// Name prefix of staging directories; a killed process leaves one behind.
 const PARTIAL: &str = ".evoring-partial-";
-/// Where earlier results wait, in the folder being filled, until the new ones are in place. No
-/// artifact's name begins with a dot.
+/// Subdirectory of the staging directory that holds the previous results until the new ones are in
+/// place. Artifact names never start with a dot.
 const EARLIER: &str = ".earlier";
-/// Below this much free space nothing is started.
+/// Minimum free disk space required to start a job.
 const LEAST_FREE_BYTES: u64 = 16 << 20;
-/// Written and removed again.
+/// Contents of the temporary file that tests write access.
 const PROBE: &[u8] = b"evoring checks that it can write here\n";
 
-/// A folder being filled, removed when dropped before [`OutFolder::put_in_place`].
+/// A staged output directory, removed if dropped before [`OutFolder::put_in_place`].
 #[derive(Debug)]
 pub struct OutFolder {
     place: PathBuf,
@@ -36,8 +36,8 @@ pub struct OutFolder {
 }
 
 impl OutFolder {
-    /// Checks that results can be written to `place` and makes a folder for them: inside `place`
-    /// if that exists (it may be all that this user can write to), else beside it.
+    /// Checks that `place` is writable and creates a staging directory: inside `place` if it exists
+    /// (its parent may be read-only), otherwise next to it.
     pub fn prepare(place: &Path) -> Result<Self, Failure> {
         let place =
             std::path::absolute(place).map_err(|error| Failure::local(place.display(), error))?;
@@ -46,13 +46,13 @@ impl OutFolder {
             Failure::new(
                 Exit::Local,
                 format!(
-                    "results cannot be written to {}: {error}; name another folder",
+                    "results cannot be written to {}: {error}; choose another directory",
                     place.display()
                 ),
             )
         };
-        // A killed process may have left a folder and its number to others, and one process may make
-        // several folders in a millisecond.
+        // A killed process with the same PID may have left a directory behind, and one process may
+        // create several directories in a millisecond.
         static MADE: AtomicU64 = AtomicU64::new(0);
         let made = MADE.fetch_add(1, Ordering::Relaxed);
         let unique = format!("{PARTIAL}{}-{}-{made}", std::process::id(), now_ms());
@@ -61,7 +61,7 @@ impl OutFolder {
         } else {
             let name = place.file_name().ok_or_else(|| {
                 Failure::usage(format!(
-                    "{}: expected a folder with a name",
+                    "{}: expected a directory with a name",
                     place.display()
                 ))
             })?;
@@ -79,18 +79,19 @@ impl OutFolder {
         Ok(folder)
     }
 
-    /// Where files are written until all are there.
+    /// Returns the staging directory that files are written to.
     pub fn staging(&self) -> &Path {
         &self.staging
     }
 
-    /// Where they will be.
+    /// Returns the final output directory.
     pub fn place(&self) -> &Path {
         &self.place
     }
 
-    /// Puts `files`, which are all that was written, in their place; true if earlier results were
-    /// replaced. After a failure they are where they were written, and the place is as before.
+    /// Moves `files`, the complete list of staged files, to the output directory, and returns
+    /// whether earlier results were replaced. On failure the files stay staged and the output
+    /// directory is unchanged.
     pub fn put_in_place(mut self, files: &[String]) -> Result<bool, Failure> {
         self.is_done = true;
         let failed = |reason: String| {
@@ -109,7 +110,7 @@ impl OutFolder {
         if let Some(name) = files.iter().find(is_foreign) {
             let path = self.place.join(name);
             return Err(failed(format!(
-                "{} is in the way: no earlier run wrote it; move it, or name another folder",
+                "{} is in the way and was not written by an earlier run; move it or choose another directory",
                 path.display()
             )));
         }
@@ -126,17 +127,19 @@ impl OutFolder {
             ))
         })?;
         if !is_new {
-            // What is left there are the earlier files, and they are ours. The new ones are in place
-            // whether or not these can be removed.
+            // Only the replaced results remain in the staging directory. Failing to remove them
+            // does not affect the new ones.
             if let Err(error) = fs::remove_dir_all(&self.staging) {
                 let staging = self.staging.display();
-                say(format!("earlier results stay in {staging}: {error}"));
+                say(format!(
+                    "cannot remove the previous results in {staging}: {error}"
+                ));
             }
         }
         Ok(!earlier.is_empty())
     }
 
-    /// Takes the earlier files away and puts the new ones in their place, or does nothing.
+    /// Replaces the previous files with the new ones, rolling back on failure.
     fn replace(&self, earlier: &[String], files: &[String]) -> std::io::Result<()> {
         let is_there = |name: &&String| found(&self.place, name) == Found::File;
         let mut outgoing: Vec<&String> = earlier.iter().filter(is_there).collect();
@@ -184,7 +187,7 @@ impl Drop for OutFolder {
     }
 }
 
-/// Renames that can be taken back.
+/// A log of renames that can be rolled back.
 #[derive(Debug, Default)]
 struct Moves(Vec<(PathBuf, PathBuf)>);
 
@@ -200,22 +203,22 @@ impl Moves {
 
     fn take_back(self) {
         for (from, to) in self.0.into_iter().rev() {
-            // The error that led here is the one to tell.
+            // Report the original error rather than a rollback error.
             let _ = fs::rename(to, from);
         }
     }
 }
 
-/// What is in the place of a file.
+/// Kind of file system entry at a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Found {
     Nothing,
     File,
-    /// A folder, a link, or something that is no folder on the way there.
+    /// A directory, a symlink, or a path with a parent that is not a directory.
     Other,
 }
 
-/// Looks at `name` (`a/b` too) in `place`; a link is never followed, as it leads elsewhere.
+/// Classifies the relative path `name` under `place`, without following symlinks.
 fn found(place: &Path, name: &str) -> Found {
     let mut path = place.to_owned();
     let mut parts = name.split('/').peekable();
@@ -234,21 +237,21 @@ fn found(place: &Path, name: &str) -> Found {
     Found::File
 }
 
-/// Files of the results that `place` holds; none if it is empty or absent. Any other folder is
-/// refused: results among other files would be hard to find, and could not be told from them.
+/// Lists the result files in `place`; none if it is empty or missing. Any other directory is
+/// rejected, because results would be mixed with unrelated files.
 fn earlier_files(place: &Path) -> Result<Vec<String>, Failure> {
     let refuse = |what: &str| {
         Err(Failure::usage(format!(
-            "{} {what}; name another folder",
+            "{} {what}; choose another directory",
             place.display()
         )))
     };
-    // What cannot be looked at cannot be made either, and that error says why.
+    // If the path is inaccessible, creating it fails later with a more useful error.
     if fs::symlink_metadata(place).is_err() {
         return Ok(Vec::new());
     }
     if !place.is_dir() {
-        return refuse("exists and is not a folder");
+        return refuse("exists and is not a directory");
     }
     let unreadable = |error| Failure::local(place.display(), error);
     let (mut is_empty, mut has_partial) = (true, false);
@@ -261,13 +264,13 @@ fn earlier_files(place: &Path) -> Result<Vec<String>, Failure> {
     match found(place, REPORT) {
         _ if is_empty => Ok(Vec::new()),
         Found::Nothing if has_partial => refuse(&format!(
-            "holds other files than results (no report.json), and a folder {PARTIAL}… of a run that was killed; if it was killed while it replaced results, the earlier ones are in {EARLIER} there"
+            "contains other files than results (no report.json), and a directory {PARTIAL}… left by a killed run; if that run was replacing results, the previous ones are in its {EARLIER} subdirectory"
         )),
-        Found::Nothing => refuse("holds other files than results (no report.json)"),
+        Found::Nothing => refuse("contains other files than results (no report.json)"),
         Found::File | Found::Other => match report::files_of(&place.join(REPORT)) {
             Some(files) => Ok(files),
             None => refuse(
-                "holds a report.json that this version of evoring did not write, so its files are not touched",
+                "contains a report.json that this version of evoring did not write, so it is left untouched",
             ),
         },
     }
@@ -277,13 +280,13 @@ fn earlier_files(place: &Path) -> Result<Vec<String>, Failure> {
 mod tests {
     use super::*;
 
-    /// A report that lists `files`.
+    /// Returns a report that lists `files`.
     fn report(files: &[&str]) -> String {
         serde_json::json!({ "format": report::FORMAT, "result": null, "run": { "files": files } })
             .to_string()
     }
 
-    /// Writes a run's results, each file with the run's name in it.
+    /// Stages the results of a run; each file contains the run's name.
     fn write(out: &OutFolder, run: &str, files: &[&str]) -> Vec<String> {
         for name in files {
             let path = out.staging().join(name);
@@ -301,7 +304,7 @@ mod tests {
         out.put_in_place(&written)
     }
 
-    /// Every file below `folder` with its text.
+    /// Returns the path and contents of every file under `folder`.
     fn contents(folder: &Path) -> Vec<(String, String)> {
         let mut found = Vec::new();
         let mut folders = vec![folder.to_owned()];
@@ -324,8 +327,7 @@ mod tests {
         fs::read_to_string(folder.join(name)).unwrap()
     }
 
-    // Claim: a second run replaces the first as a whole, and what the user keeps beside the
-    // results stays. Method: a file that only the first has, notes, and a folder of notes.
+    // A second run replaces all results of the first and keeps the user's own files.
     #[test]
     fn second_run_replaces_the_first_alone() {
         let base = tempfile::tempdir().unwrap();
@@ -347,9 +349,7 @@ mod tests {
         assert_eq!(fs::read_dir(base.path().join("deep")).unwrap().count(), 1);
     }
 
-    // Claim: a folder that is not ours is never touched, whatever it is called. Method: another
-    // tool's report.json, ours without its list or with a path that leads out, a thesis without
-    // any, and a file in the place of the folder; before anything is written.
+    // A path that holds anything but valid Evoring results is rejected and left untouched.
     #[test]
     fn foreign_folders_are_refused() {
         let outside = serde_json::json!({ "format": report::FORMAT, "run": { "files": ["../x"] } });
@@ -374,7 +374,7 @@ mod tests {
         fs::write(base.path().join("thesis.tex"), "").unwrap();
         for (place, reason) in [
             (base.path().to_owned(), "other files"),
-            (base.path().join("thesis.tex"), "not a folder"),
+            (base.path().join("thesis.tex"), "not a directory"),
         ] {
             let failure = OutFolder::prepare(&place).unwrap_err();
             assert!(failure.message.contains(reason), "{failure}");
@@ -382,9 +382,8 @@ mod tests {
         assert_eq!(contents(base.path()).len(), 1);
     }
 
-    // Claim: a file of the user's in the place of a new one is never overwritten, and neither
-    // results are lost. Method: among earlier results, a file of the same name as a new one; a
-    // link in the place of a listed file; a file where a folder is needed.
+    // A user's file or symlink that conflicts with a new result is never overwritten, and both the
+    // old and the new results survive.
     #[test]
     fn files_in_the_way_stay() {
         let base = tempfile::tempdir().unwrap();
@@ -417,8 +416,7 @@ mod tests {
         assert_eq!(text(base.path(), "elsewhere"), "mine");
     }
 
-    // Claim: a failure half-way leaves earlier and new results as they were. Method: a new file
-    // that is not there, after one that is.
+    // A failure partway through the move rolls back, preserving the old and the new results.
     #[test]
     fn half_a_move_is_taken_back() {
         let base = tempfile::tempdir().unwrap();
@@ -436,8 +434,7 @@ mod tests {
         assert_eq!(contents(&place), before);
     }
 
-    // Claim: after a kill in the middle of a replacement the refusal says where the earlier results
-    // are. Method: a folder as such a kill leaves it.
+    // After a kill during replacement, the error points to the previous results.
     #[test]
     fn half_replaced_results_are_told() {
         let base = tempfile::tempdir().unwrap();
@@ -454,8 +451,8 @@ mod tests {
         assert_eq!(text(&place, "model.json"), "1");
     }
 
-    // Claim: an abandoned run leaves earlier results, or an empty folder, and no other trace; a
-    // killed one is in nobody's way.
+    // An abandoned run leaves no trace, and a killed run's staging directory does not block later
+    // runs.
     #[test]
     fn abandoned_run_leaves_no_trace() {
         let base = tempfile::tempdir().unwrap();

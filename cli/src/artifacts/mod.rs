@@ -1,4 +1,4 @@
-//! What a job leaves behind: fetched, checked, put together, drawn.
+//! Downloading, verifying, assembling and plotting job artifacts.
 
 pub mod answers;
 pub mod download;
@@ -23,21 +23,21 @@ use std::fs::{self, File};
 use std::io::{BufWriter, Read};
 use std::path::{Path, PathBuf};
 
-/// Longest name of an artifact.
+/// Maximum length of an artifact name, in bytes.
 const NAME_BYTES: usize = 128;
-/// Files that are parts of `report.json`.
+/// Artifacts that are embedded in `report.json`.
 const IN_REPORT: [&str; 2] = ["result.json", "measured.json"];
 
-/// What was written.
+/// Output of [`fetch`].
 #[derive(Debug)]
 pub struct Written {
-    /// Names of the files, in the order for people.
+    /// Names of the files written, in display order.
     pub files: Vec<String>,
     /// Tables to print.
     pub tables: Vec<Table>,
 }
 
-/// A job's files: those held in memory, then those of a folder.
+/// A job's files, looked up in memory first and then in a directory.
 struct Fetched {
     memory: BTreeMap<String, Vec<u8>>,
     folder: Option<PathBuf>,
@@ -60,7 +60,7 @@ impl Fetched {
     }
 }
 
-/// Fetches everything that a finished job made into the folder `to`, which is empty.
+/// Downloads all artifacts of a finished job into the empty directory `to`.
 pub async fn fetch(
     client: &mut Client,
     view: &JobView,
@@ -95,11 +95,14 @@ pub async fn fetch(
         file.sync_all().map_err(error)?;
         written.push(name.to_owned());
     }
-    // A kind that a newer build changed may not be readable here; its files are.
+    // This build may not understand a newer version of the job kind, but can still save its files.
     let shown = files
         .report(&view.kind, &view.name)
         .unwrap_or_else(|failure| {
-            say(format_args!("no tables and pictures: {}", failure.message));
+            say(format_args!(
+                "cannot render tables and plots: {}",
+                failure.message
+            ));
             Report::default()
         });
     for drawn in &shown.pictures {
@@ -109,7 +112,7 @@ pub async fn fetch(
                 save(to, &name, svg.as_bytes())?;
                 written.push(name);
             }
-            Err(failure) => say(format_args!("no {name}: {}", failure.message)),
+            Err(failure) => say(format_args!("cannot draw {name}: {}", failure.message)),
         }
     }
     let [result, measured] = IN_REPORT.map(|name| files.memory.get(name).map(Vec::as_slice));
@@ -121,7 +124,7 @@ pub async fn fetch(
     })
 }
 
-/// Pictures of a job, which may still run, from at most so many of its generations.
+/// Returns the plots of a possibly running job, reading at most `generations_read` generations.
 pub async fn pictures(
     client: &mut Client,
     view: &JobView,
@@ -143,12 +146,12 @@ pub async fn pictures(
     Ok(report.pictures)
 }
 
-/// The same from a folder that [`fetch`] filled.
+/// Returns the plots of a results directory written by [`fetch`].
 pub fn pictures_of_folder(folder: &Path) -> Result<Vec<Picture>, Failure> {
     let path = folder.join(REPORT);
     let missing = || {
         Failure::usage(format!(
-            "{}: expected a folder written by `run` or `fetch`, found no {REPORT}",
+            "{}: expected a directory written by `run` or `fetch`, found no {REPORT}",
             folder.display()
         ))
     };
@@ -173,7 +176,7 @@ pub fn pictures_of_folder(folder: &Path) -> Result<Vec<Picture>, Failure> {
     Ok(files.report(text("kind"), text("name"))?.pictures)
 }
 
-/// Names become paths, so only plain ones are let through.
+/// Validates artifact names, which are used as file paths.
 fn check_names(view: &JobView) -> Result<(), Failure> {
     match view.artifacts.iter().find(|(name, _)| !is_plain(name)) {
         None => Ok(()),
@@ -187,7 +190,7 @@ fn check_names(view: &JobView) -> Result<(), Failure> {
     }
 }
 
-/// Whether a name stays inside the folder that it is looked up in.
+/// Returns whether `name` is a safe relative path that cannot escape its directory.
 fn is_plain(name: &str) -> bool {
     let parts_are_plain = name.split('/').all(|part| {
         !part.is_empty()
@@ -199,10 +202,10 @@ fn is_plain(name: &str) -> bool {
     name.len() <= NAME_BYTES && parts_are_plain
 }
 
-/// Artifacts that become files of the same name.
+/// Returns the artifacts that are saved unchanged under their own names.
 fn others(view: &JobView) -> impl Iterator<Item = (&str, Digest)> {
     let is_other = |name: &str| {
-        // What a search heard is for `evoring replay`.
+        // Search history is only used by `evoring replay`.
         let is_piece = answers::is_piece(name) || evoring_jobs::history::is_piece(name);
         generation_number(name).is_none() && !IN_REPORT.contains(&name) && !is_piece
     };
@@ -212,7 +215,7 @@ fn others(view: &JobView) -> impl Iterator<Item = (&str, Digest)> {
         .map(|(name, digest)| (name.as_str(), *digest))
 }
 
-/// Files of the generations in their order; a gap is an error.
+/// Returns the generation files in order, or an error if one is missing.
 fn generations(view: &JobView) -> Result<Vec<(&str, Digest)>, Failure> {
     let numbered = view
         .artifacts
@@ -234,7 +237,8 @@ fn generations(view: &JobView) -> Result<Vec<(&str, Digest)>, Failure> {
     Ok(numbered.into_iter().map(|(_, artifact)| artifact).collect())
 }
 
-/// How many generations a job has written, and how many of them [`pictures`] reads if it may read `most`.
+/// Returns the number of generations that a job has written, and how many of them [`pictures`]
+/// reads given the limit `most`.
 pub fn generations_read(view: &JobView, most: usize) -> (usize, usize) {
     let names = view.artifacts.iter().map(|(name, _)| name);
     let count = names.filter(|name| generation_number(name).is_some());
@@ -243,12 +247,13 @@ pub fn generations_read(view: &JobView, most: usize) -> (usize, usize) {
     (count, read.count())
 }
 
-/// Whether this one of `count` generations is among at most `most` of them, evenly spread up to the last one.
+/// Returns whether generation `number` is in an evenly spaced sample of at most `most` out of
+/// `count`, which includes the last.
 fn is_read(number: usize, count: usize, most: usize) -> bool {
     (count - 1 - number).is_multiple_of(count.div_ceil(most).max(1))
 }
 
-/// Writes every generation, or at most so many; the others are empty then.
+/// Writes at most `most` generations; skipped generations are written as empty lists.
 async fn fetch_population<W: std::io::Write>(
     client: &mut Client,
     view: &JobView,
@@ -268,7 +273,7 @@ async fn fetch_population<W: std::io::Write>(
     writer.finish().map_err(error)
 }
 
-/// An artifact that a driver wrote, if the job has it.
+/// Downloads a driver-written artifact into memory, if the job has it.
 async fn fetch_small(
     client: &mut Client,
     view: &JobView,
@@ -306,7 +311,7 @@ mod tests {
         }
     }
 
-    // Claim: no artifact can leave the folder. Method: names that try.
+    // Artifact names that could escape the output directory are rejected.
     #[test]
     fn names_stay_inside() {
         for name in [
@@ -326,7 +331,7 @@ mod tests {
         check_names(&with(&["model.safetensors", "population/000.json"])).unwrap();
     }
 
-    // Claim: of any number of generations no more than wanted are read, the last one always, and all if there are few.
+    // Sampling respects the limit, always includes the last generation, and reads all if they fit.
     #[test]
     fn some_generations_are_read() {
         for count in 1..200 {
@@ -340,7 +345,7 @@ mod tests {
         assert!((0..200).all(|number| is_read(number, 200, usize::MAX)));
     }
 
-    // Claim: generations come in the order of their numbers and none may be missing.
+    // Generations are sorted numerically, and a gap is an error.
     #[test]
     fn generations_are_complete() {
         let view = with(&["population/010.json", "model.json"]);

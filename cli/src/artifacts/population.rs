@@ -1,13 +1,13 @@
-//! `population.json`, put together from the job's `population/NNN.json`: the same bytes for the
-//! same job, whoever fetches it.
+//! Assembles `population.json` from a job's `population/NNN.json` artifacts. The output is
+//! byte-identical for the same job.
 
 use crate::exit::{Exit, Failure};
 use std::io::Write;
 
-/// Name of the format.
+/// Format identifier.
 const FORMAT: &str = "evoring-population/1";
 
-/// Number of a generation's file; `None` for other artifacts.
+/// Returns the generation number in an artifact name, or `None` for other artifacts.
 pub fn generation_number(artifact: &str) -> Option<u32> {
     artifact
         .strip_prefix("population/")?
@@ -16,7 +16,7 @@ pub fn generation_number(artifact: &str) -> Option<u32> {
         .ok()
 }
 
-/// Writes generation after generation.
+/// Streaming writer for `population.json`.
 #[derive(Debug)]
 pub struct PopulationWriter<W: Write> {
     writer: W,
@@ -24,7 +24,7 @@ pub struct PopulationWriter<W: Write> {
 }
 
 impl<W: Write> PopulationWriter<W> {
-    /// Begins the file.
+    /// Writes the file header.
     pub fn new(mut writer: W) -> std::io::Result<Self> {
         write!(writer, "{{\n\"format\": \"{FORMAT}\",\n\"generations\": [")?;
         Ok(Self {
@@ -33,7 +33,7 @@ impl<W: Write> PopulationWriter<W> {
         })
     }
 
-    /// Adds the next generation, the text of its file.
+    /// Appends the next generation, given as JSON text.
     pub fn add(&mut self, text: &[u8]) -> Result<(), Failure> {
         let number = self.generations;
         serde_json::from_slice::<Vec<serde::de::IgnoredAny>>(text)
@@ -47,7 +47,7 @@ impl<W: Write> PopulationWriter<W> {
         Ok(())
     }
 
-    /// Ends the file.
+    /// Writes the closing brackets and flushes.
     pub fn finish(mut self) -> std::io::Result<W> {
         self.writer.write_all(b"\n]\n}\n")?;
         self.writer.flush()?;
@@ -59,8 +59,8 @@ impl<W: Write> PopulationWriter<W> {
 mod tests {
     use super::*;
 
-    // Claim: the file is JSON with every generation verbatim; what is no list is refused. Method: two
-    // generations, parsed.
+    // The output is valid JSON with each generation verbatim; a generation that is not a list is
+    // rejected.
     #[test]
     fn file_holds_generations_verbatim() {
         let texts = [
@@ -78,7 +78,7 @@ mod tests {
         assert!(texts.iter().all(|part| text.contains(part.trim())));
     }
 
-    // Claim: only files of generations count. Method: names around the pattern.
+    // Only generation files have a generation number.
     #[test]
     fn names() {
         assert_eq!(generation_number("population/007.json"), Some(7));

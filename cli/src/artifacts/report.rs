@@ -1,4 +1,4 @@
-//! `report.json`.
+//! Writing and reading `report.json`.
 
 use super::is_plain;
 use crate::exit::{Exit, Failure};
@@ -12,25 +12,25 @@ use std::fs::File;
 use std::io::{BufReader, Read};
 use std::path::Path;
 
-/// Name of the format.
+/// Format identifier.
 pub const FORMAT: &str = "evoring-report/1";
-/// Most bytes of a `report.json`: two blobs of a driver, and what is known about the run.
+/// Maximum size of `report.json`: two driver blobs plus the run metadata.
 const REPORT_BYTES: u64 = 3 * DRIVER_BLOB_BYTES as u64;
 
-/// What is known about a run beside its result: everything that may differ between two runs of
-/// the same job.
+/// Run metadata: everything that may differ between two runs of the same job.
 #[derive(Debug, Clone, Default)]
 pub struct RunFacts {
-    /// Workers at the end of the job.
+    /// Workers known to the cluster when the job completed.
     pub workers: Vec<WorkerView>,
-    /// Processes that a local cluster started again; `None` for other clusters.
+    /// Number of process restarts in a local cluster; `None` for other clusters.
     pub restarts: Option<u64>,
-    /// From the command's start to the job's end, where the command waited for it.
+    /// Wall time from command start to job completion in milliseconds, if the command waited for
+    /// the job.
     pub wall_ms: Option<u64>,
 }
 
-/// The text of `report.json`: `result` is the driver's `result.json` byte for byte, `files` are all
-/// that are written beside it.
+/// Builds the contents of `report.json`. `result` is the driver's `result.json`, embedded verbatim;
+/// `files` lists all output files.
 pub fn report(
     view: &JobView,
     result: &[u8],
@@ -56,7 +56,7 @@ pub fn report(
     Ok(text)
 }
 
-/// Files that were written with the `report.json` at `path`; `None` if it is not one of ours.
+/// Returns the files listed in the `report.json` at `path`, or `None` if Evoring did not write it.
 pub fn files_of(path: &Path) -> Option<Vec<String>> {
     #[derive(Deserialize)]
     struct Report {
@@ -104,8 +104,7 @@ mod tests {
     use super::*;
     use crate::follow::tests::view;
 
-    // Claim: `result` is the driver's text byte for byte, the whole is JSON, and says which files
-    // belong to it. Method: a text with its own spacing and order of fields; the list, read back.
+    // The report is valid JSON, embeds the driver's result verbatim, and lists its files.
     #[test]
     fn result_is_verbatim() {
         let result = b"{\n  \"z\": 1.50,\n  \"a\": [ ]\n}\n";

@@ -1,4 +1,5 @@
-//! Where a cluster is and who we are to it: the cluster file and the coordinators' announcements.
+//! Cluster addresses and client identity, from the cluster file and the coordinators' announcement
+//! files.
 
 use crate::exit::Failure;
 use crate::output::say;
@@ -16,26 +17,28 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Most bytes of a cluster file.
+/// Maximum size of a cluster file.
 const FILE_BYTES: u64 = 64 << 10;
-/// A list of coordinators that is older than this is brought up to date …
+/// Age at which the saved list of coordinators is refreshed.
 const LEARN: Duration = Duration::from_secs(60);
-/// … and one with a single coordinator after this: others may just have come, and without them its loss is the end.
+/// Refresh age for a list with a single coordinator: others may have just joined, and the client
+/// needs them to survive its loss.
 const LEARN_OTHERS: Duration = Duration::from_secs(2);
-/// It may take so long.
+/// Timeout for refreshing the list of coordinators.
 const LEARN_TIMEOUT: Duration = Duration::from_millis(500);
-/// Most coordinators in a cluster file.
+/// Maximum number of coordinators in a cluster file.
 const COORDINATORS: usize = 16;
 
-/// The cluster file, as written by `evoring local` and by operators. Relative paths are looked up
-/// beside the file.
+/// The cluster file, written by `evoring local` or by an operator. Relative paths are resolved
+/// against the file's directory.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClusterFile {
-    /// The cluster's number, 16 hexadecimal digits; for people and for restarts of `local`.
+    /// Cluster ID as 16 hexadecimal digits, used for display and to restart `local`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
-    /// Files in which the coordinators announce their addresses; a single one may stand alone.
+    /// Files in which the coordinators announce their addresses; a single path need not be in a
+    /// list.
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",
@@ -46,7 +49,7 @@ pub struct ClusterFile {
     /// Addresses of coordinators, `HOST:PORT`; used when there is no `announce`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub coordinators: Vec<String>,
-    /// Folder with certificate and key.
+    /// Directory containing the certificate and private key.
     pub identity: PathBuf,
 }
 
@@ -63,7 +66,7 @@ fn one_or_several<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Path
     })
 }
 
-/// As the file was before there were groups, where one coordinator is enough.
+/// Serializes a single path as a plain string, for compatibility with older cluster files.
 fn one_alone<S: Serializer>(paths: &[PathBuf], serializer: S) -> Result<S::Ok, S::Error> {
     match paths {
         [path] => path.serialize(serializer),
@@ -72,9 +75,9 @@ fn one_alone<S: Serializer>(paths: &[PathBuf], serializer: S) -> Result<S::Ok, S
 }
 
 impl ClusterFile {
-    /// Writes it, whole or not at all.
+    /// Writes the cluster file atomically.
     pub fn write(&self, path: &Path) -> Result<(), Failure> {
-        // Other commands may write it at the same time.
+        // Other commands may write the file concurrently.
         let write = || -> std::io::Result<()> {
             let folder = path.parent().unwrap_or(Path::new("."));
             let readable = Permissions::from_mode(0o644);
@@ -88,16 +91,16 @@ impl ClusterFile {
     }
 }
 
-/// How to reach a cluster.
+/// Addresses and credentials for connecting to a cluster.
 #[derive(Debug, Clone)]
 pub struct Access {
-    /// One for each coordinator.
+    /// Address source of each coordinator.
     places: Vec<Place>,
     connector: Connector,
     identity: Identity,
-    /// Folder of the identity.
+    /// Directory containing the identity.
     folder: PathBuf,
-    /// The cluster file, if `evoring` made it and it lists addresses.
+    /// Path of the cluster file, if `evoring` generated it and it lists addresses.
     listed_in: Option<PathBuf>,
 }
 
@@ -116,17 +119,17 @@ impl Place {
     }
 }
 
-/// What the announcements say at one moment, one for each coordinator.
+/// Snapshot of the announcements, one entry per coordinator.
 pub type Announcements = Vec<Option<Announcement>>;
 
 impl Access {
-    /// Reads a cluster file and the identity that it names.
+    /// Loads a cluster file and the identity that it refers to.
     pub fn from_file(path: &Path) -> Result<Self, Failure> {
         let wrong =
             |reason: String| Failure::usage(format!("cluster file {}: {reason}", path.display()));
         let text = small_file(path, FILE_BYTES).map_err(|error| {
             wrong(format!(
-                "{error}; `evoring local` prints the path of its own"
+                "{error}; `evoring local` prints the path of its cluster file"
             ))
         })?;
         let file: ClusterFile = serde_json::from_slice(&text).map_err(|error| {
@@ -175,17 +178,17 @@ impl Access {
         })
     }
 
-    /// The identity's side of connections.
+    /// Returns the connector that authenticates with this identity.
     pub fn connector(&self) -> &Connector {
         &self.connector
     }
 
-    /// Who we are.
+    /// Returns the client's identity.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// For how long the list of coordinators is good.
+    /// Returns how long the list of coordinators stays fresh.
     pub(super) fn is_good_for(&self) -> Duration {
         match self.is_group() {
             true => LEARN,
@@ -193,11 +196,11 @@ impl Access {
         }
     }
 
-    /// Learns over this connection of coordinators that have come, and gets a new certificate when half of the
-    /// old one's time is over.
+    /// Refreshes the list of coordinators over `connection`, and renews the certificate once half
+    /// its lifetime has passed.
     pub(super) async fn keep_up(&mut self, connection: &Connection) {
         if let Some(path) = &self.listed_in {
-            // A coordinator that is silent shall not hold up what the user wants.
+            // An unresponsive coordinator must not delay the user's request.
             let learned = timeout(LEARN_TIMEOUT, learn(connection, path, self.is_good_for()));
             match learned
                 .await
@@ -208,45 +211,47 @@ impl Access {
                 Err(failure) => say(format_args!("evoring: {failure}")),
             }
         }
-        // Those of operators last longer than anybody counts.
+        // Operator certificates effectively never expire.
         let is_operator = self.identity.peer().role == Role::Operator;
         if !is_operator
             && is_renewal_due(&self.folder).unwrap_or(false)
             && let Err(error) = renew(connection, &self.folder).await
         {
             say(format_args!(
-                "evoring: the certificate in {} ends soon and is not renewed: {error}",
+                "evoring: the certificate in {} expires soon and could not be renewed: {error}",
                 self.folder.display()
             ));
         }
     }
 
-    /// Coordinators that are known.
+    /// Returns the number of known coordinators.
     pub fn coordinators(&self) -> usize {
         self.places.len()
     }
 
-    /// Whether there are several coordinators, so that one that is silent can be left.
+    /// Returns whether there are several coordinators to fail over between.
     pub fn is_group(&self) -> bool {
         self.places.len() > 1
     }
 
-    /// What the announcements say now; `None` for an absent one, and where addresses are listed.
+    /// Reads the current announcements; an entry is `None` if its file is missing or its address is
+    /// static.
     pub fn announced(&self) -> Announcements {
         self.places.iter().map(Place::announcement).collect()
     }
 
-    /// What one coordinator announces now.
+    /// Reads the current announcement of one coordinator.
     pub fn announced_at(&self, index: usize) -> Option<Announcement> {
         self.places.get(index)?.announcement()
     }
 
-    /// Whether the coordinators' addresses can change, so that a wrong one may soon be right.
+    /// Returns whether addresses come from announcement files, so that a stale one may soon be
+    /// updated.
     pub fn is_announced(&self) -> bool {
         matches!(self.places[..], [Place::Announced(_), ..])
     }
 
-    /// Addresses to try, in order, or why there is none.
+    /// Returns the addresses to try, in order, or the reason that there are none.
     pub async fn addresses(&self, announced: &Announcements) -> Result<Vec<SocketAddr>, String> {
         let mut addresses = Vec::new();
         let mut problems = Vec::new();
@@ -273,7 +278,7 @@ impl Access {
     }
 }
 
-/// Brings the list of coordinators in a cluster file up to date, now and then.
+/// Updates the coordinator list in a cluster file if the file is older than `after`.
 async fn learn(connection: &Connection, path: &Path, after: Duration) -> Result<(), Failure> {
     let written = std::fs::metadata(path).and_then(|file| file.modified());
     let age = written.map(|time| time.elapsed().unwrap_or_default());
@@ -286,7 +291,7 @@ async fn learn(connection: &Connection, path: &Path, after: Duration) -> Result<
         sender.finish();
         receiver.receive().await
     };
-    // Who asked for something else learns from that what is wrong.
+    // Ignore errors here: the user's own request will report them.
     let Ok(Some(ClientReply::Cluster(view))) = asked.await else {
         return Ok(());
     };
@@ -316,7 +321,7 @@ mod tests {
         Access::from_file(&path).unwrap_err().message
     }
 
-    // Claim: a wrong cluster file is refused with what is wrong. Method: one of each kind.
+    // Each kind of invalid cluster file is rejected with a specific error.
     #[test]
     fn wrong_files() {
         assert!(refusal("{").contains("expected {\"announce\""));
@@ -336,8 +341,8 @@ mod tests {
         assert!(refusal(&" ".repeat(100_000)).contains("more than 65536 bytes"));
     }
 
-    // Claim: one announcement may stand alone or in a list, several in a list, and what is written is
-    // read again; one alone is written as it always was. Method: each form there and back.
+    // `announce` accepts a single path or a list and round-trips; a single path is written as a
+    // string.
     #[test]
     fn announcements() {
         for (announce, count) in [

@@ -1,9 +1,9 @@
-//! Another way to an answer, for when the coordinator that was asked is silent.
+//! Hedged requests, for when a coordinator does not respond.
 //!
-//! CLIENT-4: whoever does not answer for [`SILENCE`] may be dead, or merely slow. The other
-//! coordinators are asked who leads, again and again with growing pauses; the request goes also to one
-//! that says of itself that it does, and whoever answers first is heard. Where nothing is late
-//! nobody is asked, and a request that must not be done twice never goes this way.
+//! CLIENT-4: a coordinator that is silent for [`SILENCE`] may be dead or just slow. The client
+//! polls the other coordinators with backoff, also sends the request to one that reports itself as
+//! leader, and takes the first response. Timely requests and non-idempotent requests are never
+//! hedged.
 
 use super::access::Access;
 use super::{Current, GROUP_CONNECT, Replies, RequestError, seen};
@@ -15,17 +15,18 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// Longer than a durable write takes on a healthy group, and shorter than an election.
+/// Delay before hedging: longer than a durable write in a healthy group, shorter than an election.
 pub(super) const SILENCE: Duration = Duration::from_millis(150);
-/// Pause before a coordinator is asked again who leads: an election takes less than half a second.
+/// Initial interval between leader probes; an election takes less than half a second.
 const FIRST_ROUND: Duration = Duration::from_millis(40);
-/// Longest such pause, and the one before a leader is asked that has lost its leadership.
+/// Maximum probe interval, and the delay after a hedged request fails.
 const LAST_ROUND: Duration = Duration::from_millis(500);
-/// Most addresses that are asked: those of a cluster file, and some that the others name.
+/// Maximum number of addresses to probe, from the cluster file and from leader hints.
 const ADDRESSES: usize = 32;
 
-/// After [`SILENCE`], the answer to `request` of another coordinator that leads, and the connection
-/// to it; for ever if there is none. Cancel-safe, as `request` may be sent twice.
+/// Waits for [`SILENCE`], then sends `request` to another coordinator that is leader and returns
+/// that connection and the response. Never completes if there is none. Cancel-safe, because
+/// `request` is idempotent.
 pub(super) async fn ask_beside(
     access: &Access,
     asked: &Current,
@@ -43,7 +44,7 @@ pub(super) async fn ask_beside(
             Err(error) => Err(RequestError::of_transport(&error, access.is_announced())),
         };
         match answer {
-            // It has lost its leadership, or its life: the one asked first may still answer.
+            // The new leader was deposed or died; the original coordinator may still respond.
             Err(RequestError::Elsewhere { .. } | RequestError::Temporary(_)) => {
                 tokio::time::sleep(LAST_ROUND).await;
             }
@@ -52,8 +53,8 @@ pub(super) async fn ask_beside(
     }
 }
 
-/// Waits until another coordinator than the `asked` one says that it leads itself. What the others
-/// say about each other only tells whom to ask: it may be old.
+/// Waits until a coordinator other than `asked` reports itself as leader. Hints about other nodes
+/// may be stale, so they only add addresses to probe.
 async fn other_leader(access: &Access, asked: &Connection) -> Connection {
     let mut addresses = BTreeSet::from([asked.remote_address()]);
     let mut probes = JoinSet::new();
@@ -90,23 +91,23 @@ async fn other_leader(access: &Access, asked: &Connection) -> Connection {
     }
 }
 
-/// One coordinator that is asked who leads.
+/// State for polling one coordinator about the current leader.
 struct Probe {
     connector: Connector,
-    /// Name of the coordinator that is silent.
+    /// Name of the unresponsive coordinator.
     asked: String,
     address: SocketAddr,
-    /// Kept from question to question.
+    /// Connection reused between probes.
     connection: Option<Connection>,
-    /// Before it is asked again.
+    /// Delay before the next probe.
     pause: Duration,
 }
 
-/// What a coordinator says about who leads.
+/// Result of a leader probe.
 enum Told {
-    /// It does.
+    /// The probed coordinator is the leader.
     Leads(Connection),
-    /// Another one does, which listens here; empty if it is the silent one, or not known.
+    /// Addresses of the leader; empty if it is unknown or is the unresponsive coordinator.
     Names(Vec<SocketAddr>),
 }
 
@@ -121,7 +122,7 @@ impl Probe {
                     None => Told::Names(Vec::new()),
                 }
             }
-            // It is silent too, or does not speak our language: a later round may find it well.
+            // No valid response; a later probe may succeed.
             _ => {
                 self.connection = None;
                 Told::Names(Vec::new())

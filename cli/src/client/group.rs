@@ -1,23 +1,24 @@
-//! Questions about the group of coordinators itself.
+//! Requests about the coordinator group.
 
 use super::{Client, RequestError, unexpected};
 use crate::exit::Failure;
 use evoring_protocol::client::{ClientReply, ClientRequest, ClusterView, LeaderHint, MemberView};
 use std::time::Instant;
 
-/// The member that leads, as far as the one that answered knows.
+/// Returns the leader according to the coordinator that responded.
 pub fn leader(view: &ClusterView) -> Option<&MemberView> {
     let leader = view.leader?;
     view.members.iter().find(|member| member.id == leader)
 }
 
-/// Whether the leader itself answered: only it knows how far the others are.
+/// Returns whether the view came from the leader, which alone knows the replication progress.
 pub fn is_told_by_leader(view: &ClusterView) -> bool {
     leader(view).is_some_and(|leader| leader.name == view.answered_by)
 }
 
 impl Client {
-    /// The group as its leader knows it, or else as the coordinator does that knows most.
+    /// Returns the leader's view of the group, or else the most up-to-date view of another
+    /// coordinator.
     pub async fn cluster(&mut self) -> Result<ClusterView, Failure> {
         let began = Instant::now();
         loop {
@@ -28,10 +29,10 @@ impl Client {
         }
     }
 
-    /// [`Client::cluster`] in one round over the coordinators.
+    /// Like [`Client::cluster`], but makes only one pass over the coordinators.
     pub async fn try_cluster(&mut self) -> Result<ClusterView, RequestError> {
         let mut best: Option<ClusterView> = None;
-        // Everybody once, the hint of the last one, and one whose hint was late.
+        // One attempt per coordinator, one for the last hint, and one for a stale hint.
         for _ in 0..self.access.coordinators() + 2 {
             let view = match self.try_ask(&ClientRequest::Cluster).await {
                 Ok(ClientReply::Cluster(view)) => *view,
@@ -56,11 +57,11 @@ impl Client {
                 best = Some(view);
             }
         }
-        best.ok_or_else(|| RequestError::unreachable("no coordinator answered"))
+        best.ok_or_else(|| RequestError::unreachable("no coordinator responded"))
     }
 
-    /// Asks for something that must not be done twice, so it is sent again only where it was
-    /// certainly not carried out; `None` if nobody knows whether it was.
+    /// Sends a non-idempotent request, retrying only if it was definitely not executed. Returns
+    /// `None` if the outcome is unknown.
     pub async fn ask_unrepeated(
         &mut self,
         request: &ClientRequest,

@@ -1,12 +1,13 @@
-//! Requests to the coordinator that leads, tried again while it restarts or another takes over.
+//! Cluster client: sends requests to the leader and retries across restarts and failovers.
 //!
-//! CLIENT-1: every request but [`Client::ask_unrepeated`]'s may be sent twice without harm (a
-//! submission carries its key), so a lost answer is asked for again.
-//! CLIENT-2: a coordinator that came back elsewhere is noticed by its announcement at once, not by
-//! the silence of the old connection.
-//! CLIENT-3: which coordinator leads is the client's affair: one that does not is left for the one
-//! that it names, else for the next, and nobody is told.
-//! CLIENT-4: one that is merely silent is asked on, beside another that leads (`beside.rs`).
+//! CLIENT-1: all requests except those of [`Client::ask_unrepeated`] are idempotent (a submission
+//! carries a key), so they are retried if the response is lost.
+//! CLIENT-2: a coordinator that restarts at a new address is detected from its announcement,
+//! without waiting for the old connection to time out.
+//! CLIENT-3: leader discovery is transparent: the client follows a follower's hint, or else tries
+//! the next coordinator.
+//! CLIENT-4: a request to an unresponsive coordinator stays open and is hedged to another leader
+//! (`beside.rs`).
 
 mod access;
 mod beside;
@@ -28,22 +29,22 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
-/// How long a command waits for a cluster that does not answer: long enough for a coordinator's
-/// restart, shorter than one connection attempt, so that a second one is not made in vain.
+/// Timeout for an unresponsive cluster: long enough for a coordinator restart, but shorter than one
+/// connection attempt so that no second one is wasted.
 pub const SHORT_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long a command that follows something waits for a cluster that has gone.
+/// Timeout for an unresponsive cluster in long-running commands.
 pub const LONG_TIMEOUT: Duration = Duration::from_secs(60);
-/// At least this long a group is waited for: an election takes one or two seconds, more on a busy
-/// machine, and a stream's frozen leader is noticed after three.
+/// Minimum timeout with several coordinators: an election takes one or two seconds, more under
+/// load, and a stream detects a frozen leader after three.
 const GROUP_TIMEOUT: Duration = Duration::from_secs(10);
-/// A coordinator for which there are others is given up after this.
+/// Connect timeout per coordinator when there are others to try.
 const GROUP_CONNECT: Duration = Duration::from_secs(2);
-/// Pause before the next attempt …
+/// Delay between retries.
 const RETRY: Duration = Duration::from_millis(150);
-/// … but for the first ones, which come as fast as an election that takes half a second deserves.
+/// Shorter delay for the first retries, since an election takes about half a second.
 const FIRST_RETRY: Duration = Duration::from_millis(40);
 const FIRST_RETRIES: u32 = 15;
-/// How often the announcement is looked at while something is awaited.
+/// Interval for polling announcements while a request is pending.
 const LOOK: Duration = Duration::from_millis(200);
 
 /// A client of one cluster.
@@ -52,12 +53,12 @@ pub struct Client {
     access: Access,
     timeout: Duration,
     current: Option<Current>,
-    /// When it learned last which coordinators there are.
+    /// Time of the last refresh of the coordinator list.
     kept_up: Instant,
     search: Search,
-    /// The next attempt needs no pause.
+    /// Whether to skip the delay before the next attempt.
     at_once: bool,
-    /// Since somebody answered last.
+    /// Number of consecutive errors.
     errors: u32,
 }
 
@@ -67,11 +68,11 @@ struct Current {
     seen: Seen,
 }
 
-/// Whose announcement led to a connection, and what it said; `None` if no announcement did.
+/// Index and contents of the announcement that a connection was made from, if any.
 type Seen = Option<(usize, Announcement)>;
 
 impl Client {
-    /// A client that gives a silent cluster `timeout` before it fails.
+    /// Creates a client that fails if the cluster is unresponsive for `timeout`.
     pub fn new(access: Access, timeout: Duration) -> Self {
         Self {
             access,
@@ -84,27 +85,27 @@ impl Client {
         }
     }
 
-    /// How it reaches the cluster, for further clients.
+    /// Returns the connection settings, for creating further clients.
     pub fn access(&self) -> &Access {
         &self.access
     }
 
-    /// Who it is.
+    /// Returns the client's identity.
     pub fn identity(&self) -> &Identity {
         self.access.identity()
     }
 
-    /// Whether the coordinators announce themselves in files, as those that `evoring local` starts do.
+    /// Returns whether the coordinators use announcement files, as those of `evoring local` do.
     pub fn is_on_this_machine(&self) -> bool {
         self.access.is_announced()
     }
 
-    /// Changes how long a silent cluster is waited for.
+    /// Sets the timeout for an unresponsive cluster.
     pub fn set_timeout(&mut self, timeout: Duration) {
         self.timeout = timeout;
     }
 
-    /// Asks for one reply; a refusal is a failure.
+    /// Sends a request with retries and returns its reply. An error reply becomes a `Failure`.
     pub async fn ask(&mut self, request: &ClientRequest) -> Result<ClientReply, Failure> {
         let began = Instant::now();
         loop {
@@ -115,8 +116,8 @@ impl Client {
         }
     }
 
-    /// Asks once, whatever the client's timeout; an error must be [heeded](Client::heed).
-    /// Cancel-safe, as every request is (CLIENT-1).
+    /// Sends a request once, ignoring the client's timeout. Errors must be passed to
+    /// [`Client::heed`]. Cancel-safe, because requests are idempotent (CLIENT-1).
     pub async fn try_ask(&mut self, request: &ClientRequest) -> Result<ClientReply, RequestError> {
         let current = self.connection().await?;
         let access = self.access.clone();
@@ -149,8 +150,8 @@ impl Client {
         self.errors = 0;
     }
 
-    /// Opens a stream of replies. Losses after the first reply are for the caller, who knows where
-    /// to go on.
+    /// Opens a stream of replies. The caller handles connection loss after the first reply, since
+    /// only it knows where to resume.
     pub async fn open(&mut self, request: &ClientRequest) -> Result<Replies, Failure> {
         let began = Instant::now();
         loop {
@@ -161,8 +162,8 @@ impl Client {
         }
     }
 
-    /// After an error: fails if that is final or the timeout is over, else waits a little, or not at
-    /// all where another coordinator can be asked.
+    /// Fails if `error` is permanent or the timeout has expired. Otherwise waits before the retry,
+    /// unless another coordinator can be tried at once.
     pub async fn wait_or_fail(
         &mut self,
         error: RequestError,
@@ -179,11 +180,11 @@ impl Client {
         Ok(())
     }
 
-    /// Learns from an error where to ask next, and how long to wait before.
+    /// Updates the leader search after an error and returns the delay before the next attempt.
     pub async fn heed(&mut self, error: &RequestError) -> Duration {
         if let RequestError::Elsewhere { asked, leader } = error {
             let hinted = match leader {
-                // A name that means nothing here is no help, and the others are asked.
+                // If the hint does not resolve, try the other coordinators.
                 Some(leader) => look_up(&leader.address).await.unwrap_or_default(),
                 None => Vec::new(),
             };
@@ -198,7 +199,7 @@ impl Client {
         }
     }
 
-    /// Says goodbye, so that the coordinator need not wait for silence.
+    /// Closes the connection gracefully, so that the coordinator need not wait for a timeout.
     pub async fn close(self) {
         if let Some(current) = self.current {
             current.connection.close_and_wait("done").await;
@@ -226,7 +227,7 @@ impl Client {
         }
     }
 
-    /// The connection there is, or a new one to the most likely leader that answers.
+    /// Returns the current connection, or connects to the most likely leader that responds.
     async fn connection(&mut self) -> Result<Current, RequestError> {
         self.leave_lost();
         if let Some(current) = self.current.clone() {
@@ -268,7 +269,7 @@ impl Client {
         }
     }
 
-    /// Where the client is connected to.
+    /// Returns the address of the current connection.
     fn address(&self) -> Option<SocketAddr> {
         let current = self.current.as_ref()?;
         Some(current.connection.remote_address())
@@ -281,7 +282,7 @@ impl Client {
         RequestError::of_transport(error, self.access.is_announced())
     }
 
-    /// Gives up a connection that has ended, or whose other side has moved.
+    /// Drops the current connection if it is closed or its coordinator has moved.
     fn leave_lost(&mut self) {
         let is_lost = self.current.as_ref().is_some_and(|current| {
             current.connection.is_closed() || is_moved(&self.access, &current.seen)
@@ -291,7 +292,7 @@ impl Client {
         }
     }
 
-    /// Looks for the leader elsewhere than at `left`.
+    /// Stops using the coordinator at `left` and continues the leader search.
     fn leave(&mut self, left: SocketAddr, hinted: Vec<SocketAddr>) {
         if self.address() == Some(left) {
             self.current = None;
@@ -301,7 +302,7 @@ impl Client {
     }
 }
 
-/// Replies of one request, in order.
+/// Ordered stream of replies to one request.
 #[derive(Debug)]
 pub struct Replies {
     queue: mpsc::Receiver<Result<ClientReply, TransportError>>,
@@ -325,14 +326,14 @@ impl Replies {
         })
     }
 
-    /// The first reply, which every request has.
+    /// Receives the first reply, which every request must have.
     async fn first(&mut self) -> Result<ClientReply, RequestError> {
         self.next().await?.ok_or_else(|| {
-            RequestError::unreachable("the coordinator ended the request without an answer")
+            RequestError::unreachable("the coordinator closed the stream without a response")
         })
     }
 
-    /// The next reply; `None` at the end. Cancel-safe.
+    /// Receives the next reply, or `None` at the end of the stream. Cancel-safe.
     pub async fn next(&mut self) -> Result<Option<ClientReply>, RequestError> {
         let received = tokio::select! {
             biased;
@@ -361,7 +362,7 @@ fn has_moved() -> RequestError {
     RequestError::Temporary(Failure::new(Exit::Unreachable, "the coordinator has moved"))
 }
 
-/// The announcement that names `address`.
+/// Finds the announcement for `address`.
 fn seen(announced: Announcements, address: SocketAddr) -> Seen {
     let mut numbered = announced.into_iter().enumerate();
     numbered.find_map(|(index, announcement)| {
@@ -370,20 +371,20 @@ fn seen(announced: Announcements, address: SocketAddr) -> Seen {
     })
 }
 
-/// Whether another process, or another address, is announced than the one connected to.
+/// Returns whether the connected coordinator now announces a different process or address.
 fn is_moved(access: &Access, seen: &Seen) -> bool {
     seen.as_ref()
         .is_some_and(|(index, seen)| access.announced_at(*index).is_some_and(|now| now != *seen))
 }
 
-/// Waits until it is; for ever if the address was not announced.
+/// Waits until the coordinator moves; never completes if its address is static.
 async fn moved(access: &Access, seen: &Seen) {
     while !is_moved(access, seen) {
         tokio::time::sleep(LOOK).await;
     }
 }
 
-/// Waits until any coordinator announces something else.
+/// Waits until any coordinator's announcement changes.
 async fn changed(access: &Access, announced: &Announcements) {
     loop {
         tokio::time::sleep(LOOK).await;

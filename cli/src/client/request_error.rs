@@ -1,4 +1,4 @@
-//! Why one attempt gave nothing, and whether another may.
+//! Classification of request errors by whether they can be retried.
 
 use crate::exit::{Exit, Failure};
 use evoring_protocol::client::{ClientReply, LeaderHint};
@@ -6,28 +6,28 @@ use evoring_protocol::transport::TransportError;
 use evoring_protocol::{ErrorCode, RemoteError};
 use std::net::SocketAddr;
 
-/// Why one attempt gave nothing.
+/// Error of a single request attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RequestError {
-    /// Another attempt may succeed; the failure is for when the timeout is over. Whether the request was
-    /// carried out is not known.
+    /// A retry may succeed; the failure is reported if the timeout expires. The request may or may
+    /// not have been executed.
     Temporary(Failure),
-    /// A coordinator that answers cannot do it for the moment. Whether a write was carried out is not
-    /// known: it may have lost its leadership, or the space on its disk, in between. Anything else was not.
+    /// The coordinator responded but is temporarily unable to serve the request. A write may have
+    /// been executed before it lost leadership or ran out of disk space; other requests were not.
     NotNow(Failure),
-    /// The coordinator does not lead, so it carried out nothing.
+    /// The coordinator is not the leader and did not execute the request.
     Elsewhere {
-        /// Its address.
+        /// Address of the coordinator that responded.
         asked: SocketAddr,
-        /// Who leads, as far as it knows.
+        /// Current leader, if that coordinator knows it.
         leader: Option<LeaderHint>,
     },
-    /// No attempt can succeed.
+    /// Retrying cannot succeed.
     Final(Failure),
 }
 
 impl RequestError {
-    /// The failure that this is once the timeout is over.
+    /// Converts the error into the failure to report once the timeout has expired.
     pub fn into_failure(self) -> Failure {
         match self {
             Self::Temporary(failure) | Self::NotNow(failure) | Self::Final(failure) => failure,
@@ -37,7 +37,7 @@ impl RequestError {
             } => Failure::new(
                 Exit::Unreachable,
                 format!(
-                    "no coordinator leads, as the one at {asked} says: fewer than half of them may be running; see `evoring cluster status`"
+                    "no leader is elected, according to the coordinator at {asked}: a majority may be down; see `evoring cluster status`"
                 ),
             ),
             Self::Elsewhere {
@@ -46,20 +46,20 @@ impl RequestError {
             } => Failure::new(
                 Exit::Unreachable,
                 format!(
-                    "the leader, {} at {}, does not answer, and the coordinator at {asked} knows no other; see `evoring cluster status`",
+                    "the leader, {} at {}, is not responding, and the coordinator at {asked} knows no other; see `evoring cluster status`",
                     leader.name, leader.address
                 ),
             ),
         }
     }
 
-    /// An error without an answer.
+    /// Creates a retryable error for a request that got no response.
     pub(super) fn unreachable(reason: impl Into<String>) -> Self {
         Self::Temporary(Failure::new(Exit::Unreachable, reason))
     }
 
-    /// What a coordinator refused. One of a group whose log is not writable gives way to another; one
-    /// that is alone needs somebody's help.
+    /// Classifies an error reply. A read-only leader in a group steps down, so that error is
+    /// retryable; a single coordinator needs an operator.
     pub(super) fn refused(error: &RemoteError, is_group: bool) -> Self {
         let failure = Failure::refused(error);
         match error.code {
@@ -69,8 +69,8 @@ impl RequestError {
         }
     }
 
-    /// What the transport says. While a coordinator is announced, its port may for a moment belong to
-    /// somebody else.
+    /// Classifies a transport error. An announced port may briefly belong to another process, so a
+    /// wrong peer there is retryable.
     pub(super) fn of_transport(error: &TransportError, is_announced: bool) -> Self {
         let failure = |exit| Failure::new(exit, error.to_string());
         match error {
@@ -93,7 +93,8 @@ impl RequestError {
         }
     }
 
-    /// What several attempts at once came to: final only if each is.
+    /// Combines the errors of concurrent connection attempts; the result is permanent only if all
+    /// are.
     pub(super) fn of_all(failures: &[TransportError], is_announced: bool) -> Self {
         let errors: Vec<Self> = failures
             .iter()
@@ -112,13 +113,13 @@ impl RequestError {
     }
 }
 
-/// A reply that does not belong to the request.
+/// Returns the failure for a reply that does not match its request.
 pub fn unexpected(request: &str, reply: &ClientReply) -> Failure {
     let text: String = format!("{reply:?}").chars().take(120).collect();
     Failure::new(
         Exit::Refused,
         format!(
-            "the coordinator answered {request} with {text}; run commands and cluster from one build"
+            "unexpected reply to {request} from the coordinator: {text}; use the same build for the CLI and the cluster"
         ),
     )
 }
@@ -129,8 +130,7 @@ mod tests {
     use evoring_protocol::transport::Role;
     use std::time::Duration;
 
-    // Claim: one coordinator with a wrong certificate does not hide the others, and only if all are
-    // final the client gives up at once. Method: both kinds, alone and together.
+    // The client gives up at once only if every coordinator's error is permanent.
     #[test]
     fn final_only_if_all_are() {
         let address = SocketAddr::from(([127, 0, 0, 1], 1));
@@ -141,7 +141,7 @@ mod tests {
         };
         let expired = || TransportError::Expired {
             address,
-            whose: "the other side's",
+            whose: "the peer's",
         };
         let error = RequestError::of_all(&[expired(), silent()], false);
         let RequestError::Temporary(failure) = error else {
@@ -156,8 +156,7 @@ mod tests {
         );
     }
 
-    // Claim: that a coordinator does not lead is never told as such, but as what it means for the
-    // user. Method: with and without somebody who leads.
+    // A not-leader reply is reported in terms of its cause, with or without a known leader.
     #[test]
     fn elsewhere_says_what_it_means() {
         let asked = SocketAddr::from(([127, 0, 0, 1], 1));
@@ -169,7 +168,7 @@ mod tests {
             nobody
                 .into_failure()
                 .message
-                .contains("no coordinator leads")
+                .contains("no leader is elected")
         );
         let gone = RequestError::Elsewhere {
             asked,
@@ -179,7 +178,7 @@ mod tests {
             }),
         };
         let failure = gone.into_failure();
-        assert!(failure.message.contains("c2 at h:1, does not answer"));
+        assert!(failure.message.contains("c2 at h:1, is not responding"));
         assert_eq!(failure.exit, Exit::Unreachable);
     }
 }

@@ -1,4 +1,4 @@
-//! Files on their way into the blob store.
+//! Uploads to the blob store.
 
 use super::{Client, RequestError};
 use crate::exit::Failure;
@@ -7,7 +7,7 @@ use evoring_protocol::transport::{TransferError, send_blob};
 use std::time::Instant;
 
 impl Client {
-    /// Puts a file into the blob store, unless that has it; a lost connection begins it anew.
+    /// Uploads a file unless the blob store already has it, restarting if the connection is lost.
     pub async fn store(&mut self, upload: &Upload) -> Result<(), Failure> {
         let began = Instant::now();
         loop {

@@ -1,4 +1,4 @@
-//! A client among several coordinators, which this test plays over the real transport.
+//! Client tests against fake coordinators over the real transport.
 
 use super::*;
 use evoring_protocol::client::{ClusterView, LeaderHint, MemberRole, MemberView};
@@ -10,13 +10,13 @@ use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 use tokio::sync::watch;
 
-/// Far longer than any of these tests may take.
+/// Client timeout, far longer than any of these tests should take.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a coordinator answers; a number of requests comes with it.
+/// Request handler of a fake coordinator; its first argument counts the requests so far.
 type Answer = Arc<dyn Fn(usize, &ClientRequest) -> Option<ClientReply> + Send + Sync>;
 
-/// Some coordinators, and a client of all of them.
+/// A group of fake coordinators.
 struct Group {
     folder: tempfile::TempDir,
     authority: Authority,
@@ -39,7 +39,7 @@ impl Group {
         }
     }
 
-    /// Starts number `index`, which announces itself.
+    /// Starts and announces coordinator `index`.
     fn start(&self, index: usize, answer: Answer) -> SocketAddr {
         let name = format!("c{index}");
         let identity = self
@@ -77,7 +77,7 @@ fn announce(folder: &Path, index: usize, address: SocketAddr) {
 async fn listen(mut listener: Listener, answer: Answer) {
     let count = Arc::new(AtomicUsize::new(0));
     while let Some(accepted) = listener.accept().await {
-        // A client that has its answer elsewhere gives up half-made connections.
+        // A client that got its reply elsewhere abandons half-open connections.
         let Ok(connection) = accepted else { continue };
         let (answer, count) = (Arc::clone(&answer), Arc::clone(&count));
         tokio::spawn(serve(connection, answer, count));
@@ -96,7 +96,7 @@ async fn serve(
         };
         match answer(count.fetch_add(1, Ordering::SeqCst), &request) {
             Some(reply) => sender.send(&reply).await?,
-            // As one that dies.
+            // Simulate a crash.
             None => connection.close("dying"),
         }
         sender.finish();
@@ -128,7 +128,7 @@ fn member(id: u64, address: String) -> MemberView {
     }
 }
 
-/// The group at which `c{answered_by}` answers and `c{leader}` leads, which listens at `address`.
+/// Returns the view from `c{answered_by}` of a group whose leader `c{leader}` listens at `address`.
 fn led_by(answered_by: u64, leader: u64, address: SocketAddr) -> ClientReply {
     let members = [answered_by, leader].map(|id| match id == leader {
         true => member(id, address.to_string()),
@@ -145,12 +145,12 @@ fn led_by(answered_by: u64, leader: u64, address: SocketAddr) -> ClientReply {
     }))
 }
 
-/// For one whose address does not matter.
+/// Returns a placeholder address.
 fn no_address() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 1))
 }
 
-/// A coordinator that answers nothing before it is told to, and everything from then on.
+/// A fake coordinator that withholds all replies until it is released.
 struct Slow {
     address: SocketAddr,
     asked: Arc<Mutex<Vec<ClientRequest>>>,
@@ -197,16 +197,15 @@ impl Slow {
     }
 }
 
-/// A socket at which nobody answers.
+/// Returns a socket that never responds.
 fn silent() -> std::net::UdpSocket {
     std::net::UdpSocket::bind("127.0.0.1:0").unwrap()
 }
 
 const REQUEST: ClientRequest = ClientRequest::Jobs;
 
-// CLIENT-3. Claim: the leader is found wherever it is and whatever the others say, and remembered.
-// Method: followers without a hint, with a right one, and with one to a dead process, before the
-// leader, which is not in the cluster file in the second case.
+// CLIENT-3. The client finds and remembers the leader, whether followers give no hint, a correct
+// hint to an unlisted leader, or a stale hint.
 #[tokio::test]
 async fn the_leader_is_found() {
     let group = Group::new(3);
@@ -232,7 +231,7 @@ async fn the_leader_is_found() {
     announce(group.folder.path(), 0, dead_address);
     let asked = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&asked);
-    // It learns late that it leads itself.
+    // This coordinator becomes leader only at its third request.
     let elected: Answer = Arc::new(move |number, _| {
         counter.fetch_add(1, Ordering::SeqCst);
         Some(match number {
@@ -253,9 +252,8 @@ async fn the_leader_is_found() {
     assert_eq!(asked.load(Ordering::SeqCst), 5);
 }
 
-// CLIENT-1, CLIENT-3. Claim: a leader that dies while it is asked is left for another, and what must
-// not be done twice is not asked again. Method: a leader that closes the connection at the first
-// request, and one that takes over.
+// CLIENT-1, CLIENT-3. If the leader dies during a request, the client fails over but does not
+// repeat a non-idempotent request.
 #[tokio::test]
 async fn a_dying_leader_is_left() {
     let group = Group::new(2);
@@ -286,7 +284,7 @@ async fn a_dying_leader_is_left() {
     let request = ClientRequest::TransferLeadership;
     let outcome = group.client().ask_unrepeated(&request).await.unwrap();
     assert_eq!((outcome, *requests.lock().unwrap()), (None, 1));
-    // One that does not lead has done nothing.
+    // A follower has not executed the request, so it is safe to resend.
     let group = Group::new(2);
     let leader = group.start(1, leads());
     group.start(0, Arc::new(move |_, _| Some(not_leader(Some(leader)))));
@@ -294,8 +292,7 @@ async fn a_dying_leader_is_left() {
     assert_eq!(outcome, Some(ClientReply::Done));
 }
 
-// CLIENT-3. Claim: a stream goes on with the next leader, whether the old one ends it, says that it does
-// not lead any more, or dies. Method: three coordinators in turn, each of which tells one piece.
+// CLIENT-3. A stream resumes on the next leader when the old one closes it, steps down or dies.
 #[tokio::test]
 async fn streams_go_on_with_the_next_leader() {
     let group = Group::new(3);
@@ -335,9 +332,8 @@ async fn streams_go_on_with_the_next_leader() {
     assert_eq!(client.address(), Some(last));
 }
 
-// CLIENT-1, CLIENT-3. Claim: a leader of a group whose log is not writable is asked on, until another
-// leads, and the same request is carried out there; one that is alone says so at once.
-// Method: a leader that refuses twice and then leads no more; one without a group that refuses for ever.
+// CLIENT-1, CLIENT-3. A request rejected by a read-only leader is retried until another leader
+// executes it. With a single coordinator it fails immediately.
 #[tokio::test]
 async fn a_leader_that_only_reads_gives_way() {
     let refusal = || {
@@ -380,9 +376,8 @@ async fn a_leader_that_only_reads_gives_way() {
     assert_eq!(asked.load(Ordering::SeqCst), 1);
 }
 
-// CLIENT-2. Claim: a coordinator that announces itself elsewhere is noticed although its old
-// connection stands, with several announcements, too. Method: the second of two holds an answer back
-// and moves.
+// CLIENT-2. A coordinator that announces a new address is detected even while its old connection is
+// open.
 #[tokio::test]
 async fn a_coordinator_that_moved_is_noticed() {
     let group = Group::new(2);
@@ -407,9 +402,8 @@ async fn a_coordinator_that_moved_is_noticed() {
     assert_eq!(client.address(), Some(heir));
 }
 
-// CLIENT-3. Claim: a group without a leader is told of as that, once the timeout is over, and the
-// coordinator that answers can still be asked about the group. Method: two followers without a hint,
-// and a client with a timeout shorter than elections.
+// CLIENT-3. A leaderless group is reported as such after the timeout, and its status can still be
+// queried.
 #[tokio::test]
 async fn no_leader_is_told() {
     let group = Group::new(2);
@@ -435,24 +429,23 @@ async fn no_leader_is_told() {
         );
     }
     let mut client = group.client();
-    // The one that knows more counts.
+    // The most up-to-date view wins.
     assert_eq!(client.cluster().await.unwrap(), view(5));
     let error = client.try_ask(&REQUEST).await.unwrap_err();
     client.set_timeout(Duration::ZERO);
     let Some(long_ago) = Instant::now().checked_sub(GROUP_TIMEOUT) else {
-        // A machine that was started a moment ago.
+        // The machine booted too recently to represent this instant.
         return;
     };
     let failure = client.wait_or_fail(error, long_ago).await.unwrap_err();
     assert_eq!(failure.exit, Exit::Unreachable);
     assert!(
-        failure.message.contains("no coordinator leads"),
+        failure.message.contains("no leader is elected"),
         "{failure}"
     );
 }
 
-// Claim: the leader is asked about the group, whoever answers first. Method: a follower that knows
-// the leader's address.
+// The group status comes from the leader even if a follower responds first.
 #[tokio::test]
 async fn the_leader_tells_about_the_group() {
     let group = Group::new(2);
@@ -483,10 +476,8 @@ async fn the_leader_tells_about_the_group() {
     assert!(is_told_by_leader(&view), "{view:?}");
 }
 
-// CLIENT-1, CLIENT-4. Claim: while the coordinator that was asked is silent, the request goes to
-// another one that leads, under the same key, be that one in the cluster file or only known to the
-// others; a rumour is not enough. Method: a coordinator that holds its connection and never answers,
-// a follower that names a third, and one that nobody listed but leads.
+// CLIENT-1, CLIENT-4. While a coordinator is unresponsive, the request is hedged with the same key
+// to another that confirms that it is leader, even one not in the cluster file.
 #[tokio::test]
 async fn a_silent_coordinator_is_asked_beside_another() {
     let submit = ClientRequest::Submit {
@@ -517,16 +508,14 @@ async fn a_silent_coordinator_is_asked_beside_another() {
     assert_eq!(client.ask(&submit).await.unwrap(), ClientReply::Done);
     assert_eq!(client.address(), Some(leader));
     assert_eq!(*silent.asked.lock().unwrap(), std::slice::from_ref(&submit));
-    // The next one goes to the new leader alone.
+    // The next request goes only to the new leader.
     assert_eq!(client.ask(&REQUEST).await.unwrap(), ClientReply::Done);
     assert_eq!(*got.lock().unwrap(), [submit.clone(), REQUEST]);
     assert_eq!(*silent.asked.lock().unwrap(), [submit]);
 }
 
-// CLIENT-4. Claim: a leader that is merely slow is waited for: nothing is sent to those who know no
-// other, or who lose their leadership before they answer. Method: a leader that answers once the others
-// were asked who leads several times; one knows that it does, one names it, one believes to lead
-// itself and does not.
+// CLIENT-4. The client keeps waiting for a slow leader: followers get no hedged request, and a
+// stale leader's rejection is ignored.
 #[tokio::test]
 async fn a_slow_leader_is_waited_for() {
     let group = Group::new(3);
@@ -561,9 +550,7 @@ async fn a_slow_leader_is_waited_for() {
     assert!(asked.lock().unwrap().iter().all(|index| *index == 2));
 }
 
-// CLIENT-1, CLIENT-4. Claim: what must not be done twice is not sent to another while the first is
-// silent. Method: a slow leader, another that claims to lead, and twice the silence that would send
-// the request there.
+// CLIENT-1, CLIENT-4. A non-idempotent request is never hedged.
 #[tokio::test]
 async fn what_must_not_be_repeated_is_not_asked_beside() {
     let group = Group::new(2);

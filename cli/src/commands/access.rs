@@ -1,4 +1,4 @@
-//! Who belongs to a cluster: `evoring token`, `login`, `revoke` and `drain`.
+//! Access control commands: `evoring token`, `login`, `revoke` and `drain`.
 
 use super::Context;
 use super::signals::Signals;
@@ -16,16 +16,16 @@ use evoring_protocol::transport::{Identity, Newcomer, Role, look_up};
 use evoring_protocol::{Digest, WorkerId};
 use std::time::{Duration, Instant};
 
-/// How long the coordinators may take to let somebody in.
+/// Timeout for joining a cluster.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// Between two attempts.
+/// Delay between attempts.
 const RETRY: Duration = Duration::from_millis(250);
-/// Who waits for longer than this is told why.
+/// Time after which the reason for the wait is printed.
 const SILENT: Duration = Duration::from_secs(2);
-/// Digits of a token's secret's digest that name it.
+/// Length of a token ID, in hex digits of the secret's digest.
 const ID: usize = 8;
 
-/// Who comes, and by what right.
+/// Parameters of a request to join a cluster.
 pub(super) struct Invitation<'a> {
     pub coordinator: &'a str,
     pub token: &'a Token,
@@ -33,14 +33,14 @@ pub(super) struct Invitation<'a> {
     pub name: String,
 }
 
-/// What the cluster gave to a newcomer.
+/// Credentials and addresses received on joining.
 pub(super) struct Admitted {
     pub identity: Identity,
     pub coordinators: Vec<String>,
     pub authority_key: Option<String>,
 }
 
-/// Shows the token to whoever leads, and takes what it brings.
+/// Presents the token to the leader and returns the issued credentials.
 pub(super) async fn enter(invitation: &Invitation<'_>) -> Result<Admitted, Failure> {
     let Invitation {
         coordinator,
@@ -73,15 +73,15 @@ pub(super) async fn enter(invitation: &Invitation<'_>) -> Result<Admitted, Failu
             Ok(JoinReply::Refused(error)) => error.message,
             Ok(JoinReply::NotLeader { leader }) => {
                 target = leader.map_or_else(|| (*coordinator).to_owned(), |it| it.address);
-                "no coordinator leads at the moment".to_owned()
+                "no leader is currently elected".to_owned()
             }
             Err(errors) if errors.is_empty() => {
-                format!("{target}: no such host; is the name right, and known to this machine?")
+                format!("{target}: no such host; check the name and this machine's DNS settings")
             }
             Err(errors) => {
                 if let Some(error) = errors.iter().find(|error| !error.can_retry()) {
                     let message = format!(
-                        "{error}\nwas the token made by the cluster whose coordinator is at {target}?"
+                        "{error}\ncheck that the token was created by the cluster at {target}"
                     );
                     return Err(Failure::new(Exit::Refused, message));
                 }
@@ -104,7 +104,8 @@ pub(super) async fn enter(invitation: &Invitation<'_>) -> Result<Admitted, Failu
     }
 }
 
-/// Makes a token that can be used for some hours; who joins with it submits for `owner`, if there is one.
+/// Creates a token that is valid for `hours`. If `owner` is set, users of the token submit jobs as
+/// that owner.
 pub(super) async fn make_token(
     client: &mut Client,
     role: Role,
@@ -142,13 +143,13 @@ pub(super) async fn make_token(
     Ok(token)
 }
 
-/// An address as people type it: the usual port goes without saying.
+/// Strips the default port from an address, for display.
 pub(super) fn without_port(address: &str) -> &str {
     let usual = format!(":{PORT}");
     address.strip_suffix(&usual).unwrap_or(address)
 }
 
-/// `evoring token`.
+/// Runs `evoring token`.
 pub(super) async fn token(context: &Context, arguments: TokenArgs) -> Result<Exit, Failure> {
     let mut client = match arguments.command {
         Some(TokenCommand::List) => context.client()?,
@@ -164,7 +165,7 @@ pub(super) async fn token(context: &Context, arguments: TokenArgs) -> Result<Exi
                 ClientReply::Done if context.style.json => {
                     print_json(&serde_json::json!({ "id": id, "revoked": true }))?;
                 }
-                ClientReply::Done => print(&format!("token {id} is of no use any more\n"))?,
+                ClientReply::Done => print(&format!("token {id} revoked\n"))?,
                 other => return Err(unexpected("RevokeToken", &other)),
             }
         }
@@ -178,13 +179,13 @@ pub(super) async fn token(context: &Context, arguments: TokenArgs) -> Result<Exi
             } = arguments;
             if owner.is_some() && !matches!(role, Role::Submitter | Role::Viewer) {
                 let message = format!(
-                    "--owner is for people who submit or look: a {role} has no jobs of its own"
+                    "--owner applies only to submitter and viewer tokens: a {role} owns no jobs"
                 );
                 return Err(Failure::usage(message));
             }
             let token = make_token(&mut client, role, owner.as_deref(), uses, hours).await?;
             let view = client.cluster().await?;
-            // The first one may have been lost.
+            // Prefer the leader: the first member may be down.
             let leads = |member: &&MemberView| Some(member.id) == view.leader;
             let leader = view.members.iter().find(leads).or(view.members.first());
             let coordinator = leader
@@ -220,19 +221,19 @@ async fn open_tokens(client: &mut Client) -> Result<(Vec<TokenView>, Vec<WorkerI
     }
 }
 
-/// Name of a token, from the digest of its secret.
+/// Derives a token's ID from the digest of its secret.
 fn id(secret: Digest) -> String {
     secret.to_string().chars().take(ID).collect()
 }
 
-/// The token that the user means.
+/// Resolves a token or token ID to the digest of its secret.
 fn find(tokens: &[TokenView], wanted: &str) -> Result<Digest, Failure> {
     if let Ok(token) = wanted.parse::<Token>() {
         return Ok(token.secret.digest());
     }
     let found = tokens.iter().find(|token| id(token.secret) == wanted);
     found.map(|token| token.secret).ok_or_else(|| {
-        let message = format!("no token {wanted}; `evoring token list` has those that can be used");
+        let message = format!("no token {wanted}; see `evoring token list` for valid tokens");
         Failure::new(Exit::Refused, message)
     })
 }
@@ -248,9 +249,9 @@ fn list(context: &Context, tokens: &[TokenView]) -> Result<(), Failure> {
         return print_json(&tokens.iter().map(token).collect::<Vec<_>>());
     }
     if tokens.is_empty() {
-        return print("no token can be used; make one with `evoring token`\n");
+        return print("no valid tokens; create one with `evoring token`\n");
     }
-    let columns = ["id", "role", "uses left", "until (UTC)"];
+    let columns = ["id", "role", "uses left", "expires (UTC)"];
     let mut table = Table::new(columns.map(|name| (name, Align::Left)).to_vec());
     for token in tokens {
         table.row(vec![
@@ -265,7 +266,7 @@ fn list(context: &Context, tokens: &[TokenView]) -> Result<(), Failure> {
     print(&table.render(context.style.colour))
 }
 
-/// `evoring login`.
+/// Runs `evoring login`.
 pub(super) async fn login(context: &Context, arguments: LoginArgs) -> Result<Exit, Failure> {
     let LoginArgs {
         coordinator,
@@ -301,17 +302,17 @@ pub(super) async fn login(context: &Context, arguments: LoginArgs) -> Result<Exi
         print_json(&serde_json::json!({ "name": invitation.name, "cluster": path }))?;
     } else {
         print(&format!(
-            "logged in as {role} {}; commands on this machine find the cluster by themselves, or with --cluster {cluster}\n",
+            "logged in as {role} {}; commands on this machine find the cluster automatically, or with --cluster {cluster}\n",
             invitation.name
         ))?;
     }
     Ok(Exit::Ok)
 }
 
-/// `evoring revoke`.
+/// Runs `evoring revoke`.
 pub(super) async fn revoke(context: &Context, arguments: RevokeArgs) -> Result<Exit, Failure> {
     let RevokeArgs { name, role } = arguments;
-    // A machine's worker for GPUs has no certificate of its own.
+    // A GPU worker shares the certificate of its machine.
     let name = name
         .strip_suffix(WorkerId::GPUS)
         .unwrap_or(&name)
@@ -326,7 +327,7 @@ pub(super) async fn revoke(context: &Context, arguments: RevokeArgs) -> Result<E
             print_json(&serde_json::json!({ "role": role.name(), "name": name, "revoked": true }))?;
         }
         ClientReply::Done => print(&format!(
-            "{role} {name} belongs to the cluster no longer, and its connections are closed; it needs a new token and another name to come back\n"
+            "{role} {name} revoked and disconnected; rejoining requires a new token and a different name\n"
         ))?,
         other => return Err(unexpected("Revoke", &other)),
     }
@@ -334,7 +335,7 @@ pub(super) async fn revoke(context: &Context, arguments: RevokeArgs) -> Result<E
     Ok(Exit::Ok)
 }
 
-/// `evoring drain`.
+/// Runs `evoring drain`.
 pub(super) async fn drain(context: &Context, arguments: DrainArgs) -> Result<Exit, Failure> {
     let DrainArgs {
         worker,
@@ -361,10 +362,10 @@ pub(super) async fn drain(context: &Context, arguments: DrainArgs) -> Result<Exi
         print_json(&serde_json::json!({ "worker": worker, "drained": !undo }))?;
     } else {
         print(&match (undo, no_wait) {
-            (true, _) => format!("{worker} gets work again\n"),
-            (false, true) => format!("{worker} gets nothing new\n"),
+            (true, _) => format!("{worker} is schedulable again\n"),
+            (false, true) => format!("{worker} is draining\n"),
             (false, false) => format!(
-                "{worker} computes nothing any more: stop it, or give it work again with `evoring drain {worker} --undo`\n"
+                "{worker} is drained: stop it, or resume scheduling with `evoring drain {worker} --undo`\n"
             ),
         })?;
     }
@@ -372,7 +373,7 @@ pub(super) async fn drain(context: &Context, arguments: DrainArgs) -> Result<Exi
     Ok(Exit::Ok)
 }
 
-/// Says whether a worker gets nothing new.
+/// Marks a worker as drained or schedulable.
 pub(super) async fn drain_worker(
     client: &mut Client,
     name: &WorkerId,
@@ -388,13 +389,13 @@ pub(super) async fn drain_worker(
     }
 }
 
-/// Waits until a worker computes nothing.
+/// Waits until a worker is idle.
 pub(super) async fn until_idle(client: &mut Client, name: &WorkerId) -> Result<(), Failure> {
     let mut told = None;
     while let Some(busy) = busy_slots(client, name).await?.filter(|busy| *busy > 0) {
         if told.replace(busy) != Some(busy) {
             say(format_args!(
-                "evoring: {name} still computes in {busy} slots; a training goes on elsewhere from its next checkpoint (Ctrl-C stops waiting only)"
+                "evoring: {name} still has {busy} busy slots; training resumes elsewhere from its next checkpoint (Ctrl-C only stops waiting)"
             ));
         }
         tokio::time::sleep(RETRY).await;
@@ -402,7 +403,8 @@ pub(super) async fn until_idle(client: &mut Client, name: &WorkerId) -> Result<(
     Ok(())
 }
 
-/// Slots in which a worker computes, with those for the GPUs of its machine; `None` if nobody knows it.
+/// Returns the busy slots of a worker and its machine's GPU worker, or `None` if the worker is
+/// unknown.
 async fn busy_slots(client: &mut Client, name: &WorkerId) -> Result<Option<u32>, Failure> {
     match client.ask(&ClientRequest::Workers).await? {
         ClientReply::Workers(workers) => {

@@ -1,4 +1,4 @@
-//! `evoring fetch`.
+//! The `evoring fetch` command.
 
 use super::signals::Signals;
 use super::{Context, resolve};
@@ -14,9 +14,10 @@ use crate::output::{Style, print, print_json};
 use evoring_protocol::client::{ClientReply, ClientRequest, JobStatus, JobView, WorkerView};
 use std::path::Path;
 
-/// Writes what a job made; of one that failed, what it made until then.
+/// Downloads a job's results, or the partial results of a failed job.
 pub(super) async fn fetch(context: &Context, arguments: FetchArgs) -> Result<Exit, Failure> {
-    // Before the folder is made, which is removed again when a signal cuts the transfer short.
+    // Install the handlers first, so that a signal during the transfer removes the staging
+    // directory.
     let mut signals = Signals::new()?;
     let out = OutFolder::prepare(&arguments.dir)?;
     let (view, written) = tokio::select! {
@@ -32,7 +33,7 @@ pub(super) async fn fetch(context: &Context, arguments: FetchArgs) -> Result<Exi
     Ok(Exit::Ok)
 }
 
-/// Fetches the results into the folder that is being filled.
+/// Downloads the results into the staging directory.
 async fn transfer(
     context: &Context,
     job: JobRef,
@@ -46,14 +47,15 @@ async fn transfer(
     };
     let is_hidden = view.artifacts.is_empty() && view.status == JobStatus::Finished;
     if let Some(owner) = view.owner.as_ref().filter(|_| is_hidden) {
-        let message =
-            format!("job {job} belongs to {owner}: its results are for {owner} and for operators");
+        let message = format!(
+            "job {job} belongs to {owner}: only {owner} and operators can read its results"
+        );
         return Err(Failure::new(Exit::Refused, message));
     }
     let refusal = match view.status {
         JobStatus::Finished => None,
-        status if !status.is_final() => Some("results are there when it has ended"),
-        _ if view.artifacts.is_empty() => Some("it made nothing until then"),
+        status if !status.is_final() => Some("results are available once it completes"),
+        _ if view.artifacts.is_empty() => Some("it produced no results"),
         _ => None,
     };
     if let Some(reason) = refusal {
@@ -69,7 +71,7 @@ async fn transfer(
     Ok((view, written))
 }
 
-/// Workers for `report.json`.
+/// Lists the workers, for `report.json`.
 pub(super) async fn workers(client: &mut Client) -> Result<Vec<WorkerView>, Failure> {
     match client.ask(&ClientRequest::Workers).await? {
         ClientReply::Workers(workers) => Ok(workers),
@@ -77,7 +79,7 @@ pub(super) async fn workers(client: &mut Client) -> Result<Vec<WorkerView>, Fail
     }
 }
 
-/// Prints the table and where everything is.
+/// Prints the result tables and the paths of the output files.
 pub(super) fn show(
     style: Style,
     view: &JobView,
@@ -103,7 +105,7 @@ pub(super) fn show(
         "results in {}{}\n",
         place.display(),
         if replaced {
-            " (earlier results there were replaced)"
+            " (previous results replaced)"
         } else {
             ""
         }

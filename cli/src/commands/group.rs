@@ -1,4 +1,4 @@
-//! `evoring cluster`: the group of coordinators.
+//! `evoring cluster`: managing the coordinator group.
 
 use super::Context;
 use super::signals::Signals;
@@ -14,12 +14,12 @@ use crate::output::{print, print_json, say};
 use evoring_protocol::client::{ClientReply, ClientRequest, ClusterView, MemberRole, MemberView};
 use std::time::{Duration, Instant};
 
-/// Between two looks at what is awaited.
+/// Interval for polling the group's status.
 const LOOK: Duration = Duration::from_millis(250);
-/// How long another coordinator may take to lead: several elections.
+/// Timeout for a leadership transfer, long enough for several elections.
 const HANDOVER: Duration = Duration::from_secs(10);
 
-/// Runs one of the commands; a signal ends the waiting, and undoes nothing.
+/// Runs a `cluster` subcommand. A signal stops the waiting but does not undo the change.
 pub(super) async fn group(context: &Context, command: GroupCommand) -> Result<Exit, Failure> {
     let mut signals = Signals::new()?;
     let mut client = match command {
@@ -29,7 +29,7 @@ pub(super) async fn group(context: &Context, command: GroupCommand) -> Result<Ex
     };
     let work = async {
         match command {
-            // Answered without a client.
+            // Handled above, without a client.
             GroupCommand::List => Ok(()),
             GroupCommand::Status => status(context, &mut client).await,
             GroupCommand::Add(arguments) => add(context, &mut client, arguments).await,
@@ -46,7 +46,7 @@ pub(super) async fn group(context: &Context, command: GroupCommand) -> Result<Ex
     Ok(exit)
 }
 
-/// The clusters of this machine.
+/// Lists the clusters running on this machine.
 fn list(context: &Context) -> Result<Exit, Failure> {
     let running = registry::running(&registry::state_folder()?);
     let starter = |entry: &Entry| match entry.starter {
@@ -92,14 +92,14 @@ async fn status(context: &Context, client: &mut Client) -> Result<(), Failure> {
 
 fn status_text(view: &ClusterView, is_bold: bool) -> String {
     let group = match view.group.as_str() {
-        "" => "none: this coordinator waits to join a group (`evoring cluster add`)",
+        "" => "none: this coordinator is waiting to join a group (`evoring cluster add`)",
         group => group,
     };
     let leader = match (leader(view), view.leader) {
         (Some(leader), _) => format!("{} at {}", leader.name, leader.address),
         (None, Some(id)) => format!("member {id}"),
         (None, None) => {
-            "UNKNOWN: nothing can be changed until more than half of the members run and see each other"
+            "UNKNOWN: no changes are possible until a majority of the members are up and connected"
                 .to_owned()
         }
     };
@@ -110,7 +110,7 @@ fn status_text(view: &ClusterView, is_bold: bool) -> String {
     line("term", &view.term.to_string());
     line("commit", &thousands(view.commit));
     line("records", &format!("version {}", view.version));
-    line("told by", &view.answered_by);
+    line("reported by", &view.answered_by);
     if !view.members.is_empty() {
         text.push('\n');
         text.push_str(&members_table(view).render(is_bold));
@@ -128,10 +128,10 @@ fn members_table(view: &ClusterView) -> Table {
         ("lag", Align::Right),
         ("log", Align::Right),
         ("free", Align::Right),
-        ("heard", Align::Right),
+        ("last seen", Align::Right),
         ("build", Align::Left),
         ("records", Align::Right),
-        ("trouble", Align::Left),
+        ("problem", Align::Left),
     ]);
     let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
     for member in &view.members {
@@ -190,7 +190,7 @@ async fn add(
     };
     if !no_wait {
         say(format_args!(
-            "evoring: {name} is member {id}; waiting until it has a vote (Ctrl-C stops waiting only)"
+            "evoring: {name} is member {id}; waiting until it is a voter (Ctrl-C only stops waiting)"
         ));
         until(client, |view| awaited_vote(view, id, &name)).await?;
     }
@@ -200,18 +200,18 @@ async fn add(
         }));
     }
     let what = match no_wait {
-        true => "is accepted, and gets a vote once it has caught up",
-        false => "has a vote",
+        true => "is accepted and becomes a voter once it has caught up",
+        false => "is a voter",
     };
     print(&format!("member {id} ({name} at {address}) {what}\n"))
 }
 
-/// What a new member still waits for; `None` once it has a vote.
+/// Describes what a new member is waiting for, or returns `None` once it is a voter.
 fn awaited_vote(view: &ClusterView, id: u64, name: &str) -> Result<Option<String>, Failure> {
     let Some(member) = view.members.iter().find(|member| member.id == id) else {
         return Err(Failure::new(
             Exit::Refused,
-            format!("member {id} ({name}) was removed before it had a vote"),
+            format!("member {id} ({name}) was removed before it became a voter"),
         ));
     };
     if has_vote(member) {
@@ -220,8 +220,8 @@ fn awaited_vote(view: &ClusterView, id: u64, name: &str) -> Result<Option<String
     let what = match (&member.problem, member.role) {
         (Some(problem), _) => format!("{name} cannot be reached: {problem}"),
         (None, MemberRole::Leaving) => format!("{name} is being removed"),
-        (None, MemberRole::Learner) => format!("{name} catches up"),
-        (None, _) => format!("{name} is about to be taken in"),
+        (None, MemberRole::Learner) => format!("{name} is catching up"),
+        (None, _) => format!("{name} is about to be added"),
     };
     Ok(Some(what))
 }
@@ -244,12 +244,12 @@ async fn remove(
     }
     let what = match arguments.no_wait {
         true => "will be removed",
-        false => "is removed; its process may be stopped and its folder deleted",
+        false => "is removed; you can stop its process and delete its directory",
     };
     print(&format!("member {id} ({name}) {what}\n"))
 }
 
-/// Takes a member out of the group, and may wait until it is not counted any more.
+/// Removes a member from the group and, if `waits`, waits for the change to take effect.
 pub(super) async fn remove_member(
     client: &mut Client,
     id: u64,
@@ -260,7 +260,7 @@ pub(super) async fn remove_member(
         ClientReply::Done if waits => {
             until(client, |view| {
                 let is_there = view.members.iter().any(|member| member.id == id);
-                Ok(is_there.then(|| format!("{name} is still counted")))
+                Ok(is_there.then(|| format!("{name} is still a member")))
             })
             .await
         }
@@ -269,7 +269,7 @@ pub(super) async fn remove_member(
     }
 }
 
-/// The member that the user means.
+/// Finds a member by ID or name.
 fn find<'a>(view: &'a ClusterView, wanted: &str) -> Result<&'a MemberView, Failure> {
     let by_name = |member: &&MemberView| member.name == wanted;
     let named: Vec<&MemberView> = view.members.iter().filter(by_name).collect();
@@ -295,7 +295,7 @@ fn find<'a>(view: &'a ClusterView, wanted: &str) -> Result<&'a MemberView, Failu
         }
         _ => Err(Failure::new(
             Exit::Refused,
-            format!("{wanted} names more than one member; see `evoring cluster status`"),
+            format!("{wanted} matches more than one member; see `evoring cluster status`"),
         )),
     }
 }
@@ -308,9 +308,11 @@ async fn transfer(context: &Context, client: &mut Client) -> Result<(), Failure>
     match reply {
         Some(ClientReply::Done) => {}
         Some(other) => return Err(unexpected("TransferLeadership", &other)),
-        // The leader may have gone before it could answer; whether it did what was asked, the next
-        // one's name tells.
-        None => say("evoring: the leader was lost before it answered; looking who leads"),
+        // The leader may have stepped down before responding; the next leader's ID shows whether
+        // the transfer happened.
+        None => say(
+            "evoring: lost the connection to the leader before it responded; checking for a new leader",
+        ),
     }
     let began = Instant::now();
     let after = loop {
@@ -321,7 +323,7 @@ async fn transfer(context: &Context, client: &mut Client) -> Result<(), Failure>
         if began.elapsed() >= HANDOVER {
             return Err(Failure::new(
                 Exit::Refused,
-                "the leadership was not handed over: no other coordinator took it; see `evoring cluster status`, and try again",
+                "leadership transfer failed: no other coordinator took over; see `evoring cluster status` and try again",
             ));
         }
         tokio::time::sleep(LOOK).await;
@@ -334,14 +336,13 @@ async fn transfer(context: &Context, client: &mut Client) -> Result<(), Failure>
         }));
     }
     print(&format!(
-        "{} leads now{}\n",
+        "{} is now the leader{}\n",
         to.unwrap_or_default(),
-        from.map_or_else(String::new, |from| format!(", {from} before"))
+        from.map_or_else(String::new, |from| format!(" (was {from})"))
     ))
 }
 
-/// Looks at the group, as its leader knows it, until nothing is awaited any more, and tells each
-/// change of what is.
+/// Polls the leader's view until `awaited` returns `None`, printing each new status.
 async fn until(
     client: &mut Client,
     mut awaited: impl FnMut(&ClusterView) -> Result<Option<String>, Failure>,
@@ -352,7 +353,7 @@ async fn until(
         let view = client.cluster().await?;
         let what = match is_told_by_leader(&view) {
             true => awaited(&view)?,
-            false => Some("no coordinator leads at the moment".to_owned()),
+            false => Some("no leader is currently elected".to_owned()),
         };
         match what {
             None => return Ok(()),
@@ -371,8 +372,8 @@ mod tests {
     use super::*;
     use crate::output::json::tests::cluster_view;
 
-    // Claim: the table says who leads, how far each is and what is wrong, and says clearly if nobody
-    // leads. Method: pinned for a group of two; then without a leader, and without a group.
+    // The status shows the leader, replication progress and problems, and flags a missing leader or
+    // group.
     #[test]
     fn status_for_people() {
         let mut view = cluster_view();
@@ -383,9 +384,9 @@ mod tests {
              term        4\n\
              commit      300\n\
              records     version 3\n\
-             told by     c1\n\
+             reported by c1\n\
              \n\
-             id  name  role     address  matched  lag   log    free      heard  build  records  trouble\n \
+             id  name  role     address  matched  lag   log    free  last seen  build  records  problem\n \
              1  c1    leader   h1:1         290   10  4 kB  9.0 GB  0.0 s ago  b            3  space is low\n \
              2  c2    joining  h2:1           -    -     -       -          -  -            -  no answer\n"
         );
@@ -393,11 +394,10 @@ mod tests {
         assert!(status_text(&view, false).contains("leader      UNKNOWN"));
         view.group = String::new();
         view.members.clear();
-        assert!(status_text(&view, false).contains("waits to join a group"));
+        assert!(status_text(&view, false).contains("waiting to join a group"));
     }
 
-    // Claim: a member is found by number and by name, never by guess. Method: one that exists, one that
-    // does not, and a name that is another's number.
+    // Members are found by ID or name; unknown and ambiguous names are errors.
     #[test]
     fn members_are_found() {
         let mut view = cluster_view();
@@ -419,8 +419,7 @@ mod tests {
         assert_eq!(id(&view, "2"), Ok(2));
     }
 
-    // Claim: waiting for a vote ends with it, names what is missing, and ends if it never comes.
-    // Method: the roles on the way.
+    // The wait for a new voter reports its state, completes on promotion and fails on removal.
     #[test]
     fn what_a_vote_waits_for() {
         let mut view = cluster_view();
@@ -429,7 +428,7 @@ mod tests {
         assert!(text.contains("cannot be reached: no answer"), "{text}");
         view.members[1].problem = None;
         view.members[1].role = MemberRole::Learner;
-        assert_eq!(awaited(&view), Ok(Some("c2 catches up".to_owned())));
+        assert_eq!(awaited(&view), Ok(Some("c2 is catching up".to_owned())));
         view.members[1].role = MemberRole::Voter;
         assert_eq!(awaited(&view), Ok(None));
         view.members.pop();

@@ -1,4 +1,5 @@
-//! `evoring health`: whether this machine's processes are ready, for containers and load balancers.
+//! `evoring health`: readiness check of this machine's processes, for containers and load
+//! balancers.
 
 use super::Context;
 use super::machines::machine_folder;
@@ -12,17 +13,17 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::Duration;
 
-/// A process answers within this time, or is not well.
+/// Time after which an unresponsive process counts as unhealthy.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Most bytes of an answer.
+/// Maximum size of a response.
 const ANSWER_BYTES: u64 = 64 << 10;
 
-/// Asks each process, and says what it says.
+/// Queries each process and prints its readiness.
 pub(super) async fn health(context: &Context, arguments: HealthArgs) -> Result<Exit, Failure> {
     let folder = machine_folder(arguments.dir.as_ref())?;
     let Some(machine) = Machine::read(&folder)? else {
         return Err(Failure::usage(format!(
-            "this machine belongs to no cluster: {} has none",
+            "this machine belongs to no cluster: no state in {}",
             folder.display()
         )));
     };
@@ -50,19 +51,19 @@ pub(super) async fn health(context: &Context, arguments: HealthArgs) -> Result<E
     })
 }
 
-/// Why the process with this folder is not ready.
+/// Returns the reason that the process with this state directory is not ready, if any.
 fn problem(folder: &Path) -> Option<String> {
     let address = std::fs::read_to_string(folder.join("http"));
     let address = address.ok().and_then(|text| text.trim().parse().ok());
     match address.map(ask) {
-        None => Some("it has not started yet".to_owned()),
+        None => Some("not started yet".to_owned()),
         Some(Ok((200, _))) => None,
         Some(Ok((_, reason))) => Some(reason.trim().to_owned()),
-        Some(Err(error)) => Some(format!("it does not answer: {error}")),
+        Some(Err(error)) => Some(format!("not responding: {error}")),
     }
 }
 
-/// Status and text of `/readyz`.
+/// Requests `/readyz` and returns the status code and body.
 fn ask(address: SocketAddr) -> std::io::Result<(u16, String)> {
     let address = reachable_here(address);
     let mut stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
@@ -74,5 +75,5 @@ fn ask(address: SocketAddr) -> std::io::Result<(u16, String)> {
         let status = head.split(' ').nth(1)?.parse().ok()?;
         Some((status, text.to_owned()))
     });
-    parsed.ok_or_else(|| std::io::Error::other("its answer is no HTTP"))
+    parsed.ok_or_else(|| std::io::Error::other("invalid HTTP response"))
 }

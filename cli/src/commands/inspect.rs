@@ -1,4 +1,4 @@
-//! Commands with one question and one answer.
+//! Simple request-response commands.
 
 use super::{Context, resolve};
 use crate::args::{JobRange, JobRef, JobsArgs, Label, LabelArgs};
@@ -15,7 +15,7 @@ use evoring_jobs::kinds::program;
 use evoring_protocol::RequestKey;
 use evoring_protocol::client::{ClientReply, ClientRequest, JobView, WorkerView};
 
-/// `evoring jobs`.
+/// Runs `evoring jobs`.
 pub(super) async fn jobs(context: &Context, arguments: JobsArgs) -> Result<Exit, Failure> {
     let mut client = context.client()?;
     let mut views = match client.ask(&ClientRequest::Jobs).await? {
@@ -28,7 +28,7 @@ pub(super) async fn jobs(context: &Context, arguments: JobsArgs) -> Result<Exit,
         print_json(&views.iter().map(JobJson::from).collect::<Vec<_>>())?;
     } else if views.is_empty() && all > 0 {
         print(&format!(
-            "none of {} is like that\n",
+            "none of {} matches the filters\n",
             count(all as u64, "job")
         ))?;
     } else if views.is_empty() {
@@ -53,7 +53,7 @@ fn is_wanted(view: &JobView, wanted: &JobsArgs, now_ms: u64) -> bool {
 }
 
 pub(super) fn jobs_table(views: &[JobView], now_ms: u64) -> Table {
-    // Where everything is the operators' there is nothing to tell apart.
+    // Omit the owner column if all jobs belong to operators.
     let has_owners = views.iter().any(|view| view.owner.is_some());
     let mut columns = vec![
         ("job", Align::Right),
@@ -88,7 +88,7 @@ pub(super) fn jobs_table(views: &[JobView], now_ms: u64) -> Table {
     table
 }
 
-/// How long the job has run, or ran.
+/// Formats the job's run time so far.
 fn time_text(view: &JobView, now_ms: u64) -> String {
     let end = view.ended_ms.unwrap_or(now_ms);
     view.started_ms.map_or_else(
@@ -97,7 +97,7 @@ fn time_text(view: &JobView, now_ms: u64) -> String {
     )
 }
 
-/// `evoring show`.
+/// Runs `evoring show`.
 pub(super) async fn show(context: &Context, job: JobRef) -> Result<Exit, Failure> {
     let mut client = context.client()?;
     let job = resolve(&mut client, job).await?;
@@ -157,14 +157,14 @@ fn job_text(view: &JobView, now_ms: u64) -> String {
             thousands(view.cache_hits)
         ),
     );
-    line("run again", view.retries.to_string());
+    line("retries", view.retries.to_string());
     for (name, value) in describe::settings(view) {
         line(name, one_line(&value));
     }
     for (key, value) in &view.labels {
         line("label", one_line(&format!("{key}={value}")));
     }
-    // The files of the generations become one, and their digests are for programs.
+    // Summarize chunked artifacts by count, and leave digests to `--json`.
     let names = view.artifacts.iter().map(|(name, _)| name.as_str());
     let (parts, files): (Vec<&str>, Vec<&str>) = names.partition(|name| name.contains('/'));
     if !files.is_empty() {
@@ -176,13 +176,16 @@ fn job_text(view: &JobView, now_ms: u64) -> String {
     if !parts.is_empty() {
         line(
             "",
-            format!("and {} in folders", count(parts.len() as u64, "part")),
+            format!(
+                "and {} in subdirectories",
+                count(parts.len() as u64, "part")
+            ),
         );
     }
     text
 }
 
-/// `evoring explain`.
+/// Runs `evoring explain`.
 pub(super) async fn explain(context: &Context, job: JobRef) -> Result<Exit, Failure> {
     let mut client = context.client()?;
     let job = resolve(&mut client, job).await?;
@@ -199,7 +202,7 @@ pub(super) async fn explain(context: &Context, job: JobRef) -> Result<Exit, Fail
     Ok(Exit::Ok)
 }
 
-/// `evoring cancel`: of a range, the jobs that have not ended.
+/// Runs `evoring cancel`. A range selects only active jobs.
 pub(super) async fn cancel(context: &Context, wanted: Vec<JobRange>) -> Result<Exit, Failure> {
     let mut client = context.client_for_changes()?;
     let mut jobs = Vec::new();
@@ -221,7 +224,7 @@ pub(super) async fn cancel(context: &Context, wanted: Vec<JobRange>) -> Result<E
     if jobs.is_empty() {
         return Err(Failure::new(Exit::Refused, "none of these jobs is active"));
     }
-    // One that has ended meanwhile keeps the others from nothing.
+    // A job that has completed in the meantime must not prevent cancelling the others.
     let mut refusals = Vec::new();
     for job in jobs {
         match client.ask(&ClientRequest::Cancel { job }).await {
@@ -241,7 +244,7 @@ pub(super) async fn cancel(context: &Context, wanted: Vec<JobRange>) -> Result<E
     }
 }
 
-/// `evoring label`.
+/// Runs `evoring label`.
 pub(super) async fn label(context: &Context, arguments: LabelArgs) -> Result<Exit, Failure> {
     let mut client = context.client_for_changes()?;
     let job = resolve(&mut client, arguments.job).await?;
@@ -282,7 +285,7 @@ pub(super) async fn label(context: &Context, arguments: LabelArgs) -> Result<Exi
     Ok(Exit::Ok)
 }
 
-/// `evoring workers`.
+/// Runs `evoring workers`.
 pub(super) async fn workers(context: &Context) -> Result<Exit, Failure> {
     let mut client = context.client()?;
     let views = match client.ask(&ClientRequest::Workers).await? {
@@ -307,7 +310,7 @@ pub(super) fn workers_table(views: &[WorkerView]) -> Table {
         ("busy", Align::Right),
         ("slots", Align::Right),
         ("runs", Align::Left),
-        ("gpu of each", Align::Left),
+        ("gpu per slot", Align::Left),
         ("host", Align::Left),
         ("process", Align::Right),
         ("numerics", Align::Left),

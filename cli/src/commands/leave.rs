@@ -1,4 +1,4 @@
-//! `evoring leave`: this machine belongs to its cluster no longer.
+//! `evoring leave`: removes this machine from its cluster.
 
 use super::access::{drain_worker, until_idle};
 use super::group::remove_member;
@@ -17,17 +17,18 @@ use rustix::process::{Signal, kill_process};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Its processes end within this time: executors are killed at once, a coordinator lets another one lead.
+/// Timeout for the machine's processes to exit. Executors are killed at once; a coordinator first
+/// transfers leadership.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// Between two looks whether they have.
+/// Interval for polling whether the processes have exited.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// Empties this machine's worker, takes its coordinator out of the group, stops both, and removes what they kept.
+/// Drains the worker, removes the coordinator from the group, stops both and deletes their state.
 pub(super) async fn leave(context: &Context, arguments: LeaveArgs) -> Result<Exit, Failure> {
     let folder = machine_folder(arguments.dir.as_ref())?;
     let Some(machine) = Machine::read(&folder)? else {
         return Err(Failure::usage(format!(
-            "this machine belongs to no cluster: {} has none (another folder is named with --dir)",
+            "this machine belongs to no cluster: no state in {} (use --dir for another directory)",
             folder.display()
         )));
     };
@@ -42,12 +43,12 @@ pub(super) async fn leave(context: &Context, arguments: LeaveArgs) -> Result<Exi
                 return Err(Failure::new(
                     Exit::Refused,
                     format!(
-                        "the coordinator here, at {own}, is the cluster's only one: let another machine have one first (`evoring token --role coordinator`), or end the cluster with its jobs and results with --last"
+                        "the coordinator at {own} is the cluster's only one: add another first (`evoring token --role coordinator`), or use --last to destroy the cluster with its jobs and results"
                     ),
                 ));
             }
             if !is_last {
-                // The own one will not answer to the end.
+                // Use the other coordinators, since the local one is about to be removed.
                 let access = machine.access_by(&folder, others)?;
                 client = Client::new(access, LONG_TIMEOUT);
             }
@@ -61,7 +62,7 @@ pub(super) async fn leave(context: &Context, arguments: LeaveArgs) -> Result<Exi
             biased;
             exit = signals.next() => {
                 let name = &machine.name;
-                say(format_args!("evoring: {name} has not left; `evoring drain {name} --undo` gives it work again"));
+                say(format_args!("evoring: {name} has not left; resume scheduling with `evoring drain {name} --undo`"));
                 return Ok(exit);
             }
             gone = go(&mut client, &machine, &folder) => gone?,
@@ -85,8 +86,8 @@ pub(super) async fn leave(context: &Context, arguments: LeaveArgs) -> Result<Exi
     Ok(Exit::Ok)
 }
 
-/// What runs here ends or goes on elsewhere, the others get the blobs that only this machine has, and its vote is
-/// not counted any more.
+/// Drains the worker, copies this machine's blobs to the other coordinators, and removes its
+/// coordinator from the group.
 async fn go(client: &mut Client, machine: &Machine, folder: &Path) -> Result<(), Failure> {
     if machine.slots + machine.gpus > 0 {
         let worker = WorkerId::new(&machine.name);
@@ -105,8 +106,7 @@ async fn go(client: &mut Client, machine: &Machine, folder: &Path) -> Result<(),
     }
 }
 
-/// Files with the names of digests among what this machine's coordinator has; none where the cluster has a store in
-/// common.
+/// Lists the blob files of this machine's coordinator; none if the cluster uses a shared store.
 fn blobs(folder: &Path) -> Vec<PathBuf> {
     let places = std::fs::read_dir(folder.join("blobs").join(Digest::BLOB_FOLDER));
     let places = places.into_iter().flatten().flatten();
@@ -122,8 +122,8 @@ fn blobs(folder: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Makes the certificates useless, whoever has a copy of them. A machine that made its own may have some that the
-/// cluster has never heard of: their keys go with the folder.
+/// Revokes the machine's certificates, including any copies. Self-issued certificates may be
+/// unknown to the cluster; their keys are deleted with the directory.
 async fn revoke(client: &mut Client, machine: &Machine) {
     let name = || machine.name.clone();
     let request = |role| ClientRequest::Revoke { role, name: name() };
@@ -132,16 +132,17 @@ async fn revoke(client: &mut Client, machine: &Machine) {
             let _ = client.ask(&request(role)).await;
         }
     }
-    // Last its own: the connection may end before the answer comes.
+    // Revoke the client's own certificate last: the connection may close before the reply arrives.
     let own = client.identity().peer().role;
     let _ = client.try_ask(&request(own)).await;
 }
 
-/// Ends the command that keeps the machine's processes.
+/// Stops the command that supervises the machine's processes.
 async fn stop(folder: &Path) -> Result<(), Failure> {
     let began = Instant::now();
     if let Some(holder) = Folder::holder(folder) {
-        // Once: the second signal would end it without care. It may also have ended just now.
+        // Signal only once, since a second signal forces an unclean exit. The process may already
+        // have exited.
         let _ = kill_process(holder, Signal::TERM);
     }
     while Folder::is_in_use(folder) {
@@ -149,7 +150,7 @@ async fn stop(folder: &Path) -> Result<(), Failure> {
             return Err(Failure::new(
                 Exit::Local,
                 format!(
-                    "{} is still used after {} s: end the `evoring init` or `evoring join` of this machine, and repeat this command",
+                    "{} is still in use after {} s: stop `evoring init` or `evoring join` on this machine and try again",
                     folder.display(),
                     STOP_TIMEOUT.as_secs()
                 ),

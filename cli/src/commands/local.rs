@@ -1,4 +1,4 @@
-//! `evoring local`: a cluster in the foreground.
+//! `evoring local`: runs a local cluster in the foreground.
 
 use super::signals::Signals;
 use super::start::{StartTimeouts, form_group};
@@ -13,7 +13,7 @@ use crate::local::{
 use crate::output::{print, print_json, say};
 use std::path::Path;
 
-/// Runs until a signal, or until a process dies too often.
+/// Runs the cluster until a signal arrives or a process crashes too often.
 pub(super) async fn local(context: &Context, arguments: LocalArgs) -> Result<Exit, Failure> {
     let mut signals = Signals::new()?;
     let binaries = Binaries::beside_this_program(1, arguments.cluster.workers)?;
@@ -41,11 +41,11 @@ pub(super) async fn local(context: &Context, arguments: LocalArgs) -> Result<Exi
     drop(registration);
     if is_fresh {
         say(format_args!(
-            "evoring: the cluster's folder stays: {} (go on with `evoring local --dir` and this folder, or delete it)",
+            "evoring: cluster state kept in {} (resume with `evoring local --dir`, or delete it)",
             root.display()
         ));
     }
-    // Ctrl-C is the documented way to end this command.
+    // Ctrl-C is the documented way to stop this command.
     outcome.map(|exit| {
         if exit == Exit::Interrupted {
             Exit::Ok
@@ -55,7 +55,8 @@ pub(super) async fn local(context: &Context, arguments: LocalArgs) -> Result<Exi
     })
 }
 
-/// Lets the cluster begin, and watches it until a signal comes or it cannot go on.
+/// Runs the startup future `begin` and supervises the cluster until a signal arrives or the cluster
+/// fails.
 pub(super) async fn attend(
     cluster: &mut LocalCluster,
     signals: &mut Signals,
@@ -102,12 +103,12 @@ fn announce(
         text.push_str(&format!("coordinators: {}\n", names.join(", ")));
     }
     text.push_str(
-        "other commands find this cluster by themselves, or with --cluster; Ctrl-C stops it\n",
+        "other commands find this cluster automatically, or with --cluster; Ctrl-C stops it\n",
     );
     print(&text)
 }
 
-/// Stops every process; a second signal kills.
+/// Stops all processes gracefully; a second signal kills them.
 pub(super) async fn stop(cluster: &mut LocalCluster, signals: &mut Signals) {
     cluster.request_stop(Stop::Gently);
     tokio::select! {

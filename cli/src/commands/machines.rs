@@ -1,4 +1,4 @@
-//! `evoring init` and `evoring join`: one machine of a cluster of several, in the foreground.
+//! `evoring init` and `evoring join`: run one node of a multi-node cluster in the foreground.
 
 use super::access::{self, Invitation};
 use super::local::{attend, stop};
@@ -18,10 +18,10 @@ use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// Hours for which the token of `init` can be used.
+/// Lifetime of the token printed by `init`, in hours.
 const HOURS: u64 = 24;
 
-/// Makes a cluster, or goes on with the one in its folder.
+/// Creates a cluster, or resumes the one in the state directory.
 pub(super) async fn init(context: &Context, arguments: InitArgs) -> Result<Exit, Failure> {
     let MachineArgs { dir, service, .. } = &arguments.machine;
     let folder = Folder::open(&machine_folder(dir.as_ref())?)?;
@@ -58,7 +58,7 @@ pub(super) async fn init(context: &Context, arguments: InitArgs) -> Result<Exit,
     keep(context, machine, folder, options).await
 }
 
-/// Takes this machine into a cluster, or goes on with the one in its folder.
+/// Joins this machine to a cluster, or resumes from the state directory.
 pub(super) async fn join(context: &Context, arguments: JoinArgs) -> Result<Exit, Failure> {
     let MachineArgs { dir, service, .. } = &arguments.machine;
     let folder = Folder::open(&machine_folder(dir.as_ref())?)?;
@@ -66,7 +66,7 @@ pub(super) async fn join(context: &Context, arguments: JoinArgs) -> Result<Exit,
         (Some(machine), _) => {
             if arguments.token.is_some() {
                 say(format_args!(
-                    "evoring: this machine has joined already, as {}; it goes on with what is in {} (another cluster needs another --dir)",
+                    "evoring: this machine has already joined as {}; resuming from {} (use another --dir for another cluster)",
                     machine.name,
                     folder.root().display()
                 ));
@@ -94,7 +94,7 @@ pub(super) async fn join(context: &Context, arguments: JoinArgs) -> Result<Exit,
         }
         (None, _) => {
             return Err(Failure::usage(format!(
-                "this machine has joined no cluster yet ({}): expected HOST --token TOKEN, as `evoring init` prints them",
+                "this machine has not joined a cluster yet ({}): expected HOST --token TOKEN, as printed by `evoring init`",
                 folder.root().display()
             )));
         }
@@ -109,7 +109,7 @@ pub(super) async fn join(context: &Context, arguments: JoinArgs) -> Result<Exit,
     keep(context, machine, folder, options).await
 }
 
-/// Uses the token, and keeps what it brought.
+/// Redeems the token and saves the credentials.
 async fn enter(
     arguments: &JoinArgs,
     invitation: Invitation<'_>,
@@ -117,7 +117,7 @@ async fn enter(
 ) -> Result<Machine, Failure> {
     if arguments.machine.blobs.is_some() && !arguments.is_coordinator {
         return Err(Failure::usage(
-            "--blobs is for machines with a coordinator (--coordinator), which tell the others",
+            "--blobs requires --coordinator; workers get the blob store from the coordinators",
         ));
     }
     let admitted = access::enter(&invitation).await?;
@@ -152,15 +152,15 @@ async fn enter(
     Ok(machine)
 }
 
-/// What a machine does for those around it.
+/// Options for running a node.
 struct KeepOptions {
-    /// Print what its processes log.
+    /// Whether to print the logs of the child processes.
     logs: bool,
-    /// Keep tokens in this folder.
+    /// Directory in which to maintain token files.
     tokens: Option<PathBuf>,
 }
 
-/// Runs the machine's processes until a signal.
+/// Runs the machine's processes until a signal arrives.
 async fn keep(
     context: &Context,
     machine: Machine,
@@ -172,7 +172,7 @@ async fn keep(
     let binaries = Binaries::beside_this_program(coordinators, machine.slots + machine.gpus)?;
     let file = folder.cluster_file();
     let has_coordinator = machine.coordinator.is_some();
-    // Later starts may come before those of the other machines, and need nobody's consent.
+    // Only a first start waits for the group: on a restart, the other machines may still be down.
     let is_new = |own: &LocalCoordinator| !own.had_log;
     let own = machine.local_coordinator(&folder).filter(is_new);
     let mut cluster = machine.start(folder, &binaries, options.logs)?;
@@ -191,7 +191,7 @@ async fn keep(
             return tell_coordinator(context, &machine, None);
         };
         if !own.creates {
-            say("evoring: waiting until the coordinator of this machine has a vote");
+            say("evoring: waiting until this machine's coordinator is a voter");
             let own = LocalCoordinator {
                 name: machine.name.clone(),
                 ..own
@@ -209,7 +209,7 @@ async fn keep(
     let outcome = attend(&mut cluster, &mut signals, begin).await;
     stop(&mut cluster, &mut signals).await;
     drop(registration);
-    // Ctrl-C is the documented way to end this command.
+    // Ctrl-C is the documented way to stop this command.
     outcome.map(|exit| match exit {
         Exit::Interrupted => Exit::Ok,
         exit => exit,
@@ -224,7 +224,7 @@ fn tell_worker(context: &Context, machine: &Machine) -> Result<(), Failure> {
         );
     }
     print(&format!(
-        "this machine computes for the cluster as {name}, with {}\nCtrl-C stops it; `evoring join` alone goes on\n",
+        "this machine has joined the cluster as {name}, with {}\nCtrl-C stops it; `evoring join` resumes it\n",
         counted(machine)
     ))
 }
@@ -255,7 +255,7 @@ fn tell_coordinator(
     print(&format!(
         "{name} has a coordinator at {address}{worker}\n{invitation}\
          here, in another terminal: evoring workers, evoring submit JOB.toml --follow, evoring token\n\
-         Ctrl-C stops this machine; the same command goes on\n"
+         Ctrl-C stops this machine; the same command resumes it\n"
     ))
 }
 
@@ -270,7 +270,7 @@ fn counted(machine: &Machine) -> String {
     }
 }
 
-/// Where a machine keeps its state.
+/// Returns the machine's state directory.
 pub(super) fn machine_folder(named: Option<&PathBuf>) -> Result<PathBuf, Failure> {
     match named {
         Some(folder) => Ok(folder.clone()),
@@ -285,7 +285,7 @@ fn name(arguments: &MachineArgs) -> Result<String, Failure> {
     arguments.name.clone().map_or_else(Machine::new_name, Ok)
 }
 
-/// What was typed counts also where the machine is there already.
+/// Applies the command-line options to an existing machine.
 fn resized(
     mut machine: Machine,
     arguments: &MachineArgs,
@@ -294,8 +294,8 @@ fn resized(
     if arguments.blobs.is_some() && arguments.blobs != machine.blobs {
         let kept = machine.blobs.as_deref();
         return Err(Failure::usage(format!(
-            "--blobs: the files of this cluster are {} already, and jobs would miss them elsewhere",
-            kept.unwrap_or("with its coordinators")
+            "--blobs: this cluster's blob store is already {}; jobs would not find their files in another one",
+            kept.unwrap_or("on its coordinators")
         )));
     }
     if arguments.no_worker || arguments.slots.is_some() {
@@ -309,7 +309,7 @@ fn resized(
     Ok(machine)
 }
 
-/// Slots with a GPU: as many as are asked for, or as the machine has.
+/// Returns the number of GPU slots: as requested, or one per GPU.
 fn gpus(arguments: &MachineArgs) -> u32 {
     match arguments.no_worker {
         true => 0,
@@ -317,7 +317,8 @@ fn gpus(arguments: &MachineArgs) -> u32 {
     }
 }
 
-/// As many as are asked for, or one for each core: an executor computes with one thread.
+/// Returns the number of CPU slots: as requested, or one per core, since executors are
+/// single-threaded.
 fn slots(arguments: &MachineArgs) -> u32 {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     match arguments.no_worker {

@@ -1,4 +1,4 @@
-//! `evoring map`: a program for many items, without a job file.
+//! `evoring map`: runs a program over many items without a job file.
 
 use super::Context;
 use super::fetch;
@@ -13,14 +13,14 @@ use crate::exit::{Exit, Failure};
 use crate::job_file::JobFile;
 use evoring_protocol::client::JobStatus;
 
-/// Runs it on a cluster of its own, or on the one that was named.
+/// Runs the map on a temporary cluster, or on the one given by `--cluster`.
 pub(super) async fn map(context: &Context, arguments: MapArgs) -> Result<Exit, Failure> {
     let file = JobFile::of_command("map", job_file(&arguments))?;
     match context.cluster {
         None => run(context, file, arguments.options).await,
         Some(_) if arguments.options.keep || arguments.options.cluster.is_given() => {
             Err(Failure::usage(
-                "--workers, --slots-per-worker, --coordinators, --dir and --keep are for a cluster that `map` starts, and --cluster or EVORING_CLUSTER names one that runs: leave either out",
+                "--workers, --slots-per-worker, --coordinators, --dir and --keep configure a temporary cluster and cannot be combined with --cluster or EVORING_CLUSTER",
             ))
         }
         Some(_) => on_cluster(context, &file, &arguments).await,
@@ -55,7 +55,7 @@ async fn on_cluster(
     verdict(&view)
 }
 
-/// The job file that the arguments fill in.
+/// Generates the job file from the arguments.
 fn job_file(arguments: &MapArgs) -> String {
     let program = arguments.program.first().map_or("map", String::as_str);
     let name = program.rsplit('/').next().unwrap_or_default();
@@ -107,7 +107,7 @@ pub(super) fn top_fields(gpus: u32, speculates: bool, verify: Option<f64>) -> St
     lines.into_iter().flatten().collect()
 }
 
-/// As a TOML string, which has the escapes of JSON.
+/// Quotes `text` as a TOML string, which uses JSON's escapes.
 fn quoted(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }

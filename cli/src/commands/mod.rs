@@ -1,4 +1,4 @@
-//! One function for each command.
+//! Command implementations and dispatch.
 
 mod access;
 mod fetch;
@@ -36,30 +36,30 @@ use evoring_protocol::JobId;
 use evoring_protocol::client::{ClientReply, ClientRequest};
 use std::path::{Path, PathBuf};
 
-/// What every command knows.
+/// Global options available to every command.
 #[derive(Debug, Clone)]
 struct Context {
     style: Style,
     cluster: Option<PathBuf>,
 }
 
-/// Runs a command to its end.
+/// Runs a command to completion.
 pub fn execute(cli: Cli) -> Result<Exit, Failure> {
     if let Command::Completions { shell } = cli.command {
-        // Into memory first: the library panics where its writer fails.
+        // Generate into memory, because the library panics on write errors.
         let mut script = Vec::new();
         clap_complete::generate(shell, &mut kind_commands::command(), "evoring", &mut script);
         print(&String::from_utf8_lossy(&script))?;
         return Ok(Exit::Ok);
     }
     let Global { json, cluster } = cli.global;
-    // As unset: a shell cannot always unset a variable for one command.
+    // Treat empty as unset: a shell cannot always unset a variable for one command.
     let cluster = cluster.filter(|path| !path.as_os_str().is_empty());
     let context = Context {
         style: Style::detect(json),
         cluster,
     };
-    // One thread: this process waits, the workers compute.
+    // One thread is enough: this process only waits on IO.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -105,21 +105,21 @@ async fn dispatch(context: &Context, command: Command) -> Result<Exit, Failure> 
         Command::Fetch(arguments) => fetch::fetch(context, arguments).await,
         Command::Plot(arguments) => plot::plot(context, arguments).await,
         Command::Replay(arguments) => replay::replay(context, arguments).await,
-        // Handled before the runtime.
+        // Handled before the runtime is created.
         Command::Completions { .. } => Ok(Exit::Ok),
     }
 }
 
 impl Context {
-    /// A client of the cluster that the user means, to ask something. Where several run and none is named
-    /// it is the last one, and the user is told so.
+    /// Returns a client for read-only requests. If several clusters are running and none is
+    /// specified, uses the newest and prints a notice.
     fn client(&self) -> Result<Client, Failure> {
         let others = |running: &[Entry]| {
             let used = running.first().map(Entry::name).unwrap_or_default();
             let others = names(running.get(1..).unwrap_or_default());
             if !self.style.json {
                 say(format_args!(
-                    "evoring: asking cluster {used}; also running here: {others} (--cluster NAME)"
+                    "evoring: using cluster {used}; also running here: {others} (--cluster NAME)"
                 ));
             }
             Ok(())
@@ -127,11 +127,12 @@ impl Context {
         self.client_of(others)
     }
 
-    /// The same to change something: where several run, one must be named.
+    /// Returns a client for requests that change state. If several clusters are running, one must
+    /// be specified.
     fn client_for_changes(&self) -> Result<Client, Failure> {
         self.client_of(|running| {
             let message = format!(
-                "{} clusters run on this machine: say which one with --cluster NAME: {}",
+                "{} clusters run on this machine: select one with --cluster NAME: {}",
                 running.len(),
                 names(running)
             );
@@ -139,8 +140,8 @@ impl Context {
         })
     }
 
-    /// How to reach the cluster that was named, or the last one that `evoring local` keeps on this machine;
-    /// `None` if there is none.
+    /// Returns access to the specified cluster, or else to the newest `evoring local` cluster on
+    /// this machine, if any.
     fn running(&self) -> Result<Option<Access>, Failure> {
         let path = match &self.cluster {
             Some(named) => Some(named_cluster(named)?),
@@ -162,7 +163,7 @@ impl Context {
             Some(named) => named_cluster(named)?,
             None => {
                 let running = registry::running(&registry::state_folder().map_err(|failure| {
-                    Failure::usage(format!("{failure}: name one with --cluster FILE"))
+                    Failure::usage(format!("{failure}: specify a cluster with --cluster FILE"))
                 })?);
                 if running.len() > 1 {
                     on_several(&running)?;
@@ -171,7 +172,7 @@ impl Context {
                 first.map(|entry| entry.cluster).ok_or_else(|| {
                     Failure::new(
                         Exit::Unreachable,
-                        "no cluster runs on this machine: start one with `evoring local`, use another machine's with `evoring login`, or name one with --cluster FILE or EVORING_CLUSTER",
+                        "no cluster runs on this machine: start one with `evoring local`, connect to a remote one with `evoring login`, or specify one with --cluster FILE or EVORING_CLUSTER",
                     )
                 })?
             }
@@ -180,13 +181,13 @@ impl Context {
     }
 }
 
-/// What to do where a cluster has no place of its own.
+/// Adds a hint to use `--dir` when there is no default state directory.
 fn name_folder(failure: &Failure) -> Failure {
-    Failure::usage(format!("{failure}: name a folder for this one with --dir"))
+    Failure::usage(format!("{failure}: specify a state directory with --dir"))
 }
 
-/// The cluster file that is meant: the path itself, the one in that folder, or that of the running cluster
-/// of this name.
+/// Resolves `--cluster` to a cluster file. It may be the file, its directory, or the name of a
+/// running cluster.
 fn named_cluster(named: &Path) -> Result<PathBuf, Failure> {
     let in_folder = named.join(CLUSTER_FILE);
     if named.is_file() || in_folder.is_file() {
@@ -204,7 +205,7 @@ fn named_cluster(named: &Path) -> Result<PathBuf, Failure> {
                 .iter()
                 .map(|entry| entry.cluster.display().to_string());
             Err(Failure::usage(format!(
-                "{} clusters are called {}: name one by its file: {}",
+                "{} clusters are called {}: select one by its file: {}",
                 several.len(),
                 named.display(),
                 files.collect::<Vec<_>>().join(", ")
@@ -221,7 +222,7 @@ fn names(clusters: &[Entry]) -> String {
         .join(", ")
 }
 
-/// The number of the job that the user means.
+/// Resolves a job argument to a job ID.
 async fn resolve(client: &mut Client, job: JobRef) -> Result<JobId, Failure> {
     match job {
         JobRef::Number(number) => Ok(JobId(number)),

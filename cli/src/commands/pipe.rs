@@ -1,11 +1,12 @@
-//! `evoring pipe`: a running program (the Python package) sends calls on standard input and reads their
-//! answers on standard output.
+//! `evoring pipe`: a client program (the Python package) sends calls on standard input and reads
+//! their results on standard output.
 //!
-//! In: one line of JSON with [`Settings`]; then, once the cluster is there, a line for each call, which begins
-//! with `[`; `-3` gives up call 3, `.` says that no call will follow. Calls are numbered from 0. The end of the
-//! input means that the other program has died: what it asked for ends.
-//! Out: `#{…}` once the cluster is there; for each call its number, a mark (`=` a value, `!` an error, `~`
-//! over its time, `?` no answer) and JSON; `!{…}` with `message` if nothing more will come.
+//! Input: one JSON line with [`Settings`]; then, once the cluster is ready, one line per call,
+//! starting with `[`. `-3` cancels call 3, and `.` marks the end of the calls. Calls are numbered
+//! from 0. End of input means that the client has died, and cancels its job.
+//!
+//! Output: `#{…}` once the cluster is ready; for each call its number, a marker (`=` value, `!`
+//! error, `~` timeout, `?` no result) and JSON; `!{…}` with a `message` on a fatal error.
 
 use super::Context;
 use super::map::top_fields;
@@ -32,65 +33,67 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
-/// Bytes of one message of calls, below what a request may have.
+/// Target size of a message of calls, below the request size limit.
 const MESSAGE_BYTES: usize = 512 << 10;
-/// Bytes of a call, below what an item may have; calls with longer ones among them travel as a file …
+/// Maximum size of an inline call, below the item size limit. A batch with a larger call is
+/// uploaded as a file.
 const CALL_BYTES: usize = 32 << 10;
-/// … of at most about so many bytes …
+/// Approximate maximum size of an uploaded file of calls.
 const FILE_BYTES: usize = 64 << 20;
-/// … that is full when nothing has come for so long.
+/// Idle time after which a file of calls is sent even if it is not full.
 const LARGE_PAUSE: Duration = Duration::from_millis(20);
-/// Calls that are gathered for one message or file: with what a chunk adds, no more than a map may have.
+/// Maximum calls per message or file, leaving room for one more input chunk within the map's item
+/// limit.
 const MOST_CALLS: usize = MAP_ITEMS / 2;
-/// Bytes that are read at once.
+/// Size of the input read buffer, in bytes.
 const CHUNK: usize = 256 << 10;
-/// Batches of input that wait; then the other program waits.
+/// Number of input batches queued before the client is blocked.
 const WAITING: usize = 16;
-/// The job forgets answers at latest so long after they were written.
+/// Maximum delay before written results are acknowledged, so that the job can drop them.
 const FORGET: Duration = Duration::from_millis(500);
 
-/// First line of the input.
+/// Settings on the first line of the input.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Settings {
     /// Name of the job.
     name: String,
-    /// The program that answers calls, in the way of the Python package's server.
+    /// Command that serves the calls, using the protocol of the Python package's server.
     command: Vec<String>,
-    /// Folder that it runs in.
+    /// Working directory of the command.
     project: Option<PathBuf>,
-    /// Files to put into that folder.
+    /// Extra files to add to the working directory.
     #[serde(default)]
     files: Vec<(String, String)>,
-    /// Further fields of the job file's section `[program]`.
+    /// Additional keys for the job file's `[program]` section.
     #[serde(default)]
     program: serde_json::Map<String, Value>,
-    /// GPUs for each call.
+    /// Number of GPUs per call.
     #[serde(default)]
     gpus: u32,
-    /// Whether slow calls run a second time.
+    /// Whether to speculatively rerun slow calls.
     #[serde(default)]
     speculate: bool,
-    /// Workers to start where no cluster runs.
+    /// Number of worker slots to start if no cluster is running.
     workers: u32,
 }
 
-/// What the other program says.
+/// A batch of input from the client program.
 #[derive(Debug, Default)]
 struct Asked {
     calls: Vec<Vec<u8>>,
     cancelled: Vec<u64>,
     is_last: bool,
-    /// The input has ended.
+    /// Whether standard input was closed.
     is_over: bool,
 }
 
-/// Runs until the other program has no more calls.
+/// Serves calls until the client program has no more.
 pub(super) async fn pipe(context: &Context) -> Result<Exit, Failure> {
     match serve(context).await {
         Err(failure) => {
             let message = json!({ "message": failure.message, "kind": failure.exit.name() });
-            // Who does not listen any more does not miss it.
+            // Ignore write errors: the client may already be gone.
             let _ = writeln!(std::io::stdout(), "!{message}");
             Ok(failure.exit)
         }
@@ -128,7 +131,7 @@ async fn serve(context: &Context) -> Result<Exit, Failure> {
     if let Some((mut cluster, folder)) = own {
         cluster.request_stop(Stop::Gently);
         cluster.wait_stopped().await;
-        // It takes room until somebody deletes it.
+        // Best effort: a leftover directory only wastes space.
         let _ = std::fs::remove_dir_all(folder);
     }
     outcome
@@ -141,7 +144,7 @@ async fn next_event(own: &mut Option<(LocalCluster, PathBuf)>) -> ClusterEvent {
     }
 }
 
-/// Starts a cluster for this program alone.
+/// Starts a temporary cluster for this client.
 async fn start(settings: &Settings) -> Result<((LocalCluster, PathBuf), Access), Failure> {
     let binaries = Binaries::beside_this_program(1, settings.workers)?;
     let folder = fresh_folder(&state_folder()?, Starter::Run);
@@ -163,7 +166,7 @@ async fn start(settings: &Settings) -> Result<((LocalCluster, PathBuf), Access),
     Ok(((cluster, folder), access))
 }
 
-/// The job that the calls go to.
+/// Builds the job that executes the calls.
 fn job_file(settings: &Settings) -> Result<JobFile, Failure> {
     let mut text = format!(
         "name = {}\nkind = \"map.calls\"\n{}[program]\ncommand = {}\n",
@@ -196,7 +199,7 @@ fn job_file(settings: &Settings) -> Result<JobFile, Failure> {
     Ok(file)
 }
 
-/// Sends calls and writes answers until both are at their end.
+/// Forwards calls and results until both streams are complete.
 async fn work(settings: &Settings, access: Access) -> Result<Exit, Failure> {
     let mut client = Client::new(access.clone(), LONG_TIMEOUT);
     let job = send(&mut client, &job_file(settings)?, false).await?;
@@ -223,7 +226,7 @@ async fn work(settings: &Settings, access: Access) -> Result<Exit, Failure> {
     };
     match ended? {
         Some(view) => super::submit::verdict(&view),
-        // Nobody is there any more who waits for answers.
+        // The client is gone, so the results are no longer needed.
         None => {
             teller.client.ask(&ClientRequest::Cancel { job }).await?;
             Ok(Exit::Interrupted)
@@ -231,14 +234,14 @@ async fn work(settings: &Settings, access: Access) -> Result<Exit, Failure> {
     }
 }
 
-/// Reads standard input on a thread of its own: what is there together comes together.
+/// Reads standard input on a dedicated thread, batching the lines that are available together.
 fn read_input() -> mpsc::Receiver<Asked> {
     let (sender, receiver) = mpsc::channel(WAITING);
     std::thread::spawn(move || {
         let mut chunk = vec![0; CHUNK];
         let mut rest: Vec<u8> = Vec::new();
         loop {
-            // Past the buffer of the standard library, which holds nothing after the first line.
+            // Bypass the standard library's buffer, which is empty after the first line.
             let taken = match rustix::io::read(std::io::stdin(), &mut chunk[..]) {
                 Ok(taken) => taken,
                 Err(rustix::io::Errno::INTR) => continue,
@@ -293,13 +296,14 @@ impl Asked {
         self.calls.iter().map(Vec::len).sum()
     }
 
-    /// Whether a call is too long for a message.
+    /// Returns whether any call is too large to send inline.
     fn is_large(&self) -> bool {
         self.calls.iter().any(|call| call.len() > CALL_BYTES)
     }
 }
 
-/// Takes what else has come. Large calls are waited for, as each file of them costs more than a message.
+/// Adds pending input to the batch. Waits briefly for more large calls, since an upload costs more
+/// than a message.
 async fn gather(asked: &mut Asked, input: &mut mpsc::Receiver<Asked>) {
     let mut bytes = asked.bytes();
     loop {
@@ -320,26 +324,26 @@ async fn gather(asked: &mut Asked, input: &mut mpsc::Receiver<Asked>) {
     }
 }
 
-/// The side that speaks to the job.
+/// Sends calls, cancellations and acknowledgments to the job.
 struct Teller {
     client: Client,
     job: JobId,
-    /// Messages so far.
+    /// Number of messages sent.
     number: u64,
-    /// Answers that the job knows to be read.
+    /// Number of results acknowledged to the job.
     read: u64,
-    /// Answers that are written.
+    /// Number of results written to standard output.
     progress: tokio::sync::watch::Receiver<u64>,
 }
 
 impl Teller {
-    /// Passes calls on, and what was read, until the other program has gone.
+    /// Forwards calls and acknowledgments until the client program exits.
     async fn pass_on(&mut self, input: &mut mpsc::Receiver<Asked>) -> Result<(), Failure> {
         let mut is_last = false;
         loop {
             let received = tokio::select! {
                 received = input.recv() => received,
-                // The job ends once everything is read.
+                // The job completes once all results are acknowledged.
                 _ = self.progress.changed(), if is_last => Some(Asked::default()),
                 () = tokio::time::sleep(FORGET) => Some(Asked::default()),
             };
@@ -353,14 +357,15 @@ impl Teller {
             is_last |= asked.is_last;
             let told = self.ask(asked).await;
             if told.is_err() && is_last {
-                // It may have ended; the other side hears how.
+                // The job may have completed; the receiving side reports its final state.
                 std::future::pending::<()>().await;
             }
             told?;
         }
     }
 
-    /// Sends calls in messages that are not too large, or in a file; and what else there is to say.
+    /// Sends the calls in size-limited messages or as a file, followed by any cancellations and
+    /// acknowledgments.
     async fn ask(&mut self, asked: Asked) -> Result<(), Failure> {
         if asked.is_large() {
             let count = asked.calls.len() as u32;
@@ -418,17 +423,17 @@ impl Teller {
     }
 }
 
-/// The side that hears the job.
+/// Receives results from the job and writes them to standard output.
 struct Answers {
     client: Client,
     job: JobId,
     texts: Texts,
-    /// Answers that are written.
+    /// Number of results written to standard output.
     written: tokio::sync::watch::Sender<u64>,
 }
 
 impl Answers {
-    /// Writes answers until the job ends; gives its last state.
+    /// Writes results until the job completes, and returns its final state.
     async fn pass_on(mut self) -> Result<JobView, Failure> {
         let mut silence_began = None;
         loop {
@@ -447,7 +452,7 @@ impl Answers {
                     Ok(Some(ClientReply::Job(view))) => return Ok(*view),
                     Ok(Some(other)) => return Err(unexpected("Listen", &other)),
                     Ok(None) => {
-                        let message = "the coordinator closed the stream of answers early";
+                        let message = "the coordinator closed the result stream early";
                         let failure = Failure::new(Exit::Unreachable, message);
                         break RequestError::Temporary(failure);
                     }
@@ -460,10 +465,15 @@ impl Answers {
     }
 
     async fn write(&mut self, first: u64, answers: &[Vec<u8>]) -> Result<(), Failure> {
-        let wrong = |error| Failure::new(Exit::Refused, format!("an answer of the job: {error}"));
+        let wrong = |error| {
+            Failure::new(
+                Exit::Refused,
+                format!("invalid result from the job: {error}"),
+            )
+        };
         let mut out = Vec::new();
         for (number, answer) in (first..).zip(answers) {
-            // One that came before the connection was lost.
+            // Skip results already received before a reconnect.
             if number <= *self.written.borrow() {
                 continue;
             }
@@ -480,9 +490,10 @@ impl Answers {
                         out.push(match answer.kind {
                             AnswerKind::Value => b'=',
                             AnswerKind::Error => b'!',
-                            // Only what a search watches ends so.
+                            // Only the trials of a search can be stopped early.
                             AnswerKind::EndedEarly => {
-                                let message = "an answer of the job: ended early, as no call is";
+                                let message =
+                                    "invalid result from the job: a call cannot be stopped early";
                                 return Err(Failure::new(Exit::Refused, message));
                             }
                             AnswerKind::Timeout => b'~',
@@ -514,7 +525,8 @@ fn write_bytes(bytes: &[u8]) -> Result<(), Failure> {
     written.map_err(|error| Failure::local("standard output", error))
 }
 
-/// Ends the line of the answer from byte `start` on. One with further lines could pass for those of other calls.
+/// Terminates the result line that begins at `start`. A result containing a newline is replaced by
+/// an error, since it could forge results of other calls.
 fn end_answer(out: &mut Vec<u8>, start: usize) {
     if out[start..].contains(&b'\n') {
         out.truncate(start);
@@ -525,7 +537,7 @@ fn end_answer(out: &mut Vec<u8>, start: usize) {
 
 #[cfg(test)]
 mod tests {
-    /// Claim: an answer stays on its line, and need not be strict JSON. Method: `NaN`, and a line for call 7.
+    /// A result need not be strict JSON (`NaN`), but cannot span lines.
     #[test]
     fn answers_stay_on_their_line() {
         for (line, expected) in [("0=NaN", "0=NaN\n"), ("0=1\n7=2", "0?\"the worker")] {

@@ -1,4 +1,4 @@
-//! `evoring plot`.
+//! The `evoring plot` command.
 
 use super::{Context, resolve};
 use crate::args::{PlotArgs, PlotSource};
@@ -11,7 +11,7 @@ use evoring_jobs::report::Picture;
 use evoring_protocol::client::{ClientReply, ClientRequest};
 use std::path::Path;
 
-/// Draws one picture.
+/// Draws one plot to an SVG file.
 pub(super) async fn plot(context: &Context, arguments: PlotArgs) -> Result<Exit, Failure> {
     let pictures = match arguments.source {
         PlotSource::Job(job) => {
@@ -39,14 +39,14 @@ pub(super) async fn plot(context: &Context, arguments: PlotArgs) -> Result<Exit,
     Ok(Exit::Ok)
 }
 
-/// The picture that is asked for by name, or that the name of the file has in it; else the first.
+/// Selects the plot named by `what`, else the one named in the file name, else the first.
 fn choose<'a>(
     pictures: &'a [Picture],
     what: Option<&str>,
     file: &Path,
 ) -> Result<&'a Picture, Failure> {
     let Some(first) = pictures.first() else {
-        let message = "the job has written nothing to draw yet, or its kind has no pictures";
+        let message = "nothing to draw yet, or this job kind has no plots";
         return Err(Failure::new(Exit::Refused, message));
     };
     let Some(what) = what else {
@@ -61,7 +61,7 @@ fn choose<'a>(
         .ok_or_else(|| {
             let names: Vec<&str> = pictures.iter().map(|picture| picture.name).collect();
             let names = names.join(", ");
-            let message = format!("--what {what}: there is no such picture now, but {names}");
+            let message = format!("--what {what}: no such plot; available: {names}");
             Failure::new(Exit::Refused, message)
         })
 }

@@ -1,4 +1,4 @@
-//! Who uses how many slots, and counts on how many: `evoring quota`.
+//! `evoring quota`: slot usage and quotas per owner.
 
 use super::Context;
 use crate::args::machines::{Quota, QuotaArgs};
@@ -8,7 +8,7 @@ use crate::output::table::{Align, Table};
 use crate::output::{print, print_json};
 use evoring_protocol::client::{ClientReply, ClientRequest, OPERATORS, OwnerView};
 
-/// `evoring quota`.
+/// Runs `evoring quota`.
 pub(super) async fn quota(context: &Context, arguments: QuotaArgs) -> Result<Exit, Failure> {
     let QuotaArgs { owner, slots } = arguments;
     let Some((owner, Quota(slots))) = owner.zip(slots) else {
@@ -30,10 +30,10 @@ pub(super) async fn quota(context: &Context, arguments: QuotaArgs) -> Result<Exi
             print_json(&serde_json::json!({ "owner": owner, "quota": slots }))?;
         }
         ClientReply::Done => print(&match slots {
-            Some(slots) => format!(
-                "jobs of {owner} get up to {slots} slots back from others when they need them\n"
+            Some(slots) => format!("quota of {owner} set to {slots} slots\n"),
+            None => format!(
+                "quota of {owner} cleared; its jobs get an equal share of the remaining slots\n"
             ),
-            None => format!("jobs of {owner} share equally what the quotas of others leave\n"),
         })?,
         other => return Err(unexpected("SetQuota", &other)),
     }
@@ -52,7 +52,7 @@ fn show_owners(context: &Context, owners: &[OwnerView]) -> Result<(), Failure> {
         return print_json(&owners.iter().map(owner).collect::<Vec<_>>());
     }
     if owners.is_empty() {
-        return print("nobody has an active job or a quota\n");
+        return print("no active jobs or quotas\n");
     }
     let mut table = Table::new(vec![
         ("owner", Align::Left),

@@ -1,4 +1,4 @@
-//! Takes the decisions of a search again: `evoring replay`.
+//! `evoring replay`: replays a search from its recorded results.
 
 use super::{Context, resolve};
 use crate::args::ReplayArgs;
@@ -12,7 +12,7 @@ use evoring_jobs::history::{Replay, describe, is_piece};
 use evoring_protocol::client::{ClientReply, ClientRequest};
 use evoring_protocol::limits::BLOB_BYTES;
 
-/// `evoring replay`.
+/// Runs `evoring replay`.
 pub(super) async fn replay(context: &Context, arguments: ReplayArgs) -> Result<Exit, Failure> {
     let mut client = context.client()?;
     let job = resolve(&mut client, arguments.job).await?;
@@ -27,7 +27,7 @@ pub(super) async fn replay(context: &Context, arguments: ReplayArgs) -> Result<E
         .collect();
     if pieces.is_empty() {
         let message = format!(
-            "nothing is recorded of job {job}: only searches (`evolve.…`) are, and their owners and operators may read it"
+            "no history available for job {job}: only searches are recorded, and only their owners and operators can read the history"
         );
         return Err(Failure::new(Exit::Refused, message));
     }
@@ -58,7 +58,10 @@ pub(super) async fn replay(context: &Context, arguments: ReplayArgs) -> Result<E
             &serde_json::json!({ "job": job.0, "steps": steps, "results": results, "ended": ended, "equal": true }),
         )?;
     } else {
-        let ended = ended.map_or_else(|| "it still runs".to_owned(), |how| format!("it {how}"));
+        let ended = ended.map_or_else(
+            || "it is still running".to_owned(),
+            |how| format!("it {how}"),
+        );
         let results = thousands(results);
         print(&format!(
             "job {job}: {} from {results} results, all as recorded; {ended}\n",
@@ -68,13 +71,13 @@ pub(super) async fn replay(context: &Context, arguments: ReplayArgs) -> Result<E
     Ok(Exit::Ok)
 }
 
-/// A step in one line.
+/// Formats one replay step as a line.
 fn line(step: u64, event: &DriverEvent, actions: &[DriverAction]) -> String {
     let action = |action: &DriverAction| {
         Some(match action {
             DriverAction::Run { title, .. } => title.clone(),
             DriverAction::Extend { items, .. } => count(items.len() as u64, "evaluation"),
-            DriverAction::GiveUp { items, .. } => format!("{} given up", items.len()),
+            DriverAction::GiveUp { items, .. } => format!("{} abandoned", items.len()),
             DriverAction::Finish { .. } => "finished".to_owned(),
             DriverAction::Fail { error } => format!("failed: {error}"),
             _ => return None,

@@ -1,4 +1,4 @@
-//! `evoring run`: one job on a throw-away cluster.
+//! `evoring run`: runs one job on a temporary cluster.
 
 use super::fetch;
 use super::local::stop;
@@ -28,12 +28,12 @@ use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// While its processes are kept alive, the cluster is waited for without end.
+/// Client timeout while this process supervises the cluster; effectively unlimited.
 const WHILE_SUPERVISED: Duration = Duration::from_secs(24 * 3600);
-/// How long a cancellation may take before everything is stopped anyway.
+/// Time allowed for cancelling the job before the cluster is stopped anyway.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Everything from the job file to the exit code.
+/// Starts a cluster, runs the job, saves its results and returns the exit code.
 pub(super) async fn run(
     context: &Context,
     file: JobFile,
@@ -62,10 +62,10 @@ pub(super) async fn run(
     if root.join(CLUSTER_FILE).exists() {
         let root = root.display();
         return Err(Failure::usage(format!(
-            "{root} holds a cluster already: name another folder, or go on with it by `evoring local --dir {root}`"
+            "{root} holds a cluster already: choose another directory, or resume it with `evoring local --dir {root}`"
         )));
     }
-    // Behind the refusals, which leave no folder.
+    // After validation, so that a rejected run creates no directory.
     let place = arguments
         .out
         .clone()
@@ -100,7 +100,7 @@ pub(super) async fn run(
     let unfetched = run.unfetched(&outcome, &root);
     let is_done = match &outcome {
         Outcome::Ended(ended) => ended.view.status == JobStatus::Finished,
-        // Without the coordinator's word the job may have results after all.
+        // Unless the coordinator confirmed the cancellation, the job may still have results.
         Outcome::Stopped(_) => {
             let is_cancelled = run.progress.job.get().is_none() || run.progress.is_cancelled.get();
             unfetched.is_none() && is_cancelled
@@ -111,42 +111,42 @@ pub(super) async fn run(
     run.report(context, outcome, unfetched)
 }
 
-/// One run of one job.
+/// State of one `evoring run` invocation.
 struct Run {
     file: JobFile,
     size: Size,
     coordinators: Vec<LocalCoordinator>,
-    /// For the results.
+    /// Output directory.
     place: PathBuf,
     screen: Screen,
     progress: Progress,
 }
 
-/// Written by the work, read when the work is cut short.
+/// Progress of the run, kept so that an interruption can be reported accurately.
 #[derive(Debug, Default)]
 struct Progress {
-    /// Once the job is accepted.
+    /// ID of the job, once it is accepted.
     job: Cell<Option<JobId>>,
-    /// Whether it has results.
+    /// Whether the job finished successfully.
     is_finished: Cell<bool>,
-    /// Whether the coordinator said that it is cancelled.
+    /// Whether the coordinator confirmed the cancellation.
     is_cancelled: Cell<bool>,
-    /// Whether it failed before it could be cancelled.
+    /// Whether the job failed before it could be cancelled.
     has_failed: Cell<bool>,
-    /// Processes that were started again.
+    /// Number of process restarts.
     restarts: Cell<u64>,
 }
 
 impl Run {
-    /// How to get results that the cluster holds and that were not written; `None` if there are
-    /// none.
+    /// Returns instructions for fetching results that the cluster holds but that were not saved, if
+    /// any.
     fn unfetched(&self, outcome: &Outcome, root: &Path) -> Option<String> {
         let job = self.progress.job.get()?;
         let what = match outcome {
             Outcome::Ended(ended)
                 if ended.results.is_none() && !ended.view.artifacts.is_empty() =>
             {
-                "has ended, and what it made is"
+                "has ended, and its partial results are"
             }
             Outcome::Stopped(_) | Outcome::Failed(_) if self.progress.is_finished.get() => {
                 "is finished, and its results are"
@@ -155,11 +155,11 @@ impl Run {
         };
         let (root, place) = (root.display(), self.place.display());
         Some(format!(
-            "job {job} {what} kept in the cluster's folder: start that with `evoring local --dir {root}` and write them with `evoring fetch {job} {place}`"
+            "job {job} {what} kept in the cluster's directory: start it with `evoring local --dir {root}` and download them with `evoring fetch {job} {place}`"
         ))
     }
 
-    /// Tells how it went, and hands out the exit code.
+    /// Reports the outcome and returns the exit code.
     fn report(
         &self,
         context: &Context,
@@ -178,7 +178,7 @@ impl Run {
                         "the job was cancelled and nothing was written".to_owned()
                     }
                     (None, Some(_)) if self.progress.has_failed.get() => {
-                        "the job had failed already and nothing was written".to_owned()
+                        "the job had already failed and nothing was written".to_owned()
                     }
                     (None, Some(_)) => {
                         "the job was stopped with its cluster and nothing was written".to_owned()
@@ -190,7 +190,7 @@ impl Run {
             }
             Outcome::Ended(ended) => {
                 let told = self.tell(context, &ended);
-                // A job that failed counts for more than a reader that has gone.
+                // A job failure takes precedence over a closed standard output.
                 let exit = verdict(&ended.view).map_err(|failure| match unfetched {
                     Some(hint) => Failure::new(failure.exit, format!("{failure}\n{hint}")),
                     None => failure,
@@ -200,7 +200,7 @@ impl Run {
         }
     }
 
-    /// Prints the job's last state and its results.
+    /// Prints the job's final state and its results.
     fn tell(&self, context: &Context, ended: &Ended) -> Result<(), Failure> {
         if context.style.json {
             print_json(&serde_json::json!({ "type": "end", "view": JobJson::from(&ended.view) }))?;
@@ -214,20 +214,20 @@ impl Run {
     }
 }
 
-/// How the job went.
+/// Final state of the job, and its saved results if it succeeded.
 struct Ended {
     view: JobView,
     results: Option<(Written, bool)>,
 }
 
-/// Why nothing more is waited for.
+/// Reason that the run stopped.
 enum Outcome {
     Ended(Box<Ended>),
     Stopped(Exit),
     Failed(Failure),
 }
 
-/// The job, its cluster and the user, whichever speaks first.
+/// Runs the job until it completes, the cluster fails or a signal arrives.
 async fn supervise(
     cluster: &mut LocalCluster,
     signals: &mut Signals,
@@ -264,19 +264,19 @@ async fn supervise(
             }
         }
     };
-    screen.note("stopping (again: at once)");
+    screen.note("stopping (press Ctrl-C again to force)");
     if let Some(job) = progress.job.get().filter(|_| !progress.is_finished.get()) {
         tokio::select! {
             biased;
             _ = signals.next() => cluster.request_stop(Stop::Now),
-            // The cluster ends in any case; the cancellation is for its event log.
+            // The cluster stops regardless; cancelling only records the fact in its event log.
             _ = tokio::time::timeout(CANCEL_TIMEOUT, cancel(access, job, progress)) => {}
         }
     }
     Outcome::Stopped(exit)
 }
 
-/// Cancels the job, or notes that it was faster.
+/// Cancels the job, or records its final status if it completed first.
 async fn cancel(access: Access, job: JobId, progress: &Progress) {
     let mut client = Client::new(access, CANCEL_TIMEOUT);
     if client.ask(&ClientRequest::Cancel { job }).await.is_ok() {
@@ -292,7 +292,7 @@ async fn cancel(access: Access, job: JobId, progress: &Progress) {
     }
 }
 
-/// Submits, follows and fetches.
+/// Submits the job, follows it and fetches its results.
 async fn work(client: &mut Client, run: &Run, out: OutFolder) -> Result<Ended, Failure> {
     let Run {
         screen, progress, ..
@@ -324,12 +324,12 @@ async fn work(client: &mut Client, run: &Run, out: OutFolder) -> Result<Ended, F
     })
 }
 
-/// Refuses before anything is started.
+/// Rejects a job that needs more slots than the cluster would have.
 fn check_slots(file: &JobFile, size: Size) -> Result<(), Failure> {
     if file.spec.resources.gpu.is_some() {
         let needed = file.spec.min_ranks.max(1);
         let message = format!(
-            "{}: the job needs {needed} slots with a GPU at once, {} present: `nvidia-smi` lists this machine's, and --gpu-slots lets slots share them",
+            "{}: the job needs {needed} slots with a GPU at once, {} present: check `nvidia-smi`, or share GPUs between slots with --gpu-slots",
             file.file, size.gpus
         );
         let is_short = needed > size.gpus;
@@ -349,7 +349,7 @@ fn check_slots(file: &JobFile, size: Size) -> Result<(), Failure> {
     Err(Failure::new(Exit::Refused, message))
 }
 
-/// `evoring-out/JOB` in the current folder.
+/// Returns the default output directory, `evoring-out/JOB`.
 pub(super) fn default_place(name: &str) -> PathBuf {
     let plain = |c: char| {
         if c.is_ascii_alphanumeric() || "._-".contains(c) {
@@ -363,8 +363,8 @@ pub(super) fn default_place(name: &str) -> PathBuf {
     Path::new("evoring-out").join(if name.is_empty() { "job" } else { name })
 }
 
-/// Removes the cluster's folder where nobody needs it any more, or says that it is kept: after a
-/// failure, to find out why.
+/// Removes the cluster's state directory, or prints where it is kept, for example to debug a
+/// failure.
 fn tidy(root: &Path, may_remove: bool) {
     let shown = root.display();
     if !may_remove {
@@ -382,7 +382,7 @@ fn tidy(root: &Path, may_remove: bool) {
 mod tests {
     use super::*;
 
-    // Claim: a job's name makes one folder below `evoring-out`, whatever is in it.
+    // Any job name maps to a single directory under `evoring-out`.
     #[test]
     fn default_places() {
         for (name, folder) in [

@@ -1,14 +1,15 @@
-//! A unit of systemd that starts this machine's part of a cluster again.
+//! Installs and removes the systemd unit that runs this machine's node.
 
 use crate::exit::{Exit, Failure};
 use crate::output::print;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The unit's file.
+/// File name of the unit.
 const UNIT: &str = "evoring.service";
 
-/// Where units are, what speaks to systemd, and what starts them: for the system if this is root, else for the user.
+/// Returns the unit directory, `systemctl` command and install target: system-wide for root,
+/// otherwise per user.
 fn place() -> Result<(PathBuf, &'static str, &'static str), Failure> {
     if rustix::process::geteuid().is_root() {
         let units = PathBuf::from("/etc/systemd/system");
@@ -19,9 +20,10 @@ fn place() -> Result<(PathBuf, &'static str, &'static str), Failure> {
     Ok((units, "systemctl --user", "default.target"))
 }
 
-/// Writes the unit for `evoring COMMAND --dir FOLDER`.
+/// Writes a unit that runs `evoring COMMAND --dir DIR`.
 pub(super) fn write(folder: &Path, command: &str) -> Result<Exit, Failure> {
-    let program = std::env::current_exe().map_err(|error| Failure::local("own path", error))?;
+    let program = std::env::current_exe()
+        .map_err(|error| Failure::local("path of the current executable", error))?;
     let (units, systemctl, target) = place()?;
     let path = units.join(UNIT);
     let text = unit(&program, command, folder, target);
@@ -29,17 +31,17 @@ pub(super) fn write(folder: &Path, command: &str) -> Result<Exit, Failure> {
         .and_then(|()| std::fs::write(&path, text))
         .map_err(|error| Failure::local(path.display(), error))?;
     let linger = match systemctl.contains("--user") {
-        true => "loginctl enable-linger    # also while you are not logged in\n",
+        true => "loginctl enable-linger    # keep it running while you are logged out\n",
         false => "",
     };
     print(&format!(
-        "{} is written; start it, now and after each boot:\n\n{systemctl} daemon-reload\n{systemctl} enable --now evoring\n{linger}",
+        "wrote {}; to start it now and at every boot:\n\n{systemctl} daemon-reload\n{systemctl} enable --now evoring\n{linger}",
         path.display()
     ))?;
     Ok(Exit::Ok)
 }
 
-/// Stops and removes the unit of this folder, if there is one.
+/// Stops and removes the unit for this state directory, if there is one.
 pub(super) fn remove(folder: &Path) -> Result<(), Failure> {
     let Ok((units, systemctl, _)) = place() else {
         return Ok(());
@@ -51,7 +53,7 @@ pub(super) fn remove(folder: &Path) -> Result<(), Failure> {
         return Ok(());
     }
     let tell = |words: &str| {
-        // Where systemd does not run, neither does the unit.
+        // Ignore errors: without systemd, the unit is not running either.
         let mut words = systemctl.split(' ').chain(words.split(' '));
         let program = words.next().unwrap_or_default();
         let _ = Command::new(program).args(words).output();
@@ -64,7 +66,7 @@ pub(super) fn remove(folder: &Path) -> Result<(), Failure> {
 
 fn unit(program: &Path, command: &str, folder: &Path, target: &str) -> String {
     format!(
-        "[Unit]\nDescription=Evoring: this machine's part of a cluster\nAfter=network-online.target\nWants=network-online.target\n\n\
+        "[Unit]\nDescription=Evoring cluster node\nAfter=network-online.target\nWants=network-online.target\n\n\
          [Service]\nExecStart={} {command} --dir {}\nRestart=always\nRestartSec=2\nKillSignal=SIGTERM\nSuccessExitStatus=143\n\
          Delegate=memory\nEnvironment=EVORING_CGROUP=delegated\n\n\
          [Install]\nWantedBy={target}\n",
@@ -73,7 +75,7 @@ fn unit(program: &Path, command: &str, folder: &Path, target: &str) -> String {
     )
 }
 
-/// As systemd reads arguments: in quotes, with its own signs doubled.
+/// Quotes a path as a systemd argument, escaping `%` and `$`.
 fn quoted(path: &Path) -> String {
     let text = path.display().to_string();
     let text = text.replace('\\', "\\\\").replace('"', "\\\"");
@@ -84,7 +86,7 @@ fn quoted(path: &Path) -> String {
 mod tests {
     use super::*;
 
-    /// Claim: the unit runs the command again with its folder, whatever signs the path has.
+    /// The unit runs the command with its state directory, escaping special characters.
     #[test]
     fn units_run_the_same_machine() {
         let text = unit(

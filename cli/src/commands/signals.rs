@@ -1,19 +1,19 @@
-//! Requests to stop: Ctrl-C, SIGTERM, and the end of the terminal.
+//! Shutdown signals: SIGINT, SIGTERM and SIGHUP.
 
 use crate::exit::{Exit, Failure};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Listens from its creation on, so that nothing is missed.
+/// Listener that captures shutdown signals from the moment it is created.
 #[derive(Debug)]
 pub struct Signals {
     interrupt: Signal,
     terminate: Signal,
-    /// `None` under `nohup`.
+    /// SIGHUP listener; `None` under `nohup`.
     hangup: Option<Signal>,
 }
 
 impl Signals {
-    /// Takes over the signals of this process.
+    /// Installs the signal handlers.
     pub fn new() -> Result<Self, Failure> {
         let listen = |kind| signal(kind).map_err(|error| Failure::local("signals", error));
         Ok(Self {
@@ -26,7 +26,7 @@ impl Signals {
         })
     }
 
-    /// The next one. Cancel-safe.
+    /// Waits for the next signal and returns its exit code. Cancel-safe.
     pub async fn next(&mut self) -> Exit {
         tokio::select! {
             biased;
@@ -37,7 +37,7 @@ impl Signals {
     }
 }
 
-/// The next signal of a kind that is listened to; never, if it is not.
+/// Waits for `signal`; never completes if it is `None`.
 async fn received(signal: &mut Option<Signal>) -> Option<()> {
     match signal {
         Some(signal) => signal.recv().await,
@@ -45,8 +45,8 @@ async fn received(signal: &mut Option<Signal>) -> Option<()> {
     }
 }
 
-/// Whether this process was started with the signal ignored, as `nohup` does; listening to it would
-/// undo that. Only true before anything listens.
+/// Returns whether the process was started with the signal ignored, as under `nohup`. Must be
+/// called before installing a handler, which would override that.
 fn is_ignored(kind: SignalKind) -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status

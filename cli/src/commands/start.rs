@@ -8,49 +8,49 @@ use evoring_protocol::client::{ClientReply, ClientRequest};
 use std::cell::RefCell;
 use std::time::Duration;
 
-/// Between two looks at the workers that are starting.
+/// Interval for polling workers during startup.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// How long a start may take.
+/// Timeouts for cluster startup.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct StartTimeouts {
-    /// After this, the user is told what is missing.
+    /// Time after which the reason for the delay is printed.
     pub told: Duration,
-    /// After this, the start has failed.
+    /// Time after which startup fails.
     pub ended: Duration,
 }
 
 impl Default for StartTimeouts {
     fn default() -> Self {
         Self {
-            // A start takes one or two seconds; nobody looks at nothing for longer than this.
+            // Startup normally takes one or two seconds.
             told: Duration::from_secs(5),
             ended: START_TIMEOUT,
         }
     }
 }
 
-/// Makes one group of the coordinators, if there are several.
+/// Forms the Raft group, if there are several coordinators.
 pub(super) async fn form_group(
     client: &mut Client,
     coordinators: &[LocalCoordinator],
     timeout: StartTimeouts,
     note: impl Fn(&str),
 ) -> Result<(), Failure> {
-    let missing = RefCell::new("the coordinators do not answer".to_owned());
+    let missing = RefCell::new("the coordinators are not responding".to_owned());
     let work = group::form(client, coordinators, &missing);
     within(timeout, &missing, note, work).await
 }
 
-/// Waits until every worker is connected: a job that needs all slots is accepted only then.
-/// `client` may have any timeout of its own, as each of its attempts is bounded here.
+/// Waits until every worker is connected, since a job that needs all slots is rejected before then.
+/// `timeout` applies regardless of the client's own.
 pub(super) async fn wait_for_workers(
     client: &mut Client,
     size: Size,
     timeout: StartTimeouts,
     note: impl Fn(&str),
 ) -> Result<(), Failure> {
-    let missing = RefCell::new("the coordinator does not answer".to_owned());
+    let missing = RefCell::new("the coordinator is not responding".to_owned());
     let work = async {
         loop {
             match client.try_ask(&ClientRequest::Workers).await {
@@ -77,7 +77,7 @@ pub(super) async fn wait_for_workers(
     within(timeout, &missing, note, work).await
 }
 
-/// Waits for `work`, tells what is `missing` once, and gives up in the end.
+/// Runs `work` with a timeout, printing the status in `missing` once if it is slow.
 async fn within(
     timeout: StartTimeouts,
     missing: &RefCell<String>,
@@ -98,7 +98,7 @@ async fn within(
     }
     let waited = duration(timeout.ended.as_millis() as u64);
     let message = format!(
-        "the cluster did not come up within {waited}: {}; the logs of its processes say why",
+        "the cluster did not come up within {waited}: {}; see the logs of its processes",
         missing.borrow()
     );
     Err(Failure::new(Exit::Unreachable, message))
@@ -113,7 +113,7 @@ mod tests {
     use std::path::Path;
     use std::time::SystemTime;
 
-    /// Writes what a client needs, and returns a client that would wait for a day.
+    /// Writes a cluster file and identity, and returns a client with a one-day timeout.
     fn client(folder: &Path, authority: &Authority) -> Client {
         let identity = folder.join("client");
         authority
@@ -133,7 +133,7 @@ mod tests {
         )
     }
 
-    /// What the user reads, and the failure in the end.
+    /// Waits for workers that never connect, and returns the printed notes and the failure.
     async fn fails(client: &mut Client) -> (Vec<String>, Failure) {
         let size = Size {
             coordinators: None,
@@ -153,9 +153,8 @@ mod tests {
         (notes.into_inner(), failure)
     }
 
-    // Claim: a cluster that does not come up is told of once and then given up, whatever the
-    // client's own timeout. Method: a coordinator that never announces itself; then one that
-    // accepts connections and answers nothing.
+    // A cluster that does not start is reported once and then times out, regardless of the client's
+    // timeout.
     #[tokio::test]
     async fn silent_cluster_is_given_up() {
         let folder = tempfile::tempdir().unwrap();
@@ -185,7 +184,9 @@ mod tests {
         let (notes, failure) = fails(&mut client).await;
         assert_eq!(notes.len(), 1, "{notes:?}");
         assert!(
-            failure.message.contains("the coordinator does not answer"),
+            failure
+                .message
+                .contains("the coordinator is not responding"),
             "{failure}"
         );
     }

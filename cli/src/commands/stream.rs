@@ -13,10 +13,10 @@ use evoring_protocol::client::{ClientReply, ClientRequest, EventsPlace, LogLine}
 use evoring_protocol::event::Event;
 use std::time::Instant;
 
-/// `evoring events`.
+/// Runs `evoring events`.
 pub(super) async fn events(context: &Context, arguments: EventsArgs) -> Result<Exit, Failure> {
     let mut client = context.client()?;
-    // The next number, and whose numbers these are.
+    // The next event number, and the coordinator whose numbering it refers to.
     let mut place: (u64, Option<EventsPlace>) = (arguments.from, None);
     let end = if arguments.follow {
         End::Never
@@ -61,7 +61,7 @@ pub(super) async fn events(context: &Context, arguments: EventsArgs) -> Result<E
     until_signal(work).await
 }
 
-/// One event for people: its fields in the order of the JSON form.
+/// Formats an event as a line, with its fields in JSON order.
 fn event_line(event: &Event) -> String {
     let fields = match serde_json::to_value(&event.kind) {
         Ok(serde_json::Value::Object(kinds)) => {
@@ -82,7 +82,7 @@ fn event_line(event: &Event) -> String {
     format!("{:>6} {} {fields}\n", event.number, rfc3339(event.time_ms))
 }
 
-/// Which lines of a log were printed, so that a second sending prints the rest only.
+/// Position in a log, used to skip lines that are resent after a reconnect.
 #[derive(Debug, Default)]
 struct Printed {
     time_ms: u64,
@@ -90,7 +90,7 @@ struct Printed {
 }
 
 impl Printed {
-    /// Whether the line is new; notes it if so.
+    /// Returns whether the line is new, and records it if so.
     fn is_new(&mut self, line: &LogLine) -> bool {
         if line.time_ms < self.time_ms || self.at_that_time.contains(line) {
             return false;
@@ -104,11 +104,11 @@ impl Printed {
     }
 }
 
-/// `evoring logs`.
+/// Runs `evoring logs`.
 pub(super) async fn logs(context: &Context, arguments: FollowJobArgs) -> Result<Exit, Failure> {
     let mut client = context.client()?;
     let job = resolve(&mut client, arguments.job).await?;
-    // Before the first loss nothing comes twice, and equal lines are all wanted.
+    // Deduplicate only after a reconnect; before that, identical lines are genuine.
     let mut printed = (Printed::default(), false);
     let end = if arguments.follow {
         End::OfJob(job)
@@ -151,19 +151,19 @@ pub(super) async fn logs(context: &Context, arguments: FollowJobArgs) -> Result<
     until_signal(work).await
 }
 
-/// What the end of a stream means; a coordinator that stops ends streams, too.
+/// Meaning of the end of a stream, which a stopping coordinator also causes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum End {
-    /// All is told.
+    /// The output is complete.
     First,
-    /// All is told if the job has ended.
+    /// The output is complete if the job has reached a final state.
     OfJob(JobId),
-    /// There is always more.
+    /// The stream is endless, so reconnect.
     Never,
 }
 
-/// Hands every reply of a stream to `take`, and opens the stream again where `request` says after
-/// a loss.
+/// Passes each reply of a stream to `take`, reopening the stream with `request` after a connection
+/// loss.
 async fn pump<S>(
     client: &mut Client,
     end: End,
@@ -210,7 +210,7 @@ async fn is_end(client: &mut Client, end: End) -> Result<bool, Failure> {
     }
 }
 
-/// Ctrl-C is how a person ends a stream.
+/// Runs `work` until it completes or a signal arrives.
 async fn until_signal(work: impl Future<Output = Result<Exit, Failure>>) -> Result<Exit, Failure> {
     let mut signals = Signals::new()?;
     tokio::select! {
@@ -224,8 +224,7 @@ async fn until_signal(work: impl Future<Output = Result<Exit, Failure>>) -> Resu
 mod tests {
     use super::*;
 
-    // Claim: after a loss, lines that were printed are not printed again, and equal lines of one
-    // moment do not hide later ones. Method: a log sent twice, longer the second time.
+    // Resent lines are skipped, but new lines with the same timestamp are not.
     #[test]
     fn repeated_lines_are_skipped() {
         let line = |time_ms, text: &str| LogLine {

@@ -1,4 +1,4 @@
-//! `evoring submit`.
+//! The `evoring submit` command.
 
 use super::Context;
 use super::signals::Signals;
@@ -13,7 +13,7 @@ use crate::output::{print, print_json, say};
 use evoring_protocol::client::{ClientReply, ClientRequest, JobStatus, JobView};
 use evoring_protocol::{JobId, Role, SubmissionKey};
 
-/// Hands the job over, and follows it if asked.
+/// Submits the job and optionally follows it.
 pub(super) async fn submit(context: &Context, arguments: SubmitArgs) -> Result<Exit, Failure> {
     let file = JobFile::read(&arguments.job)?;
     let mut client = context.client_for_changes()?;
@@ -46,12 +46,13 @@ pub(super) async fn submit(context: &Context, arguments: SubmitArgs) -> Result<E
         Ok(())
     };
     client.close().await;
-    // A job that failed counts for more than a reader that has gone.
+    // A job failure takes precedence over a closed standard output.
     let exit = verdict(&view)?;
     told.map(|()| exit)
 }
 
-/// Shows how a job comes along until it ends. A signal leaves it to the cluster; the inner error is the exit code then.
+/// Shows a job's progress until it completes. On a signal, leaves the job running and returns the
+/// exit code as the inner error.
 pub(super) async fn follow_until_signal(
     context: &Context,
     client: &mut Client,
@@ -68,7 +69,7 @@ pub(super) async fn follow_until_signal(
     screen.finish();
     if followed.is_err() {
         say(format_args!(
-            "evoring: job {job} goes on; stop it with `evoring cancel {job}`, or get its results with `evoring fetch {job} DIR`"
+            "evoring: job {job} keeps running; stop it with `evoring cancel {job}`, or get its results with `evoring fetch {job} DIR`"
         ));
     }
     match followed {
@@ -77,7 +78,7 @@ pub(super) async fn follow_until_signal(
     }
 }
 
-/// Submits under a fresh key, so that a lost answer makes no second job.
+/// Submits a job with a fresh idempotency key, so that a retry cannot create a duplicate.
 pub(super) async fn send(
     client: &mut Client,
     file: &JobFile,
@@ -104,7 +105,7 @@ pub(super) async fn send(
     }
 }
 
-/// The exit code that an ended job stands for.
+/// Maps a job's final status to an exit code.
 pub(super) fn verdict(view: &JobView) -> Result<Exit, Failure> {
     match view.status {
         JobStatus::Finished => Ok(Exit::Ok),
@@ -121,7 +122,7 @@ pub(super) fn verdict(view: &JobView) -> Result<Exit, Failure> {
         )),
         JobStatus::Queued | JobStatus::Running => Err(Failure::new(
             Exit::Unreachable,
-            format!("job {} has not ended", view.job),
+            format!("job {} has not completed", view.job),
         )),
     }
 }

@@ -1,4 +1,4 @@
-//! `evoring tensorboard`: curves of all jobs as event files, for TensorBoard and whatever else reads them.
+//! `evoring tensorboard`: exports the curves of all jobs as TensorBoard event files.
 
 use super::Context;
 use super::signals::Signals;
@@ -18,20 +18,20 @@ use std::io::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
-/// Between two looks.
+/// Polling interval.
 const PAUSE: Duration = Duration::from_secs(5);
-/// TensorBoard reads files with this in their name. Each call writes its own: coordinators may have forgotten what an
-/// earlier one wrote.
+/// File name prefix that TensorBoard looks for. Each invocation writes new files, since the
+/// coordinators may have dropped points that an earlier one exported.
 const FILE: &str = "events.out.tfevents";
 
-/// One job's file.
+/// Event file of one job.
 struct Run {
     file: File,
-    /// Last step that was written, by tag.
+    /// Last step written for each tag.
     written: BTreeMap<String, u64>,
 }
 
-/// Writes what is new until a signal.
+/// Exports new points until a signal arrives.
 pub(super) async fn tensorboard(
     context: &Context,
     arguments: TensorboardArgs,
@@ -97,7 +97,7 @@ async fn look(
     Ok(())
 }
 
-/// Appends those that are newer than the last ones.
+/// Appends the points that have not been written yet.
 fn write(
     folder: &Path,
     view: &JobView,
@@ -168,7 +168,7 @@ fn first_event(wall_time: f64) -> Vec<u8> {
     event.encode_to_vec()
 }
 
-/// An event with one value.
+/// Encodes a scalar summary event.
 fn scalar(wall_time: f64, step: u64, tag: &str, value: f32) -> Vec<u8> {
     let values = vec![SummaryValue {
         tag: tag.to_owned(),
@@ -183,7 +183,7 @@ fn scalar(wall_time: f64, step: u64, tag: &str, value: f32) -> Vec<u8> {
     event.encode_to_vec()
 }
 
-/// An event with its length and check sums, as TFRecord files have them.
+/// Frames an event as a TFRecord, with length and checksums.
 fn record(event: &[u8]) -> Vec<u8> {
     let length = (event.len() as u64).to_le_bytes();
     let masked = |bytes: &[u8]| crc32c(bytes).rotate_right(15).wrapping_add(0xa282_ead8);
@@ -198,8 +198,7 @@ fn record(event: &[u8]) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    /// Claim: files have the bytes that TensorBoard reads. Method: RFC 3720's first example of the check sum, and
-    /// events as `tensorboard` 2.22 writes them.
+    /// The encoding matches the RFC 3720 test vector and events written by `tensorboard` 2.22.
     #[test]
     fn known_bytes() {
         assert_eq!(crc32c(&[0; 32]), 0x8a91_36aa);

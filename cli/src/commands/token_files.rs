@@ -1,4 +1,4 @@
-//! Tokens in files: containers and machines that see a common folder join by themselves.
+//! Token files, which let containers and machines with a shared directory join automatically.
 
 use super::access::make_token;
 use crate::args::machines::TokenSource;
@@ -12,22 +12,24 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-/// Roles for which there is a file, ROLE/token: a folder for each, so that a container can be given one alone.
+/// Roles that get a `ROLE/token` file. Each has its own directory so that a container can mount
+/// just one.
 const ROLES: [Role; 4] = [
     Role::Worker,
     Role::Coordinator,
     Role::Submitter,
     Role::Viewer,
 ];
-/// Hours for which they can be used: ten years, as the certificates of coordinators.
+/// Token lifetime in hours: ten years, like coordinator certificates.
 const HOURS: u64 = 10 * 365 * 24;
-/// Most bytes of such a file.
+/// Maximum size of a token file.
 const FILE_BYTES: u64 = 4 << 10;
-/// Between two looks for a file that is not there yet.
+/// Interval for polling a token file that does not exist yet.
 const LOOK: Duration = Duration::from_millis(250);
 
 impl TokenSource {
-    /// The token. A file may come later, when the cluster's first machine writes it: this waits for it.
+    /// Returns the token, waiting for its file to be written by the cluster's first machine if
+    /// necessary.
     pub(super) async fn read(&self) -> Result<Token, Failure> {
         let path = match self {
             Self::Token(token) => return Ok(*token),
@@ -52,10 +54,10 @@ impl TokenSource {
     }
 }
 
-/// Whose jobs those are who log in with a token of such a folder: all see each other's results.
+/// Owner shared by all users who log in with these tokens, so that they see each other's results.
 const TEAM: &str = "team";
 
-/// The token in a file; none if there is no such file.
+/// Reads a token file, or returns `None` if it does not exist.
 fn read(path: &Path) -> Result<Option<Token>, Failure> {
     let text = match small_file(path, FILE_BYTES) {
         Ok(text) => text,
@@ -68,7 +70,7 @@ fn read(path: &Path) -> Result<Option<Token>, Failure> {
         .map_err(|error| Failure::usage(format!("{}: {error}", path.display())))
 }
 
-/// Keeps a token of this cluster for each role in `folder`. Those that are there stay as they are.
+/// Ensures that `folder` has a token of this cluster for each role, keeping existing ones.
 pub(super) async fn keep(client: &mut Client, folder: &Path) -> Result<(), Failure> {
     for role in ROLES {
         let folder = folder.join(role.name());
@@ -86,7 +88,7 @@ pub(super) async fn keep(client: &mut Client, folder: &Path) -> Result<(), Failu
     Ok(())
 }
 
-/// Writes it whole, for its owner alone.
+/// Writes a token file atomically with mode 0600.
 fn write(path: &Path, token: &Token) -> std::io::Result<()> {
     let whole = path.with_extension("new");
     let _ = std::fs::remove_file(&whole);
@@ -107,8 +109,7 @@ mod tests {
     use evoring_protocol::ClusterId;
     use evoring_protocol::join::Secret;
 
-    /// Claim: who joins with a file waits until it is there, and has the token that was written. Method: it is
-    /// written after the first look.
+    /// Reading a token file waits until the file exists, and rejects invalid contents.
     #[tokio::test]
     async fn waits_for_the_file() {
         let folder = tempfile::tempdir().unwrap();

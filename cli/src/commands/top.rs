@@ -1,4 +1,4 @@
-//! `evoring top`: jobs and workers on the whole terminal, again and again.
+//! `evoring top`: a live, full-screen view of jobs and workers.
 
 use super::Context;
 use super::inspect::{jobs_table, workers_table};
@@ -13,12 +13,12 @@ use crate::output::{one_line, print, print_screen};
 use evoring_protocol::client::{ClientReply, ClientRequest, JobView};
 use std::time::Duration;
 
-/// Between two looks.
+/// Refresh interval.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Jobs that are shown: those that have not ended, and the last others.
+/// Maximum number of jobs shown: active ones first, then the most recent others.
 const JOBS: usize = 15;
 
-/// Shows it until a signal; once, where no terminal reads it.
+/// Refreshes the view until a signal arrives, or prints it once if there is no terminal.
 pub(super) async fn top(context: &Context) -> Result<Exit, Failure> {
     let mut signals = Signals::new()?;
     let mut client = context.client()?;
@@ -62,7 +62,7 @@ async fn look(client: &mut Client, colour: bool) -> Result<String, Failure> {
         count(slots.into(), "slot"),
         count(active as u64, "job"),
     );
-    // The oldest of those that have not ended come first, as they do in the queue.
+    // Active jobs come first, oldest first, as in the queue.
     jobs.sort_by_key(|view| match view.status.is_final() {
         true => (1, u64::MAX - view.job.0),
         false => (0, view.job.0),

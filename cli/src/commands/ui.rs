@@ -1,4 +1,4 @@
-//! `evoring ui`: serves the web page until a signal.
+//! `evoring ui`: serves the web dashboard.
 
 use super::Context;
 use super::signals::Signals;
@@ -10,7 +10,7 @@ use crate::web;
 use evoring_protocol::http::{HttpServer, reachable_here};
 use std::process::{Command, Stdio};
 
-/// Serves it, and opens a browser if there is one.
+/// Serves the dashboard until a signal arrives, and opens a browser if one is available.
 pub(super) async fn ui(context: &Context, arguments: UiArgs) -> Result<Exit, Failure> {
     let mut signals = Signals::new()?;
     let access = context.client()?.access().clone();
@@ -25,10 +25,10 @@ pub(super) async fn ui(context: &Context, arguments: UiArgs) -> Result<Exit, Fai
         print_json(&serde_json::json!({ "url": url }))?;
     } else {
         print(&format!("{url}\n"))?;
-        say("Ctrl-C ends it");
+        say("press Ctrl-C to stop");
     }
     if !arguments.no_browser {
-        // Whoever has no browser here has the address.
+        // Ignore failures: the URL has already been printed.
         let opener = Command::new("xdg-open")
             .arg(&url)
             .stdin(Stdio::null())

@@ -1,31 +1,32 @@
-//! The course of values, drawn in one line of a terminal.
+//! Sparklines of metrics for the terminal.
 
 use evoring_protocol::client::JobView;
 use std::collections::BTreeMap;
 
-/// Columns of a curve.
+/// Width of a sparkline, in columns.
 const COLUMNS: usize = 12;
-/// Points that are kept of a value; then each second one goes, and half as many are added.
+/// Maximum points kept per metric; beyond that, every second point is dropped and the sampling rate
+/// is halved.
 const POINTS: usize = 8 * COLUMNS;
-/// From the least value to the greatest.
+/// Block characters from lowest to highest.
 const LEVELS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
-/// One value's course since its beginning.
+/// Downsampled history of one metric.
 #[derive(Debug)]
 struct Course {
     points: Vec<f64>,
-    /// One of so many steps is kept.
+    /// Sampling stride: one in this many steps is kept.
     every: u64,
     seen: u64,
     done: u64,
 }
 
-/// The courses of all values that were seen.
+/// Histories of all metrics seen, keyed by progress title and metric name.
 #[derive(Debug, Default)]
 pub struct Curves(BTreeMap<(String, String), Course>);
 
 impl Curves {
-    /// Takes the values of a job.
+    /// Records the job's current metrics.
     pub fn note(&mut self, view: &JobView) {
         for (title, progress) in &view.progress {
             for (name, value) in &progress.values {
@@ -36,7 +37,7 @@ impl Curves {
                     seen: 0,
                     done: u64::MAX,
                 });
-                // The same step is seen several times.
+                // Skip repeated updates for the same step.
                 if course.done != progress.done && value.is_finite() {
                     course.done = progress.done;
                     course.add(*value);
@@ -45,7 +46,7 @@ impl Curves {
         }
     }
 
-    /// The curve of a value; empty before it has a course.
+    /// Returns a metric's sparkline, or an empty string if it has too few points.
     pub fn curve(&self, title: &str, name: &str) -> String {
         let key = (title.to_owned(), name.to_owned());
         self.0.get(&key).map(Course::draw).unwrap_or_default()
@@ -95,8 +96,7 @@ impl Course {
 mod tests {
     use super::*;
 
-    // Claim: a curve shows the whole course in a few columns, however long it is, and a value that does
-    // not change is a flat line.
+    // A sparkline covers the whole history at a bounded width, and a constant metric is flat.
     #[test]
     fn curves_show_the_whole_course() {
         let course = |values: &mut dyn Iterator<Item = f64>| {

@@ -1,4 +1,4 @@
-//! A job's progress in words.
+//! Text formatting of job progress.
 
 use super::pace::Pace;
 use crate::output::table::{count, thousands};
@@ -7,7 +7,7 @@ use evoring_protocol::client::JobView;
 use evoring_protocol::work::Progress;
 use std::time::Duration;
 
-/// A number with as many digits as people read: `53,000`, `783.6`, `0.2135`, `1.2e-7`.
+/// Formats a number with a readable precision: `53,000`, `783.6`, `0.2135`, `1.2e-7`.
 pub fn number(value: f64) -> String {
     let size = value.abs();
     let rounded = size.round();
@@ -23,9 +23,9 @@ pub fn number(value: f64) -> String {
     }
 }
 
-/// "8 s left".
+/// Formats a remaining time, such as "8 s left".
 pub fn left(time: Option<Duration>) -> Option<String> {
-    // Tenths would flicker.
+    // Round up to whole seconds to avoid flicker.
     time.map(|time| {
         format!(
             "{} left",
@@ -34,12 +34,12 @@ pub fn left(time: Option<Duration>) -> Option<String> {
     })
 }
 
-/// Where to ask why nothing runs.
+/// Returns a hint to run `evoring explain` for a pending job.
 pub fn waiting(view: &JobView) -> String {
-    format!(" (`evoring explain {}` says why it waits)", view.job)
+    format!(" (see `evoring explain {}`)", view.job)
 }
 
-/// "35 evaluations/s".
+/// Formats the throughput, such as "35 evaluations/s".
 pub fn evaluation_speed(pace: &Pace) -> Option<String> {
     pace.evaluations_per_second().map(|rate| {
         if rate < 10.0 {
@@ -71,7 +71,7 @@ pub fn progress(title: &str, progress: &Progress) -> String {
     }
 }
 
-/// The same with the time that is left.
+/// Formats a progress entry with its estimated remaining time.
 pub fn progress_with_pace(title: &str, shown: &Progress, pace: &Pace) -> String {
     match left(pace.left(title)) {
         Some(left) => format!("{}, {left}", progress(title, shown)),
@@ -79,7 +79,7 @@ pub fn progress_with_pace(title: &str, shown: &Progress, pace: &Pace) -> String 
     }
 }
 
-/// The items that run now, if any do.
+/// Formats the progress of the running items, if there are any.
 pub fn items(view: &JobView, pace: &Pace) -> Option<String> {
     let (done, all) = view.items;
     (all > 0).then(|| {
@@ -117,7 +117,7 @@ pub fn settings(view: &JobView) -> impl Iterator<Item = (&'static str, String)> 
 mod tests {
     use super::*;
 
-    // Claim: numbers of any size are short and keep what matters.
+    // Numbers of any magnitude are formatted compactly.
     #[test]
     fn numbers() {
         let cases = [

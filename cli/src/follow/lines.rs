@@ -1,5 +1,4 @@
-//! Progress as plain lines: one for each change of stage and each new thing in progress, and some every
-//! few seconds in between.
+//! Plain-text progress: one line per stage change or new progress entry, plus periodic updates.
 
 use super::View;
 use super::describe;
@@ -11,26 +10,26 @@ use evoring_protocol::work::Progress;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Between two lines without a change of stage.
+/// Interval between periodic updates.
 const EVERY: Duration = Duration::from_secs(5);
 
-/// Decides which lines are worth printing.
+/// Rate limiter that selects the progress lines to print.
 #[derive(Debug, Default)]
 pub struct Lines {
     pace: Pace,
     status: Option<String>,
-    /// How far things had come when they were told last.
+    /// Last printed `done` count for each progress title.
     told: BTreeMap<String, u64>,
     last_line: Duration,
 }
 
 impl Lines {
-    /// Lines that this state of the job deserves at `now`.
+    /// Returns the lines to print for the job's state at `now`.
     pub fn on(&mut self, now: Duration, view: &JobView) -> Vec<String> {
         self.pace.note(now, view);
         let mut lines = Vec::new();
         let status = match view.stage.as_str() {
-            // Between two steps a job may have no slot for a moment: that is told below.
+            // A started job may briefly have no slots between steps; that is reported below.
             _ if view.status == JobStatus::Queued && view.started_ms.is_none() => {
                 format!("queued{}", describe::waiting(view))
             }
@@ -45,7 +44,7 @@ impl Lines {
             self.status = Some(status);
         }
         let is_due = now.saturating_sub(self.last_line) >= EVERY;
-        // Items of maps have no values; one line tells of all of them below.
+        // Map items have no values; a single line below summarizes them.
         let in_progress = view.progress.iter();
         for (title, progress) in in_progress.filter(|(_, shown)| !shown.values.is_empty()) {
             if self.is_news(title, progress, is_due) {
@@ -64,7 +63,8 @@ impl Lines {
         lines
     }
 
-    /// What is new, complete, or has moved for a while.
+    /// Returns whether an entry is new, has just completed, or has advanced and is due for an
+    /// update.
     fn is_news(&self, title: &str, progress: &Progress, is_due: bool) -> bool {
         match self.told.get(title) {
             None => true,
@@ -73,7 +73,7 @@ impl Lines {
     }
 }
 
-/// Prints to standard error.
+/// Progress view that prints plain lines to standard error.
 #[derive(Debug, Default)]
 pub struct LineView {
     lines: Lines,
@@ -96,8 +96,7 @@ mod tests {
     use super::*;
     use crate::follow::tests::view;
 
-    // Claim: a line for each change, none for repetition, one every five seconds. Method: a job
-    // seen every 100 ms for 12 s, with a training and then two generations.
+    // Each change prints one line, repeats print none, and updates come every five seconds.
     #[test]
     fn lines_are_few_and_complete() {
         let mut lines = Lines::default();

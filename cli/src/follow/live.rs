@@ -12,14 +12,14 @@ use evoring_protocol::client::{JobStatus, JobView};
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::time::Duration;
 
-/// Frames a second; more would cost the computing processes time.
+/// Redraw rate, kept low to leave CPU time for the workers.
 const FRAMES_PER_SECOND: u8 = 5;
-/// A line of words, cut at the terminal's edge.
+/// Template of a text line, truncated to the terminal width.
 const WORDS: &str = "{prefix}{wide_msg}";
-/// A bar as wide as the terminal allows, and a line of words below it.
+/// Template of a full-width bar with a text line below it.
 const BAR: &str = "{wide_bar} {pos}/{len}\n  {prefix}: {wide_msg}";
 
-/// One bar, on the screen while it has something to show.
+/// A progress bar, shown while its entry exists.
 struct Row {
     name: String,
     bar: ProgressBar,
@@ -58,13 +58,13 @@ impl Row {
     }
 }
 
-/// The job, what trains, the search and its items, and the slots.
+/// Terminal view with a job header, one bar per progress entry, and a status line.
 pub struct LiveView {
     pace: Pace,
     curves: Curves,
     bars: MultiProgress,
     head: ProgressBar,
-    /// What is in progress, by title.
+    /// One bar per progress title.
     progress: Vec<Row>,
     foot: ProgressBar,
     stage: String,
@@ -72,7 +72,7 @@ pub struct LiveView {
 }
 
 impl LiveView {
-    /// An empty view.
+    /// Creates an empty view.
     pub fn new() -> Self {
         let bars =
             MultiProgress::with_draw_target(ProgressDrawTarget::stderr_with_hz(FRAMES_PER_SECOND));
@@ -135,7 +135,7 @@ impl LiveView {
         }
     }
 
-    /// State, slots and evaluations.
+    /// Updates the status line with the job's state, slots and evaluation counts.
     fn show_foot(&self, view: &JobView) {
         let number =
             |count: u64, what: &str| (count > 0).then(|| format!("{} {what}", thousands(count)));
@@ -145,7 +145,7 @@ impl LiveView {
             number(view.evaluated, "evaluated"),
             describe::evaluation_speed(&self.pace).filter(|_| view.items.1 > 0),
             number(view.cache_hits, "from the cache"),
-            number(view.retries, "run again"),
+            number(view.retries, "retried"),
         ];
         let mut text = status_name(view.status).to_owned();
         if view.status == JobStatus::Queued {
@@ -159,7 +159,7 @@ impl LiveView {
 }
 
 fn style(template: &str) -> ProgressStyle {
-    // The templates are constants, and a test reads each.
+    // The templates are constants that a test validates.
     ProgressStyle::with_template(template)
         .unwrap_or_else(|_| ProgressStyle::default_bar())
         .progress_chars("█▉▊▋▌▍▎▏ ")
@@ -183,7 +183,7 @@ impl View for LiveView {
     }
 
     fn note(&mut self, now: Duration, text: &str) {
-        // Fails only if the terminal has gone.
+        // Fails only if the terminal is closed.
         let _ = self
             .bars
             .println(harmless(&format!("[{:>7.1} s] {text}", now.as_secs_f64())));
@@ -204,7 +204,7 @@ impl Drop for LiveView {
 mod tests {
     use super::*;
 
-    // Claim: the templates are valid. Method: the library's parser.
+    // The progress bar templates parse.
     #[test]
     fn templates_are_valid() {
         for template in [WORDS, BAR] {

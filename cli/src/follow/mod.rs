@@ -1,4 +1,4 @@
-//! Following a job: one loop that survives the coordinator's restarts, and the views that show it.
+//! Following a job across coordinator restarts, and the views that display its progress.
 
 mod curves;
 pub(crate) mod describe;
@@ -16,34 +16,34 @@ use evoring_protocol::client::{ClientReply, ClientRequest, JobView};
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
-/// Between two movements of the clock: one that stands still looks like a program that does.
+/// Interval for updating the clock, so that the display does not look frozen.
 const TICK: Duration = Duration::from_secs(1);
-/// After this long without news, the coordinator is asked how it is.
+/// Time without updates after which the coordinator's health is queried.
 const QUIET: Duration = Duration::from_secs(5);
 
-/// What a user reads while nobody tells about the job.
-const LOST: &str = "lost the coordinator, looking for it again; the job goes on";
+/// Notice shown when the connection to the coordinator is lost.
+const LOST: &str = "lost the coordinator, reconnecting; the job keeps running";
 
-/// Shows a job to a person or a program. `now` counts from the view's beginning.
+/// Display of a job's progress. `now` is the time since the view was created.
 pub trait View {
-    /// The job's newest state.
+    /// Displays the job's latest state.
     fn update(&mut self, now: Duration, view: &JobView);
-    /// Something else worth a line.
+    /// Displays a one-line notice.
     fn note(&mut self, now: Duration, text: &str);
-    /// Time has passed without news.
+    /// Refreshes the display when there has been no update.
     fn tick(&mut self, _now: Duration) {}
-    /// Nothing more will come.
+    /// Cleans up after the last update.
     fn finish(&mut self) {}
 }
 
-/// A view and its clock, shared by everything that happens during a run.
+/// A progress view and its clock, shared throughout a run.
 pub struct Screen {
     began: Instant,
     view: RefCell<Box<dyn View>>,
 }
 
 impl Screen {
-    /// The view that fits the output.
+    /// Creates the view that suits the output style.
     pub fn new(style: Style) -> Self {
         let view: Box<dyn View> = if style.json {
             Box::new(JsonView::default())
@@ -58,33 +58,33 @@ impl Screen {
         }
     }
 
-    /// The job's newest state.
+    /// Displays the job's latest state.
     pub fn update(&self, view: &JobView) {
         self.view.borrow_mut().update(self.began.elapsed(), view);
     }
 
-    /// Something else worth a line.
+    /// Displays a one-line notice.
     pub fn note(&self, text: &str) {
         self.view.borrow_mut().note(self.began.elapsed(), text);
     }
 
-    /// Time has passed without news.
+    /// Refreshes the display when there has been no update.
     pub fn tick(&self) {
         self.view.borrow_mut().tick(self.began.elapsed());
     }
 
-    /// Takes bars away.
+    /// Clears the progress bars.
     pub fn finish(&self) {
         self.view.borrow_mut().finish();
     }
 
-    /// Since the beginning.
+    /// Returns the time since the screen was created.
     pub fn elapsed(&self) -> Duration {
         self.began.elapsed()
     }
 }
 
-/// Follows a job to its end, shows its warnings, and returns its last state.
+/// Follows a job to completion, shows its warnings, and returns its final state.
 pub async fn follow(client: &mut Client, job: JobId, screen: &Screen) -> Result<JobView, Failure> {
     let mut silence_began = None;
     let mut health = Health::default();
@@ -116,7 +116,7 @@ pub async fn follow(client: &mut Client, job: JobId, screen: &Screen) -> Result<
             }
         };
         let began = *silence_began.get_or_insert_with(|| {
-            // Who leads is the client's affair.
+            // Leader changes are handled transparently.
             if !matches!(error, RequestError::Elsewhere { .. }) {
                 screen.note(LOST);
             }
@@ -133,7 +133,8 @@ fn closed_early(job: JobId) -> RequestError {
     ))
 }
 
-/// Whether the coordinator can write: without that a job stands still, and nobody would know why.
+/// Tracks whether the coordinator is read-only, which would otherwise stall the job without
+/// explanation.
 #[derive(Debug, Default)]
 struct Health {
     read_only: Option<String>,
@@ -141,7 +142,7 @@ struct Health {
 
 impl Health {
     async fn look(&mut self, client: &mut Client, screen: &Screen) {
-        // A coordinator that does not answer is noticed by the stream.
+        // An unresponsive coordinator is detected by the stream instead.
         let Ok(Ok(ClientReply::Status(status))) =
             tokio::time::timeout(QUIET, client.ask(&ClientRequest::Status)).await
         else {
@@ -150,16 +151,16 @@ impl Health {
         if status.read_only != self.read_only {
             match &status.read_only {
                 Some(reason) => screen.note(&format!(
-                    "the coordinator only reads until this is mended: {reason}"
+                    "the coordinator is read-only until this is fixed: {reason}"
                 )),
-                None => screen.note("the coordinator writes again"),
+                None => screen.note("the coordinator is writable again"),
             }
             self.read_only = status.read_only;
         }
     }
 }
 
-/// One JSON document a line on standard output: every change of the job, and notes.
+/// View that prints job changes and notices to standard output as JSON Lines.
 #[derive(Debug, Default)]
 struct JsonView {
     last: Option<JobView>,
@@ -169,7 +170,7 @@ impl View for JsonView {
     fn update(&mut self, _now: Duration, view: &JobView) {
         if self.last.as_ref() != Some(view) {
             let value = serde_json::json!({ "type": "job", "view": JobJson::from(view) });
-            // Standard output is checked by the command's last print.
+            // Write errors are detected by the command's final print.
             let _ = print_json(&value);
             self.last = Some(view.clone());
         }
@@ -187,7 +188,7 @@ pub(crate) mod tests {
     use evoring_protocol::JobId;
     use evoring_protocol::client::{JobStatus, JobView};
 
-    /// A running job without progress.
+    /// Returns a running job without progress.
     pub fn view() -> JobView {
         JobView {
             job: JobId(1),

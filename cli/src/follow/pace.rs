@@ -1,21 +1,21 @@
-//! Rates and remaining time, from successive views of a job. Time is an argument.
+//! Estimates rates and remaining time from successive job states. The caller supplies the time.
 
 use evoring_protocol::client::JobView;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// Rates are taken over the views of this last stretch of time.
+/// Length of the sliding window for rates.
 const STRETCH: Duration = Duration::from_secs(10);
-/// Views closer together are not both kept.
+/// Minimum spacing between retained samples.
 const SPACING: Duration = Duration::from_millis(200);
 
-/// One counter's recent past.
+/// Recent history of one counter.
 #[derive(Debug, Default)]
 struct Counter {
-    /// What is counted; a change begins anew.
+    /// Name of the quantity counted; a change resets the history.
     subject: String,
-    /// When it had reached which count: moments of change, the last one before the stretch too, so
-    /// that what changes more seldom than the stretch is long has a rate as well.
+    /// Time and count at each change, including the last one before the window, so that a counter
+    /// that changes less than once per window still has a rate.
     past: VecDeque<(Duration, u64)>,
     now: Duration,
 }
@@ -50,7 +50,7 @@ impl Counter {
         }
     }
 
-    /// Counts per second; `None` until it is known. It falls while a change is overdue.
+    /// Returns the rate per second, if known. The rate decays while the next change is overdue.
     fn per_second(&self) -> Option<f64> {
         let (&(first, low), &(last, high)) = (self.past.front()?, self.past.back()?);
         let moved = last.saturating_sub(first).as_secs_f64();
@@ -63,16 +63,16 @@ impl Counter {
     }
 }
 
-/// Rates of one job.
+/// Rate estimates for one job.
 #[derive(Debug, Default)]
 pub struct Pace {
     evaluations: Counter,
-    /// By title, with what is done and the total.
+    /// Counter, done count and total for each progress title.
     progress: BTreeMap<String, (Counter, u64, u64)>,
 }
 
 impl Pace {
-    /// Takes the job's state at `now`, counted from any fixed moment.
+    /// Records the job's state at `now`, measured from any fixed instant.
     pub fn note(&mut self, now: Duration, view: &JobView) {
         self.evaluations.note(now, &view.stage, view.evaluated);
         self.progress
@@ -84,12 +84,12 @@ impl Pace {
         }
     }
 
-    /// Computed evaluations per second.
+    /// Returns the number of computed evaluations per second.
     pub fn evaluations_per_second(&self) -> Option<f64> {
         self.evaluations.per_second()
     }
 
-    /// Time left for what has this title.
+    /// Returns the estimated remaining time of the progress entry `title`.
     pub fn left(&self, title: &str) -> Option<Duration> {
         let (counter, done, total) = self.progress.get(title)?;
         left((*done, *total), counter.per_second()?).filter(|_| done < total)
@@ -104,8 +104,7 @@ fn left((done, all): (u64, u64), per_second: f64) -> Option<Duration> {
 mod tests {
     use super::*;
 
-    // Claim: the rate is that of the last stretch, and a new subject begins anew. Method: 10 a
-    // second for 20 s, then 100 a second for 20 s, then another subject.
+    // The rate reflects only the latest window, and resets when the subject changes.
     #[test]
     fn rate_follows_the_last_stretch() {
         let mut counter = Counter::default();
@@ -126,8 +125,7 @@ mod tests {
         assert_eq!(counter.per_second(), None);
     }
 
-    // Claim: what changes once in half a minute has a rate, and it falls when the next change is
-    // overdue. Method: a generation each 30 s, seen four times a second; then nothing for 60 s.
+    // A counter that changes every 30 s has a rate, which decays when a change is overdue.
     #[test]
     fn slow_counts_have_a_rate() {
         let mut counter = Counter::default();
@@ -149,7 +147,7 @@ mod tests {
         assert!(rate < 0.6 / 30.0, "{rate} after a standstill");
     }
 
-    // Claim: no rate, no estimate; no division by zero. Method: equal counts.
+    // A constant counter has no rate.
     #[test]
     fn standstill_has_no_rate() {
         let mut counter = Counter::default();

@@ -1,5 +1,5 @@
-//! Warnings in a job's log, such as what `verify` has found. Nobody reads the log of a job that has finished, and that
-//! of `evoring run` is gone with its cluster.
+//! Shows the warnings in a job's log, such as `verify` mismatches. Users rarely read a finished
+//! job's log, and `evoring run` deletes it with its cluster.
 
 use super::Screen;
 use crate::client::{Client, RequestError, unexpected};
@@ -8,15 +8,15 @@ use evoring_protocol::JobId;
 use evoring_protocol::client::{ClientReply, ClientRequest};
 use std::time::Duration;
 
-/// For reading a log, of at most 4 MiB.
+/// Timeout for reading a log, which is at most 4 MiB.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Shows a job's warnings, or why they cannot be read: that is no reason to do without its results.
+/// Shows a job's warnings. A failure to read them is reported but not fatal.
 pub(super) async fn show(client: &mut Client, job: JobId, screen: &Screen) {
     let cause = match tokio::time::timeout(TIMEOUT, try_show(client, job, screen)).await {
         Ok(Ok(())) => return,
         Ok(Err(failure)) => failure.to_string(),
-        Err(_) => format!("no answer within {TIMEOUT:?}"),
+        Err(_) => format!("no response within {TIMEOUT:?}"),
     };
     screen.note(&format!(
         "the log of job {job} could not be searched for warnings: {cause}"

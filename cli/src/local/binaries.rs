@@ -1,4 +1,4 @@
-//! The other programs of Evoring, found beside this one.
+//! Locating the other Evoring binaries next to this one.
 
 use crate::exit::{Exit, Failure};
 use std::path::{Path, PathBuf};
@@ -6,21 +6,23 @@ use std::path::{Path, PathBuf};
 /// Paths of the programs that a local cluster starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Binaries {
-    /// `evoring-coordinator`.
+    /// Path of `evoring-coordinator`.
     pub coordinator: PathBuf,
     /// `evoring-worker`, which finds `evoring-executor` and the optional `evoring-executor-torch` beside itself.
     pub worker: PathBuf,
 }
 
 impl Binaries {
-    /// Looks beside the running program for what so many coordinators and workers need.
+    /// Finds the binaries needed for the given numbers of coordinators and workers next to the
+    /// current executable.
     pub fn beside_this_program(coordinators: u32, workers: u32) -> Result<Self, Failure> {
-        let program = std::env::current_exe().map_err(|error| Failure::local("own path", error))?;
+        let program = std::env::current_exe()
+            .map_err(|error| Failure::local("path of the current executable", error))?;
         let folder = program.parent().unwrap_or(Path::new("/"));
         Self::in_folder(folder, coordinators, workers)
     }
 
-    /// Looks into `folder`; the message names everything that is missing and how to build it.
+    /// Finds the binaries in `folder`. The error lists all missing ones and how to build them.
     fn in_folder(folder: &Path, coordinators: u32, workers: u32) -> Result<Self, Failure> {
         let names = ["evoring-coordinator", "evoring-worker", "evoring-executor"];
         let missing: Vec<&str> = names
@@ -55,7 +57,7 @@ impl Binaries {
 mod tests {
     use super::*;
 
-    // Claim: the message names what is missing and the command. Method: a folder with one of three.
+    // The error lists the missing binaries and the build command.
     #[test]
     fn missing_programs_are_named() {
         let folder = tempfile::tempdir().unwrap();

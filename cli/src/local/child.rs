@@ -1,9 +1,8 @@
-//! One child process: started, its output copied into a bounded log, started again when it dies,
-//! stopped when asked.
+//! Supervision of one child process: spawning, logging, restarting and stopping.
 //!
-//! CHILD-1: a child's standard input is the read end of a pipe whose write end only this process
-//! holds (close-on-exec, so no child has a copy). It reads the end of file as soon as this
-//! process is gone, however it went, and exits.
+//! CHILD-1: a child's standard input is a pipe whose write end only this process holds
+//! (close-on-exec, so no child inherits it). However this process exits, the child reads end of
+//! file and exits too.
 
 use super::lines::LineCutter;
 use super::log::BoundedLog;
@@ -22,64 +21,64 @@ use tokio::io::AsyncReadExt;
 use tokio::process::{Child, Command};
 use tokio::sync::{mpsc, watch};
 
-/// How long a child may take to stop by itself.
+/// Grace period between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(3);
-/// How long the rest of a dead child's output is awaited; grandchildren may hold the pipe open.
+/// Time to wait for an exited child's remaining output; grandchildren may hold the pipe open.
 const DRAIN: Duration = Duration::from_millis(200);
 
-/// How urgently everything must stop.
+/// Requested shutdown level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stop {
-    /// Not at all.
+    /// Keep running.
     No,
     /// SIGTERM first, SIGKILL after a grace period.
     Gently,
-    /// SIGKILL.
+    /// SIGKILL immediately.
     Now,
 }
 
-/// What to start.
+/// Description of a child process to start.
 #[derive(Debug, Clone)]
 pub struct ChildSpec {
-    /// Name for people, also of the log.
+    /// Name used in messages and logs.
     pub name: String,
     /// Path of the program.
     pub program: PathBuf,
-    /// Its arguments.
+    /// Command-line arguments.
     pub arguments: Vec<OsString>,
-    /// Where its output goes.
+    /// Path of the log file.
     pub log: PathBuf,
-    /// Whether it is also printed here, each line with the child's name.
+    /// Whether to also print the child's output, prefixed with its name.
     pub prints_log: bool,
 }
 
-/// What became of a child.
+/// Lifecycle event of a child process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ChildEvent {
-    /// It runs.
+    /// The child was started.
     Started {
-        /// Name.
+        /// Name of the child.
         name: String,
-        /// Process id.
+        /// Process ID.
         process: u32,
     },
-    /// It died and is started again.
+    /// The child exited unexpectedly and will be restarted.
     Died {
-        /// Name.
+        /// Name of the child.
         name: String,
         /// Exit status or signal.
         status: String,
     },
-    /// It was removed from the group of coordinators and is not needed any more.
+    /// The coordinator exited because it was removed from the group.
     Removed {
-        /// Name.
+        /// Name of the child.
         name: String,
     },
-    /// It died too often, or said that it would die again; the message holds its last lines.
+    /// The child will not be restarted: it crashed too often or reported a configuration error.
     GaveUp {
-        /// Name.
+        /// Name of the child.
         name: String,
-        /// For people.
+        /// Error message, including the child's last log lines.
         message: String,
     },
 }
@@ -88,15 +87,15 @@ impl fmt::Display for ChildEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Started { name, process } => write!(f, "{name} runs as process {process}"),
-            Self::Died { name, status } => write!(f, "{name} ended ({status}), starting it again"),
-            Self::Removed { name } => write!(f, "{name} was removed from the group and has ended"),
+            Self::Died { name, status } => write!(f, "{name} exited ({status}), restarting"),
+            Self::Removed { name } => write!(f, "{name} was removed from the group and has exited"),
             Self::GaveUp { message, .. } => f.write_str(message),
         }
     }
 }
 
-/// Runs one child until `stop` says otherwise, it dies too often, or it says that it would die again
-/// ([`EXIT_CONFIG`]) or is not needed any more ([`EXIT_REMOVED`]).
+/// Runs and restarts a child until `stop` is set, it crashes too often, or it exits with
+/// [`EXIT_CONFIG`] or [`EXIT_REMOVED`].
 pub async fn supervise(
     spec: ChildSpec,
     lifeline: PipeReader,
@@ -133,7 +132,7 @@ pub async fn supervise(
                     (format!("cannot be started: {program}: {error}"), false)
                 }
             };
-        lock(&log).line(&format!("[evoring] {} ended: {status}", spec.name));
+        lock(&log).line(&format!("[evoring] {} exited: {status}", spec.name));
         let verdict = match is_config_error {
             true => Verdict::GiveUp,
             false => policy.on_death(began.elapsed()),
@@ -161,7 +160,7 @@ pub async fn supervise(
     }
 }
 
-/// Starts the child and waits for its end; `None` when it was stopped.
+/// Spawns the child and waits for it to exit. Returns `None` if it was stopped on request.
 async fn run_once(
     spec: &ChildSpec,
     lifeline: &PipeReader,
@@ -175,9 +174,9 @@ async fn run_once(
         .stdin(Stdio::from(OwnedFd::from(lifeline.try_clone()?)))
         .stdout(Stdio::from(OwnedFd::from(output_writer.try_clone()?)))
         .stderr(Stdio::from(OwnedFd::from(output_writer)))
-        // The output goes to a file.
+        // Disable colors, since the output goes to a file.
         .env("NO_COLOR", "1")
-        // Ctrl-C on the terminal is for this process alone, which then stops its children.
+        // A separate process group keeps Ctrl-C from reaching the child; this process stops it.
         .process_group(0)
         .kill_on_drop(true)
         .spawn()?;
@@ -200,12 +199,12 @@ async fn run_once(
     Ok(ended)
 }
 
-/// Asks the child to end, then kills its process group.
+/// Sends SIGTERM, then kills the child's process group if it does not exit in time.
 async fn end_child(child: &mut Child, stop: &mut watch::Receiver<Stop>) {
     let Some(pid) = child.id().and_then(|id| Pid::from_raw(id.cast_signed())) else {
         return;
     };
-    // The process has not been reaped, so its id still names it; it may have ended by itself.
+    // The PID is still valid because the child has not been reaped, though it may have exited.
     let _ = rustix::process::kill_process(pid, Signal::TERM);
     let gentle = tokio::select! {
         biased;
@@ -245,7 +244,7 @@ fn last_words(spec: &ChildSpec, is_config_error: bool, status: &str, log: &Bound
     format!("{name} {what}; its last lines ({log}):{lines}")
 }
 
-/// A poisoned lock only means that a log line was cut short.
+/// Locks the log, ignoring poisoning, which at worst means a truncated line.
 fn lock(log: &Mutex<BoundedLog>) -> MutexGuard<'_, BoundedLog> {
     log.lock().unwrap_or_else(PoisonError::into_inner)
 }

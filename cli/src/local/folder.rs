@@ -1,4 +1,4 @@
-//! The folder of a local cluster: where everything in it is, and who may use it.
+//! Layout and locking of a local cluster's state directory.
 
 use crate::exit::{Exit, Failure};
 use rustix::fs::{FlockOperation, flock};
@@ -8,22 +8,21 @@ use std::io::Write as _;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-/// Name of the cluster file in a cluster's folder.
+/// Name of the cluster file in a state directory.
 pub const CLUSTER_FILE: &str = "cluster.json";
 
-/// A cluster's folder, held by one process at a time.
+/// A cluster's state directory, locked by one process at a time.
 #[derive(Debug)]
 pub struct Folder {
     root: PathBuf,
-    /// The lock is released by the kernel when this process ends, however it ends.
+    /// Lock file; the kernel releases the lock however this process exits.
     _lock: File,
 }
 
 impl Folder {
-    /// Makes the folder (for its owner alone, since it holds private keys) or takes an existing
-    /// one that no process uses.
+    /// Locks the directory, creating it with mode 0700 if needed, since it holds private keys.
     pub fn open(root: &Path) -> Result<Self, Failure> {
-        let what = || format!("cluster folder {}", root.display());
+        let what = || format!("cluster directory {}", root.display());
         DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -49,7 +48,7 @@ impl Folder {
             Err(rustix::io::Errno::WOULDBLOCK) => Err(Failure::new(
                 Exit::Local,
                 format!(
-                    "{} is used by another `evoring run` or `evoring local`; name another folder with --dir",
+                    "{} is used by another `evoring run` or `evoring local`; choose another directory with --dir",
                     what()
                 ),
             )),
@@ -57,7 +56,7 @@ impl Folder {
         }
     }
 
-    /// Whether a process holds the cluster folder `root`.
+    /// Returns whether a process holds the lock on the state directory `root`.
     pub fn is_in_use(root: &Path) -> bool {
         File::open(root.join("lock")).is_ok_and(|lock| {
             flock(&lock, FlockOperation::NonBlockingLockShared)
@@ -65,56 +64,56 @@ impl Folder {
         })
     }
 
-    /// The process that holds the cluster folder `root`.
+    /// Returns the process that holds the lock on `root`, if any.
     pub fn holder(root: &Path) -> Option<Pid> {
         let text = std::fs::read_to_string(root.join("lock")).ok()?;
         let holder = text.parse().ok().and_then(Pid::from_raw);
         holder.filter(|_| Self::is_in_use(root))
     }
 
-    /// The folder itself, absolute.
+    /// Returns the absolute path of the directory.
     pub fn root(&self) -> &Path {
         &self.root
     }
 
-    /// What other commands read to reach this cluster.
+    /// Returns the path of the cluster file that clients read.
     pub fn cluster_file(&self) -> PathBuf {
         self.root.join(CLUSTER_FILE)
     }
 
-    /// Where a coordinator writes its addresses after each start.
+    /// Returns the file in which a coordinator announces its addresses after each start.
     pub fn announce(&self, name: &str) -> PathBuf {
         self.root.join(format!("{name}.json"))
     }
 
-    /// Whether a coordinator has kept anything here.
+    /// Returns whether the coordinator `name` has a Raft log here.
     pub fn has_log(&self, name: &str) -> bool {
         self.state(name).join("log.redb").exists()
     }
 
-    /// Certificate and key of one process.
+    /// Returns the directory with a process's certificate and key.
     pub fn identity(&self, name: &str) -> PathBuf {
         self.root.join("identity").join(name)
     }
 
-    /// State of one process.
+    /// Returns a process's state directory.
     pub fn state(&self, name: &str) -> PathBuf {
         self.root.join(name)
     }
 
-    /// URL of the blob store.
+    /// Returns the URL of the blob store.
     pub fn blobs_url(&self) -> Result<String, Failure> {
         let path = self.root.join("blobs");
         let text = path.to_str().ok_or_else(|| {
             Failure::usage(format!(
-                "{}: the path of a cluster folder must be UTF-8",
+                "{}: the path of a cluster directory must be UTF-8",
                 path.display()
             ))
         })?;
         Ok(evoring_protocol::file_url::from_path(text))
     }
 
-    /// Output of one process.
+    /// Returns the path of a process's log file.
     pub fn log(&self, name: &str) -> PathBuf {
         self.root.join(format!("{name}.log"))
     }
@@ -124,8 +123,8 @@ impl Folder {
 mod tests {
     use super::*;
 
-    // Claim: one process at a time holds a folder, and others can see that. Method: two opens (the
-    // lock belongs to the open file, so one process can stand for two).
+    // The directory has one lock holder at a time, visible to others. The lock is per open file, so
+    // one process can play both roles.
     #[test]
     fn folder_has_one_holder() {
         let base = tempfile::tempdir().unwrap();

@@ -1,5 +1,5 @@
-//! The coordinators of a local cluster become one group: the first makes it, and the others are
-//! taken in one after the other.
+//! Forms a Raft group from the coordinators of a local cluster: the first creates it, and the
+//! others are added one at a time.
 
 use super::folder::Folder;
 use crate::client::{Client, RequestError, is_told_by_leader, unexpected};
@@ -12,28 +12,29 @@ use std::cell::RefCell;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Name of the first coordinator of a cluster that began with one alone.
+/// Name of the first coordinator in a cluster that started with only one.
 const ALONE: &str = "coordinator";
-/// Between two looks at what is awaited.
+/// Interval for polling the group's status.
 const LOOK: Duration = Duration::from_millis(100);
-/// A coordinator that has a vote already is waited for no longer than this.
+/// Maximum wait for a coordinator that is already a voter.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A coordinator of a local cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LocalCoordinator {
-    /// Name of its process, its folder and its certificate.
+    /// Name of the coordinator's process, directory and certificate.
     pub name: String,
-    /// Where it announces itself.
+    /// Path of the coordinator's announcement file.
     pub announce: PathBuf,
-    /// Whether its folder held a log before this start.
+    /// Whether the coordinator had a Raft log before this start.
     pub had_log: bool,
-    /// Whether it makes a new group if its folder is empty.
+    /// Whether the coordinator creates a new group if it has no state.
     pub creates: bool,
 }
 
-/// The coordinators of the cluster in `folder`: as many as are asked for, or as there were, or one.
-/// Names stay what they were: one alone is `coordinator` for ever, several are `c1`, `c2` and so on.
+/// Lists the coordinators of the cluster in `folder`: as many as requested, else as many as exist,
+/// else one. Names are stable: a single one is always `coordinator`; several are `c1`, `c2` and so
+/// on.
 pub fn coordinators(folder: &Folder, asked: Option<u32>) -> Result<Vec<LocalCoordinator>, Failure> {
     let numbered = |number: usize| format!("c{number}");
     let is_there = |name: &str| folder.state(name).is_dir();
@@ -43,7 +44,7 @@ pub fn coordinators(folder: &Folder, asked: Option<u32>) -> Result<Vec<LocalCoor
     let count = asked.map_or(known.max(1), |count| count as usize);
     if count < known {
         return Err(Failure::usage(format!(
-            "{} holds a cluster of {known} coordinators, of which more than half must run: start it with --coordinators {known}",
+            "{} holds a cluster of {known} coordinators, a majority of which must run: start it with --coordinators {known}",
             folder.root().display()
         )));
     }
@@ -60,20 +61,21 @@ pub fn coordinators(folder: &Folder, asked: Option<u32>) -> Result<Vec<LocalCoor
             name,
         })
         .collect();
-    // If only the first one's log is lost, the others are the group, and take it in again.
+    // If only the first coordinator lost its log, it must rejoin the others rather than create a
+    // new group.
     let is_new = coordinators.iter().all(|coordinator| !coordinator.had_log);
     coordinators[0].creates = is_new || coordinators[0].had_log;
     Ok(coordinators)
 }
 
-/// What is to be done about a coordinator, from what the leader knows of the group.
+/// Membership change needed for a coordinator, given the leader's view.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
-    /// Nothing: it votes at its address, or it was removed on purpose.
+    /// No change: it is a member at its current address, or was removed deliberately.
     None,
-    /// Tell the leader its address, new or changed.
+    /// Add it, or update its address.
     Add,
-    /// Forget the member whose log is lost, so that it can come back under another number.
+    /// Remove the member whose log was lost, so that it can rejoin with a new ID.
     Remove(u64),
 }
 
@@ -84,15 +86,15 @@ fn step(view: &ClusterView, coordinator: &LocalCoordinator, address: &str) -> St
     match member {
         None if coordinator.had_log => Step::None,
         None => Step::Add,
-        // A new group has its first member without our doing.
+        // The creator of a new group is a member automatically.
         Some(member) if !coordinator.had_log && !coordinator.creates => Step::Remove(member.id),
         Some(member) if member.address != address => Step::Add,
         Some(_) => Step::None,
     }
 }
 
-/// Makes one group of all `coordinators`, and returns once each has a vote. `missing` says what is
-/// awaited. Never gives up; whoever calls must bound it. Harmless if it was done before.
+/// Adds all `coordinators` to the group and returns once each is a voter, keeping the current
+/// status in `missing`. Idempotent. Never times out, so the caller must.
 pub async fn form(
     client: &mut Client,
     coordinators: &[LocalCoordinator],
@@ -104,11 +106,11 @@ pub async fn form(
     for coordinator in coordinators {
         let view = leaders_view(client, missing).await?;
         let is_member = |member: &MemberView| member.name == coordinator.name;
-        // One that was removed may announce nothing ever again.
+        // A removed coordinator may never announce itself again.
         if coordinator.had_log && !view.members.iter().any(is_member) {
             continue;
         }
-        // One that cannot run any more keeps nobody from using the others.
+        // Do not let a voter that cannot start block the others.
         let mut votes = view.members.iter().filter(|member| has_vote(member));
         let is_needed = !votes.any(is_member);
         let waits = tokio::time::timeout(MEMBER_TIMEOUT, address_of(coordinator, missing));
@@ -127,7 +129,7 @@ pub async fn form(
     Ok(())
 }
 
-/// Takes the coordinator in and waits until it has a vote.
+/// Adds the coordinator to the group and waits until it is a voter.
 pub async fn add(
     client: &mut Client,
     coordinator: &LocalCoordinator,
@@ -153,20 +155,20 @@ pub async fn add(
             member
                 .and_then(|member| member.problem.clone())
                 .map_or_else(
-                    || format!("{name} does not vote yet"),
-                    |problem| format!("{name} does not vote yet: {problem}"),
+                    || format!("{name} is not a voter yet"),
+                    |problem| format!("{name} is not a voter yet: {problem}"),
                 ),
         );
         tokio::time::sleep(LOOK).await;
     }
 }
 
-/// Whether a member takes part in elections.
+/// Returns whether a member takes part in elections.
 pub fn has_vote(member: &MemberView) -> bool {
     matches!(member.role, MemberRole::Leader | MemberRole::Voter)
 }
 
-/// The group as its leader knows it.
+/// Waits for the leader's view of the group.
 async fn leaders_view(
     client: &mut Client,
     missing: &RefCell<String>,
@@ -174,7 +176,7 @@ async fn leaders_view(
     loop {
         match client.try_cluster().await {
             Ok(view) if is_told_by_leader(&view) => return Ok(view),
-            Ok(_) => drop(missing.replace("no coordinator leads yet".to_owned())),
+            Ok(_) => drop(missing.replace("no leader is elected yet".to_owned())),
             Err(error) => note(client, error, missing).await?,
         }
         tokio::time::sleep(LOOK).await;
@@ -195,7 +197,7 @@ async fn address_of(coordinator: &LocalCoordinator, missing: &RefCell<String>) -
     }
 }
 
-/// Where the coordinator says that it listens.
+/// Returns the coordinator's announced address, if any.
 pub fn announced(coordinator: &LocalCoordinator) -> Option<String> {
     let announcement = Announcement::read(&coordinator.announce).ok()?;
     Some(announcement.listen.to_string())
@@ -242,8 +244,8 @@ mod tests {
         std::fs::write(folder.state(name).join("log.redb"), "").unwrap();
     }
 
-    // Claim: names stay with the folder, a cluster can grow, and is never started with fewer than it
-    // has. Method: new folders, and folders of one and of three.
+    // Coordinator names are stable across restarts, and a cluster can grow but not start with
+    // fewer.
     #[test]
     fn names_are_stable() {
         let base = tempfile::tempdir().unwrap();
@@ -264,8 +266,7 @@ mod tests {
         assert!(refusal.message.contains("--coordinators 3"), "{refusal}");
     }
 
-    // Claim: the first coordinator makes a group of its own only where there is none. Method: all
-    // combinations of two logs.
+    // The first coordinator never creates a group if the others already have one.
     #[test]
     fn no_second_group_is_made() {
         for (first, second, creates) in [
@@ -300,8 +301,8 @@ mod tests {
         }
     }
 
-    // Claim: a restart in the same folder adds nobody twice; a new address is told, a lost disk gets a
-    // new number, and who was removed stays away. Method: what the leader knows against what was there.
+    // On restart, no member is added twice, new addresses are updated, a lost log gets a new ID,
+    // and removed members stay out.
     #[test]
     fn steps() {
         let view = ClusterView {

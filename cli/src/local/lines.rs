@@ -1,16 +1,16 @@
-//! Bytes of a child's output, cut into lines of bounded length.
+//! Splits a child's output into lines of bounded length.
 
-/// Longer lines are cut into several.
+/// Maximum line length in bytes; longer lines are split.
 pub const LINE_BYTES: usize = 8 << 10;
 
-/// Collects bytes until a line is complete.
+/// Buffer that splits a byte stream into lines.
 #[derive(Debug, Default)]
 pub struct LineCutter {
     rest: Vec<u8>,
 }
 
 impl LineCutter {
-    /// Takes bytes and hands out every line that they complete.
+    /// Appends `bytes` and calls `line` for each completed line.
     pub fn push(&mut self, mut bytes: &[u8], mut line: impl FnMut(&str)) {
         while let Some(end) = bytes.iter().position(|&byte| byte == b'\n') {
             self.take(&bytes[..end], &mut line);
@@ -20,7 +20,7 @@ impl LineCutter {
         self.take(bytes, &mut line);
     }
 
-    /// Hands out what is left.
+    /// Flushes the incomplete last line, if any.
     pub fn finish(&mut self, mut line: impl FnMut(&str)) {
         if !self.rest.is_empty() {
             line(String::from_utf8_lossy(&self.rest).trim_end_matches('\r'));
@@ -53,7 +53,7 @@ mod tests {
         lines
     }
 
-    // Claim: lines do not depend on how the bytes arrive. Method: one text cut at every place.
+    // The lines do not depend on how the input is chunked.
     #[test]
     fn cutting_is_independent_of_pieces() {
         let text = b"one\ntwo\r\n\nthree";
@@ -62,7 +62,7 @@ mod tests {
         }
     }
 
-    // Claim: a line without end takes bounded memory. Method: 3.5 times the bound without an end.
+    // An unterminated line is split, so memory use stays bounded.
     #[test]
     fn endless_line_is_cut() {
         let lines = cut(&[&vec![b'x'; LINE_BYTES * 7 / 2]]);

@@ -1,4 +1,4 @@
-//! A child's standard error in a file of bounded size, and its last lines in memory.
+//! A size-limited log file for a child's output, with its last lines kept in memory.
 
 use crate::output::say;
 use std::collections::VecDeque;
@@ -6,27 +6,27 @@ use std::fs::{File, OpenOptions};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-/// A file that grows beyond this becomes `NAME.1` (replacing the one before), so a child's log
-/// never takes more than twice this.
+/// Size at which the log is rotated to `NAME.1`, replacing the previous one, so that a log takes at
+/// most twice this.
 const LOG_BYTES: u64 = 4 << 20;
-/// Lines kept in memory.
+/// Number of lines kept in memory.
 const LAST_LINES: usize = 20;
-/// Longest line kept in memory, in characters.
+/// Maximum length of a line kept in memory, in characters.
 const LINE_CHARS: usize = 400;
 
-/// The file and the last lines of one child.
+/// Rotating log file and recent lines of one child.
 #[derive(Debug)]
 pub struct BoundedLog {
     path: PathBuf,
     file: Option<File>,
     bytes: u64,
     last: VecDeque<String>,
-    /// Whose lines are printed, too.
+    /// Prefix with which lines are also printed, if any.
     printed_as: Option<String>,
 }
 
 impl BoundedLog {
-    /// Opens `path` for appending. Lines of a child whose name is given are also printed.
+    /// Opens `path` for appending. If `printed_as` is set, lines are also printed with that prefix.
     pub fn open(path: &Path, printed_as: Option<String>) -> std::io::Result<Self> {
         let file = OpenOptions::new().create(true).append(true).open(path)?;
         let bytes = file.metadata()?.len();
@@ -39,8 +39,8 @@ impl BoundedLog {
         })
     }
 
-    /// Appends one line (without its end). A log that cannot be written must not stop the child,
-    /// so after an error only the last lines are kept.
+    /// Appends a line, given without its newline. A write error must not stop the child, so it only
+    /// disables the file.
     pub fn line(&mut self, text: &str) {
         if let Some(name) = &self.printed_as {
             say(format_args!("{name}: {text}"));
@@ -60,7 +60,7 @@ impl BoundedLog {
         }
     }
 
-    /// The last lines, oldest first.
+    /// Returns the most recent lines, oldest first.
     pub fn last_lines(&self) -> impl Iterator<Item = &str> {
         self.last.iter().map(String::as_str)
     }
@@ -83,7 +83,7 @@ impl BoundedLog {
 mod tests {
     use super::*;
 
-    // Claim: a talkative child fills at most two files. Method: write three times the bound.
+    // A verbose child fills at most two log files.
     #[test]
     fn size_is_bounded() {
         let folder = tempfile::tempdir().unwrap();

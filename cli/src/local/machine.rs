@@ -1,5 +1,5 @@
-//! One machine of a cluster of several: what `evoring init` and `evoring join` keep in a folder, and the
-//! processes that they start from it.
+//! One node of a multi-node cluster: the state saved by `evoring init` and `evoring join`, and the
+//! processes started from it.
 
 use super::binaries::Binaries;
 use super::child::ChildSpec;
@@ -19,43 +19,43 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSo
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-/// In the machine's folder.
+/// Name of the configuration file in the machine's state directory.
 const FILE: &str = "machine.json";
-/// Most bytes of that file.
+/// Maximum size of the configuration file.
 const FILE_BYTES: u64 = 64 << 10;
-/// Names of the processes, and of what belongs to them.
+/// Name of the coordinator process and of its files.
 const COORDINATOR: &str = "coordinator";
 const WORKER: &str = "worker";
-/// Most characters of a host's name in the machine's.
+/// Maximum number of host name characters in a machine name.
 const HOST_NAME: usize = 50;
 
-/// A machine of a cluster.
+/// Persistent configuration of a cluster node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Machine {
-    /// Its name in the cluster, that of its worker and of its coordinator.
+    /// Name of the machine, shared by its worker and its coordinator.
     pub name: String,
-    /// Where its coordinator listens, as the others reach it; absent if it has none.
+    /// Advertised address of the machine's coordinator, if it has one.
     pub coordinator: Option<String>,
-    /// Whether its coordinator made the cluster.
+    /// Whether this machine's coordinator created the cluster.
     pub is_first: bool,
-    /// Slots of its worker; 0 = it has none.
+    /// Number of CPU slots; 0 means no CPU worker.
     pub slots: u32,
-    /// Slots with a GPU, of a worker of their own.
+    /// Number of GPU slots, served by a separate worker.
     #[serde(default)]
     pub gpus: u32,
-    /// Coordinators that were there when it joined.
+    /// Addresses of the coordinators at the time of joining.
     pub others: Vec<String>,
-    /// URL of the blob store that all machines use; absent if the coordinators have one each.
+    /// URL of the shared blob store; `None` if each coordinator has its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blobs: Option<String>,
-    /// Where its first process serves metrics and health; absent if each takes a free port of loopback.
+    /// Metrics and health address of the first process; `None` for free loopback ports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<SocketAddr>,
 }
 
 impl Machine {
-    /// The machine that this folder is; `None` if it is none yet.
+    /// Reads the configuration in `folder`, or returns `None` if there is none.
     pub fn read(folder: &Path) -> Result<Option<Self>, Failure> {
         let path = folder.join(FILE);
         match small_file(&path, FILE_BYTES) {
@@ -67,7 +67,7 @@ impl Machine {
         }
     }
 
-    /// Keeps it; the folder is a machine from then on.
+    /// Saves the configuration to the state directory.
     pub fn write(&self, folder: &Folder) -> Result<(), Failure> {
         let path = folder.root().join(FILE);
         let text = serde_json::to_vec_pretty(self).map_err(std::io::Error::other);
@@ -75,7 +75,7 @@ impl Machine {
             .map_err(|error| Failure::local(path.display(), error))
     }
 
-    /// A name that no other machine has: the host's, and some digits.
+    /// Generates a machine name from the host name and a random suffix.
     pub fn new_name() -> Result<String, Failure> {
         let host = rustix::system::uname()
             .nodename()
@@ -91,8 +91,8 @@ impl Machine {
         Ok(format!("{host}-{a:02x}{b:02x}"))
     }
 
-    /// Makes the identities of a machine with a coordinator, from the authority in its folder, which is made if
-    /// there is none. Its commands are an operator's.
+    /// Issues the identities of a machine with a coordinator, creating the certificate authority if
+    /// needed. The CLI gets the operator role.
     fn certify(&self, folder: &Folder, cluster: ClusterId) -> Result<(), Failure> {
         let now = SystemTime::now();
         let failed = |error| Failure::local("identity", error);
@@ -111,12 +111,12 @@ impl Machine {
         Ok(())
     }
 
-    /// Where its worker's identity is.
+    /// Returns the directory of the worker's identity.
     pub fn worker_identity(folder: &Folder) -> PathBuf {
         folder.identity(WORKER)
     }
 
-    /// All coordinators that it knows, its own first.
+    /// Returns all known coordinator addresses, this machine's first.
     pub fn coordinators(&self) -> Vec<String> {
         self.coordinator
             .iter()
@@ -125,7 +125,7 @@ impl Machine {
             .collect()
     }
 
-    /// Writes what other commands on this machine read to reach the cluster.
+    /// Writes the cluster file that other commands on this machine use.
     pub fn write_cluster_file(&self, folder: &Folder, cluster: ClusterId) -> Result<(), Failure> {
         let file = ClusterFile {
             cluster: Some(cluster.to_string()),
@@ -137,9 +137,9 @@ impl Machine {
         file.write(&path)
     }
 
-    /// How this machine itself, whose folder may be in use, reaches its cluster.
+    /// Returns access to the cluster as this machine, without locking the state directory.
     pub fn access(&self, root: &Path) -> Result<Access, Failure> {
-        // What its worker has heard of since it joined.
+        // Include the coordinators that the worker has discovered since joining.
         let heard = std::fs::read_to_string(root.join(WORKER).join("coordinators"));
         let heard = heard.unwrap_or_default();
         let heard = heard.lines().filter(|line| is_address(line));
@@ -149,7 +149,7 @@ impl Machine {
         self.access_by(root, all)
     }
 
-    /// The same by these coordinators.
+    /// Like [`Machine::access`], but connects only to `coordinators`.
     pub fn access_by(&self, root: &Path, coordinators: Vec<String>) -> Result<Access, Failure> {
         let role = match self.coordinator {
             Some(_) => CLIENT,
@@ -165,7 +165,7 @@ impl Machine {
         Access::from_file(&path)
     }
 
-    /// Its coordinator.
+    /// Returns the machine's coordinator, if it has one.
     pub fn local_coordinator(&self, folder: &Folder) -> Option<LocalCoordinator> {
         self.coordinator.as_ref().map(|_| LocalCoordinator {
             name: COORDINATOR.to_owned(),
@@ -175,14 +175,14 @@ impl Machine {
         })
     }
 
-    /// Names of its processes, each with a folder of that name.
+    /// Returns the names of the machine's processes, which are also their directory names.
     pub fn processes(&self) -> impl Iterator<Item = &'static str> {
         let has = [self.coordinator.is_some(), self.slots > 0, self.gpus > 0];
         let names = [COORDINATOR, WORKER, GPU_WORKER].into_iter().zip(has);
         names.filter_map(|(name, is_there)| is_there.then_some(name))
     }
 
-    /// Starts its processes; with `prints_logs` their lines are also printed here.
+    /// Starts the machine's processes, also printing their logs if `prints_logs`.
     pub fn start(
         &self,
         folder: Folder,
@@ -191,7 +191,8 @@ impl Machine {
     ) -> Result<LocalCluster, Failure> {
         let coordinator = self.local_coordinator(&folder);
         let cluster = known_cluster(&folder.cluster_file());
-        // Anew at each start, as the machine may have been off for longer than a certificate is valid.
+        // Reissue at every start, since the certificates may have expired while the machine was
+        // off.
         if let Some(cluster) = cluster.filter(|_| coordinator.is_some()) {
             self.certify(&folder, cluster)?;
         }
@@ -214,7 +215,7 @@ impl Machine {
             spec.prints_log = prints_logs;
         }
         let mut cluster = LocalCluster::launch(folder, coordinator.into_iter().collect(), specs)?;
-        // The rest of the cluster is elsewhere.
+        // A coordinator is still useful without local workers.
         cluster.needs_workers = self.coordinator.is_none();
         Ok(cluster)
     }
@@ -253,7 +254,7 @@ impl Machine {
         })
     }
 
-    /// One of its workers: they share the machine's certificate.
+    /// Describes a worker process. All workers of a machine share its certificate.
     fn worker_spec(
         &self,
         folder: &Folder,
@@ -282,7 +283,8 @@ impl Machine {
         })
     }
 
-    /// Where its worker takes connections of others: the address that leads to the coordinators, any port.
+    /// Returns the worker's listen address: the interface that routes to the coordinators, with any
+    /// port.
     fn worker_address(&self) -> Result<SocketAddr, Failure> {
         let own = self
             .coordinator
@@ -299,7 +301,7 @@ impl Machine {
     }
 }
 
-/// What both kinds of processes are told.
+/// Returns the arguments common to coordinators and workers.
 fn common(folder: &Folder, process: &str, identity: &str) -> Vec<OsString> {
     let (state, identity) = (folder.state(process), folder.identity(identity));
     let arguments: [(&str, &OsStr); 3] = [
@@ -313,8 +315,9 @@ fn common(folder: &Folder, process: &str, identity: &str) -> Vec<OsString> {
         .collect()
 }
 
-/// Where a coordinator listens that others reach at `address`: there, or everywhere if it is a name, which may
-/// mean another address on this machine than elsewhere, and another one tomorrow. `look_up` gives those of now.
+/// Returns the bind address for a coordinator advertised at `address`. A host name binds to all
+/// interfaces, since it may resolve differently here or later; `look_up` resolves it to pick the IP
+/// family.
 fn listen_address(
     address: &str,
     look_up: impl Fn(&str) -> Vec<SocketAddr>,
@@ -327,7 +330,7 @@ fn listen_address(
         .and_then(|(_, port)| port.parse().ok());
     let port = port.ok_or_else(|| Failure::usage(format!("{address}: expected HOST:PORT")))?;
     let found = look_up(address);
-    // The unspecified address of IPv6 takes both, but not every system has it.
+    // The IPv6 wildcard accepts both families but is not available on every system.
     let everywhere: IpAddr = match !found.is_empty() && found.iter().all(SocketAddr::is_ipv6) {
         true => Ipv6Addr::UNSPECIFIED.into(),
         false => Ipv4Addr::UNSPECIFIED.into(),
@@ -335,14 +338,15 @@ fn listen_address(
     Ok(SocketAddr::new(everywhere, port))
 }
 
-/// Addresses of a name; none if nothing knows it.
+/// Resolves a host name; empty if it is unknown.
 fn addresses_of(name: &str) -> Vec<SocketAddr> {
     name.to_socket_addrs().into_iter().flatten().collect()
 }
 
-/// The address of this machine from which it reaches others: `towards`, or whoever is far away. Sends nothing.
+/// Returns the local IP address that routes to `towards`, or else that of the default route. Sends
+/// no packets.
 pub fn own_address(towards: Option<SocketAddr>) -> Result<IpAddr, Failure> {
-    // Reserved for documentation: on the way to the default route, of each family.
+    // Addresses reserved for documentation, which take the default route of each family.
     let far = ["192.0.2.1:9", "[2001:db8::1]:9"].map(|text| text.parse::<SocketAddr>().ok());
     let targets = towards.into_iter().chain(far.into_iter().flatten());
     let own = |target: SocketAddr| {
@@ -357,9 +361,7 @@ pub fn own_address(towards: Option<SocketAddr>) -> Result<IpAddr, Failure> {
         (!address.is_unspecified()).then_some(address)
     };
     targets.into_iter().find_map(own).ok_or_else(|| {
-        Failure::usage(
-            "this machine has no way to others: name the address at which they reach it with --address",
-        )
+        Failure::usage("cannot determine this machine's network address: specify it with --address")
     })
 }
 
@@ -367,8 +369,8 @@ pub fn own_address(towards: Option<SocketAddr>) -> Result<IpAddr, Failure> {
 mod tests {
     use super::*;
 
-    /// Claim: a machine is read as it was kept, its name can be in a certificate, and a folder without one is
-    /// none.
+    /// The configuration round-trips, a generated name is a valid worker ID, and an empty directory
+    /// has no configuration.
     #[test]
     fn kept_and_read() {
         let base = tempfile::tempdir().unwrap();
@@ -389,7 +391,7 @@ mod tests {
         assert_eq!(Machine::read(folder.root()).unwrap(), Some(machine));
     }
 
-    /// Claim: a coordinator listens where others reach it, and everywhere if that is a name.
+    /// A coordinator binds to its advertised IP address, or to all interfaces for a host name.
     #[test]
     fn listens_where_it_is_reached() {
         let look_up = |name: &str| match name {

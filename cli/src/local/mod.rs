@@ -1,5 +1,5 @@
-//! A cluster of true processes on this machine: a group of coordinators, some workers, mutual TLS
-//! from an authority of its own, everything in one folder, nothing left running.
+//! A local cluster of real processes: coordinators and workers with mutual TLS from a private
+//! authority and all state in one directory. No process outlives the cluster.
 
 mod binaries;
 mod child;
@@ -31,41 +31,41 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-/// Name in the certificate that other commands use.
+/// Name in the certificate used by the CLI.
 const CLIENT: &str = "client";
 
-/// Folder of the key that makes certificates. Neither a coordinator nor a worker has this name.
+/// Directory of the certificate authority's key. No coordinator or worker has this name.
 pub const AUTHORITY: &str = "authority";
 
-/// Name of the process that has a machine's GPUs.
+/// Name of a machine's GPU worker process.
 const GPU_WORKER: &str = "gpus";
 
-/// What to start.
+/// Numbers of processes and slots in a local cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Size {
-    /// Coordinator processes; without a number as many as the folder knows, or one.
+    /// Number of coordinators; `None` for as many as the state directory has, or one.
     pub coordinators: Option<u32>,
-    /// Worker processes.
+    /// Number of CPU worker processes.
     pub workers: u32,
-    /// Slots of each.
+    /// Number of slots per CPU worker.
     pub slots_per_worker: u32,
-    /// Slots with a GPU, of one more worker.
+    /// Number of GPU slots, served by one additional worker.
     pub gpus: u32,
 }
 
 impl Size {
-    /// All processes of workers.
+    /// Returns the total number of worker processes.
     pub fn processes(self) -> u32 {
         self.workers + u32::from(self.has_gpu_worker())
     }
 
-    /// It uses the certificate of the first of the others.
+    /// Returns whether there is a GPU worker, which needs the first CPU worker's certificate.
     fn has_gpu_worker(self) -> bool {
         self.gpus > 0 && self.workers > 0
     }
 }
 
-/// GPUs of this machine, by the files of NVIDIA's driver.
+/// Counts this machine's GPUs from the NVIDIA device files.
 pub fn gpu_count() -> u32 {
     let files = std::fs::read_dir("/dev").into_iter().flatten().flatten();
     let is_gpu = |name: &str| {
@@ -77,23 +77,23 @@ pub fn gpu_count() -> u32 {
         .count() as u32
 }
 
-/// What makes a worker of a machine's GPUs: its name and its slots.
+/// Returns the arguments of a machine's GPU worker.
 fn gpu_worker(machine: &str, slots: u32) -> [OsString; 5] {
     let name = format!("{machine}{}", WorkerId::GPUS);
     let slots = slots.to_string();
     ["--name", &name, "--gpus", "--slots", &slots].map(OsString::from)
 }
 
-/// Where one process after the other serves its metrics: the ports go up, unless each takes a free one.
+/// Allocator of metrics addresses: consecutive ports, or a free port for each process.
 struct HttpAddresses(SocketAddr);
 
 impl HttpAddresses {
-    /// From this address on, or on free ports of loopback.
+    /// Starts at `first`, or uses free loopback ports.
     fn new(first: Option<SocketAddr>) -> Self {
         Self(first.unwrap_or(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))))
     }
 
-    /// What the next process is told.
+    /// Returns the `--http` argument for the next process.
     fn argument(&mut self) -> [OsString; 2] {
         let address = self.0.to_string();
         if self.0.port() > 0 {
@@ -103,7 +103,8 @@ impl HttpAddresses {
     }
 }
 
-/// A running cluster. Dropping it kills every process of it; [`LocalCluster::request_stop`] lets them end.
+/// A running local cluster. Dropping it kills its processes; [`LocalCluster::request_stop`] stops
+/// them gracefully.
 #[derive(Debug)]
 pub struct LocalCluster {
     folder: Folder,
@@ -111,38 +112,37 @@ pub struct LocalCluster {
     tasks: JoinSet<()>,
     stop: watch::Sender<Stop>,
     events: mpsc::UnboundedReceiver<ChildEvent>,
-    /// CHILD-1: the only write end. Children read the end of file when it is gone.
+    /// CHILD-1: the only write end of the lifeline pipe. Children read end of file when it closes.
     _lifeline: PipeWriter,
     deaths: u64,
-    /// Whether it is of no use once a worker cannot be started.
+    /// Whether the permanent failure of a worker is fatal.
     needs_workers: bool,
-    /// Coordinators that are not started again, but were not removed.
+    /// Coordinators that failed permanently but are still members.
     lost: BTreeSet<String>,
-    /// Coordinators that were removed from the group and have ended.
+    /// Coordinators that were removed from the group and have exited.
     removed: BTreeSet<String>,
 }
 
-/// What happened to a cluster.
+/// Event from a local cluster's supervisor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClusterEvent {
-    /// To one of its processes; the cluster goes on.
+    /// A routine lifecycle event of one process.
     Child(ChildEvent),
-    /// A process is not started again, and the others go on without it; the message holds its last lines and
-    /// what to do.
+    /// A process failed permanently, but the cluster continues without it.
     Lost {
-        /// For people.
+        /// Error message with the process's last log lines and advice.
         message: String,
     },
-    /// A process without which the cluster cannot go on is not started again.
+    /// A process that the cluster needs failed permanently.
     Broken {
-        /// For people.
+        /// Error message with the process's last log lines.
         message: String,
     },
 }
 
 impl LocalCluster {
-    /// Makes authority, identities and cluster file in `folder`, and starts every process. `http` is where
-    /// the first coordinator serves metrics; the others take the next ports.
+    /// Creates the authority, identities and cluster file in `folder`, and starts all processes.
+    /// `http` is the first coordinator's metrics address; the others use the following ports.
     pub fn start(
         binaries: &Binaries,
         folder: Folder,
@@ -155,7 +155,7 @@ impl LocalCluster {
         Self::launch(folder, coordinators, specs)
     }
 
-    /// Starts the processes of a folder that is prepared.
+    /// Starts the processes in an already prepared state directory.
     fn launch(
         folder: Folder,
         coordinators: Vec<LocalCoordinator>,
@@ -191,27 +191,27 @@ impl LocalCluster {
         })
     }
 
-    /// Its folder.
+    /// Returns the cluster's state directory.
     pub fn folder(&self) -> &Folder {
         &self.folder
     }
 
-    /// Its coordinators. Several must still [become a group](group::form).
+    /// Returns the coordinators. If there are several, they must still [form a group](group::form).
     pub fn coordinators(&self) -> &[LocalCoordinator] {
         &self.coordinators
     }
 
-    /// How clients reach it.
+    /// Returns the addresses and credentials for clients.
     pub fn access(&self) -> Result<Access, Failure> {
         Access::from_file(&self.folder.cluster_file())
     }
 
-    /// Deaths of children so far.
+    /// Returns the number of child crashes so far.
     pub fn deaths(&self) -> u64 {
         self.deaths
     }
 
-    /// The next change. Never ends while the cluster lives. Cancel-safe.
+    /// Waits for the next event. Cancel-safe.
     pub async fn next_event(&mut self) -> ClusterEvent {
         match self.events.recv().await {
             Some(ChildEvent::GaveUp { name, message }) => self.gave_up(name, message),
@@ -222,26 +222,27 @@ impl LocalCluster {
                 self.deaths += u64::from(matches!(event, ChildEvent::Died { .. }));
                 ClusterEvent::Child(event)
             }
-            // Every supervisor has ended, which only `stop` asks for.
+            // All supervisors have exited, which only happens after a stop request.
             None => std::future::pending().await,
         }
     }
 
-    /// A group goes on while more than half of its coordinators do.
+    /// Decides whether a permanent process failure is fatal. A group survives while a majority of
+    /// its coordinators run.
     fn gave_up(&mut self, name: String, message: String) -> ClusterEvent {
         let mut coordinators = self.coordinators.iter();
         let is_coordinator = coordinators.any(|coordinator| coordinator.name == name);
         if !is_coordinator && (!self.needs_workers || name == GPU_WORKER) {
-            let message = format!("{message}\nthe rest of this machine goes on without it");
+            let message = format!("{message}\nthe other processes on this machine keep running");
             return ClusterEvent::Lost { message };
         }
-        // One that never was a member has nobody who can do without it: the group is yet to be made.
+        // A coordinator without a log never joined, so the group cannot be formed without it.
         if !is_coordinator || !self.folder.has_log(&name) {
             return ClusterEvent::Broken { message };
         }
         let all = self.coordinators.len() - self.removed.len();
         let advice = format!(
-            "the others go on; it is started again with the cluster, and if that is of no use, `evoring cluster remove {name}`, or delete its folder {} while the cluster is stopped: it is then taken in anew",
+            "the other coordinators keep running; this one is retried when the cluster restarts. If that fails, run `evoring cluster remove {name}`, or delete {} while the cluster is stopped so that it rejoins as a new member",
             self.folder.state(&name).display()
         );
         self.lost.insert(name);
@@ -253,7 +254,7 @@ impl LocalCluster {
         }
     }
 
-    /// Asks every process to end; [`Stop::Now`] kills.
+    /// Requests that all processes stop; [`Stop::Now`] kills them.
     pub fn request_stop(&self, how: Stop) {
         self.stop.send_if_modified(|level| {
             how > *level && {
@@ -269,8 +270,8 @@ impl LocalCluster {
     }
 }
 
-/// Writes identities and the cluster file. A restart in the same folder makes new certificates of the
-/// same authority, so that who knew the cluster still does.
+/// Writes the identities and the cluster file. A restart issues new certificates from the same
+/// authority, so existing clients still trust the cluster.
 fn prepare(folder: &Folder, coordinators: &[LocalCoordinator], size: Size) -> Result<(), Failure> {
     let now = SystemTime::now();
     let path = folder.cluster_file();
@@ -288,7 +289,7 @@ fn prepare(folder: &Folder, coordinators: &[LocalCoordinator], size: Size) -> Re
     let names = coordinators.iter().map(|one| one.name.clone());
     let others = names
         .map(|name| (Role::Coordinator, name))
-        // Whoever keeps a cluster may do everything with it.
+        // The user who runs the cluster is its operator.
         .chain([(Role::Operator, CLIENT.to_owned())]);
     for (role, name) in others.chain(workers) {
         authority
@@ -296,7 +297,7 @@ fn prepare(folder: &Folder, coordinators: &[LocalCoordinator], size: Size) -> Re
             .and_then(|identity| identity.save(&folder.identity(&name)))
             .map_err(|error| Failure::local("identity", error))?;
     }
-    // One of an earlier start would send clients to a port that may be anybody's now.
+    // A stale announcement could point clients at a port that another process now owns.
     for coordinator in coordinators {
         let _ = std::fs::remove_file(&coordinator.announce);
     }
@@ -310,7 +311,7 @@ fn prepare(folder: &Folder, coordinators: &[LocalCoordinator], size: Size) -> Re
     file.write(&path)
 }
 
-/// The number of the cluster that an earlier start made in this folder.
+/// Returns the cluster ID saved in the cluster file by an earlier start.
 fn known_cluster(path: &Path) -> Option<ClusterId> {
     let file: ClusterFile = serde_json::from_slice(&std::fs::read(path).ok()?).ok()?;
     let text = file
@@ -325,7 +326,7 @@ fn worker_name(number: u32) -> String {
     format!("w{number}")
 }
 
-/// Every child with its arguments. Each reads its lifeline from standard input.
+/// Describes all child processes. Each reads its lifeline from standard input.
 fn specs(
     folder: &Folder,
     binaries: &Binaries,
@@ -357,7 +358,7 @@ fn specs(
     {
         let mut arguments = common(name, name);
         arguments.extend(argument("--announce", announce));
-        // A coordinator keeps the port that it once got.
+        // A coordinator reuses the port that it was first assigned.
         arguments.extend(argument("--listen", &"127.0.0.1:0"));
         arguments.extend(argument("--blobs", &blobs));
         arguments.extend(argument("--authority", &folder.identity(AUTHORITY)));
@@ -376,7 +377,7 @@ fn specs(
             arguments.extend(argument("--announce", &coordinator.announce));
         }
         arguments.extend_from_slice(own);
-        // The jobs are those of whoever starts this, unless that one says otherwise.
+        // Local jobs are the user's own, so the sandbox is off unless `EVORING_SANDBOX` is set.
         if std::env::var_os("EVORING_SANDBOX").is_none() {
             arguments.extend(argument("--sandbox", &"off"));
         }
@@ -404,7 +405,7 @@ fn specs(
     Ok(specs)
 }
 
-/// Random bytes from the operating system.
+/// Returns random bytes from the operating system.
 pub fn random<const BYTES: usize>() -> Result<[u8; BYTES], Failure> {
     let mut bytes = [0u8; BYTES];
     std::fs::File::open("/dev/urandom")
@@ -413,5 +414,5 @@ pub fn random<const BYTES: usize>() -> Result<[u8; BYTES], Failure> {
     Ok(bytes)
 }
 
-/// Bound on a cluster's coming up; libtorch takes a second or two on a busy machine.
+/// Timeout for cluster startup; loading libtorch takes a second or two on a busy machine.
 pub const START_TIMEOUT: Duration = Duration::from_secs(60);

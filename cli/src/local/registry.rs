@@ -1,5 +1,5 @@
-//! Which local clusters run: small files in the user's state folder, so that commands without
-//! `--cluster` find the last one.
+//! Registry of running clusters: small files in the user's state directory, which let commands find
+//! a cluster without `--cluster`.
 
 use super::folder::Folder;
 use crate::exit::Failure;
@@ -10,38 +10,38 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Who started a cluster.
+/// Command that registered a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Starter {
-    /// `evoring login`: it runs elsewhere.
+    /// `evoring login`: a remote cluster.
     Login,
-    /// `evoring run`: ends with its job.
+    /// `evoring run`: a cluster that stops with its job.
     Run,
-    /// `evoring local`: preferred, as it stays.
+    /// `evoring local`: a long-lived cluster, preferred as the default.
     Local,
 }
 
-/// A cluster that runs on this machine.
+/// A registered cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// Its cluster file.
+    /// Path of the cluster file.
     pub cluster: PathBuf,
-    /// Who started it.
+    /// Command that registered the cluster.
     pub starter: Starter,
-    /// When, in milliseconds since 1970.
+    /// Start time, in milliseconds since the Unix epoch.
     pub started_ms: u64,
 }
 
 impl Entry {
-    /// Its name: that of its folder.
+    /// Returns the cluster's name, which is that of its directory.
     pub fn name(&self) -> String {
         let folder = self.cluster.parent().and_then(Path::file_name);
         folder.unwrap_or_default().to_string_lossy().into_owned()
     }
 }
 
-/// `$XDG_STATE_HOME/evoring`, else `~/.local/state/evoring`.
+/// Returns `$XDG_STATE_HOME/evoring`, or else `~/.local/state/evoring`.
 pub fn state_folder() -> Result<PathBuf, Failure> {
     let absolute = |name: &str| {
         std::env::var_os(name)
@@ -52,11 +52,13 @@ pub fn state_folder() -> Result<PathBuf, Failure> {
         .or_else(|| absolute("HOME").map(|home| home.join(".local/state")))
         .map(|state| state.join("evoring"))
         .ok_or_else(|| {
-            Failure::usage("neither XDG_STATE_HOME nor HOME is set, where the clusters of this machine are listed")
+            Failure::usage(
+                "neither XDG_STATE_HOME nor HOME is set, so the cluster registry cannot be found",
+            )
         })
 }
 
-/// A folder for a new cluster that no other process will choose.
+/// Returns a unique directory path for a new cluster.
 pub fn fresh_folder(state: &Path, starter: Starter) -> PathBuf {
     let name = match starter {
         Starter::Login => "login",
@@ -70,7 +72,7 @@ pub fn fresh_folder(state: &Path, starter: Starter) -> PathBuf {
     ))
 }
 
-/// Removes its file when dropped.
+/// Guard that removes its registry entry when dropped.
 #[derive(Debug)]
 pub struct Registration(PathBuf);
 
@@ -80,7 +82,7 @@ impl Drop for Registration {
     }
 }
 
-/// Lists a running cluster until the registration is dropped.
+/// Registers a running cluster until the returned guard is dropped.
 pub fn register(state: &Path, cluster: &Path, starter: Starter) -> Result<Registration, Failure> {
     let path = state
         .join("running")
@@ -89,7 +91,7 @@ pub fn register(state: &Path, cluster: &Path, starter: Starter) -> Result<Regist
     Ok(Registration(path))
 }
 
-/// Lists a cluster that runs elsewhere, for good.
+/// Registers a remote cluster permanently.
 pub fn log_in(state: &Path, cluster: &Path, name: &str) -> Result<(), Failure> {
     let path = state.join("running").join(format!("login-{name}.json"));
     write(&path, cluster, Starter::Login)
@@ -107,8 +109,7 @@ fn write(path: &Path, cluster: &Path, starter: Starter) -> Result<(), Failure> {
         .map_err(|error| Failure::local(path.display(), error))
 }
 
-/// [`register`] for a cluster whose folder the user named: it can do without a state folder, but
-/// other commands must then be told where it is.
+/// Like [`register`], but on failure only warns that other commands will need `--cluster`.
 pub fn register_if_possible(
     state: Result<PathBuf, Failure>,
     cluster: &Path,
@@ -126,8 +127,8 @@ pub fn register_if_possible(
     }
 }
 
-/// The clusters that run, the most likely one first: the last `evoring local`, at the end the first
-/// `evoring run`. Entries that a killed process left behind are removed.
+/// Lists the running clusters in order of preference: `evoring local` before `evoring run`, newest
+/// first. Removes entries left by killed processes.
 pub fn running(state: &Path) -> Vec<Entry> {
     let files = std::fs::read_dir(state.join("running"))
         .into_iter()
@@ -148,13 +149,13 @@ pub fn running(state: &Path) -> Vec<Entry> {
     });
     let mut entries: Vec<Entry> = entries.collect();
     entries.sort_by_key(|entry| Reverse((entry.starter, entry.started_ms)));
-    // A killed process leaves its entry, and the next one in the same folder makes it look alive.
+    // A killed process's entry looks alive again once another process locks the same directory.
     let mut seen = BTreeSet::new();
     entries.retain(|entry| seen.insert(entry.cluster.clone()));
     entries
 }
 
-/// Wall clock, for names and messages.
+/// Returns the wall-clock time in milliseconds since the Unix epoch, for names and messages.
 pub fn now_ms() -> u64 {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)
@@ -165,9 +166,8 @@ pub fn now_ms() -> u64 {
 mod tests {
     use super::*;
 
-    // Claim: commands find a running `local` before a running `run`, and nothing that has ended.
-    // Method: three clusters, of which one is not held by anybody, and one is listed twice, as after a kill. The
-    // registrations share a process, so their files are renamed.
+    // `local` clusters come before `run` clusters, and stale or duplicate entries are dropped. The
+    // registrations share a PID, so the test renames their files.
     #[test]
     fn locals_come_first() {
         let state = tempfile::tempdir().unwrap();

@@ -1,13 +1,13 @@
-//! When a dead child is started again, and when there are too many deaths.
+//! Restart policy for crashed child processes.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Deaths within [`WINDOW`] after which nothing is started again.
+/// Number of crashes within [`WINDOW`] at which restarts stop.
 pub const MOST_DEATHS: usize = 5;
-/// Older deaths do not count.
+/// Sliding window over which crashes are counted.
 pub const WINDOW: Duration = Duration::from_secs(60);
-/// Waits before the first, second … restart within [`WINDOW`].
+/// Backoff before each successive restart within [`WINDOW`].
 const DELAYS: [Duration; MOST_DEATHS - 1] = [
     Duration::ZERO,
     Duration::from_millis(500),
@@ -15,23 +15,23 @@ const DELAYS: [Duration; MOST_DEATHS - 1] = [
     Duration::from_secs(2),
 ];
 
-/// What to do about a death.
+/// Decision after a crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// Start it again after this wait.
+    /// Restart the child after this delay.
     Restart(Duration),
-    /// Too many deaths in [`WINDOW`].
+    /// Do not restart: there were too many crashes within [`WINDOW`].
     GiveUp,
 }
 
-/// Remembers the deaths of one child; time is an argument, counted from any fixed moment.
+/// Crash history of one child. The caller supplies the time, measured from any fixed instant.
 #[derive(Debug, Default)]
 pub struct RestartPolicy {
     deaths: VecDeque<Duration>,
 }
 
 impl RestartPolicy {
-    /// Notes a death at `now` and decides.
+    /// Records a crash at `now` and decides whether to restart.
     pub fn on_death(&mut self, now: Duration) -> Verdict {
         while self
             .deaths
@@ -51,8 +51,7 @@ impl RestartPolicy {
 mod tests {
     use super::*;
 
-    // Claim: waits grow as documented and the fifth death within a minute is the last.
-    // Method: five deaths one second apart.
+    // The backoff grows as documented, and the fifth crash within a minute is final.
     #[test]
     fn fifth_death_in_a_minute_gives_up() {
         let mut policy = RestartPolicy::default();
@@ -64,8 +63,7 @@ mod tests {
         assert_eq!(verdicts[4], Verdict::GiveUp);
     }
 
-    // Claim: rare deaths never end a run. Method: a hundred deaths, one every 20 s, leave at most
-    // three in any minute.
+    // A child that crashes only every 20 s is always restarted.
     #[test]
     fn rare_deaths_are_always_forgiven() {
         let mut policy = RestartPolicy::default();

@@ -1,5 +1,5 @@
-//! The JSON forms of `--json`, as documented in `docs/formats.md`. Fields are added, never renamed
-//! or removed. Events are printed in the form of [`evoring_protocol::event::Event`] itself.
+//! JSON types for `--json`, as documented in `docs/formats.md`. Fields may be added but are never
+//! renamed or removed. Events are serialized directly from [`evoring_protocol::event::Event`].
 
 use super::time::rfc3339;
 use evoring_protocol::client::{ClusterView, JobStatus, JobView, LogLine, MemberView, WorkerView};
@@ -7,7 +7,7 @@ use evoring_protocol::job::{Policy, Resources};
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// Name of a status in JSON and in tables.
+/// Returns the name of a status in JSON and in tables.
 pub fn status_name(status: JobStatus) -> &'static str {
     match status {
         JobStatus::Queued => "queued",
@@ -18,7 +18,7 @@ pub fn status_name(status: JobStatus) -> &'static str {
     }
 }
 
-/// A job.
+/// JSON representation of a job.
 #[derive(Debug, Serialize)]
 pub struct JobJson<'a> {
     job: u64,
@@ -106,7 +106,7 @@ impl<'a> From<&'a JobView> for JobJson<'a> {
     }
 }
 
-/// A worker.
+/// JSON representation of a worker.
 #[derive(Debug, Serialize)]
 pub struct WorkerJson<'a> {
     worker: &'a str,
@@ -140,7 +140,7 @@ impl<'a> From<&'a WorkerView> for WorkerJson<'a> {
     }
 }
 
-/// The group of coordinators.
+/// JSON representation of the coordinator group.
 #[derive(Debug, Serialize)]
 pub struct ClusterJson<'a> {
     group: &'a str,
@@ -170,7 +170,7 @@ struct MemberJson<'a> {
     problem: Option<&'a str>,
 }
 
-/// Entries that a member is behind what is committed, if that is known.
+/// Returns the number of committed entries that a member lacks, if known.
 pub fn lag(view: &ClusterView, member: &MemberView) -> Option<u64> {
     member
         .matched
@@ -210,7 +210,7 @@ impl<'a> From<&'a ClusterView> for ClusterJson<'a> {
     }
 }
 
-/// A line of a job's log.
+/// JSON representation of a job's log line.
 #[derive(Debug, Serialize)]
 pub struct LogLineJson<'a> {
     time_ms: u64,
@@ -242,7 +242,7 @@ pub(crate) mod tests {
     };
     use serde_json::json;
 
-    /// A view with every field set.
+    /// Returns a job view with every field populated.
     fn full_view() -> JobView {
         JobView {
             job: JobId(3),
@@ -277,7 +277,7 @@ pub(crate) mod tests {
         }
     }
 
-    // Claim: the names in `--json` are stable. Method: the whole form of a job, pinned.
+    // The JSON format of a job is stable.
     #[test]
     fn job_form_is_pinned() {
         let value = serde_json::to_value(JobJson::from(&full_view())).unwrap();
@@ -293,7 +293,7 @@ pub(crate) mod tests {
         assert_eq!(value, expected);
     }
 
-    /// A group of two, as its leader knows it: a member with everything, and one that is not heard.
+    /// Returns a leader's view of two members: one fully populated and one unreachable.
     pub fn cluster_view() -> ClusterView {
         let health = PeerHealth {
             build: "b".to_owned(),
@@ -337,7 +337,7 @@ pub(crate) mod tests {
         }
     }
 
-    // Claim: the same for the group. Method: pinned, with everything and with nothing.
+    // The JSON format of the coordinator group is stable.
     #[test]
     fn cluster_form_is_pinned() {
         let value = serde_json::to_value(ClusterJson::from(&cluster_view())).unwrap();
@@ -357,8 +357,7 @@ pub(crate) mod tests {
         assert_eq!(value, expected);
     }
 
-    // Claim: the same for events. Method: kinds with and without fields, an id inside a list and a
-    // digest, pinned; and read back.
+    // The JSON format of events is stable and round-trips.
     #[test]
     fn event_form_is_pinned() {
         let kinds = [

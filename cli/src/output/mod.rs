@@ -1,4 +1,4 @@
-//! What commands print: tables, JSON, times.
+//! Terminal output: tables, JSON and times.
 
 pub mod json;
 pub mod table;
@@ -10,19 +10,20 @@ use std::borrow::Cow;
 use std::fmt::Display;
 use std::io::{IsTerminal, Write};
 
-/// How to print.
+/// Output settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Style {
-    /// `--json`.
+    /// Whether to print JSON (`--json`).
     pub json: bool,
-    /// Bold and colours on standard output.
+    /// Whether to use bold text and colors on standard output.
     pub colour: bool,
-    /// Progress bars on standard error.
+    /// Whether to draw progress bars on standard error.
     pub live: bool,
 }
 
 impl Style {
-    /// From `--json`, `NO_COLOR`, `TERM` and where the output goes.
+    /// Determines the style from `--json`, `NO_COLOR`, `TERM` and whether the outputs are
+    /// terminals.
     pub fn detect(json: bool) -> Self {
         let is_dumb = std::env::var_os("TERM").is_none_or(|term| term.is_empty() || term == "dumb");
         let is_plain = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
@@ -34,13 +35,14 @@ impl Style {
     }
 }
 
-/// Our own codes for terminals; all others come from what people or workers wrote.
+/// Escape sequence for bold text. Any sequence other than this and its reset comes from untrusted
+/// input.
 pub const BOLD: &str = "\x1b[1m";
-/// The end of [`BOLD`].
+/// Escape sequence that resets [`BOLD`].
 pub const PLAIN: &str = "\x1b[0m";
 
-/// A text in which control characters are written out: names, labels and log lines of others must not
-/// steer the terminal. Line ends, tabs and our own codes stay.
+/// Escapes control characters so that untrusted names, labels and log lines cannot control the
+/// terminal. Keeps newlines, tabs and the bold and reset sequences.
 pub fn harmless(text: &str) -> Cow<'_, str> {
     if !text.contains(is_harmful) {
         return Cow::Borrowed(text);
@@ -60,7 +62,7 @@ pub fn harmless(text: &str) -> Cow<'_, str> {
     Cow::Owned(out)
 }
 
-/// A text of others on one line, without any code.
+/// Escapes untrusted text for display on a single line, including all escape sequences.
 pub fn one_line(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
@@ -79,14 +81,14 @@ fn is_harmful(c: char) -> bool {
 
 fn push_visible(out: &mut String, c: char) {
     match is_harmful(c) {
-        // As in JSON, where it means the same.
+        // Use JSON's escape syntax, so that JSON output keeps its meaning.
         true => out.push_str(&format!("\\u{:04x}", u32::from(c))),
         false => out.push(c),
     }
 }
 
-/// Writes to standard output. A reader that has gone (`| head`) is a quiet success: the failure
-/// carries [`Exit::Ok`] and no message.
+/// Writes sanitized text to standard output. A closed pipe (`| head`) yields a failure with
+/// [`Exit::Ok`] and no message, so the command exits quietly.
 pub fn print(text: &str) -> Result<(), Failure> {
     print_raw(&harmless(text))
 }
@@ -102,7 +104,7 @@ fn print_raw(text: &str) -> Result<(), Failure> {
     }
 }
 
-/// The same on an otherwise empty terminal; what does not fit is left out.
+/// Redraws the whole terminal with `text`, truncating what does not fit.
 pub fn print_screen(text: &str) -> Result<(), Failure> {
     let size = rustix::termios::tcgetwinsize(std::io::stdout());
     let rows = size.map_or(24, |size| usize::from(size.ws_row)).max(2);
@@ -115,18 +117,18 @@ pub fn print_screen(text: &str) -> Result<(), Failure> {
             lines.len() - rows + 1
         ));
     }
-    // Home, the text without breaks of long lines, and the rest cleared: clearing first would flicker.
+    // Move home, write without line wrapping, then clear the rest; clearing first would flicker.
     print_raw(&format!("\x1b[H\x1b[?7l{shown}\x1b[J\x1b[?7h"))
 }
 
-/// Writes a line to standard error. Unlike `eprintln!` it does not panic where the reader or the
-/// terminal has gone: what runs must not end for want of a listener.
+/// Writes a line to standard error. Unlike `eprintln!`, it does not panic if the pipe or terminal
+/// is closed.
 pub fn say(line: impl Display) {
-    // One write, so that lines of several processes on one terminal stay whole.
+    // A single write keeps lines from several processes from interleaving.
     let _ = std::io::stderr().write_all(harmless(&format!("{line}\n")).as_bytes());
 }
 
-/// One JSON document on one line.
+/// Prints a value as one line of JSON.
 pub fn print_json(value: &impl Serialize) -> Result<(), Failure> {
     let text = serde_json::to_string(value).map_err(|error| Failure::local("JSON", error))?;
     print(&format!("{text}\n"))
@@ -136,8 +138,7 @@ pub fn print_json(value: &impl Serialize) -> Result<(), Failure> {
 mod tests {
     use super::*;
 
-    // Claim: no text of others reaches the terminal as a command, in whatever form; line ends, our own
-    // codes and all languages stay.
+    // Untrusted control sequences are escaped; newlines, bold and non-ASCII text are preserved.
     #[test]
     fn foreign_codes_are_written_out() {
         for (text, shown) in [

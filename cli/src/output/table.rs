@@ -1,16 +1,16 @@
-//! Text tables for people.
+//! Plain-text tables.
 
 pub use evoring_jobs::report::thousands;
 
 use super::{BOLD, PLAIN, one_line};
 use evoring_jobs::report;
 
-/// How a column is set.
+/// Column alignment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Align {
-    /// Words.
+    /// Left-aligned, for text.
     Left,
-    /// Numbers.
+    /// Right-aligned, for numbers.
     Right,
 }
 
@@ -35,7 +35,7 @@ impl From<&report::Table> for Table {
 }
 
 impl Table {
-    /// An empty table.
+    /// Creates an empty table.
     pub fn new(columns: Vec<(&'static str, Align)>) -> Self {
         Self {
             columns,
@@ -43,14 +43,14 @@ impl Table {
         }
     }
 
-    /// Adds a row, one text for each column.
+    /// Adds a row with one cell per column.
     pub fn row(&mut self, cells: Vec<String>) {
         debug_assert_eq!(cells.len(), self.columns.len());
         self.rows
             .push(cells.iter().map(|cell| one_line(cell)).collect());
     }
 
-    /// The lines; the header is bold if `bold`.
+    /// Renders the table, with a bold header if `bold`.
     pub fn render(&self, bold: bool) -> String {
         let width = |column: usize| {
             let cells = self.rows.iter().map(|row| row[column].chars().count());
@@ -84,7 +84,7 @@ impl Table {
     }
 }
 
-/// "1 slot", "2 slots", "1,000 slots".
+/// Formats a count with its noun: "1 slot", "2 slots", "1,000 slots".
 pub fn count(number: u64, noun: &str) -> String {
     format!(
         "{} {noun}{}",
@@ -97,7 +97,7 @@ pub fn count(number: u64, noun: &str) -> String {
 mod tests {
     use super::*;
 
-    // Claim: names of files and classes, which are anybody's, reach the terminal without codes.
+    // Control characters in cells, such as user-supplied file names, are escaped.
     #[test]
     fn cells_have_no_codes() {
         let table = report::Table {
@@ -112,7 +112,7 @@ mod tests {
         );
     }
 
-    // Claim: columns line up, numbers to the right. Method: a small table, pinned.
+    // Columns line up, with numbers right-aligned.
     #[test]
     fn columns_line_up() {
         let mut table = Table::new(vec![
@@ -128,7 +128,7 @@ mod tests {
         );
     }
 
-    // Claim: groups of three from the right. Method: around the borders.
+    // Digits are grouped in threes from the right.
     #[test]
     fn groups() {
         assert_eq!(

@@ -1,4 +1,4 @@
-//! Times and durations for people; all in UTC.
+//! Formatting of times (always UTC) and durations.
 
 use time::{Duration, UtcDateTime};
 
@@ -12,25 +12,25 @@ fn civil(ms: u64) -> (i32, u8, u8, u8, u8, u8, u16) {
     (year, month.into(), day, hour, minute, second, milli)
 }
 
-/// `2026-11-23T21:24:33.120Z`.
+/// Formats Unix milliseconds as `2026-11-23T21:24:33.120Z`.
 pub fn rfc3339(ms: u64) -> String {
     let (year, month, day, hour, minute, second, milli) = civil(ms);
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z")
 }
 
-/// `2026-11-23 21:24`, for tables.
+/// Formats Unix milliseconds as `2026-11-23 21:24`, for tables.
 pub fn minute(ms: u64) -> String {
     let (year, month, day, hour, minute, ..) = civil(ms);
     format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}")
 }
 
-/// `20261123-212433`, for names of files.
+/// Formats Unix milliseconds as `20261123-212433`, for file names.
 pub fn compact(ms: u64) -> String {
     let (year, month, day, hour, minute, second, _) = civil(ms);
     format!("{year:04}{month:02}{day:02}-{hour:02}{minute:02}{second:02}")
 }
 
-/// `0.4 s`, `42 s`, `3 min 05 s`, `2 h 03 min`.
+/// Formats a duration in milliseconds as `0.4 s`, `42 s`, `3 min 05 s` or `2 h 03 min`.
 pub fn duration(ms: u64) -> String {
     let seconds = ms / 1_000;
     match seconds {
@@ -45,7 +45,7 @@ pub fn duration(ms: u64) -> String {
 mod tests {
     use super::*;
 
-    // Claim: dates are right around leap days and centuries. Method: values of `date -u -d @N`.
+    // Dates match `date -u -d @N` around leap days and century years.
     #[test]
     fn known_moments() {
         assert_eq!(rfc3339(0), "1970-01-01T00:00:00.000Z");
@@ -56,7 +56,7 @@ mod tests {
         assert_eq!(compact(1_795_555_555_000), "20261124-212555");
     }
 
-    // Claim: durations switch units where documented. Method: both sides of each border.
+    // Durations switch units at the documented thresholds.
     #[test]
     fn durations() {
         let texts = [400, 9_999, 42_000, 185_000, 7_380_000].map(duration);

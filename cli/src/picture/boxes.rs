@@ -1,4 +1,4 @@
-//! Named boxes in panels: the objects of a scene, for instance.
+//! Plots of labeled boxes in panels, such as the objects of a scene.
 
 use super::style::{
     BLUE, DrawError, GRID, HEAD, INK, Key, ORANGE, WIDTH, head, shorten, text_style, text_width,
@@ -7,17 +7,17 @@ use evoring_jobs::report::{NamedBox, Panel, Picture};
 use plotters::prelude::*;
 use plotters::style::text_anchor::{HPos, Pos, VPos};
 
-/// Around panels, and the heading of one.
+/// Margin around panels, in pixels.
 const MARGIN: i32 = 20;
 const HEADING: i32 = 28;
-/// Panels in a row, at most.
+/// Maximum number of panels per row.
 const COLUMNS: usize = 4;
-/// Height of the smallest letters, in pixels.
+/// Minimum font size, in pixels.
 const SMALLEST: i32 = 8;
-/// Most boxes drawn in one picture.
+/// Maximum number of boxes per plot.
 const MOST: usize = 10_000;
 
-/// Draws the picture; `meanings` are those of marked and unmarked boxes.
+/// Draws the plot as SVG. `marked` and `unmarked` are the legend labels.
 pub(super) fn draw(
     picture: &Picture,
     panels: &[Panel],
@@ -69,7 +69,7 @@ fn draw_box(
     let colour = if each.is_marked { ORANGE } else { BLUE };
     area.draw(&Rectangle::new(corners, colour.filled()))?;
     let [(left, top), (right, bottom)] = corners;
-    // The largest letters with which the name fits; a name that is longer yet is cut.
+    // Use the largest font size at which the name fits; otherwise truncate the name.
     let fits = |size: &u32| text_width(&each.name, *size) <= right - left - 4;
     let largest = (bottom - top - 4).clamp(SMALLEST, 15).cast_unsigned();
     let size = (SMALLEST.cast_unsigned()..=largest).rev().find(fits);

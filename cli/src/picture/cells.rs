@@ -1,4 +1,4 @@
-//! Groups of cells of which some are marked: one cell for each filter of a layer, for instance.
+//! Grids of marked and unmarked cells, such as one cell per filter of a layer.
 
 use super::style::{BLUE, DrawError, FAINT, GRID, HEAD, INK, Key, WIDTH, head, text_style};
 use evoring_jobs::report::{Cells, Picture};
@@ -6,15 +6,15 @@ use plotters::coord::Shift;
 use plotters::prelude::*;
 use std::collections::BTreeSet;
 
-/// Left edge of everything.
+/// Left margin, in pixels.
 const LEFT: i32 = 24;
-/// Heading of a group.
+/// Height of a group's heading, in pixels.
 const HEADING: i32 = 40;
-/// Below a group.
+/// Gap below a group, in pixels.
 const GAP: i32 = 18;
-/// Groups with more cells than this get smaller ones.
+/// Cell count above which a group uses smaller cells.
 const MANY: u32 = 1_000;
-/// Most cells drawn in one picture.
+/// Maximum number of cells per plot.
 const MOST: u64 = 200_000;
 
 struct Grid<'a> {
@@ -65,7 +65,7 @@ impl<'a> Grid<'a> {
     }
 }
 
-/// Draws the picture; `meanings` are those of marked and unmarked cells.
+/// Draws the plot as SVG. `marked` and `unmarked` are the legend labels.
 pub(super) fn draw(
     picture: &Picture,
     groups: &[Cells],

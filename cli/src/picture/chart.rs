@@ -1,4 +1,4 @@
-//! Series over two axes.
+//! Line and scatter charts.
 
 use super::style::{
     BLUE, DrawError, GREEN, GRID, HEIGHT, INK, Key, ORANGE, SKY, WIDTH, axis_style, head, padded,
@@ -9,14 +9,14 @@ use plotters::coord::ranged1d::{KeyPointHint, NoDefaultFormatting, ValueFormatte
 use plotters::prelude::*;
 use std::collections::BTreeSet;
 
-/// Pixels of the picture in which one point of a crowd is enough: bounds the file.
+/// Grid size in pixels for thinning scatter points to one per cell, which bounds the file size.
 const CELL: i32 = 2;
-/// Letters beside a point.
+/// Font size of point labels.
 const LABEL_SIZE: u32 = 15;
 
 type Context<'a, 'b> = ChartContext<'a, SVGBackend<'b>, Cartesian2d<Scaled, Scaled>>;
 
-/// Draws the picture.
+/// Draws the chart as SVG.
 pub(super) fn draw(picture: &Picture, chart: &Chart) -> Result<String, DrawError> {
     let series: Vec<Series> = chart
         .series
@@ -66,7 +66,7 @@ pub(super) fn draw(picture: &Picture, chart: &Chart) -> Result<String, DrawError
     Ok(svg)
 }
 
-/// The series with its points where the axes have them; points that have no place are left out.
+/// Transforms a series to axis coordinates, dropping non-finite points.
 fn placed(series: &Series, chart: &Chart) -> Series {
     let place = |axis: &Axis, value: f64| match axis.scale {
         Scale::Logarithmic => value.max(1.0).log10(),
@@ -100,7 +100,7 @@ fn draw_series(
 ) -> Result<(), DrawError> {
     let points = series.points.iter().copied();
     match series.style {
-        // One point makes no line.
+        // A single point cannot form a line, so draw a dot.
         Style::Line if series.points.len() == 1 => {
             context.draw_series(points.map(|point| Circle::new(point, 5, BLUE.filled())))?;
         }
@@ -140,8 +140,7 @@ fn draw_series(
     Ok(())
 }
 
-/// A label beside a point, towards the middle and on a ground of its own, so that points do not run
-/// through it.
+/// Draws a label next to a point, toward the center, on a background that keeps it readable.
 fn draw_label(
     context: &mut Context<'_, '_>,
     label: &str,
@@ -158,7 +157,7 @@ fn draw_label(
     Ok(())
 }
 
-/// Points as stairs up to the right edge: between two points, the earlier one's value holds.
+/// Converts points to a step function that extends to the right edge.
 fn steps(points: &[(f64, f64)], right: f64) -> Vec<(f64, f64)> {
     let mut stairs = Vec::with_capacity(2 * points.len() + 1);
     for &(x, y) in points {
@@ -173,7 +172,7 @@ fn steps(points: &[(f64, f64)], right: f64) -> Vec<(f64, f64)> {
     stairs
 }
 
-/// An axis from one value to another, with labels that suit its scale; values of a logarithmic one are
+/// An axis range with ticks suited to its scale. Values on a logarithmic axis are base-10
 /// logarithms.
 struct Scaled {
     scale: Scale,
@@ -219,7 +218,7 @@ impl ValueFormatter<f64> for Scaled {
     }
 }
 
-/// Multiples of 1, 2 or 5 times a power of ten, at least `least` apart, at most `most` of them.
+/// Returns about `most` ticks, spaced by 1, 2 or 5 times a power of ten and at least `least` apart.
 fn labels(from: f64, to: f64, most: usize, least: f64) -> Vec<f64> {
     let rough = ((to - from) / most.max(2) as f64).max(least).max(1e-12);
     let decade = 10f64.powf(rough.log10().floor());
@@ -230,7 +229,7 @@ fn labels(from: f64, to: f64, most: usize, least: f64) -> Vec<f64> {
     (first..=last).map(|number| number as f64 * step).collect()
 }
 
-/// Round numbers between two logarithms, as many as fit.
+/// Returns ticks at round numbers between two base-10 logarithms.
 fn logarithmic_labels(from: f64, to: f64) -> Vec<f64> {
     let decades = (from.floor() as i32)..=(to.ceil() as i32);
     let factors: &[f64] = match to - from {
@@ -250,7 +249,7 @@ fn logarithmic_labels(from: f64, to: f64) -> Vec<f64> {
 mod tests {
     use super::*;
 
-    // Claim: an axis always has a few labels, within it. Method: ranges of any size and place.
+    // An axis of any range has between 2 and 12 ticks, all within the range.
     #[test]
     fn axes_have_labels() {
         for (from, to) in [(4.0, 4.34), (3.2, 5.7), (0.0, 9.0)] {

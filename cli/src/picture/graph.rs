@@ -1,16 +1,16 @@
-//! A graph whose nodes are coloured by a share of something, drawn once for each set of shares.
+//! Plots of a graph with nodes colored by a fraction, one panel per set of values.
 
 use super::style::{BLUE, DrawError, FAINT, GRID, HEAD, INK, Key, ORANGE, WIDTH, head, text_style};
 use evoring_jobs::report::{Graph, Picture};
 use plotters::prelude::*;
 
-/// Around everything, and the heading of a graph.
+/// Margin around the panels, in pixels.
 const MARGIN: i32 = 24;
 const HEADING: i32 = 30;
-/// Most nodes and edges drawn in one picture.
+/// Maximum number of nodes and edges per plot.
 const MOST: usize = 20_000;
 
-/// Draws the picture.
+/// Draws the graph as SVG.
 pub(super) fn draw(picture: &Picture, graph: &Graph) -> Result<String, DrawError> {
     let copies = graph.shares.len().max(1);
     let count = copies * (graph.nodes.len() + graph.edges.len());
@@ -23,7 +23,7 @@ pub(super) fn draw(picture: &Picture, graph: &Graph) -> Result<String, DrawError
         let height = HEAD.cast_signed() + HEADING + side + MARGIN;
         let size = (WIDTH, height.cast_unsigned());
         let root = SVGBackend::with_string(&mut svg, size).into_drawing_area();
-        // Colours reach from the least share to all.
+        // The color scale runs from the smallest fraction to 1.
         let shares = graph.shares.iter().flat_map(|(_, shares)| shares);
         let least = shares.copied().fold(0.99, f64::min).max(0.0);
         let texts = [1.0, least].map(|share| format!("{:.0} % {}", 100.0 * share, graph.meaning));
@@ -56,7 +56,7 @@ pub(super) fn draw(picture: &Picture, graph: &Graph) -> Result<String, DrawError
     Ok(svg)
 }
 
-/// From orange over white to blue.
+/// Maps `[0, 1]` to a diverging orange-white-blue scale.
 fn colour(share: f64) -> RGBColor {
     let (end, strength) = match share.clamp(0.0, 1.0) {
         share if share < 0.5 => (ORANGE, 1.0 - 2.0 * share),

@@ -1,4 +1,4 @@
-//! Pictures of a job's report, as SVG.
+//! SVG rendering of the plots in a job's report.
 
 mod boxes;
 mod cells;
@@ -9,10 +9,10 @@ mod style;
 use crate::exit::Failure;
 use evoring_jobs::report::{Drawing, Picture};
 
-/// Draws a picture.
+/// Renders a plot as SVG.
 ///
 /// # Errors
-/// If it would be too large.
+/// Returns an error if the plot has too many elements.
 pub fn draw(picture: &Picture) -> Result<String, Failure> {
     let svg = match &picture.drawing {
         Drawing::Chart(chart) => chart::draw(picture, chart),
@@ -20,7 +20,7 @@ pub fn draw(picture: &Picture) -> Result<String, Failure> {
         Drawing::Graph(graph) => graph::draw(picture, graph),
         Drawing::Boxes(panels, meanings) => boxes::draw(picture, panels, *meanings),
     };
-    svg.map_err(|error| Failure::local(format_args!("picture {}", picture.name), error))
+    svg.map_err(|error| Failure::local(format_args!("plot {}", picture.name), error))
 }
 
 #[cfg(test)]
@@ -60,8 +60,8 @@ mod tests {
         })
     }
 
-    // Claim: every style and scale gives a whole SVG with titles, axes and labels, also where there is
-    // one point, none, or what is no number.
+    // Every style and scale yields a complete SVG with titles, axes and labels, even with one
+    // point, no points or NaN.
     #[test]
     fn every_picture_is_whole() {
         let many: Vec<(f64, f64)> = (0..500)
@@ -83,7 +83,7 @@ mod tests {
         }
     }
 
-    // Claim: cells are drawn with their headings and meanings, and too many are refused.
+    // Cells are drawn with headings and a legend; too many are rejected.
     #[test]
     fn cells_are_bounded() {
         let cells = |count| Cells {
@@ -100,8 +100,8 @@ mod tests {
         assert!(draw(&picture(drawing)).is_err());
     }
 
-    // Claim: a graph is drawn once for each set of shares, also with edges and places that are none; one that is
-    // too large is refused.
+    // A graph is drawn once per set of values, tolerating invalid edges and positions; an oversized
+    // one is rejected.
     #[test]
     fn graphs_are_bounded() {
         let graph = |nodes: usize| {
@@ -122,7 +122,7 @@ mod tests {
         assert!(draw(&picture(graph(20_000))).is_err());
     }
 
-    // Claim: boxes are drawn with their names, also where they lie outside or have no size; too many are refused.
+    // Boxes are drawn with their names, even at invalid positions; too many are rejected.
     #[test]
     fn boxes_are_bounded() {
         let panel = |boxes: usize| Panel {

@@ -1,54 +1,53 @@
-//! What all pictures share: size, fonts, colours (Okabe and Ito's palette, which people with
-//! colour-blindness can tell apart), the title and the legend.
+//! Shared plot style: size, fonts, title, legend and the colorblind-safe Okabe-Ito palette.
 
 use plotters::coord::Shift;
 use plotters::prelude::*;
 use plotters::style::text_anchor::{HPos, Pos, VPos};
 
-/// Width of every picture in pixels.
+/// Width of every plot, in pixels.
 pub const WIDTH: u32 = 960;
 /// Height of the charts in pixels.
 pub const HEIGHT: u32 = 600;
-/// Title and legend above a chart.
+/// Height of the title and legend area, in pixels.
 pub const HEAD: u32 = 92;
 
-/// Everything drawn as text.
+/// Color of text.
 pub const INK: RGBColor = RGBColor(0x22, 0x22, 0x22);
-/// Explanations.
+/// Color of secondary text.
 pub const FAINT: RGBColor = RGBColor(0x66, 0x66, 0x66);
-/// Grid lines and what was removed.
+/// Color of grid lines and unmarked cells.
 pub const GRID: RGBColor = RGBColor(0xD0, 0xD0, 0xD0);
-/// First series.
+/// Color of the first series.
 pub const BLUE: RGBColor = RGBColor(0x00, 0x72, 0xB2);
-/// Second series.
+/// Color of the second series.
 pub const ORANGE: RGBColor = RGBColor(0xD5, 0x5E, 0x00);
-/// Crowds of points.
+/// Color of scatter points.
 pub const SKY: RGBColor = RGBColor(0x56, 0xB4, 0xE9);
-/// A single point among others.
+/// Color of a highlighted point.
 pub const GREEN: RGBColor = RGBColor(0x00, 0x9E, 0x73);
 
-/// Font of everything.
+/// Font family of all text.
 const FONT: &str = "sans-serif";
 
-/// Errors of the drawing library; drawing into memory fails only by a defect.
+/// Error from the plotting library; drawing into memory fails only because of a bug.
 pub type DrawError = Box<dyn std::error::Error>;
 
-/// The library writes sizes into the file divided by this.
+/// Factor by which the plotting library divides font sizes in the SVG.
 const SIZE_DIVISOR: f64 = 1.24;
 
-/// Text of a size and colour, placed by its left end and middle.
+/// Returns a text style anchored at its left edge and vertical center.
 pub fn text_style(size: u32, colour: &'static RGBColor) -> TextStyle<'static> {
     TextStyle::from((FONT, f64::from(size) * SIZE_DIVISOR).into_font())
         .color(colour)
         .pos(Pos::new(HPos::Left, VPos::Center))
 }
 
-/// The same as a font for axes.
+/// Returns the text style for axis labels.
 pub fn axis_style(size: u32) -> TextStyle<'static> {
     TextStyle::from((FONT, f64::from(size) * SIZE_DIVISOR).into_font()).color(&INK)
 }
 
-/// How a legend shows a series.
+/// Marker of a series in the legend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Key {
     /// A solid line.
@@ -65,13 +64,13 @@ pub enum Key {
     Hollow(RGBColor),
 }
 
-/// Average width of a character, as a share of the font's size; a little more than most fonts
-/// have, so that legends do not run into each other.
+/// Average character width relative to the font size; slightly generous so that legend entries do
+/// not overlap.
 const CHARACTER: f64 = 0.58;
-/// Size of the legend's letters.
+/// Font size of the legend.
 const LEGEND_SIZE: u32 = 15;
 
-/// Draws title, subtitle and a legend in one row, and leaves the rest for the picture.
+/// Draws the title, subtitle and one-row legend, and returns the remaining area.
 pub fn head<'a>(
     area: &DrawingArea<SVGBackend<'a>, Shift>,
     title: &str,
@@ -133,12 +132,12 @@ fn draw_key(
     Ok(())
 }
 
-/// About how many pixels a text takes.
+/// Estimates the width of a text, in pixels.
 pub fn text_width(text: &str, size: u32) -> i32 {
     (text.chars().count() as f64 * f64::from(size) * CHARACTER) as i32
 }
 
-/// At most `most` characters.
+/// Truncates a text to at most `most` characters, with an ellipsis.
 pub fn shorten(text: &str, most: usize) -> String {
     if text.chars().count() <= most {
         return text.to_owned();
@@ -149,7 +148,7 @@ pub fn shorten(text: &str, most: usize) -> String {
         .collect()
 }
 
-/// A range a little larger than the values, never empty.
+/// Returns a non-empty range that covers the values with a small margin.
 pub fn padded(values: impl Iterator<Item = f64>) -> (f64, f64) {
     let (low, high) = values
         .filter(|value| value.is_finite())

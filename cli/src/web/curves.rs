@@ -1,4 +1,4 @@
-//! Curves of a job, small enough to be sent every few seconds, in the colours of the page.
+//! Compact inline SVG curves of a job's metrics, small enough to resend every few seconds.
 
 use super::html::Html;
 use crate::follow::describe::number;
@@ -8,7 +8,7 @@ use evoring_protocol::client::Curve;
 const WIDTH: f64 = 320.0;
 const HEIGHT: f64 = 120.0;
 
-/// One curve with its range and newest value.
+/// Draws a curve with its range and latest value.
 pub fn draw(body: &mut Html, curve: &Curve) {
     let is_drawn = |(_, value): &&(u64, f64)| value.is_finite();
     let points: Vec<(f64, f64)> = curve
@@ -26,7 +26,7 @@ pub fn draw(body: &mut Html, curve: &Curve) {
         values().fold(f64::NEG_INFINITY, f64::max),
     );
     let across = (last.0 - first.0).max(1.0);
-    // Equal values lie in the middle.
+    // Center a constant curve vertically.
     let (least_drawn, upwards) = match most > least {
         true => (least, most - least),
         false => (least - 0.5, 1.0),
@@ -53,7 +53,7 @@ pub fn draw(body: &mut Html, curve: &Curve) {
         let y = HEIGHT - 4.0 - (value - least_drawn) / upwards * (HEIGHT - 8.0);
         body.raw(&format!("{x:.1},{y:.1} "));
         if points.len() == 1 {
-            // A line needs two ends; round ones make it a dot.
+            // Repeat a single point so that the round line caps draw a dot.
             body.raw(&format!("{x:.1},{y:.1}"));
         }
     }
@@ -71,8 +71,8 @@ pub fn draw(body: &mut Html, curve: &Curve) {
 mod tests {
     use super::*;
 
-    /// Claim: every curve fits into its frame, also one of equal values, of one point, or with some that are no
-    /// numbers; one without any is left out. Method: all places in the markup.
+    /// Every curve fits its frame, even if it is constant, has one point or contains NaN. A curve
+    /// without finite points is omitted.
     #[test]
     fn curves_fit() {
         let curve = |points: &[(u64, f64)]| Curve {

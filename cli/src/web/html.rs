@@ -1,33 +1,33 @@
-//! Text of a page. What others wrote cannot become markup: only literals go in unescaped.
+//! HTML building. Only literals are added unescaped, so untrusted text cannot become markup.
 
 use std::fmt::{Display, Write};
 
-/// Markup that grows.
+/// An HTML string builder.
 #[derive(Debug, Default)]
 pub struct Html(String);
 
 impl Html {
-    /// Adds markup as it is.
+    /// Appends markup without escaping.
     pub fn raw(&mut self, markup: &str) -> &mut Self {
         self.0.push_str(markup);
         self
     }
 
-    /// Adds text.
+    /// Appends escaped text.
     pub fn text(&mut self, text: impl Display) -> &mut Self {
-        // Writing into a string does not fail.
+        // Writing to a `String` cannot fail.
         let _ = write!(Escaped(&mut self.0), "{text}");
         self
     }
 
-    /// Adds an element around a text; `tag` is its name with its attributes.
+    /// Appends an element containing escaped text; `tag` is its name and attributes.
     pub fn element(&mut self, tag: &str, text: impl Display) -> &mut Self {
         let name = tag.split(' ').next().unwrap_or(tag);
         self.raw("<").raw(tag).raw(">").text(text);
         self.raw("</").raw(name).raw(">")
     }
 
-    /// Adds a row of a table.
+    /// Appends a table row.
     pub fn row(&mut self, cells: &[&dyn Display]) -> &mut Self {
         self.raw("<tr>");
         for cell in cells {
@@ -36,7 +36,7 @@ impl Html {
         self.raw("</tr>")
     }
 
-    /// The markup.
+    /// Returns the markup.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -64,7 +64,7 @@ impl Write for Escaped<'_> {
 mod tests {
     use super::*;
 
-    /// Claim: no text becomes markup, in elements and in attributes.
+    /// Text is escaped for use in both elements and attributes.
     #[test]
     fn text_stays_text() {
         let mut html = Html::default();

@@ -1,8 +1,8 @@
-//! The web page of a cluster: what the commands `jobs`, `show`, `explain`, `logs`, `plot`, `fetch`, `workers` and
-//! `cluster status` say, as pages that only read. It is a client like any other, so that it works with every
-//! coordinator, from any machine, and as whoever's certificate it has (`docs/decisions`).
+//! The read-only web dashboard, covering `jobs`, `show`, `explain`, `logs`, `plot`, `fetch`,
+//! `workers` and `cluster status`. It is an ordinary client, so it works with any coordinator, from
+//! any machine, with the user's certificate (`docs/decisions`).
 //!
-//! Pages are whole without a script; `page.js` only loads them again. Nothing comes from elsewhere.
+//! Pages work without JavaScript; `page.js` only reloads them. No external resources are loaded.
 
 mod curves;
 mod html;
@@ -33,27 +33,27 @@ use tokio::sync::Mutex;
 
 const STYLE: &str = include_str!("page.css");
 const SCRIPT: &str = include_str!("page.js");
-/// Lines of a log that are shown: the last ones.
+/// Number of most recent log lines shown.
 const LOG_LINES: usize = 500;
-/// Generations of a search whose members are drawn: a longer one is drawn from as many.
+/// Maximum number of generations plotted; longer searches are sampled.
 const GENERATIONS: usize = 32;
-/// A download is read in pieces of this size.
+/// Chunk size for streaming a download.
 const PIECE_BYTES: usize = 256 << 10;
-/// Only what this server sends is run or loaded, and no other page may show it in a frame.
+/// Content security policy: same-origin resources only, and no framing.
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src 'self'; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// What every page needs.
+/// State shared by all handlers.
 struct Site {
-    /// Answers all short questions.
+    /// Client for short requests.
     client: Mutex<Client>,
-    /// Held while results are fetched and packed: they may fill a disk.
+    /// Lock that serializes result downloads, which could otherwise fill the disk.
     packing: Mutex<()>,
 }
 
 type Shared = State<Arc<Site>>;
 
-/// The pages of the cluster that `access` reaches.
+/// Returns the dashboard's router for the cluster at `access`.
 pub fn router(access: Access) -> Router {
     let site = Site {
         client: Mutex::new(Client::new(access, SHORT_TIMEOUT)),
@@ -107,7 +107,7 @@ impl From<Failure> for Page {
     fn from(failure: Failure) -> Self {
         let (title, status) = match failure.exit {
             Exit::Refused | Exit::Usage => ("Refused", StatusCode::NOT_FOUND),
-            _ => ("No answer", StatusCode::SERVICE_UNAVAILABLE),
+            _ => ("Cluster unavailable", StatusCode::SERVICE_UNAVAILABLE),
         };
         Self::new(title, status, pages::message(&failure.message))
     }
@@ -125,7 +125,8 @@ impl Site {
         }
     }
 
-    /// A client of its own for what takes longer, with what the shared one has learned of the cluster.
+    /// Returns a separate client for a slow request, with the shared client's current coordinator
+    /// list.
     async fn client(&self) -> Client {
         let access = self.client.lock().await.access().clone();
         Client::new(access, LONG_TIMEOUT)
@@ -134,7 +135,7 @@ impl Site {
 
 #[derive(Deserialize)]
 struct Wanted {
-    /// Page of the list, from 1: the newest jobs.
+    /// Page number of the job list; page 1 has the newest jobs.
     page: Option<usize>,
 }
 
@@ -182,12 +183,12 @@ async fn job_pictures(State(site): Shared, Path(job): Path<u64>) -> Result<Page,
         body.element("figure", note);
     }
     for each in &drawn {
-        // The library escapes what it writes.
+        // The plotting library escapes all text.
         body.raw("<figure>")
             .raw(&picture::draw(each)?)
             .raw("</figure>");
     }
-    let title = format!("Pictures of job {job}");
+    let title = format!("Plots of job {job}");
     Ok(Page::new(title, StatusCode::OK, body))
 }
 
@@ -213,11 +214,11 @@ async fn log(State(site): Shared, Path(job): Path<u64>) -> Result<Page, Page> {
     Ok(Page::new(title, StatusCode::OK, body))
 }
 
-/// What `evoring fetch` writes, in one file.
+/// Serves the output of `evoring fetch` as a tar archive.
 async fn results(State(site): Shared, Path(job): Path<u64>) -> Result<Response, Page> {
     let view = site.show(JobId(job)).await?;
     if !view.status.is_final() {
-        return Err(no_page("results are there when the job has ended"));
+        return Err(no_page("results are available once the job completes"));
     }
     let local = |error| Failure::local("results", error);
     let _alone = site.packing.lock().await;

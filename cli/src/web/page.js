@@ -1,6 +1,6 @@
-// Loads the page again every few seconds. Without it, and without a connection, the page stays as it is and says of when.
+// Reloads the page every few seconds. Without this script or a connection, the page keeps its last content and timestamp.
 "use strict";
-// A log comes whole each time.
+// Logs are resent in full, so reload them less often.
 const EVERY_MS = location.pathname.endsWith("/log") ? 15000 : 2000, MORE_MS = 15000;
 
 async function load(address) {
@@ -9,7 +9,7 @@ async function load(address) {
   return new DOMParser().parseFromString(await answer.text(), "text/html");
 }
 
-// Keeps the focus where somebody works with the keyboard.
+// Replaces an element's children, preserving the keyboard focus.
 function replace(place, by) {
   const focused = place.contains(document.activeElement) && document.activeElement.getAttribute("href");
   place.replaceChildren(...by.childNodes);
@@ -36,7 +36,7 @@ async function showMore() {
   const isLast = more.dataset.live !== "true";
   try {
     if (!document.hidden || isLast) more.replaceChildren(...(await load(more.dataset.from)).querySelectorAll("figure"));
-  } catch { /* Its link stays. */ }
+  } catch { /* Keep the fallback link. */ }
   if (!isLast) setTimeout(showMore, MORE_MS);
 }
 

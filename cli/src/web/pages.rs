@@ -1,4 +1,4 @@
-//! The pages, from what coordinators say; nothing here asks anybody.
+//! Renders the dashboard pages from coordinator responses, without doing any IO.
 
 use super::curves;
 use super::html::Html;
@@ -13,15 +13,15 @@ use evoring_protocol::client::{
 };
 use std::collections::BTreeMap;
 
-/// Jobs on a page of the list.
+/// Number of jobs per page of the job list.
 const PAGE_JOBS: usize = 50;
 
-/// A page without its frame.
+/// Page content, without the surrounding layout.
 pub struct Page {
     title: String,
     pub status: StatusCode,
     body: Html,
-    /// A page whose pictures are shown below, and whether they change.
+    /// URL of a page whose plots are embedded below, and whether to reload them.
     more: Option<(String, bool)>,
 }
 
@@ -35,14 +35,14 @@ impl Page {
         }
     }
 
-    /// The same with pictures from another page below it, loaded again if they change.
+    /// Embeds the plots of the page at `from`, reloading them if `is_live`.
     pub fn with_more(mut self, from: String, is_live: bool) -> Self {
         self.more = Some((from, is_live));
         self
     }
 }
 
-/// A page in its frame.
+/// Renders a page as a complete HTML document.
 pub fn document(page: &Page, now_ms: u64) -> String {
     let mut html = Html::default();
     html.raw("<!doctype html><html lang=\"en\"><meta charset=\"utf-8\">")
@@ -62,17 +62,17 @@ pub fn document(page: &Page, now_ms: u64) -> String {
             .text(from)
             .raw("\"><a href=\"")
             .text(from)
-            .raw("\">Pictures</a></section>");
+            .raw("\">Plots</a></section>");
     }
     html.raw("</body></html>").as_str().to_owned()
 }
 
-/// `21:24:33`.
+/// Formats a timestamp as a UTC time of day, such as `21:24:33`.
 fn clock(ms: u64) -> String {
     rfc3339(ms)[11..19].to_owned()
 }
 
-/// One sentence.
+/// Renders a single paragraph.
 pub fn message(text: &str) -> Html {
     let mut body = Html::default();
     body.element("p", text);
@@ -94,14 +94,14 @@ fn status(body: &mut Html, view: &JobView) {
     body.element(&format!("b class=\"{name}\""), name);
 }
 
-/// How long a job has run, or ran.
+/// Formats the job's run time so far.
 fn time(view: &JobView, now_ms: u64) -> String {
     let end = view.ended_ms.unwrap_or(now_ms);
     let time = |start| duration(end.saturating_sub(start));
     view.started_ms.map_or_else(String::new, time)
 }
 
-/// The list, newest first.
+/// Renders the job list, newest first.
 pub fn jobs(views: &[JobView], page: usize, now_ms: u64) -> Html {
     let mut body = Html::default();
     if views.is_empty() {
@@ -148,7 +148,7 @@ pub fn jobs(views: &[JobView], page: usize, now_ms: u64) -> Html {
     body
 }
 
-/// One job.
+/// Renders the details of a job.
 pub fn job(view: &JobView, reasons: &[String], curves: &[Curve], now_ms: u64) -> Html {
     let mut body = Html::default();
     body.raw("<p>");
@@ -195,7 +195,7 @@ pub fn job(view: &JobView, reasons: &[String], curves: &[Curve], now_ms: u64) ->
     }
     if !view.metrics.is_empty() {
         body.element("h2", "Result");
-        heads(&mut body, &["Number", "Value"]);
+        heads(&mut body, &["Metric", "Value"]);
         for (name, value) in &view.metrics {
             body.row(&[name, &number(*value)]);
         }
@@ -212,7 +212,7 @@ pub fn job(view: &JobView, reasons: &[String], curves: &[Curve], now_ms: u64) ->
     let (cached, again) = (thousands(view.cache_hits), thousands(view.retries));
     body.element("h2", "Evaluations").element(
         "p",
-        format_args!("{computed} computed, {cached} from the cache, {again} run again"),
+        format_args!("{computed} computed, {cached} from the cache, {again} retried"),
     );
     for (name, value) in describe::settings(view) {
         body.element("div", format_args!("{name}: {value}"));
@@ -235,7 +235,7 @@ pub fn job(view: &JobView, reasons: &[String], curves: &[Curve], now_ms: u64) ->
     body
 }
 
-/// The last lines that a job's workers said.
+/// Renders the most recent worker log lines of a job.
 pub fn log(job: JobId, lines: &[LogLine]) -> Html {
     let mut body = Html::default();
     body.raw("<p>")
@@ -245,7 +245,7 @@ pub fn log(job: JobId, lines: &[LogLine]) -> Html {
         )
         .raw("</p>");
     if lines.is_empty() {
-        body.element("p", "Its workers have said nothing.");
+        body.element("p", "No log output.");
         return body;
     }
     body.raw("<pre>");
@@ -261,17 +261,17 @@ pub fn log(job: JobId, lines: &[LogLine]) -> Html {
     body
 }
 
-/// Coordinators, owners of jobs, and hosts with their slots.
+/// Renders the coordinators, job owners and workers.
 pub fn cluster(view: &ClusterView, owners: &[OwnerView], workers: &[WorkerView]) -> Html {
     let mut body = Html::default();
     if view.leader.is_none() {
         body.element(
             "p class=\"failed\"",
-            "No coordinator leads: nothing new is decided until more than half of them see each other.",
+            "No leader is elected: no changes are possible until a majority of the coordinators are connected.",
         );
     }
     body.element("h2", "Coordinators");
-    let names = ["Name", "Role", "Address", "Behind", "Free disk", "Trouble"];
+    let names = ["Name", "Role", "Address", "Lag", "Free disk", "Problem"];
     heads(&mut body, &names);
     for member in &view.members {
         let known = |value: Option<String>| value.unwrap_or_else(|| "–".to_owned());
@@ -294,7 +294,7 @@ pub fn cluster(view: &ClusterView, owners: &[OwnerView], workers: &[WorkerView])
     }
     body.raw(END);
     if !owners.is_empty() {
-        body.element("h2", "Owners of jobs");
+        body.element("h2", "Job owners");
         heads(&mut body, &["Owner", "Slots", "Share", "Quota", "Jobs"]);
         for view in owners {
             let quota = view
@@ -314,7 +314,7 @@ pub fn cluster(view: &ClusterView, owners: &[OwnerView], workers: &[WorkerView])
         body.element("p", "None: evoring join HOST --token …");
         return body;
     }
-    heads(&mut body, &["Worker", "Slots", "Each has"]);
+    heads(&mut body, &["Worker", "Slots", "Per slot"]);
     for worker in hosts.into_values().flatten() {
         body.raw("<tr>").element("td", &worker.worker);
         body.raw("<td>");

@@ -1,4 +1,4 @@
-//! `evoring` with scripts in the place of the other programs.
+//! Test harness: the real `evoring` with shell scripts in place of the other binaries.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -7,30 +7,30 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Bound on every wait.
+/// Timeout for every wait.
 pub const TIMEOUT: Duration = Duration::from_secs(20);
-/// Lives until its lifeline ends.
+/// Script that runs until its lifeline closes.
 pub const FAITHFUL: &str = "exec cat";
-/// Does not end when asked to.
+/// Script that ignores SIGTERM.
 pub const STUBBORN: &str = "trap '' TERM\ncat\nsleep 60";
-/// Dies at once.
+/// Script that crashes immediately.
 pub const DYING: &str = "echo 'no libtorch, run make setup' >&2\nexit 7";
 
-/// Says that it would die again.
+/// Script that exits with status 78, meaning that a restart would not help.
 pub const REFUSED: &str = "echo 'the coordinator refused this worker' >&2\nexit 78";
 
-/// Held while a program is written, and while a process is started: a child born in between would
-/// inherit the open file, and a program that is open for writing cannot be executed.
+/// Held while writing an executable or spawning a process: a child forked in between would inherit
+/// the open file, and a file open for writing cannot be executed.
 static FORK: Mutex<()> = Mutex::new(());
 
 pub fn no_fork() -> MutexGuard<'static, ()> {
     FORK.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A job file that can be run.
+/// A valid job file.
 pub const JOB: &str = "name = \"x\"\nkind = \"evolve.prune\"\n[data]\nset = \"fashion-mnist\"\n[network]\nname = \"lenet\"\n[train]\nranks = \"1..2\"\n";
 
-/// A folder with `evoring` and scripts beside it.
+/// A temporary directory containing `evoring` and the scripts.
 pub struct Stage {
     pub folder: tempfile::TempDir,
 }
@@ -74,7 +74,7 @@ impl Stage {
         )
     }
 
-    /// As `nohup` starts it.
+    /// Starts `evoring local` with SIGHUP ignored, as `nohup` does.
     pub fn local_under_nohup(&self, dir: &str) -> Local {
         let mut command = Command::new("sh");
         command
@@ -90,7 +90,8 @@ impl Stage {
         self.local_by(command, dir)
     }
 
-    /// As a terminal starts it, whatever these tests were started by.
+    /// Starts `evoring local` with default SIGHUP handling, regardless of how the tests were
+    /// started.
     pub fn local_on_a_terminal(&self, dir: &str) -> Local {
         let mut command = Command::new("env");
         command
@@ -115,7 +116,7 @@ impl Stage {
         Local { child, processes }
     }
 
-    /// An output that nobody reads.
+    /// Returns a pipe whose read end is closed.
     pub fn closed_pipe() -> Stdio {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
@@ -149,10 +150,10 @@ impl Local {
     }
 }
 
-/// Whatever becomes of the test, nothing of it stays: children end with `evoring`.
+/// Kills `evoring`, and with it its children, even if the test fails.
 impl Drop for Local {
     fn drop(&mut self) {
-        // It may have been waited for.
+        // The process may already have been reaped.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -170,7 +171,7 @@ pub fn signal(child: &Child, name: &str) {
     assert!(status.success());
 }
 
-/// What `evoring local` says it started.
+/// Parses the child process IDs from the output of `evoring local`.
 fn processes(log: &Path) -> Vec<u32> {
     let text = fs::read_to_string(log).unwrap();
     text.lines()
@@ -178,7 +179,7 @@ fn processes(log: &Path) -> Vec<u32> {
         .collect()
 }
 
-/// Whether a process runs; one that only waits to be reaped does not.
+/// Returns whether a process is running; zombies do not count.
 pub fn lives(process: u32) -> bool {
     fs::read_to_string(format!("/proc/{process}/stat"))
         .is_ok_and(|stat| !stat.rsplit(") ").next().unwrap_or("").starts_with('Z'))

@@ -1,4 +1,4 @@
-//! A snapshot that another coordinator sends in pieces, put together.
+//! Reassembly of a snapshot that a peer sends in chunks.
 
 use evoring_protocol::Digest;
 use evoring_protocol::limits::SNAPSHOT_BYTES;
@@ -7,78 +7,76 @@ use prost::Message as _;
 use raft::eraftpb::Message;
 use sha2::{Digest as _, Sha256};
 
-/// Bytes of Raft's message before the pieces: some numbers, and a membership of a few coordinators.
+/// Size limit of the Raft message that precedes the chunks. It holds only snapshot metadata.
 const ANNOUNCEMENT_BYTES: usize = 16 << 10;
 
-/// Why pieces are not a snapshot.
+/// Error from reassembling a chunked snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AssemblyError {
-    /// More is announced than is ever taken.
-    #[error("a snapshot of {bytes} bytes, at most {SNAPSHOT_BYTES} are taken")]
+    /// The announced snapshot size exceeds the limit.
+    #[error("snapshot of {bytes} bytes exceeds the limit of {SNAPSHOT_BYTES} bytes")]
     Announced {
-        /// What is announced.
+        /// Announced snapshot size in bytes.
         bytes: u64,
     },
-    /// Raft's message, which comes first, is longer than a snapshot's can be.
-    #[error(
-        "before the pieces a message of Raft of {bytes} bytes, at most {ANNOUNCEMENT_BYTES} are taken"
-    )]
+    /// The Raft message that precedes the chunks exceeds its size limit.
+    #[error("snapshot header of {bytes} bytes exceeds the limit of {ANNOUNCEMENT_BYTES} bytes")]
     LongMessage {
-        /// Its size.
+        /// Size of the Raft message in bytes.
         bytes: usize,
     },
-    /// It is none.
+    /// The Raft message that precedes the chunks cannot be decoded.
     #[error(transparent)]
     Message(#[from] NoMessage),
-    /// Raft's message is not one that brings a snapshot, or brings the state itself.
-    #[error("the message of Raft before the pieces must be a snapshot's, without the state")]
+    /// The Raft message that precedes the chunks has no snapshot, or has inline snapshot data.
+    #[error("snapshot header must be a Raft snapshot message with empty data")]
     OtherMessage,
-    /// There is more than was announced.
-    #[error("{got} bytes, expected {expected}")]
+    /// The chunks exceed the announced snapshot size.
+    #[error("snapshot is too long: received {got} bytes, expected {expected}")]
     TooLong {
-        /// With the piece that is too much.
+        /// Bytes received, including the chunk that exceeded the announced size.
         got: u64,
-        /// What was announced.
+        /// Announced snapshot size in bytes.
         expected: u64,
     },
-    /// There is less than was announced.
-    #[error("the pieces end after {got} bytes, expected {expected}")]
+    /// The chunks ended before the announced snapshot size was reached.
+    #[error("snapshot is truncated: received {got} bytes, expected {expected}")]
     TooShort {
-        /// All pieces together.
+        /// Total bytes received.
         got: u64,
-        /// What was announced.
+        /// Announced snapshot size in bytes.
         expected: u64,
     },
-    /// It is something else than was announced.
-    #[error("{bytes} bytes with the digest {got}, expected {expected}")]
+    /// The digest of the received data differs from the announced one.
+    #[error("snapshot of {bytes} bytes has digest {got}, expected {expected}")]
     OtherDigest {
-        /// All pieces together.
+        /// Total bytes received.
         bytes: u64,
-        /// Their digest.
+        /// Digest of the received data.
         got: Digest,
-        /// What was announced.
+        /// Announced digest.
         expected: Digest,
     },
 }
 
-/// Why bytes are no message of Raft.
+/// Error from decoding a Raft message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoMessage {
-    /// They are too many.
-    #[error("a message of Raft of {bytes} bytes, at most {RAFT_MESSAGE_BYTES} are taken")]
+    /// The encoded message exceeds the size limit.
+    #[error("Raft message of {bytes} bytes exceeds the limit of {RAFT_MESSAGE_BYTES} bytes")]
     TooLong {
-        /// How many.
+        /// Size of the encoded message in bytes.
         bytes: usize,
     },
-    /// They mean nothing.
-    #[error("a message of Raft is malformed: {0}")]
+    /// The bytes are not a valid protobuf encoding of a Raft message.
+    #[error("malformed Raft message: {0}")]
     Malformed(String),
 }
 
-/// Reads a message of Raft.
+/// Decodes a Raft message.
 ///
 /// # Errors
-/// If it is too long or none.
+/// Returns an error if the message is too long or malformed.
 pub fn decode_message(bytes: &[u8]) -> Result<Message, NoMessage> {
     if bytes.len() > RAFT_MESSAGE_BYTES {
         let bytes = bytes.len();
@@ -87,8 +85,8 @@ pub fn decode_message(bytes: &[u8]) -> Result<Message, NoMessage> {
     Message::decode(bytes).map_err(|error| NoMessage::Malformed(error.to_string()))
 }
 
-/// A snapshot of which some pieces may have come. It takes memory for what came, never more than for
-/// what was announced.
+/// A partially received snapshot. The buffer grows as chunks arrive and never exceeds the announced
+/// size.
 #[derive(Debug)]
 pub struct Assembly {
     message: Message,
@@ -99,10 +97,12 @@ pub struct Assembly {
 }
 
 impl Assembly {
-    /// Begins with what is announced: Raft's message without the state, the state's size and its digest.
+    /// Starts reassembly from the header: the Raft message without snapshot data, and the data's
+    /// size and digest.
     ///
     /// # Errors
-    /// If the state is too large or the message is not a snapshot's; no memory was taken then.
+    /// Returns an error, before allocating the buffer, if the snapshot is too large or the message
+    /// is not a snapshot message.
     pub fn begin(message: &[u8], bytes: u64, digest: Digest) -> Result<Self, AssemblyError> {
         if bytes > SNAPSHOT_BYTES {
             return Err(AssemblyError::Announced { bytes });
@@ -125,10 +125,10 @@ impl Assembly {
         })
     }
 
-    /// Takes the next piece.
+    /// Appends the next chunk.
     ///
     /// # Errors
-    /// If there is more than was announced.
+    /// Returns an error if the data exceeds the announced size.
     pub fn add(&mut self, piece: &[u8]) -> Result<(), AssemblyError> {
         let got = (self.state.len() + piece.len()) as u64;
         if got > self.expected_bytes {
@@ -141,8 +141,8 @@ impl Assembly {
         Ok(())
     }
 
-    /// Twice the room that there was, up to what was announced: large states are not copied for each
-    /// piece, and take no more than they need in the end.
+    /// Doubles the buffer's capacity, capped at the announced size, to avoid both a copy per chunk
+    /// and overallocation.
     fn make_room(&mut self, bytes: usize) {
         if bytes > self.state.capacity() {
             let doubled = bytes.max(2 * self.state.capacity());
@@ -151,10 +151,10 @@ impl Assembly {
         }
     }
 
-    /// Raft's message with the whole state.
+    /// Returns the Raft message with the complete snapshot data.
     ///
     /// # Errors
-    /// If the state is not what was announced.
+    /// Returns an error if the data does not have the announced size and digest.
     pub fn finish(self) -> Result<Message, AssemblyError> {
         let (bytes, expected) = (self.state.len() as u64, self.expected_bytes);
         if bytes != expected {
@@ -201,9 +201,8 @@ mod tests {
         Assembly::begin(&announced().encode_to_vec(), bytes, digest)
     }
 
-    /// Claim: pieces of any size become the state that was announced, in Raft's message; nothing else
-    /// does, and each refusal says what is wrong.
-    /// Method: one state in pieces; a byte changed, missing, and too much.
+    /// Chunks of any size reassemble into the announced snapshot. Corrupt, missing or excess bytes
+    /// each yield the matching error.
     #[test]
     fn only_what_was_announced() {
         let state: Vec<u8> = (0..100).collect();
@@ -238,9 +237,8 @@ mod tests {
         assert_eq!(empty, Ok(announced()));
     }
 
-    /// Claim: what cannot become a snapshot is refused at its beginning, and memory is taken for what
-    /// comes, not for what is announced.
-    /// Method: the largest size and one more; messages of other kinds; the room after each piece.
+    /// Invalid headers are rejected up front, and memory is allocated for received data rather than
+    /// for the announced size.
     #[test]
     fn nothing_is_taken_for_an_announcement() {
         let digest = Digest([0; 32]);
@@ -265,7 +263,10 @@ mod tests {
         for piece in 1..=10 {
             assembly.add(&[0; 1_000]).unwrap();
             let room = assembly.state.capacity();
-            assert!(room <= (2_000 * piece).min(10_000), "{room} for {piece}");
+            assert!(
+                room <= (2_000 * piece).min(10_000),
+                "capacity {room} after chunk {piece}"
+            );
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What consensus is told, and what it wants done.
+//! Input events and output actions of the consensus state machine.
 
 use super::UNCOMMITTED_BYTES;
 use super::membership::Goal;
@@ -7,218 +7,217 @@ use crate::storage::LogWrite;
 use raft::eraftpb::{ConfState, Message};
 use std::collections::BTreeMap;
 
-/// What happens to consensus.
+/// An input to the consensus state machine.
 #[derive(Debug)]
 pub enum Event {
-    /// Time passes; every [`super::TICK_MS`].
+    /// Advances the logical clock; sent every [`super::TICK_MS`] milliseconds.
     Tick,
-    /// Become leader now if possible; for a group of one, at its start.
+    /// Starts an election immediately if possible. Used when a single-node group starts.
     Campaign,
-    /// Put a command into the log.
+    /// Proposes a command for the log.
     Propose {
-        /// Names the proposal in [`Action::Refused`] and [`Committed::proposal`].
+        /// Identifies the proposal in [`Action::Refused`] and [`Committed::proposal`].
         token: u64,
-        /// The command.
+        /// Encoded command.
         data: Vec<u8>,
     },
-    /// The write of this token, and all before it, are durable.
+    /// The write with this token and all earlier writes are durable.
     Persisted {
         /// Token of [`Action::Persist`].
         token: u64,
     },
-    /// The state machine has applied entries up to here.
+    /// The state machine has applied all entries up to `index`.
     Applied {
-        /// Index of the last.
+        /// Index of the last applied entry.
         index: u64,
     },
-    /// The state machine's encoded state at an applied index; replaces the log up to there.
+    /// Stores a snapshot of the state machine and compacts the log up to its index.
     Snapshot {
-        /// Last index that it contains.
+        /// Last log index included in the snapshot.
         index: u64,
         /// The encoded state.
         data: Vec<u8>,
     },
-    /// Another coordinator says something. A snapshot is complete.
+    /// A Raft message arrived from a peer. Snapshots are already reassembled.
     Receive {
-        /// Who, as its connection says.
+        /// Node ID of the sender, as authenticated by its connection.
         from: u64,
-        /// The message.
+        /// Received Raft message.
         message: Box<Message>,
     },
-    /// Somebody wants to read what is committed by now.
+    /// Requests a linearizable read (ReadIndex).
     Read {
-        /// Names the read.
+        /// Identifies the read in the resulting action.
         token: u64,
     },
-    /// Who shall be in the group, as of what is applied.
+    /// Sets the desired membership, taken from the applied state.
     Members(BTreeMap<u64, Goal>),
-    /// What became of a snapshot on its way.
+    /// Reports the outcome of a snapshot transfer.
     SnapshotSent {
-        /// To whom.
+        /// Node ID of the recipient.
         to: u64,
-        /// Whether it arrived.
+        /// Whether the snapshot was delivered.
         arrived: bool,
     },
-    /// Messages to this node are lost.
+    /// Reports that a peer is unreachable.
     Unreachable {
-        /// Id of the member.
+        /// Node ID of the peer.
         id: u64,
     },
-    /// Give leadership to somebody else, if this node has it and anybody can take it.
+    /// Transfers leadership to the most up-to-date active voter, if this node is the leader.
     HandOver,
-    /// This node shall not lead, and this one shall.
+    /// Transfers leadership to a specific voter.
     HandOverTo {
-        /// Id of the member.
+        /// Node ID of the transferee.
         id: u64,
     },
-    /// This process did not run for so long that workers may have lost it, and it them: a leader gives
-    /// up its leadership, and takes the next one, if it gets it, as any new leader does.
+    /// The process was suspended long enough that worker sessions may have timed out. A leader
+    /// steps down, so that it rebuilds its state like any new leader if it is reelected.
     Paused,
 }
 
 /// A committed entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Committed {
-    /// Its index.
+    /// Log index of the entry.
     pub index: u64,
-    /// Its term.
+    /// Term of the entry.
     pub term: u64,
-    /// Its proposal, if this process proposed it.
+    /// Proposal token, if this process proposed the entry.
     pub proposal: Option<u64>,
-    /// The command; empty for entries of Raft's own.
+    /// Encoded command; empty for no-op and configuration change entries.
     pub data: Vec<u8>,
 }
 
-/// What consensus wants done.
+/// An output of the consensus state machine, for the caller to execute.
 #[derive(Debug, PartialEq)]
 pub enum Action {
     /// Write and sync, then report [`Event::Persisted`].
     Persist {
-        /// Names the write; tokens grow.
+        /// Identifies the write. Tokens increase monotonically.
         token: u64,
-        /// What to write.
+        /// Entries, hard state and snapshot to write.
         write: LogWrite,
     },
-    /// Send to another voter.
+    /// Send a Raft message to a peer.
     Send(Box<Message>),
-    /// Send the newest stored snapshot to another node, in this message, whose snapshot lacks its
-    /// state; then report [`Event::SnapshotSent`].
+    /// Fill this message with the latest stored snapshot and send it, then report
+    /// [`Event::SnapshotSent`].
     SendSnapshot(Box<Message>),
-    /// A new member waits for a snapshot that knows it: take one at this index or a later one.
+    /// Take a snapshot at `index` or later: a new member needs one whose configuration includes it.
     WantSnapshot {
-        /// The change that made it a member.
+        /// Index of the latest applied configuration change.
         index: u64,
     },
-    /// Apply, in order.
+    /// Apply these committed entries in order.
     Apply(Vec<Committed>),
-    /// Replace the state by this one, then report [`Event::Applied`].
+    /// Restore the state machine from this snapshot, then report [`Event::Applied`].
     Install {
-        /// Last index that it contains.
+        /// Last log index included in the snapshot.
         index: u64,
-        /// Term of that index.
+        /// Term of the entry at `index`.
         term: u64,
         /// The encoded state.
         data: Vec<u8>,
     },
-    /// The read may be answered once everything up to `index` is applied.
+    /// The read may be served once all entries up to `index` are applied.
     ReadReady {
-        /// Token of the request.
+        /// Token of the read request.
         token: u64,
-        /// What it must see.
+        /// Read index: the commit index that the read must observe.
         index: u64,
     },
-    /// This node cannot tell what is committed: it does not lead.
+    /// The read cannot be served because this node is not the leader.
     ReadFailed {
-        /// Token of the request.
+        /// Token of the read request.
         token: u64,
     },
-    /// The membership in force.
+    /// The active membership configuration changed.
     Membership(ConfState),
-    /// Who leads now, if that is known.
+    /// The leader changed; `None` if no leader is known.
     Leader(Option<u64>),
-    /// A message of another coordinator was not taken.
+    /// A peer's message failed validation and was dropped.
     Rejected(Rejection),
-    /// This node must stop for good, for this reason.
+    /// This node must shut down permanently.
     Stop(StopReason),
-    /// This node leads since this term. Its state is complete once an entry of that term has
-    /// been applied.
+    /// This node became the leader. Its state machine is up to date once an entry of the new term
+    /// has been applied.
     Elected {
-        /// The term.
+        /// Term in which this node was elected.
         term: u64,
     },
-    /// This node no longer leads.
+    /// This node is no longer the leader.
     SteppedDown,
-    /// The proposal is not in the log and never will be.
+    /// The proposal was dropped and will never be in the log.
     Refused {
-        /// Token of the request.
+        /// Token of the proposal.
         token: u64,
-        /// The reason, for logs and people.
+        /// Reason for dropping the proposal.
         reason: Refusal,
     },
 }
 
-/// Why a proposal is refused.
+/// Reason for dropping a proposal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// This node does not lead.
-    #[error("this coordinator does not lead")]
+    /// This node is not the leader.
+    #[error("this coordinator is not the leader")]
     NotLeader,
-    /// It takes nothing more for the moment.
+    /// Too much data is uncommitted, or a leadership transfer is in progress.
     #[error(
-        "more than {UNCOMMITTED_BYTES} bytes wait to be committed, or another coordinator is becoming the leader"
+        "more than {UNCOMMITTED_BYTES} bytes are uncommitted, or a leadership transfer is in progress"
     )]
     NotNow,
 }
 
-/// Why a node must not go on.
+/// Reason for a permanent shutdown of the node.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StopReason {
-    /// The group goes on without it.
+    /// The node was removed from the group.
     #[error(
-        "this coordinator was removed from its group; its folder is of no use any more (to take part \
-         again, start with an empty one and `evoring cluster add` it)"
+        "this coordinator was removed from its group; to rejoin, start it with an empty data directory and run `evoring cluster add`"
     )]
     Removed,
-    /// It forgot what it had acknowledged (`RAFT-5`).
+    /// The node lost log entries that it had acknowledged (`RAFT-5`).
     #[error(
-        "{0}: its disk lost what it had confirmed; remove it from the group (`evoring cluster \
-         remove`), start it with an empty folder and add it anew"
+        "{0}: acknowledged entries were lost on disk; remove this coordinator (`evoring cluster remove`), start it with an empty data directory and add it again"
     )]
     Forgot(Rejection),
-    /// The group agreed on a change of membership that cannot be (`RAFT-4`).
-    #[error("entry {index} {what}; every coordinator stops there: restore the group from a copy")]
+    /// An invalid configuration change was committed (`RAFT-4`).
+    #[error("entry {index} {what}; no coordinator can apply it: restore the group from a backup")]
     Membership {
         /// Index of the entry.
         index: u64,
-        /// What is wrong with it.
+        /// Description of the problem.
         what: String,
     },
 }
 
-/// Who this node is.
+/// Identity and random seed of a Raft node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeConfig {
-    /// Number of the node, not 0.
+    /// Node ID; must be nonzero.
     pub id: u64,
-    /// Random number of this process: proposals of an earlier one are not mistaken for its own.
+    /// Random per-process ID that distinguishes this process's proposals from those made before a
+    /// restart.
     pub boot: u64,
-    /// Decides the election timeouts.
+    /// Seed for the randomized election timeouts.
     pub seed: u64,
 }
 
-/// Where another node of the group stands, as the leader knows it.
+/// Replication progress of a peer, as tracked by the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerProgress {
-    /// Last index that it holds for certain.
+    /// Highest log index known to be replicated on the peer.
     pub matched: u64,
-    /// Whether it was heard within the last election timeout.
+    /// Whether the peer responded within the last election timeout.
     pub is_active: bool,
 }
 
-/// A log that cannot be taken up.
+/// Error from initializing Raft from the stored log.
 #[derive(Debug, thiserror::Error)]
 pub enum ConsensusError {
-    /// `raft` refuses the stored state.
-    #[error("raft refuses the stored log: {0}")]
+    /// `raft` rejected the stored state.
+    #[error("cannot initialize Raft from the stored log: {0}")]
     Raft(#[from] raft::Error),
 }

@@ -1,4 +1,4 @@
-//! Several nodes in one thread, driven by hand; stores are real and in memory.
+//! Multi-node consensus tests, driven manually on one thread with in-memory stores.
 
 use super::*;
 use crate::storage::{LogStore, MemoryStore};
@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 struct Member {
     consensus: Consensus,
     store: MemoryStore,
-    /// Writes whose end is not reported yet; only a stalled disk keeps them.
+    /// Tokens of writes not yet reported as durable; non-empty only while the disk is stalled.
     writes: VecDeque<u64>,
     is_stalled: bool,
     applied: Vec<Committed>,
@@ -23,7 +23,7 @@ struct Member {
 struct Group {
     members: BTreeMap<u64, Member>,
     network: VecDeque<Message>,
-    /// Nodes that nothing reaches and that reach nobody.
+    /// Nodes that are partitioned from all others.
     cut_off: Vec<u64>,
     boots: u64,
 }
@@ -122,7 +122,7 @@ impl Group {
         }
     }
 
-    /// Delivers everything that is on its way.
+    /// Delivers messages until none are in flight.
     fn settle(&mut self) {
         while let Some(message) = self.network.pop_front() {
             let (from, to) = (message.from, message.to);
@@ -143,7 +143,7 @@ impl Group {
         }
     }
 
-    /// Ticks until a node that is not cut off leads.
+    /// Ticks until a non-partitioned node is the leader, and returns its ID.
     fn leader(&mut self) -> u64 {
         for _ in 0..2_000 {
             let leads = |(id, member): &(&u64, &Member)| {
@@ -154,7 +154,7 @@ impl Group {
             }
             self.tick(1);
         }
-        panic!("nobody leads");
+        panic!("no leader was elected");
     }
 
     fn propose(&mut self, id: u64, data: &[u8]) {
@@ -188,9 +188,8 @@ impl Group {
     }
 }
 
-// Claim: a minority can be cut off at any time, the leader included; a new one is elected, what
-// was committed stays, and whoever comes back catches up and follows.
-// Method: cut off the leader, commit without it, heal.
+// When the leader is partitioned, a new one is elected and committed entries survive. The old
+// leader catches up as a follower once the partition heals.
 #[test]
 fn outlives_a_leader() {
     let mut group = Group::of(&[1, 2, 3]);
@@ -211,9 +210,8 @@ fn outlives_a_leader() {
     assert_eq!(group.leader(), second, "pre-vote");
 }
 
-// Claim: a leader answers a read only when a majority confirms that it still leads; one that was
-// cut off does not, and says so once it has stepped down.
-// Method: read with and without the others.
+// A leader serves a read only after a quorum confirms its leadership. A partitioned leader fails
+// the read when it steps down.
 #[test]
 fn reads_need_a_majority() {
     let mut group = Group::of(&[1, 2, 3]);
@@ -236,8 +234,7 @@ fn reads_need_a_majority() {
     assert_eq!(group.members[&bystander].failed_reads, [9]);
 }
 
-// Claim: answers to a read that are lost are asked for again.
-// Method: lose every message of one round, then let time pass.
+// A ReadIndex request is retried if its messages are lost.
 #[test]
 fn lost_reads_are_repeated() {
     let mut group = Group::of(&[1, 2, 3]);
@@ -250,9 +247,9 @@ fn lost_reads_are_repeated() {
     assert_eq!(group.members[&leader].reads.len(), 1);
 }
 
-// Claim: a group of one grows to three without a stop and shrinks again; new nodes get a snapshot
-// that knows them, the old leader hands over before it leaves, and whoever is removed stops.
-// Method: goals one after the other, with snapshots whenever they are wanted.
+// A group grows from one node to three and shrinks again without downtime. New nodes receive a
+// snapshot that includes them, the leader transfers leadership before leaving, and removed nodes
+// stop.
 #[test]
 fn grows_and_shrinks() {
     let mut group = Group::of(&[1]);
@@ -277,7 +274,7 @@ fn grows_and_shrinks() {
         assert_eq!(group.members[&id].installed[0].1, b"state");
     }
     group.propose(1, b"b");
-    // The next heartbeat says that it is committed.
+    // The next heartbeat carries the commit index.
     group.tick(HEARTBEAT_TICKS);
     assert_eq!(group.commands(3), [b"b".to_vec()]);
     group.goals(&[2, 3]);
@@ -295,9 +292,7 @@ fn grows_and_shrinks() {
     assert_eq!(group.commands(2).last(), group.commands(3).last());
 }
 
-// Claim: a node that forgot what it had acknowledged is told so and stops; it does not follow on
-// with a shorter log.
-// Method: a follower loses its newest entries and comes back.
+// A follower that lost acknowledged entries stops instead of continuing with a shorter log.
 #[test]
 fn a_node_that_forgot_stops() {
     let mut group = Group::of(&[1, 2, 3]);
@@ -319,8 +314,7 @@ fn a_node_that_forgot_stops() {
     );
 }
 
-// Claim: a leader whose disk stalls hands over, and the group goes on.
-// Method: its writes are never reported; propose at the new leader.
+// A leader with a stalled disk transfers leadership, and the group keeps committing.
 #[test]
 fn a_stalled_disk_hands_over() {
     let mut group = Group::of(&[1, 2, 3]);
@@ -334,8 +328,7 @@ fn a_stalled_disk_hands_over() {
     assert_eq!(group.commands(leader), [b"a".to_vec(), b"b".to_vec()]);
 }
 
-// Claim: what no working coordinator says changes nothing and stops nobody; the reason is told.
-// Method: one message of every kind of wrong, each otherwise as a leader or follower would send it.
+// Invalid messages are rejected with a reason; they neither change state nor stop the node.
 #[test]
 fn wrong_messages_are_rejected() {
     let mut group = Group::of(&[1, 2, 3]);
@@ -414,7 +407,7 @@ fn wrong_messages_are_rejected() {
             large.data = vec![0; evoring_protocol::peer::RAFT_MESSAGE_BYTES + 1];
             m.entries = vec![large];
         }),
-        // Would be taken for what follows an entry that is not here.
+        // With log term 0, these would match an entry that the follower does not have.
         with(MsgAppend, &|m| {
             m.index = last + 5;
             m.log_term = 0;
@@ -429,7 +422,7 @@ fn wrong_messages_are_rejected() {
         with(MsgAppend, &|m| {
             m.entries = vec![change(last + 1, 1, &[255])]
         }),
-        // Kinds of changes and of transitions that nobody knows.
+        // Unknown change types and transitions.
         with(MsgAppend, &|m| {
             m.entries = vec![change(last + 1, 1, &[16, 9])]
         }),
@@ -469,7 +462,7 @@ fn wrong_messages_are_rejected() {
         assert_eq!(member.consensus.term(), term);
         assert_eq!(member.consensus.last_index(), last);
     }
-    // To a leader: more than it has.
+    // Responses that acknowledge more than the leader's log holds.
     let message = with(MsgAppendResponse, &|m| {
         (m.from, m.to, m.index) = (id, leader, last + 1_000);
     });
@@ -484,9 +477,8 @@ fn wrong_messages_are_rejected() {
     assert!(group.members[&leader].consensus.is_leader());
 }
 
-// Claim: a leader that is asked to hand over does so although the first attempt is lost, and a new
-// one does not inherit the wish.
-// Method: lose everything of the first moments; then time passes.
+// A leadership transfer is retried if the first attempt is lost, and the new leader does not
+// transfer again.
 #[test]
 fn a_lost_transfer_is_repeated() {
     let mut group = Group::of(&[1, 2, 3]);
@@ -501,10 +493,8 @@ fn a_lost_transfer_is_repeated() {
     assert_eq!(group.leader(), second);
 }
 
-// Claim: the last node of two survives that it forgets, in a crash, that the other's removal was
-// committed (RAFT-7): the other answers for a while, then it stops, and by then that is durable.
-// Method: shrink to one; restart that one with the commit index before the last change, then as its
-// store is and without the other.
+// After shrinking from two nodes to one, the remaining node recovers from a crash that loses the
+// commit of the removal (RAFT-7): the removed node keeps responding until that commit is durable.
 #[test]
 fn the_last_of_two_may_forget() {
     let mut group = Group::of(&[1, 2]);
@@ -513,7 +503,10 @@ fn the_last_of_two_may_forget() {
     group.goals(&[leader]);
     group.tick(20);
     assert_eq!(group.voters(leader), [leader]);
-    assert_eq!(group.members[&other].stopped, None, "it may be needed");
+    assert_eq!(
+        group.members[&other].stopped, None,
+        "the removed node may still be needed for a quorum"
+    );
     let store = group.members[&leader].store.fork();
     let mut stored = store.load().unwrap();
     let mut hard_state = stored.hard_state.take().unwrap();
@@ -541,7 +534,7 @@ fn the_last_of_two_may_forget() {
     assert_eq!(group.leader(), leader);
 }
 
-/// A follower of three whose log is stored, and a leader's message to it.
+/// Returns a follower in a three-node group and a builder of messages from its leader.
 fn follower() -> (Consensus, impl Fn(MessageType) -> Message) {
     let mut stored = Stored::default();
     let mut write = first_write(1, Vec::new());
@@ -571,9 +564,8 @@ fn receive(consensus: &mut Consensus, message: Message) -> Vec<Action> {
     consensus.handle(Event::Receive { from, message })
 }
 
-// Claim: a follower that installs a snapshot does not campaign before it is applied, however long
-// that takes and whoever asks for it; afterwards it does.
-// Method: no word from the leader, and its request to take over, between the two.
+// A follower does not campaign until a received snapshot is applied, even on election timeout or
+// `MsgTimeoutNow`.
 #[test]
 fn an_installing_follower_does_not_campaign() {
     let (mut consensus, message) = follower();
@@ -610,10 +602,8 @@ fn an_installing_follower_does_not_campaign() {
     assert!(campaigns(&mut consensus));
 }
 
-// Claim: votes that come before the candidate's log is durable, and so before it asked for them, do
-// not make it a leader.
-// Method: entries whose write is not reported; the leader's request to take over is not followed
-// before it is, and votes of this term and of the next one change nothing.
+// Unsolicited votes that arrive before the node's log is durable do not make it the leader, and
+// neither does `MsgTimeoutNow`.
 #[test]
 fn votes_before_the_log_is_durable_change_nothing() {
     let (mut consensus, message) = follower();
@@ -633,8 +623,8 @@ fn votes_before_the_log_is_durable_change_nothing() {
     assert!(!consensus.is_leader());
 }
 
-// Claim: a committed change of membership that cannot be stops the node, without a panic.
-// Method: leave a joint membership that is none; remove every voter.
+// An invalid committed configuration change (leaving a non-joint configuration, or removing every
+// voter) stops the node without a panic.
 #[test]
 fn an_impossible_change_stops() {
     let remove = |node: u8| vec![18, 4, 8, 1, 16, node];
@@ -666,10 +656,8 @@ fn an_impossible_change_stops() {
     }
 }
 
-// Claim: a leader that has applied its own removal, as one may that became the leader with it in its log,
-// leads no more, even with an entry on its way to its disk; the others go on.
-// Method: the removal goes into the log without a hand-over before it, and a command after it; the
-// leader's disk stalls and then ends one write after the other.
+// A leader steps down when it applies its own removal, even with a write in flight, and the others
+// elect a new leader. This can happen if it was elected with the removal already in its log.
 #[test]
 fn a_leader_removes_itself() {
     let mut group = Group::of(&[1, 2, 3]);
@@ -704,9 +692,8 @@ fn a_leader_removes_itself() {
     assert_eq!(group.commands(next).last().unwrap(), b"goes on");
 }
 
-// Claim: a follower that was away while more was written than fits one message gets it in messages that
-// it takes.
-// Method: 24 commands of 1 MiB while one is cut off; then it comes back.
+// A follower that missed more data than fits in one message catches up without any message being
+// rejected.
 #[test]
 fn a_follower_far_behind() {
     let mut group = Group::of(&[1, 2, 3]);
@@ -725,9 +712,8 @@ fn a_follower_far_behind() {
     assert_eq!(group.commands(away).len(), 24);
 }
 
-// Claim: a follower whose disk takes nothing holds a bounded part of what the others write meanwhile, and
-// has all of it once its disk goes on.
-// Method: twice as much as the bound, and time for heartbeats, while its writes are not reported.
+// A follower with a stalled disk buffers a bounded amount of entries, and catches up once the disk
+// recovers.
 #[test]
 fn a_follower_without_a_disk() {
     let mut group = Group::of(&[1, 2, 3]);

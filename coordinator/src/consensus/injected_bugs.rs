@@ -1,4 +1,4 @@
-//! Injected bugs that need more than a line where they stand.
+//! Injected consensus bugs that are too long to write inline.
 
 use super::{Action, Consensus};
 use crate::storage::SnapshotRecord;
@@ -6,7 +6,7 @@ use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
 use raft::eraftpb::{Message, MessageType};
 
 impl Consensus {
-    /// Sends what should wait for a write.
+    /// Sends vote and append responses before the corresponding write is durable.
     pub(super) fn send_early(&mut self, waiting: &mut Vec<Message>, actions: &mut Vec<Action>) {
         let is_early = |message: &mut Message| match message.msg_type() {
             MessageType::MsgRequestVoteResponse => is_injected(InjectedBug::VotesBeforeDurable),
@@ -18,7 +18,7 @@ impl Consensus {
         }
     }
 
-    /// Answers reads at once, as if nobody else could lead by now.
+    /// Serves reads immediately, without confirming leadership with a quorum.
     pub(super) fn answer_unasked(&mut self, actions: &mut Vec<Action>) {
         let leads = self.is_leader() && self.node.raft.commit_to_current_term();
         if leads && is_injected(InjectedBug::ReadsUnasked) {
@@ -27,7 +27,7 @@ impl Consensus {
         }
     }
 
-    /// What a snapshot's record should not say.
+    /// Gives a snapshot a stale membership or a wrong term.
     pub(super) fn spoilt(&self, mut snapshot: SnapshotRecord) -> SnapshotRecord {
         let log = self.node.store();
         if is_injected(InjectedBug::SnapshotMembershipStale) {

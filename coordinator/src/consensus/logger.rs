@@ -1,4 +1,4 @@
-//! `raft` logs through slog; we read tracing.
+//! Adapter from `slog`, which `raft` uses, to `tracing`.
 
 use slog::{Drain, Level, Logger, Never, OwnedKVList, Record, o};
 
@@ -13,7 +13,7 @@ impl Drain for ToTracing {
         match record.level() {
             Level::Critical | Level::Error => tracing::error!(target: "raft", "{message}"),
             Level::Warning => tracing::warn!(target: "raft", "{message}"),
-            // Raft's information is a coordinator's detail.
+            // Raft's info messages are too verbose for the coordinator's info level.
             Level::Info | Level::Debug => tracing::debug!(target: "raft", "{message}"),
             Level::Trace => tracing::trace!(target: "raft", "{message}"),
         }
@@ -21,7 +21,7 @@ impl Drain for ToTracing {
     }
 }
 
-/// A logger for `raft`.
+/// Returns a `slog` logger that forwards to `tracing`.
 pub(super) fn to_tracing() -> Logger {
     Logger::root(ToTracing, o!())
 }

@@ -1,8 +1,9 @@
-//! The next change of membership: from what is in force to what is wanted, one node at a time.
+//! Reconciles the active Raft configuration with the desired membership, one node at a time.
 //!
-//! - `MEMBER-1`: a node votes only after it has caught up as a learner.
-//! - `MEMBER-2`: voters change through a joint configuration, which whoever leads leaves.
-//! - `MEMBER-3`: no change begins before the last one is applied; none removes the last voter.
+//! - `MEMBER-1`: a node becomes a voter only after it has caught up as a learner.
+//! - `MEMBER-2`: voters change through a joint configuration, which the current leader then leaves.
+//! - `MEMBER-3`: no change starts before the previous one is applied, and none removes the last
+//!   voter.
 
 #[cfg(evoring_injected_bugs)]
 use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
@@ -14,36 +15,38 @@ use raft::eraftpb::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What the replicated state wants of a node; nodes without a goal shall leave.
+/// Desired role of a member according to the replicated state. Nodes without one are removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Goal {
-    /// Its process has taken its id for good, so it may vote once it has caught up.
+    /// Whether the node has durably claimed its ID and may be promoted to voter once it has caught
+    /// up.
     pub may_vote: bool,
 }
 
-/// What a leader does next about the membership.
+/// The leader's next membership action.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Next {
-    /// Nothing.
+    /// No change is needed or currently possible.
     Settled,
-    /// Propose this.
+    /// Propose this configuration change.
     Change(ConfChangeV2),
-    /// This node shall leave: somebody else must lead first.
+    /// The leader itself must be removed, so it has to transfer leadership first.
     HandOver,
 }
 
-/// What the leader sees of another member.
+/// Replication status of a member, as seen by the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReplicaStatus {
-    /// It was not heard of lately.
+    /// The member has not responded recently.
     Silent,
-    /// It answers, and lacks entries.
+    /// The member responds but lags behind the leader's log.
     Behind,
-    /// It has (nearly) all entries.
+    /// The member has all or nearly all entries.
     CaughtUp,
 }
 
-/// Decides it for the leader `id`; `status` is that of a member.
+/// Returns the next membership action for leader `id`. `status` gives each member's replication
+/// status.
 pub(super) fn next(
     id: u64,
     goals: &BTreeMap<u64, Goal>,
@@ -56,12 +59,12 @@ pub(super) fn next(
     if is_joint {
         return Next::Change(ConfChangeV2::default());
     }
-    // Before the replicated state says who belongs, nobody is sent away.
+    // Remove no node until the desired membership is known.
     if goals.is_empty() {
         return Next::Settled;
     }
-    // Of several the silent ones first: a group of which a member fails stays further from losing its
-    // majority. This node last, since others lead on without the pause of an election.
+    // Remove unresponsive nodes first, which best protects the quorum. Remove the leader last, to
+    // put off the pause of an election.
     let unwanted = |nodes: &[u64]| {
         let order = |node: &u64| (*node == id, status(*node) != ReplicaStatus::Silent, *node);
         let leave = nodes.iter().copied();
@@ -91,7 +94,7 @@ pub(super) fn next(
         .keys()
         .copied()
         .find(|node| !now.voters.contains(node) && !now.learners.contains(node));
-    // One learns at a time; one that is silent holds up nobody.
+    // Add one learner at a time; an unresponsive learner does not block the next.
     let learns = |node: &u64| status(*node) != ReplicaStatus::Silent;
     match absent {
         Some(node) if !now.learners.iter().any(learns) => {
@@ -111,8 +114,8 @@ fn change(node: u64, kind: ConfChangeType) -> Next {
         changes: vec![single],
         ..ConfChangeV2::default()
     };
-    // Learners do not vote, so their coming and going needs no joint configuration; but one that is
-    // removed may be a voter by then.
+    // Adding a learner needs no joint configuration. A removal does, because the node may have
+    // become a voter by then.
     change.set_transition(match kind {
         ConfChangeType::AddLearnerNode => ConfChangeTransition::Auto,
         ConfChangeType::AddNode | ConfChangeType::RemoveNode => ConfChangeTransition::Explicit,
@@ -120,10 +123,10 @@ fn change(node: u64, kind: ConfChangeType) -> Next {
     Next::Change(change)
 }
 
-/// The change that an entry holds, whose kind says that it is one; what is wrong with it otherwise.
-/// `raft` panics on kinds that it does not know.
+/// Decodes a configuration change entry, or describes the problem. Rejects unknown change types, on
+/// which `raft` panics.
 pub(super) fn decoded(entry: &Entry) -> Result<ConfChangeV2, String> {
-    let malformed = |e: prost::DecodeError| format!("is a malformed change of membership: {e}");
+    let malformed = |e: prost::DecodeError| format!("is a malformed membership change: {e}");
     let data = entry.data.as_slice();
     let change = match entry.entry_type() {
         EntryType::EntryConfChange => {
@@ -146,10 +149,10 @@ pub(super) fn decoded(entry: &Entry) -> Result<ConfChangeV2, String> {
     if are_known && change.changes.len() <= LISTED_MEMBERS {
         return Ok(change);
     }
-    Err("is a change of membership of an unknown kind".to_owned())
+    Err("is a membership change of unknown type".to_owned())
 }
 
-/// Checks that there is such a membership, by the rules of `raft`, which panics on any other.
+/// Validates a configuration against the invariants of `raft`, which panics if they are violated.
 pub(super) fn check(members: &ConfState) -> Result<(), String> {
     let lists = [
         &members.voters,
@@ -162,16 +165,18 @@ pub(super) fn check(members: &ConfState) -> Result<(), String> {
     let [voters, learners, outgoing, next] = &sets;
     let is_joint = !outgoing.is_empty();
     let problem = match () {
-        () if count > LISTED_MEMBERS => "is too long",
+        () if count > LISTED_MEMBERS => "has too many nodes",
         () if voters.is_empty() => "has no voters",
-        () if count != sets.iter().map(BTreeSet::len).sum::<usize>() => "names a node twice",
-        () if sets.iter().any(|set| set.contains(&0)) => "names node 0",
-        () if !is_joint && (!next.is_empty() || members.auto_leave) => "is joint with nothing",
+        () if count != sets.iter().map(BTreeSet::len).sum::<usize>() => "lists a node twice",
+        () if sets.iter().any(|set| set.contains(&0)) => "lists node 0",
+        () if !is_joint && (!next.is_empty() || members.auto_leave) => {
+            "sets learners_next or auto_leave but is not joint"
+        }
         () if !learners.is_disjoint(voters) || !learners.is_disjoint(outgoing) => {
-            "has voters that learn"
+            "lists a node as both voter and learner"
         }
         () if !next.is_subset(outgoing) || !next.is_disjoint(voters) => {
-            "has voters that shall learn and do not vote, or go on to"
+            "has a node in learners_next that is not an outgoing-only voter"
         }
         () => return Ok(()),
     };
@@ -203,9 +208,8 @@ mod tests {
         Some((single.node_id, single.change_type(), change.transition()))
     }
 
-    // Claim: a node is added as a learner, votes only when it has caught up and may, through a
-    // joint configuration, which is left by an empty change; two wait for each other.
-    // Method: one goal more than there are voters; each answer is taken as applied.
+    // Nodes join one at a time as learners. They are promoted through a joint configuration only
+    // when caught up and allowed to vote.
     #[test]
     fn nodes_join_one_by_one() {
         let goals = goals(&[1, 2, 3]);
@@ -244,9 +248,8 @@ mod tests {
         assert_eq!(next(1, &waits, &conf(&[1], &[2]), always), Next::Settled);
     }
 
-    // Claim: whoever has no goal leaves, the leader only after it has handed over, and the last
-    // voter never; without goals nothing happens.
-    // Method: goals without each of the nodes.
+    // Nodes absent from the desired membership are removed: the leader only after a leadership
+    // transfer, and the last voter never. An empty desired membership changes nothing.
     #[test]
     fn nodes_leave() {
         let all = conf(&[1, 2, 3], &[]);
@@ -279,9 +282,8 @@ mod tests {
         assert_eq!(step(&learner).map(|(node, ..)| node), Some(4));
     }
 
-    // Claim: of several that shall leave, those that are silent go first and the leader last; a learner
-    // that never answers keeps no other node from learning, one that is behind does.
-    // Method: goals without two or three of the nodes, with each of them silent.
+    // Unresponsive nodes are removed first and the leader last. A lagging learner blocks the next
+    // learner, but an unresponsive one does not.
     #[test]
     fn silent_nodes() {
         let silent = |silent: u64| {

@@ -1,26 +1,26 @@
-//! Raft without IO: events in, actions out.
+//! Sans-IO Raft: events in, actions out.
 //!
-//! Wraps `raft` 0.7, whose defaults are unsafe, and whose rules about what must be durable before
-//! what are easy to break:
+//! Wraps `raft` 0.7, whose defaults are unsafe and whose durability ordering rules are easy to
+//! break:
 //!
-//! - `RAFT-1`: nothing that depends on a write (votes, acknowledgements, commits) leaves before
-//!   [`Event::Persisted`] for it; writes are reported in order. What says nothing about the log, as
-//!   answers to heartbeats do, waits for no entries, only for a term or a vote on their way to the
-//!   disk: a leader whose followers' disks stall keeps its leadership.
-//! - `RAFT-2`: a snapshot is written in one transaction with a commit index that covers it, and with
-//!   the membership in force at its index. No write has a commit index beyond the entries that were
-//!   handed out before it or with it.
-//! - `RAFT-3`: a proposal's fate is known only from [`Action::Apply`]; a proposal that is neither
-//!   applied nor refused is unknown, never absent.
-//! - `RAFT-4`: `raft` panics on broken invariants; the shell ends the process then. What comes from
-//!   others is checked before ([`Rejection`]). A committed change of membership that cannot be taken
-//!   would let the voters disagree: the node stops.
-//! - `RAFT-5`: a node that forgot what it had acknowledged stops, whoever finds out.
-//! - `RAFT-6`: everything follows from the events and [`NodeConfig`]: the election timeouts, which
-//!   `raft` draws from a generator of the process, are set anew.
-//! - `RAFT-7`: a change of membership is told to others once its commit is durable here, and a voter
-//!   that was removed answers for a while: a node that forgot the commit in a crash needs the old
-//!   majority once more.
+//! - `RAFT-1`: nothing that depends on a write (votes, acknowledgments, commits) is sent before
+//!   [`Event::Persisted`] for that write, and writes are reported in order. Messages that assert
+//!   nothing about the log, such as heartbeat responses, wait only for a pending term or vote, so a
+//!   leader keeps its leadership while its followers' disks stall.
+//! - `RAFT-2`: a snapshot is written in one transaction with a commit index that covers it, and
+//!   with the membership active at its index. No write has a commit index beyond the entries in
+//!   that write or earlier ones.
+//! - `RAFT-3`: only [`Action::Apply`] confirms a proposal. One that is neither applied nor refused
+//!   has an unknown outcome and must not be treated as failed.
+//! - `RAFT-4`: `raft` panics on broken invariants, and the shell then exits the process. Peer
+//!   messages are validated first ([`Rejection`]). A node stops on a committed configuration change
+//!   that it cannot apply, since the voters could otherwise diverge.
+//! - `RAFT-5`: a node that lost acknowledged entries stops, regardless of which node detects it.
+//! - `RAFT-6`: behavior is a deterministic function of the events and [`NodeConfig`]. The election
+//!   timeouts that `raft` draws from the process RNG are overridden.
+//! - `RAFT-7`: a configuration change is published only once its commit is durable locally, and a
+//!   removed voter keeps responding for a while, because a node that loses the commit in a crash
+//!   needs the old quorum again.
 
 mod assembly;
 mod events;
@@ -51,38 +51,42 @@ use std::collections::BTreeMap;
 use validate::LocalState;
 use view::LogView;
 
-/// The shell ticks this often; everything below counts in ticks.
+/// Interval between Raft ticks in milliseconds. All consensus timeouts are measured in ticks.
 pub const TICK_MS: u64 = 20;
-/// Between heartbeats of a leader: 40 ms.
+/// Leader heartbeat interval (40 ms).
 const HEARTBEAT_TICKS: usize = 2;
-/// After which a silent leader is given up: 240 ms, and up to twice as many, so that a killed leader
-/// is replaced within half a second. A false alarm costs little: with pre-vote and check-quorum
-/// nobody is disturbed who still hears the leader.
+/// Minimum election timeout (240 ms), randomized up to twice that, so a killed leader is replaced
+/// within half a second. Spurious timeouts are cheap: with pre-vote and check-quorum they do not
+/// disrupt nodes that still reach the leader.
 const ELECTION_TICKS: usize = 12;
-/// A leader whose oldest write is not durable after 1 s hands over: others have better disks.
+/// A leader transfers leadership if its oldest write is not durable after this long (1 s).
 const SLOW_WRITE_TICKS: u64 = 50;
-/// Whoever is asked to hand over tries again for 2 s: just after a check of the quorum nobody counts
-/// as active, and Raft gives up a transfer that takes an election timeout.
+/// Retry window for a requested leadership transfer (2 s). Retries are needed because no peer
+/// counts as active right after a quorum check, and Raft aborts a transfer after an election
+/// timeout.
 const HAND_OVER_TICKS: u64 = 100;
-/// A learner that lacks no more entries than this has caught up.
+/// Maximum lag, in entries, at which a learner counts as caught up.
 const CAUGHT_UP_ENTRIES: u64 = 256;
-/// Whoever was not heard for 5 s is silent: changes of membership do not wait for it.
+/// Time without a message after which a member is unresponsive (5 s). Membership changes do not
+/// wait for such members.
 const SILENT_TICKS: u64 = 250;
-/// A voter that was removed stays for 10 s, unless it is told that nobody needs it (`RAFT-7`).
+/// Grace period in which a removed voter keeps responding (10 s), unless it is notified that it is
+/// no longer needed (`RAFT-7`).
 const REMOVED_TICKS: u64 = 500;
-/// Entries that travel in one message.
+/// Maximum bytes of entries per append message.
 const MESSAGE_BYTES: u64 = 1 << 20;
-/// Messages on their way to one follower.
+/// Maximum in-flight append messages per follower.
 const INFLIGHT_MESSAGES: usize = 256;
-/// Proposals that are not committed yet; more are refused.
+/// Maximum bytes of uncommitted proposals; further proposals are refused.
 const UNCOMMITTED_BYTES: u64 = 64 << 20;
-/// Entries that wait for this node's own disk; what a leader sends beyond them is not taken, and comes
-/// again. It sends more with each answer to a heartbeat, which waits for no disk.
+/// Maximum bytes of entries waiting for the local disk. Further appends are dropped and later
+/// resent. The limit is needed because the leader sends more on every heartbeat response, which
+/// does not wait for the disk.
 const UNWRITTEN_BYTES: usize = 64 << 20;
-/// Committed entries that are handed out at once.
+/// Maximum bytes of committed entries per `Ready`.
 const COMMITTED_BYTES: u64 = 8 << 20;
 
-/// First contents of the store of a group of one.
+/// Returns the write that bootstraps the store of a single-node group.
 pub fn first_write(id: u64, state: Vec<u8>) -> LogWrite {
     let membership = ConfState {
         voters: vec![id],
@@ -90,7 +94,7 @@ pub fn first_write(id: u64, state: Vec<u8>) -> LogWrite {
     };
     LogWrite {
         entries: Vec::new(),
-        // Raft's convention: a log begins after index 1 of term 1.
+        // By Raft convention, the log starts after index 1 of term 1.
         hard_state: Some(HardState {
             term: 1,
             vote: 0,
@@ -106,32 +110,32 @@ pub fn first_write(id: u64, state: Vec<u8>) -> LogWrite {
     }
 }
 
-/// One node's consensus.
+/// Consensus state machine of one Raft node.
 pub struct Consensus {
     node: RawNode<LogView>,
     config: NodeConfig,
     was_leader: bool,
     known_leader: u64,
-    /// Hard state that needs no sync of its own; goes with the next write.
+    /// Hard state that needs no sync of its own and is included in the next write.
     lazy_hard_state: Option<HardState>,
-    /// Tokens of writes that are not durable yet, with what waits for them.
+    /// Writes that are not yet durable, with the work deferred until they are.
     pending: std::collections::VecDeque<Pending>,
-    /// Bytes of the entries in those writes.
+    /// Total bytes of entries in the pending writes.
     unwritten_bytes: usize,
     next_token: u64,
     reads: Reads,
-    /// Ticks when each member was heard last, or when that began to count.
+    /// Tick of the last message from each member, or at which tracking of it began.
     heard: BTreeMap<u64, u64>,
-    /// Receivers of snapshots that are not good enough for them.
+    /// Peers whose snapshot was not sent because its configuration does not include them.
     unsent_snapshots: Vec<u64>,
     goals: BTreeMap<u64, Goal>,
-    /// The membership in force.
+    /// Membership as of the last applied configuration change.
     applied_membership: ConfState,
-    /// The same as far as its commit is durable.
+    /// Membership as of the last configuration change whose commit is durable.
     membership: ConfState,
-    /// Ticks when this node was removed; no id comes back.
+    /// Tick at which this node was removed. Node IDs are never reused.
     left_at: Option<u64>,
-    /// Index of the leader's snapshot that is not applied yet.
+    /// Index of a snapshot received from the leader and not yet applied.
     installs: Option<u64>,
     has_stopped: bool,
     ticks: u64,
@@ -140,26 +144,26 @@ pub struct Consensus {
 
 struct Pending {
     token: u64,
-    /// Ticks when it was handed out.
+    /// Tick at which the write was issued.
     since: u64,
-    /// Of its entries.
+    /// Total bytes of the write's entries.
     bytes: usize,
-    /// Number of the ready, if the write came from one.
+    /// Number of the `Ready` that produced the write, if any.
     ready: Option<u64>,
-    /// Snapshot to cut the log at.
+    /// Snapshot index at which to compact the log once the write is durable.
     compact_to: Option<u64>,
-    /// Whether it has a new term or vote.
+    /// Whether the write contains a new term or vote.
     has_vote: bool,
-    /// State of the leader's to install.
+    /// Index, term and data of a leader snapshot to install once the write is durable.
     install: Option<(u64, u64, Vec<u8>)>,
-    /// Membership whose commit is durable with it.
+    /// Membership whose commit becomes durable with this write.
     membership: Option<ConfState>,
     messages: Vec<Message>,
 }
 
 impl Consensus {
-    /// Takes up what is stored. Entries after the snapshot are applied again. A store without a
-    /// snapshot is that of a node which waits for the leader's.
+    /// Restores a node from its stored state. Entries after the snapshot are applied again. A node
+    /// without a snapshot waits for one from the leader.
     pub fn new(config: NodeConfig, stored: Stored) -> Result<Self, ConsensusError> {
         let (applied, membership) = match &stored.snapshot {
             Some(snapshot) => (snapshot.index, snapshot.membership.clone()),
@@ -175,12 +179,13 @@ impl Consensus {
             check_quorum: true,
             pre_vote: true,
             read_only_option: ReadOnlyOption::Safe,
-            // Batched entries go to a message that names another place, and no size bounds it.
+            // Batching adds entries to a message for a different log position and ignores the size
+            // limit.
             #[cfg(not(evoring_injected_bugs))]
             batch_append: false,
             #[cfg(evoring_injected_bugs)]
             batch_append: is_injected(InjectedBug::AppendsBatched),
-            // The next append or heartbeat says what is committed.
+            // The next append or heartbeat carries the commit index.
             skip_bcast_commit: true,
             max_uncommitted_size: UNCOMMITTED_BYTES,
             max_committed_size_per_ready: COMMITTED_BYTES,
@@ -212,13 +217,13 @@ impl Consensus {
         Ok(consensus)
     }
 
-    /// Keeps so many entries before a snapshot for followers that are behind; the others get the
-    /// whole state. For simulations, where the usual number would hide that.
+    /// Sets the number of entries retained before a snapshot for lagging followers. Simulations
+    /// lower it to exercise snapshot transfers.
     pub fn keep_entries(&mut self, entries: u64) {
         self.node.mut_store().keep_entries(entries);
     }
 
-    /// Whether this node leads.
+    /// Returns whether this node is the leader.
     pub fn is_leader(&self) -> bool {
         self.node.raft.state == StateRole::Leader
     }
@@ -228,12 +233,12 @@ impl Consensus {
         self.node.raft.term
     }
 
-    /// Whom it voted for in this term; 0 for nobody.
+    /// Returns the node voted for in the current term, or 0 if none.
     pub fn vote(&self) -> u64 {
         self.node.raft.vote
     }
 
-    /// The committed index, as far as this node knows.
+    /// Returns the commit index known to this node.
     pub fn committed(&self) -> u64 {
         self.node.raft.raft_log.committed
     }
@@ -243,17 +248,17 @@ impl Consensus {
         self.node.raft.raft_log.last_index()
     }
 
-    /// The membership in force, as of what is durable here.
+    /// Returns the latest membership whose commit is durable locally.
     pub fn membership(&self) -> &ConfState {
         &self.membership
     }
 
-    /// The membership as of what was handed out to be applied.
+    /// Returns the membership as of the last entry emitted for applying.
     pub fn applied_membership(&self) -> &ConfState {
         &self.applied_membership
     }
 
-    /// Where the others stand, for a leader.
+    /// Returns each member's replication progress; empty unless this node is the leader.
     pub fn progress(&self) -> BTreeMap<u64, PeerProgress> {
         if !self.is_leader() {
             return BTreeMap::new();
@@ -267,13 +272,13 @@ impl Consensus {
             .collect()
     }
 
-    /// Takes one event.
+    /// Handles one event and returns the resulting actions.
     pub fn handle(&mut self, event: Event) -> Vec<Action> {
         self.handle_all([event])
     }
 
-    /// Takes events in order and says once what follows from all of them: proposals that come
-    /// together travel together and share a write.
+    /// Handles events in order and returns the combined actions, so that proposals in one batch
+    /// share a message and a write.
     pub fn handle_all(&mut self, events: impl IntoIterator<Item = Event>) -> Vec<Action> {
         let mut actions = Vec::new();
         for event in events {
@@ -288,7 +293,7 @@ impl Consensus {
         while self.node.has_ready() {
             self.drain(&mut actions);
             self.stop_leading();
-            // `raft` must not be told so between a ready and its end.
+            // `report_snapshot` must not be called between `ready` and `advance`.
             for id in std::mem::take(&mut self.unsent_snapshots) {
                 self.node.report_snapshot(id, SnapshotStatus::Failure);
             }
@@ -302,7 +307,8 @@ impl Consensus {
         match event {
             Event::Tick => self.tick(actions),
             Event::Campaign if self.may_campaign() => {
-                // Refused only while an unapplied membership change is in the log; ticks try again.
+                // Fails only while an unapplied configuration change is in the log; later ticks
+                // retry.
                 let _ = self.node.campaign();
             }
             Event::Campaign => {}
@@ -338,8 +344,8 @@ impl Consensus {
         }
     }
 
-    /// `raft` panics if it campaigns before a snapshot of the leader's is applied, or wins before its
-    /// log is durable.
+    /// Returns whether campaigning is safe. `raft` panics if it campaigns before a received
+    /// snapshot is applied, or wins before its log is durable.
     fn may_campaign(&self) -> bool {
         let log = &self.node.raft.raft_log;
         self.installs.is_none() && log.persisted == log.last_index()
@@ -383,10 +389,10 @@ impl Consensus {
             known_term: &known_term,
         };
         match own.check(from, &message) {
-            // The leader takes its leadership back if it hears nothing.
+            // Safe to ignore: the leader aborts the transfer after a timeout.
             Ok(()) if message.msg_type() == MessageType::MsgTimeoutNow && !self.may_campaign() => {}
             Ok(()) if self.is_too_much(&message) => {}
-            // Answers of nodes that have left, and votes for a term that is over, are of no use.
+            // Step errors are harmless: responses from removed nodes, or votes for a past term.
             Ok(()) => drop(self.node.step(message)),
             Err(rejection @ Rejection::LogTooShort { .. }) => {
                 self.stop(StopReason::Forgot(rejection), actions);
@@ -395,13 +401,14 @@ impl Consensus {
         }
     }
 
-    /// Whether a message brings more entries than the disk lets this node take.
+    /// Returns whether an append must be dropped because too many entries are waiting for the disk.
     fn is_too_much(&self, message: &Message) -> bool {
         let is_append = message.msg_type() == MessageType::MsgAppend;
         is_append && !message.entries.is_empty() && self.unwritten_bytes >= UNWRITTEN_BYTES
     }
 
-    /// A leader that has removed itself leads no more: `raft` panics when its next entry is durable.
+    /// Steps down if the leader has been removed. Otherwise `raft` panics when its next entry
+    /// becomes durable.
     fn stop_leading(&mut self) {
         let is_gone = self.node.raft.prs().get(self.config.id).is_none();
         if self.is_leader() && is_gone {
@@ -410,7 +417,7 @@ impl Consensus {
         }
     }
 
-    /// Gives leadership to the voter that holds most.
+    /// Transfers leadership to the active voter with the highest matched index.
     fn hand_over(&mut self) {
         let raft = &self.node.raft;
         if !self.is_leader() || raft.lead_transferee.is_some() {
@@ -429,7 +436,7 @@ impl Consensus {
         }
     }
 
-    /// Gives leadership to this voter, if it answers.
+    /// Transfers leadership to voter `id`, if it is active.
     fn hand_over_to(&mut self, id: u64) {
         let raft = &self.node.raft;
         let is_there = raft
@@ -442,11 +449,11 @@ impl Consensus {
         }
     }
 
-    /// Moves the membership towards the goals (`MEMBER-3`).
+    /// Takes one step toward the desired membership (`MEMBER-3`).
     fn change_membership(&mut self) {
         let raft = &self.node.raft;
-        // This leader has committed in its own term, and no change is in flight: not one of its own, nor
-        // one of an earlier leader's, for which it waited when it was elected.
+        // Require a commit in the current term and no pending configuration change, whether
+        // proposed by this leader or an earlier one.
         let is_settled = raft.commit_to_current_term()
             && !raft.has_pending_conf()
             && raft.lead_transferee.is_none();
@@ -460,7 +467,8 @@ impl Consensus {
         };
         let status = |node: u64| match raft.prs().get(node) {
             _ if !is_heard(node) => ReplicaStatus::Silent,
-            // It answers now, too: with its vote, the group may need it at once.
+            // The learner must also be active now, because the quorum may depend on it right after
+            // promotion.
             Some(progress)
                 if progress.recent_active && progress.matched + CAUGHT_UP_ENTRIES >= committed =>
             {
@@ -475,13 +483,13 @@ impl Consensus {
             status,
         ) {
             Next::Settled => {}
-            // That it takes effect is seen in the membership; until then it is proposed again.
+            // If the proposal is dropped, a later tick proposes it again.
             Next::Change(change) => drop(self.node.propose_conf_change(Vec::new(), change)),
             Next::HandOver => self.hand_over(),
         }
     }
 
-    /// Asks the others whether this node still leads, once for all reads that wait.
+    /// Starts one ReadIndex round for all waiting reads.
     fn begin_reads(&mut self) {
         if !self.is_leader() || !self.node.raft.commit_to_current_term() {
             return;
@@ -491,7 +499,8 @@ impl Consensus {
         }
     }
 
-    /// `RAFT-6`: a function of the node, its term and its role instead of a random number.
+    /// Derives the election timeout deterministically from the seed, node ID, term and role
+    /// (`RAFT-6`).
     fn set_election_timeout(&mut self) {
         let raft = &mut self.node.raft;
         let parts = [
@@ -505,7 +514,7 @@ impl Consensus {
     }
 
     fn propose(&mut self, token: u64, data: Vec<u8>, actions: &mut Vec<Action>) {
-        // A follower would forward it and never tell what became of it.
+        // A follower would forward the proposal and never learn its outcome.
         if !self.is_leader() {
             actions.push(Action::Refused {
                 token,
@@ -573,14 +582,14 @@ impl Consensus {
         let snapshot = SnapshotRecord {
             index,
             term,
-            // RAFT-2: changes after the index may be in force already.
+            // RAFT-2: later configuration changes may already be active, so use the one at `index`.
             membership: self.node.store().membership(index),
             data,
         };
         #[cfg(evoring_injected_bugs)]
         let snapshot = self.spoilt(snapshot);
-        // RAFT-2: what was handed out last covers the index, since it is applied, and no entry that
-        // was not handed out.
+        // RAFT-2: the last emitted hard state covers `index`, which is applied, and commits no
+        // entry that has not been emitted for writing.
         let hard_state = Some(self.node.store().hard_state().clone());
         #[cfg(evoring_injected_bugs)]
         let hard_state = hard_state.filter(|_| !is_injected(InjectedBug::SnapshotWithoutCommit));
@@ -622,8 +631,7 @@ impl Consensus {
     fn apply_change(&mut self, entry: &Entry, actions: &mut Vec<Action>) -> Result<(), String> {
         let change = membership::decoded(entry)?;
         let outcome = self.node.apply_conf_change(&change);
-        let membership =
-            outcome.map_err(|e| format!("is an impossible change of membership: {e}"))?;
+        let membership = outcome.map_err(|e| format!("is an invalid membership change: {e}"))?;
         self.node
             .mut_store()
             .changed(entry.index, membership.clone());
@@ -631,8 +639,8 @@ impl Consensus {
         Ok(())
     }
 
-    /// Takes note of the membership in force. A node that is in it no more stops, at once if it had
-    /// no vote (`RAFT-7`).
+    /// Records the active membership. If this node was removed, it stops: a learner immediately, a
+    /// voter after a grace period (`RAFT-7`).
     fn set_membership(&mut self, membership: ConfState, actions: &mut Vec<Action>) {
         let id = self.config.id;
         let was_member = is_member(&self.applied_membership, id);
@@ -643,7 +651,7 @@ impl Consensus {
         .iter()
         .any(|voters| voters.contains(&id));
         self.applied_membership = membership;
-        // Whoever is new has time to be heard.
+        // New members get a full timeout before they count as unresponsive.
         self.heard
             .retain(|node, _| is_member(&self.applied_membership, *node));
         for node in nodes(&self.applied_membership) {
@@ -667,7 +675,7 @@ impl Consensus {
     fn report_leadership(&mut self, actions: &mut Vec<Action>) {
         let is_leader = self.is_leader();
         if is_leader && !self.was_leader {
-            // Who is silent shows from now on.
+            // Restart the responsiveness timers for the new term.
             let nodes: Vec<u64> = nodes(&self.applied_membership).collect();
             self.heard = nodes.into_iter().map(|node| (node, self.ticks)).collect();
             actions.push(Action::Elected { term: self.term() });
@@ -687,7 +695,7 @@ impl Consensus {
     }
 }
 
-/// All nodes of a membership, whatever they may do; some more than once.
+/// Iterates over all voters and learners of a configuration, possibly with duplicates.
 fn nodes(membership: &ConfState) -> impl Iterator<Item = u64> {
     let nodes = [
         &membership.voters,
@@ -702,7 +710,7 @@ fn is_member(membership: &ConfState, id: u64) -> bool {
     nodes(membership).any(|node| node == id)
 }
 
-/// A number that looks random and follows from `parts` (the finalizer of SplitMix64, chained).
+/// Hashes `parts` to a pseudorandom number by chaining the SplitMix64 finalizer.
 fn mixed(parts: &[u64]) -> u64 {
     parts.iter().fold(0x9e37_79b9_7f4a_7c15, |hash, part| {
         let mut mixed = (hash ^ part).wrapping_add(0x9e37_79b9_7f4a_7c15);

@@ -1,22 +1,21 @@
-//! Linearizable reads that wait for the others' word that this node still leads.
+//! Batching of linearizable reads (ReadIndex), which wait for a quorum to confirm leadership.
 //!
-//! `raft` forgets a request when its leader has committed nothing in its term yet, and when the
-//! answers of the others are lost; so a request that is not answered is made again, under another
-//! name.
+//! `raft` drops a request if the leader has not committed in its term yet, or if the responses are
+//! lost. Requests that time out are therefore retried with a new context.
 
 use super::NodeConfig;
 use std::collections::BTreeMap;
 
-/// Requests on their way; reads that come meanwhile share the next one.
+/// Maximum concurrent ReadIndex requests. Reads that arrive meanwhile share the next request.
 const IN_FLIGHT: usize = 2;
-/// A request that is not answered after this many ticks (100 ms) is made again.
+/// Ticks after which a ReadIndex request is retried (100 ms).
 const TIMEOUT_TICKS: u64 = 5;
 
-/// The reads of one node.
+/// Pending linearizable reads of one node.
 #[derive(Debug)]
 pub(super) struct Reads {
     config: NodeConfig,
-    /// Reads that no request on its way covers.
+    /// Tokens of reads not covered by an in-flight request.
     waiting: Vec<u64>,
     in_flight: BTreeMap<u64, Request>,
     next_number: u64,
@@ -44,7 +43,7 @@ impl Reads {
         self.waiting.push(token);
     }
 
-    /// Takes back what was asked long ago.
+    /// Advances the clock and requeues the reads of timed-out requests.
     pub(super) fn tick(&mut self) {
         self.ticks += 1;
         let overdue: Vec<u64> = self
@@ -60,7 +59,8 @@ impl Reads {
         }
     }
 
-    /// The next request's context, if one shall be made: unique among all requests ever.
+    /// Starts a request for the waiting reads, if one is due, and returns its globally unique
+    /// context.
     pub(super) fn begin(&mut self) -> Option<Vec<u8>> {
         if self.waiting.is_empty() || self.in_flight.len() >= IN_FLIGHT {
             return None;
@@ -78,7 +78,7 @@ impl Reads {
         parts.iter().flat_map(|part| part.to_le_bytes()).collect()
     }
 
-    /// The reads that an answered request covers.
+    /// Completes the request with this context and returns the tokens of its reads.
     pub(super) fn answered(&mut self, context: &[u8]) -> impl Iterator<Item = u64> + use<> {
         let number = context.get(16..).and_then(|bytes| bytes.first_chunk::<8>());
         let number = number.map(|bytes| u64::from_le_bytes(*bytes));
@@ -87,7 +87,7 @@ impl Reads {
         request.into_iter().flat_map(|request| request.tokens)
     }
 
-    /// Forgets all reads and gives them.
+    /// Removes all pending reads and returns their tokens.
     pub(super) fn abandon(&mut self) -> impl Iterator<Item = u64> + use<> {
         let in_flight = std::mem::take(&mut self.in_flight).into_values();
         let waiting = std::mem::take(&mut self.waiting).into_iter();

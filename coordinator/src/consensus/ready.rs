@@ -1,4 +1,5 @@
-//! What follows from what `raft` has ready: messages, writes, committed entries (`RAFT-1`, `RAFT-2`).
+//! Translation of a raft-rs `Ready` into messages, writes and committed entries (`RAFT-1`,
+//! `RAFT-2`).
 
 use super::{Action, Committed, Consensus, Pending, StopReason, is_member};
 use crate::storage::{LogWrite, SnapshotRecord};
@@ -63,8 +64,8 @@ impl Consensus {
         }
     }
 
-    /// Sends what says nothing about the log, unless a term or a vote is on its way to the disk
-    /// (`RAFT-1`).
+    /// Sends messages that assert nothing about the log right away, unless a term or vote is not
+    /// yet durable (`RAFT-1`).
     fn send_free(&mut self, pending: &mut Pending, actions: &mut Vec<Action>) {
         if pending.has_vote || self.pending.iter().any(|earlier| earlier.has_vote) {
             return;
@@ -83,8 +84,8 @@ impl Consensus {
         }
     }
 
-    /// What must be written, but for the hard state. A snapshot of the leader's is a write of its own
-    /// if entries came after it.
+    /// Builds the write for a `Ready`, without the hard state. If entries follow a leader snapshot,
+    /// the snapshot is issued as a separate write.
     fn write_of(
         &mut self,
         ready: &mut Ready,
@@ -143,7 +144,7 @@ impl Consensus {
         }
     }
 
-    /// Hands out a write with the newest hard state.
+    /// Issues a write that includes the latest hard state.
     fn persist_all(&mut self, mut write: LogWrite, pending: Pending, actions: &mut Vec<Action>) {
         write.hard_state = self.lazy_hard_state.take();
         #[cfg(evoring_injected_bugs)]
@@ -181,7 +182,8 @@ impl Consensus {
         committed
     }
 
-    /// `raft` at the receiver drops a snapshot whose membership lacks it, without a word.
+    /// Emits a message. A snapshot whose configuration lacks the recipient is withheld and a newer
+    /// one requested, because `raft` would silently drop it.
     pub(super) fn send(&mut self, message: Message, actions: &mut Vec<Action>) {
         if message.msg_type() != MessageType::MsgSnapshot {
             actions.push(Action::Send(Box::new(message)));

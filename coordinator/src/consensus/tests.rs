@@ -1,9 +1,9 @@
-//! A consensus of one, driven by hand; the store is real and in memory.
+//! Single-node consensus tests, driven manually with an in-memory store.
 
 use super::*;
 use crate::storage::{LogStore, MemoryStore};
 
-/// Persists everything at once and gives what was applied, in order.
+/// Test node that persists writes immediately and records applied entries in order.
 struct Node {
     consensus: Consensus,
     store: MemoryStore,
@@ -79,8 +79,7 @@ impl Node {
     }
 }
 
-// Claim: a group of one elects itself, and applies a proposal only after its write is durable.
-// Method: campaign and propose; withhold `Persisted` and look at the actions.
+// A single node elects itself and applies a proposal only after its write is durable.
 #[test]
 fn applies_after_persisting() {
     let mut node = Node::fresh();
@@ -107,8 +106,7 @@ fn applies_after_persisting() {
     );
 }
 
-// Claim: a leader that was paused gives up its leadership at once, and takes it again by an election.
-// Method: pause a group of one before and after its election; propose; let time pass.
+// A paused leader steps down immediately and regains leadership through an election.
 #[test]
 fn a_pause_ends_the_leadership() {
     let mut node = Node::fresh();
@@ -125,8 +123,8 @@ fn a_pause_ends_the_leadership() {
     assert_eq!(node.commands(), [b"a"]);
 }
 
-// Claim: what is proposed while a write is under way is not applied with it.
-// Method: two proposals, `Persisted` for the first alone.
+// An entry proposed during an in-flight write is not applied when only that earlier write
+// completes.
 #[test]
 fn writes_are_counted_in_order() {
     let mut node = Node::fresh();
@@ -167,9 +165,8 @@ fn writes_are_counted_in_order() {
     );
 }
 
-// Claim: after a restart every durable entry is applied again, in order, and none of them counts
-// as a proposal of the new process.
-// Method: propose, restart from the store, compare; the same without the last `Persisted`.
+// After a restart, all durable entries are reapplied in order, and none counts as a proposal of the
+// new process.
 #[test]
 fn replays_after_restart() {
     let mut node = Node::fresh();
@@ -184,8 +181,7 @@ fn replays_after_restart() {
     assert!(again.consensus.term() > node.consensus.term());
 }
 
-// Claim: a snapshot cuts the log, in memory and in the store, and a restart begins there.
-// Method: propose, snapshot in the middle, propose more, restart.
+// A snapshot compacts the log in memory and in the store, and a restart resumes from it.
 #[test]
 fn snapshot_cuts_the_log() {
     let mut node = Node::fresh();
@@ -198,7 +194,7 @@ fn snapshot_cuts_the_log() {
         index,
         data: b"state at ten".to_vec(),
     });
-    // An older one, and one beyond what is applied, change nothing.
+    // Snapshots that are stale or beyond the applied index are ignored.
     let writes = node.store.writes();
     node.feed(Event::Snapshot {
         index: index - 1,
@@ -225,8 +221,7 @@ fn snapshot_cuts_the_log() {
     assert_eq!(again.commands(), [[11], [12], [13]]);
 }
 
-// Claim: a leader of one stays leader while nothing happens.
-// Method: tick for a simulated minute.
+// An idle single-node leader keeps its leadership.
 #[test]
 fn stays_leader() {
     let mut node = Node::fresh();
@@ -238,8 +233,7 @@ fn stays_leader() {
     assert!(!node.seen.contains(&"stepped down"));
 }
 
-// Claim: proposals beyond the limit of uncommitted bytes are refused, not queued without bound.
-// Method: propose without ever persisting.
+// Proposals beyond the limit on uncommitted bytes are refused rather than queued.
 #[test]
 fn refuses_too_much() {
     let mut node = Node::fresh();
@@ -265,7 +259,8 @@ fn refuses_too_much() {
     );
 }
 
-/// A follower of node 1 with the ids 1 to 3, in term 2 with the entries up to `last`, all durable.
+/// Returns a follower of node 1 in a three-node group, in term 2, with durable entries up to
+/// `last`.
 fn follower(last: u64) -> (Consensus, Stored) {
     let membership = ConfState {
         voters: vec![1, 2, 3],
@@ -324,8 +319,8 @@ fn append(index: u64, log_term: u64, new: std::ops::RangeInclusive<u64>, commit:
     })
 }
 
-/// Does what a shell does, one write after the other; a process that dies between two of them must be
-/// able to start again.
+/// Executes actions as the shell would, checking after each write that a node can restart from the
+/// store.
 fn carry_out(consensus: &mut Consensus, stored: &mut Stored, actions: Vec<Action>) -> Vec<Action> {
     let mut rest = std::collections::VecDeque::from(actions);
     let mut seen = Vec::new();
@@ -355,9 +350,8 @@ fn carry_out(consensus: &mut Consensus, stored: &mut Stored, actions: Vec<Action
     seen
 }
 
-// Claim: a snapshot that is taken while entries are on their way to the disk leaves a store that can be
-// opened, whichever of the writes was the last (`RAFT-2`).
-// Method: entries with a higher commit index and a snapshot of what was applied before, in one batch.
+// A snapshot taken while entries are being written leaves a valid store after every write
+// (`RAFT-2`).
 #[test]
 fn a_snapshot_claims_no_entries() {
     let (mut consensus, mut stored) = follower(10);
@@ -372,8 +366,7 @@ fn a_snapshot_claims_no_entries() {
     assert_eq!(consensus.committed(), 15);
 }
 
-// Claim: a leader's snapshot and entries after it can come at once.
-// Method: both in one batch; the state is installed, then the entries are applied.
+// A leader snapshot and the entries after it can arrive in one batch.
 #[test]
 fn a_snapshot_with_entries_after_it() {
     let (mut consensus, mut stored) = follower(10);
@@ -399,9 +392,8 @@ fn a_snapshot_with_entries_after_it() {
     assert_eq!(consensus.committed(), 55);
 }
 
-// Claim: a follower answers heartbeats while its disk stalls, writes nothing for that, and acknowledges
-// no entry before it is durable; only a new term or vote on its way to the disk holds answers back.
-// Method: entries whose write does not end, then a heartbeat; the same with the heartbeat of a new term.
+// A follower with a stalled disk responds to heartbeats without writing, but acknowledges no entry
+// before it is durable. Only a pending term or vote delays heartbeat responses.
 #[test]
 fn stalled_disks_answer_heartbeats() {
     let kinds = |actions: &[Action]| -> Vec<MessageType> {
@@ -443,9 +435,8 @@ fn stalled_disks_answer_heartbeats() {
     assert_eq!(kinds(&actions), answers);
 }
 
-// Claim: what is held against a message is what this node has by then, not what it had before others of
-// the same batch.
-// Method: entries that are not committed, then twice the new leader's in their place, committed, at once.
+// Each message is validated against the state left by earlier messages of the same batch, so a
+// duplicated append from a new leader is accepted.
 #[test]
 fn doubled_entries_of_a_new_leader() {
     let (mut consensus, mut stored) = follower(10);

@@ -1,85 +1,87 @@
-//! What another coordinator may say, checked before `raft` sees it: `raft` panics on what it does
-//! not expect, and takes a message of term 0 for its own.
+//! Validation of peer messages before they reach `raft`, which panics on unexpected input and
+//! treats messages with term 0 as local.
 
 use super::membership;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
-/// Bytes of the entries of one message; the sender keeps far below, but one entry may be long.
+/// Maximum total bytes of entries in one message. Senders stay far below it, but a single entry may
+/// be large.
 const ENTRIES_BYTES: usize = evoring_protocol::peer::RAFT_MESSAGE_BYTES;
-/// Terms grow by one an election; more than this at once comes from no working coordinator.
+/// Maximum accepted term increase. Terms grow by one per election, so a larger jump indicates a
+/// faulty peer.
 const TERM_JUMP: u64 = 1 << 32;
-/// Bytes of the context of a message.
+/// Maximum size of a message's context in bytes.
 const CONTEXT_BYTES: usize = 64;
-/// Far more than a log will ever have, and far enough from where numbers end.
+/// Maximum accepted log index: unreachable in practice, and far from overflow.
 const MOST_INDEX: u64 = 1 << 62;
 
-/// Why a message was not taken.
+/// Reason for rejecting a peer's Raft message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Rejection {
-    /// What is wrong with a coordinator's message of this kind.
-    #[error("a {kind:?} of coordinator {from}: {problem}")]
+    /// Another rejection, annotated with the message's sender and type.
+    #[error("{kind:?} from coordinator {from}: {problem}")]
     Message {
-        /// Who sent it, as its connection says.
+        /// Node ID of the sender, as authenticated by its connection.
         from: u64,
-        /// Its kind.
+        /// Type of the rejected message.
         kind: MessageType,
-        /// What is wrong.
+        /// Underlying reason for the rejection.
         problem: Box<Rejection>,
     },
-    /// It claims another sender than its certificate.
-    #[error("sent by {from}, but says that it is from {claimed}")]
+    /// The message's sender ID is invalid or does not match the peer's certificate.
+    #[error("sent by {from}, but claims to be from {claimed}")]
     Sender {
-        /// Id of the sender, as its connection says.
+        /// Node ID of the sender, as authenticated by its connection.
         from: u64,
-        /// Id in the message.
+        /// Sender ID in the message.
         claimed: u64,
     },
-    /// It is for somebody else.
-    #[error("for {to}, not for {id}")]
+    /// The message is addressed to another node.
+    #[error("addressed to node {to}, but this is node {id}")]
     Receiver {
-        /// Id in the message.
+        /// Recipient ID in the message.
         to: u64,
-        /// This node.
+        /// ID of this node.
         id: u64,
     },
-    /// Only a node itself says such a thing, or followers that forward, which ours never do.
-    #[error("{0:?} is not for other coordinators")]
+    /// The message type is local-only or used for forwarding, which coordinators never do.
+    #[error("message type {0:?} is not accepted from peers")]
     Kind(MessageType),
-    /// Its term is impossible.
-    #[error("term {got}, while this coordinator is in term {own}")]
+    /// The message's term is zero or implausibly far ahead.
+    #[error("invalid term {got} (local term is {own})")]
     Term {
-        /// In the message.
+        /// Term in the message.
         got: u64,
-        /// Here.
+        /// Current term of this node.
         own: u64,
     },
-    /// It is too large.
+    /// A part of the message exceeds its size limit.
     #[error("{what} of {got} bytes, at most {limit} are allowed")]
     Size {
-        /// Which part.
+        /// Name of the oversized part.
         what: &'static str,
-        /// Its size.
+        /// Size of the part in bytes.
         got: usize,
-        /// The limit.
+        /// Size limit in bytes.
         limit: usize,
     },
-    /// Indices or terms of its entries contradict each other or what is committed here.
+    /// The message's indices or terms contradict each other or the local committed log.
     #[error("{0}")]
     Entries(String),
-    /// It proves that this node forgot what it had acknowledged.
+    /// The message proves that this node lost entries that it had acknowledged.
     #[error(
-        "this coordinator acknowledged the log up to {acknowledged}, but holds it only up to {last}"
+        "this coordinator acknowledged the log up to index {acknowledged}, but its log ends at {last}"
     )]
     LogTooShort {
-        /// What the leader was told.
+        /// Index that this node acknowledged to the leader.
         acknowledged: u64,
-        /// What is here.
+        /// Last index of the local log.
         last: u64,
     },
 }
 
 impl Rejection {
-    /// Who sent the message, as its connection says; unknown for [`Rejection::LogTooShort`].
+    /// Returns the sender's authenticated node ID, or `None` for [`Rejection::LogTooShort`].
     pub fn sender(&self) -> Option<u64> {
         match self {
             Self::Message { from, .. } => Some(*from),
@@ -88,7 +90,7 @@ impl Rejection {
     }
 }
 
-/// What a message is held against.
+/// Local Raft state against which messages are validated.
 pub(super) struct LocalState<'a> {
     pub id: u64,
     pub leads: bool,
@@ -96,14 +98,14 @@ pub(super) struct LocalState<'a> {
     pub term: u64,
     pub committed: u64,
     pub last: u64,
-    /// How far the log is durable.
+    /// Highest durable log index.
     pub persisted: u64,
-    /// The term of an entry that this node has, durable or not.
+    /// Looks up the term of a local entry, whether durable or not.
     pub known_term: &'a dyn Fn(u64) -> Option<u64>,
 }
 
 impl LocalState<'_> {
-    /// Checks a message that came over the connection of `from`.
+    /// Validates a message received on the connection of node `from`.
     pub(super) fn check(&self, from: u64, message: &Message) -> Result<(), Rejection> {
         self.verdict(from, message)
             .map_err(|problem| match problem {
@@ -147,7 +149,7 @@ impl LocalState<'_> {
 
     fn check_append(&self, message: &Message) -> Result<(), Rejection> {
         let mut before = (message.index, message.log_term);
-        // A log begins after index 1 of term 1, and `raft` takes term 0 for whatever it lacks.
+        // The log starts after index 1 of term 1, and `raft` reports term 0 for missing entries.
         if before.0 == 0 || before.0 > MOST_INDEX || before.1 == 0 || before.1 > message.term {
             return Err(Rejection::Entries(format!(
                 "entries after entry {} of term {} in a message of term {}",
@@ -162,7 +164,8 @@ impl LocalState<'_> {
                     entry.index, entry.term, before.0, before.1, message.term
                 )));
             }
-            // An older leader may have had other plans; what it says is too late anyway.
+            // A stale leader may legitimately send conflicting entries; `raft` ignores its
+            // messages.
             let committed = (entry.index <= self.committed && message.term >= self.term)
                 .then(|| (self.known_term)(entry.index))
                 .flatten();
@@ -178,7 +181,8 @@ impl LocalState<'_> {
         Ok(())
     }
 
-    /// A leader names no commit beyond what this node acknowledged to it in its term.
+    /// Checks that the commit index is within the local log. A leader never sends one beyond what
+    /// the follower acknowledged.
     fn check_heartbeat(&self, message: &Message) -> Result<(), Rejection> {
         check_is_bare(message)?;
         if message.term >= self.term && message.commit > self.last {
@@ -193,7 +197,7 @@ impl LocalState<'_> {
     fn check_snapshot(&self, message: &Message) -> Result<(), Rejection> {
         let snapshot = message.snapshot.as_ref();
         let Some(metadata) = snapshot.and_then(|snapshot| snapshot.metadata.as_ref()) else {
-            return Err(Rejection::Entries("a snapshot without its place".into()));
+            return Err(Rejection::Entries("snapshot has no metadata".into()));
         };
         let members = metadata.conf_state.clone().unwrap_or_default();
         if metadata.index == 0
@@ -214,14 +218,15 @@ impl LocalState<'_> {
             .map_err(|what| Rejection::Entries(format!("a snapshot whose membership {what}")))
     }
 
-    /// Votes are asked for once the log is durable, so an earlier one answers nothing.
+    /// Rejects a vote that arrives before the log is durable, since vote requests are only sent
+    /// after that.
     fn check_vote(&self, message: &Message) -> Result<(), Rejection> {
         check_is_bare(message)?;
-        // One that won already, or gave up, hears the votes that come late and ignores them.
+        // A node that is no longer a candidate ignores late votes.
         let is_heard = self.campaigns && message.term == self.term && !message.reject;
         if is_heard && self.persisted < self.last {
             return Err(Rejection::Entries(format!(
-                "a vote that was not asked for: the log ends at {} and is durable up to {}",
+                "unsolicited vote: the log ends at {} but is durable only up to {}",
                 self.last, self.persisted
             )));
         }
@@ -230,14 +235,15 @@ impl LocalState<'_> {
 
     fn check_acknowledgement(&self, message: &Message) -> Result<(), Rejection> {
         check_is_bare(message)?;
-        // One that led may have lost what it had sent before it was durable; it leads no more in that
-        // term, and what comes late to it is not heard.
+        // A former leader may have lost entries that it sent before they were durable. It ignores
+        // late responses for that term, so only a current leader needs this check.
         let is_heard = self.leads && message.term == self.term;
-        // A hint is where the sender's log ends, or before that, if it is shorter than what was sent.
+        // The reject hint is at most the sender's last index, and lower than the index that was
+        // sent.
         let most = message.index.max(message.reject_hint);
         if is_heard && most > self.last {
             return Err(Rejection::Entries(format!(
-                "acknowledges the log up to {most}, which ends at {}",
+                "acknowledges index {most}, but the log ends at {}",
                 self.last
             )));
         }
@@ -262,17 +268,17 @@ fn check_sizes(message: &Message) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// An entry of a known kind; a change of membership can be decoded.
+/// Checks that the entry type is known and that a configuration change can be decoded.
 fn check_kind(entry: &Entry) -> Result<(), Rejection> {
     let outcome = match EntryType::from_i32(entry.entry_type) {
         Some(EntryType::EntryNormal) => return Ok(()),
         Some(_) => membership::decoded(entry).map(drop),
-        None => Err(format!("is of the unknown kind {}", entry.entry_type)),
+        None => Err(format!("has unknown type {}", entry.entry_type)),
     };
     outcome.map_err(|what| Rejection::Entries(format!("entry {} {what}", entry.index)))
 }
 
-/// No entries, no snapshot, and no request for one, which followers of ours never make.
+/// Checks that a message has no entries and no snapshot request, which coordinators never send.
 fn check_is_bare(message: &Message) -> Result<(), Rejection> {
     if message.entries.is_empty() && message.request_snapshot == 0 {
         return Ok(());
@@ -298,10 +304,9 @@ mod tests {
         }
     }
 
-    /// Claim: what comes late is not suspicious: an acknowledgement of what a leader had sent and lost
-    /// by a crash before it was durable, and an older leader's plans for entries that were committed
-    /// otherwise. The same to a current leader, or from one, is.
-    /// Method: messages held against a node in term 5 whose log ends at 2, all of it committed.
+    /// Stale messages are accepted: an acknowledgment of entries that a former leader lost in a
+    /// crash, and conflicting entries from an older term. The same messages are rejected when a
+    /// current leader is involved.
     #[test]
     fn late_messages_are_not_suspicious() {
         let known_term = |index| match index {
@@ -341,8 +346,7 @@ mod tests {
         }
     }
 
-    /// Claim: whoever reads of a message that is not taken learns whose it is, and of what kind.
-    /// Method: a message of an impossible term, and one that says to be of somebody else.
+    /// A rejection names the message's sender and type.
     #[test]
     fn rejections_name_the_sender() {
         let known_term = |_| None;
@@ -357,8 +361,8 @@ mod tests {
             known_term: &known_term,
         };
         for (claimed, expected) in [
-            (2, "a MsgHeartbeat of coordinator 2: term 0, while"),
-            (3, "a MsgHeartbeat of coordinator 2: sent by 2, but says"),
+            (2, "MsgHeartbeat from coordinator 2: invalid term 0"),
+            (3, "MsgHeartbeat from coordinator 2: sent by 2, but claims"),
         ] {
             let mut message = Message {
                 from: claimed,

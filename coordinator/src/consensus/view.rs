@@ -1,26 +1,26 @@
-//! What `raft` reads: the log's suffix in memory. What is here may not be durable yet; `RAFT-1`
-//! keeps that apart.
+//! In-memory log suffix that serves as `raft`'s `Storage`. Its contents may not be durable yet; see
+//! `RAFT-1`.
 
 use crate::storage::Stored;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 use std::collections::VecDeque;
 
-/// Entries before a snapshot that stay in memory, so that a follower that is a little behind gets
-/// these and not the whole state.
+/// Number of entries retained before a snapshot, so that a slightly lagging follower can catch up
+/// without a snapshot transfer.
 const KEPT_ENTRIES: u64 = 4_096;
-/// … as long as they have at most this many bytes.
+/// Log size in bytes above which entries before the snapshot are not retained.
 const KEPT_BYTES: usize = 16 << 20;
 
-/// The log since some time before the last snapshot.
+/// In-memory Raft log, starting at or before the latest snapshot.
 #[derive(Debug)]
 pub(super) struct LogView {
     hard_state: HardState,
     snapshot: SnapshotMetadata,
-    /// Index and term before the first entry.
+    /// Index and term of the entry preceding the first retained one.
     base: (u64, u64),
     entries: VecDeque<Entry>,
-    /// Changes of membership that are applied and not in the snapshot.
+    /// Configuration changes applied since the snapshot, with their log indices.
     changes: Vec<(u64, ConfState)>,
     kept_entries: u64,
 }
@@ -41,12 +41,13 @@ impl LogView {
         }
     }
 
-    /// Keeps so many entries before a snapshot.
+    /// Sets the number of entries retained before a snapshot.
     pub(super) fn keep_entries(&mut self, entries: u64) {
         self.kept_entries = entries;
     }
 
-    /// The newest that was handed out, or is handed out with the next write.
+    /// Returns the latest hard state, which is either already issued for writing or part of the
+    /// next write.
     pub(super) fn hard_state(&self) -> &HardState {
         &self.hard_state
     }
@@ -59,7 +60,7 @@ impl LogView {
         self.snapshot.index
     }
 
-    /// Appends, replacing what conflicts.
+    /// Appends entries, truncating any conflicting suffix.
     pub(super) fn append(&mut self, entries: &[Entry]) {
         if let Some(first) = entries.first() {
             let kept = usize::try_from(first.index.saturating_sub(self.base.0 + 1));
@@ -68,7 +69,7 @@ impl LogView {
         }
     }
 
-    /// Replaces everything by a snapshot of the leader's.
+    /// Replaces the whole log with a snapshot from the leader.
     pub(super) fn install(&mut self, snapshot: SnapshotMetadata) {
         self.base = (snapshot.index, snapshot.term);
         self.snapshot = snapshot;
@@ -76,19 +77,20 @@ impl LogView {
         self.changes.clear();
     }
 
-    /// Membership that an applied change made.
+    /// Records the membership that results from the configuration change at `index`.
     pub(super) fn changed(&mut self, index: u64, membership: ConfState) {
         self.changes.push((index, membership));
     }
 
-    /// Index of the newest applied change of membership; that of the snapshot without one.
+    /// Returns the index of the latest applied configuration change, or the snapshot index if there
+    /// is none.
     pub(super) fn last_change(&self) -> u64 {
         self.changes
             .last()
             .map_or(self.snapshot.index, |(index, _)| *index)
     }
 
-    /// Membership in force at an applied index.
+    /// Returns the membership that was active at an applied index.
     pub(super) fn membership(&self, index: u64) -> ConfState {
         let newest = self.changes.iter().rev().find(|(at, _)| *at <= index);
         match newest {
@@ -97,7 +99,7 @@ impl LogView {
         }
     }
 
-    /// Notes that a snapshot of this index is durable; forgets what nobody will ask for.
+    /// Records that a snapshot at `index` is durable and drops entries beyond the retention limits.
     pub(super) fn compact(&mut self, index: u64) {
         let Some(term) = self
             .known_term(index)
@@ -192,7 +194,7 @@ impl Storage for LogView {
         Ok(self.last())
     }
 
-    /// Where a snapshot begins; whoever sends it adds the state ([`super::Action::SendSnapshot`]).
+    /// Returns snapshot metadata only; the sender adds the data ([`super::Action::SendSnapshot`]).
     fn snapshot(&self, _: u64, _: u64) -> raft::Result<Snapshot> {
         if self.snapshot.index == 0 {
             return Err(StorageError::SnapshotTemporarilyUnavailable.into());

@@ -1,4 +1,4 @@
-//! What a leader is told, and what it wants done.
+//! Input events and output actions of the coordinator core.
 
 use super::group::GroupReport;
 use super::questions::{Answer, Question};
@@ -12,222 +12,222 @@ use evoring_protocol::worker::{Hello, WorkerCommand, WorkerReport};
 use evoring_protocol::{Digest, JobId, RemoteError, WorkerId};
 use std::collections::BTreeMap;
 
-/// Names a client's request that waits for the log.
+/// Identifies a pending client request, so that its response can be routed back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ticket(pub u64);
 
-/// What happens to a leader.
+/// An input to the coordinator core.
 #[derive(Debug)]
 pub enum Event {
-    /// Entries are committed.
+    /// Entries were committed and must be applied.
     Committed(Vec<Committed>),
-    /// This node leads.
+    /// This node was elected leader.
     Elected {
-        /// Since this term.
+        /// Term in which this node was elected.
         term: u64,
     },
-    /// It leads no more.
+    /// This node is no longer the leader.
     SteppedDown,
-    /// A proposal is not in the log.
+    /// Consensus dropped a proposal.
     Refused {
-        /// Token of the request.
+        /// Token of the proposal.
         token: u64,
-        /// The reason, for logs and people.
+        /// Reason for dropping the proposal.
         reason: Refusal,
     },
-    /// The whole state, from another leader.
+    /// A snapshot from the leader replaces the state.
     Installed {
-        /// Last index that it contains.
+        /// Last log index included in the snapshot.
         index: u64,
-        /// Term of that index.
+        /// Term of the entry at `index`.
         term: u64,
         /// The encoded state.
         data: Vec<u8>,
     },
-    /// Who leads, if that is known.
+    /// The leader changed; `None` if no leader is known.
     Leader(Option<u64>),
-    /// A read may be answered from this index on.
+    /// A linearizable read may be served once `index` is applied.
     ReadReady {
-        /// Token of the request.
+        /// Token of the read request.
         token: u64,
-        /// What must be applied.
+        /// Read index: the commit index that the read must observe.
         index: u64,
     },
-    /// This node cannot answer a read.
+    /// A linearizable read failed because this node is not the leader.
     ReadFailed {
-        /// Token of the request.
+        /// Token of the read request.
         token: u64,
     },
-    /// A new member waits for a snapshot of this index or a later one.
+    /// A new member needs a snapshot at `index` or later.
     SnapshotWanted {
-        /// The index.
+        /// Minimum index of the snapshot.
         index: u64,
     },
-    /// How the group stands, from consensus.
+    /// Consensus reported the status of the Raft group.
     Group(Box<GroupReport>),
-    /// What a member told of itself.
+    /// A member sent a health report.
     Health {
-        /// Id of the member.
+        /// Node ID of the member.
         id: u64,
-        /// What the member reports about itself.
+        /// Health as reported by the member.
         health: PeerHealth,
     },
-    /// Why a member cannot be talked to; or it can.
+    /// Connectivity to a member changed.
     Contact {
-        /// Id of the member.
+        /// Node ID of the member.
         id: u64,
-        /// Why not.
+        /// Connection error, or `None` if the member is reachable.
         problem: Option<String>,
     },
-    /// A member's process has taken its id.
+    /// A member has durably claimed its node ID.
     Joined {
-        /// Id of the member.
+        /// Node ID of the member.
         id: u64,
     },
-    /// The log is not writable, for this reason; or is again.
+    /// The log became unwritable (`Err`, with the reason) or writable again (`Ok`).
     Store(Result<(), String>),
-    /// Space is so low, for this reason, that no new jobs can be taken; or it is not.
+    /// Disk space became too low for new jobs (`Some`, with the reason) or recovered (`None`).
     Space(Option<String>),
-    /// A worker said hello.
+    /// A worker sent its handshake.
     Hello {
-        /// On this connection.
+        /// Connection of the worker.
         connection: ConnectionId,
-        /// The worker's introduction.
+        /// Handshake message.
         hello: Hello,
     },
-    /// A worker said something else.
+    /// A worker sent a report.
     Report {
-        /// On this connection.
+        /// Connection of the worker.
         connection: ConnectionId,
-        /// The report.
+        /// Report sent by the worker.
         report: WorkerReport,
     },
-    /// A worker's connection ended.
+    /// A worker's connection closed.
     Disconnected {
         /// Connection of the worker.
         connection: ConnectionId,
-        /// The reason, for logs and people.
+        /// Human-readable reason for the disconnect.
         reason: String,
     },
     /// A client submits a job.
     Submit {
-        /// To be answered.
+        /// Identifies the request in the reply.
         ticket: Ticket,
-        /// The job.
+        /// Job to submit.
         submission: Box<Submission>,
-        /// Refuse it if its gangs need more slots than there are.
+        /// Whether to reject the job if its gangs need more slots than the cluster has.
         refuse_unless_fits: bool,
     },
-    /// A client wants something written.
+    /// A client requests a state change.
     Write {
-        /// To be answered.
+        /// Identifies the request in the reply.
         ticket: Ticket,
-        /// The command.
+        /// Command to propose.
         command: Command,
     },
-    /// A client asks something.
+    /// A client sends a read-only query.
     Ask {
-        /// To be answered.
+        /// Identifies the query in the response.
         ticket: Ticket,
-        /// The question.
+        /// Query to serve.
         question: Question,
     },
-    /// The blob store has a driver's blob.
+    /// A driver's pending blob was written to the blob store.
     BlobStored(Digest),
-    /// Time passes.
+    /// The periodic timer fired.
     Tick,
 }
 
-/// What a leader wants done.
+/// An output of the coordinator core, for the shell to execute.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Action {
     /// Propose an entry.
     Propose {
-        /// Names the proposal.
+        /// Identifies the proposal in later events.
         token: u64,
-        /// The entry.
+        /// Encoded log entry.
         data: Vec<u8>,
     },
-    /// Entries up to here are applied.
+    /// Report to consensus that all entries up to this index are applied.
     Applied(u64),
-    /// The encoded state at this index.
+    /// Store a snapshot of the state.
     Snapshot {
-        /// Last index that it contains.
+        /// Last log index included in the snapshot.
         index: u64,
-        /// The state.
+        /// Encoded state.
         data: Vec<u8>,
     },
-    /// Say something to a worker.
+    /// Send a command to a worker.
     Send {
-        /// On this connection.
+        /// Connection of the worker.
         connection: ConnectionId,
-        /// The command.
+        /// Command to send.
         command: WorkerCommand,
     },
-    /// End a worker's connection.
+    /// Close a worker's connection.
     Close {
         /// Connection of the worker.
         connection: ConnectionId,
-        /// The reason, for logs and people.
+        /// Human-readable reason for closing the connection.
         reason: String,
     },
-    /// Tell a client what became of its request.
+    /// Reply to a client's write request.
     Reply {
-        /// Whom.
+        /// Ticket of the request.
         ticket: Ticket,
-        /// Its outcome, or why there is none.
+        /// Outcome of the command, or the reason it was not served.
         outcome: Result<Outcome, Denial>,
     },
-    /// Answer a client's question.
+    /// Respond to a client's query.
     Answer {
-        /// Whom.
+        /// Ticket of the query.
         ticket: Ticket,
-        /// The answer, or why there is none.
+        /// Query result, or the reason it was not served.
         answer: Result<Answer, Denial>,
     },
-    /// Find out what is committed by now.
+    /// Start a linearizable read (ReadIndex).
     Read {
-        /// Names the read.
+        /// Identifies the read in the resulting event.
         token: u64,
     },
-    /// Another member shall lead.
+    /// Transfer leadership to another member.
     HandOver {
-        /// Id of the next leader.
+        /// Node ID of the transferee.
         to: u64,
     },
-    /// The group shall have these members.
+    /// Set the desired membership of the group.
     Members(BTreeMap<u64, Member>),
-    /// Append to the event file; events of entries that it already holds are skipped.
+    /// Append to the event log, unless it already holds the events of this log entry.
     Event {
-        /// Index of the entry, for events that every replay of the log gives again.
+        /// Index of the log entry that produced the event, if replaying the log reproduces it.
         index: Option<u64>,
-        /// What happened.
+        /// Event to append.
         kind: EventKind,
     },
     /// Append to a job's log.
     Log {
-        /// The job.
+        /// ID of the job.
         job: JobId,
-        /// Who wrote them, unless the coordinator did.
+        /// Worker that wrote the lines, or `None` for the coordinator.
         worker: Option<WorkerId>,
-        /// The lines.
+        /// Log lines to append.
         lines: Vec<String>,
     },
     /// Write a blob to the blob store.
     StoreBlob {
-        /// Its name.
+        /// Digest of the blob.
         digest: Digest,
-        /// Its bytes.
+        /// Contents of the blob.
         bytes: Vec<u8>,
     },
 }
 
-/// Why a client is not served here.
+/// Reason why a client request was not served.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Denial {
-    /// For this reason.
+    /// The request failed with this error.
     Error(RemoteError),
-    /// Another coordinator leads.
+    /// This coordinator is not the leader; includes the leader's address if known.
     NotLeader(Option<LeaderHint>),
 }
 
@@ -237,48 +237,48 @@ impl From<RemoteError> for Denial {
     }
 }
 
-/// What this build cannot apply: the coordinator must stop.
+/// Fatal error: this build cannot apply the log, so the coordinator must stop.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
-    /// An entry.
-    #[error("entry {index} of the log cannot be applied: {source}")]
+    /// A log entry cannot be decoded.
+    #[error("cannot apply log entry {index}: {source}")]
     Entry {
-        /// Its index.
+        /// Index of the entry.
         index: u64,
-        /// The cause.
+        /// Underlying decoding error.
         source: BatchError,
     },
-    /// A snapshot from another leader.
-    #[error("the leader's snapshot at index {index} cannot be taken: {source}")]
+    /// A snapshot from the leader cannot be decoded.
+    #[error("cannot install the leader's snapshot at index {index}: {source}")]
     Snapshot {
-        /// Its index.
+        /// Index of the snapshot.
         index: u64,
-        /// The cause.
+        /// Underlying decoding error.
         source: StateError,
     },
 }
 
-/// What a leader knows about itself, fixed at its start.
+/// Static configuration of the coordinator core.
 #[derive(Debug, Clone)]
 pub struct LeaderConfig {
-    /// Process id, for people and tests.
+    /// Operating system process ID, for status output and tests.
     pub process: u32,
-    /// URL of the blob store, for agents.
+    /// URL of the blob store, which is passed to agents.
     pub blobs: String,
-    /// Its number in the group.
+    /// Raft node ID of this coordinator.
     pub id: u64,
-    /// Name in its certificate.
+    /// Name in this coordinator's certificate.
     pub name: String,
-    /// Where it listens, as others reach it.
+    /// Address at which other nodes reach this coordinator.
     pub address: String,
-    /// Whether somebody named that address; otherwise it is the listener's, which others may know by a
-    /// name, or behind a translation.
+    /// Whether `address` was configured explicitly. Otherwise it is the listen address, which peers
+    /// may know by a host name or through NAT.
     pub is_advertised: bool,
 }
 
 #[cfg(test)]
 impl LeaderConfig {
-    /// The first of its group.
+    /// Returns a test configuration for node 1.
     pub(crate) fn of_test(name: &str, address: &str) -> Self {
         Self {
             process: 1,

@@ -1,4 +1,4 @@
-//! The group as a coordinator knows it: who leads, how the members are, which records all read.
+//! A coordinator's view of its group: the current leader, member health and supported versions.
 
 use super::proposals::Waiter;
 use super::{Action, CoordinatorCore, LeaderConfig};
@@ -15,12 +15,12 @@ use raft::eraftpb::ConfState;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-/// What a member told is out of date after this, for the version of the records.
+/// Age in milliseconds after which a member's health report is stale.
 const HEALTH_MS: u64 = 5_000;
-/// Between two attempts of a leader to give way.
+/// Minimum interval between leadership transfers by a read-only leader, in milliseconds.
 const GIVES_WAY_MS: u64 = 2_000;
 
-/// How the group stands, from consensus.
+/// Status of the Raft group, as reported by consensus.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct GroupReport {
     /// The current term.
@@ -29,25 +29,24 @@ pub struct GroupReport {
     pub commit: u64,
     /// Index of this node's last entry.
     pub last: u64,
-    /// The membership in force, as of what is durable here.
+    /// Latest membership whose commit is durable locally.
     pub membership: ConfState,
-    /// The membership as of what is applied here.
+    /// Membership as of the last applied entry.
     pub applied: ConfState,
-    /// Where the others stand, from a leader.
+    /// Replication progress of each member; empty unless this node is the leader.
     pub progress: BTreeMap<u64, PeerProgress>,
 }
 
 impl GroupReport {
-    /// Nodes of the membership in force; empty before the first report. Who was taken in counts from
-    /// when that is applied, who has left until that is durable.
+    /// Returns the IDs of all current nodes; empty before the first report. An added node counts
+    /// once the change is applied, and a removed node until the change is durable.
     pub fn nodes(&self) -> BTreeSet<u64> {
         let mut nodes = Self::nodes_of(&self.membership);
         nodes.extend(Self::nodes_of(&self.applied));
         nodes
     }
 
-    /// Nodes of a membership: those that vote, did so before the change that is under way, learn, or
-    /// will.
+    /// Returns the IDs of all voters and learners in a configuration, including outgoing voters.
     pub fn nodes_of(membership: &ConfState) -> BTreeSet<u64> {
         let lists = [
             &membership.voters,
@@ -59,29 +58,29 @@ impl GroupReport {
     }
 }
 
-/// Soft knowledge about the group.
+/// Non-replicated state about the group.
 #[derive(Debug, Default)]
 pub(super) struct Group {
     pub report: GroupReport,
     leader: Option<u64>,
     health: BTreeMap<u64, (u64, PeerHealth)>,
     problems: BTreeMap<u64, String>,
-    /// Members whose processes have taken their ids, which is not known to be replicated yet, and the
-    /// term in which that was proposed last.
+    /// Members that have claimed their node IDs but are not yet recorded as joined, with the term
+    /// of the last proposal to record that.
     joining: BTreeMap<u64, Option<u64>>,
-    /// When this node gives way next, at the earliest.
+    /// Earliest monotonic time of the next leadership transfer, in milliseconds.
     gives_way_ms: u64,
-    /// Term in which a version was proposed last, and which.
+    /// Term and version of the last proposed version upgrade.
     version_proposed: (u64, u16),
-    /// Term in which kinds of jobs were proposed last, and which.
+    /// Term and job kinds of the last `AcceptKinds` proposal.
     kinds_proposed: (u64, Vec<String>),
 }
 
 impl Group {
-    /// How the group stands; what was known of removed members is of no use any more.
+    /// Stores a new group report and drops the data of removed members.
     pub(super) fn stands(&mut self, report: GroupReport, members: &BTreeMap<u64, Member>) {
         let nodes = report.nodes();
-        // A member that is yet to be taken in may have told its problem already.
+        // A member that Raft has not added yet may already have a connection problem.
         let is_known = |id: &u64| nodes.contains(id) || members.contains_key(id);
         self.health.retain(|id, _| is_known(id));
         self.problems.retain(|id, _| is_known(id));
@@ -101,7 +100,7 @@ impl Group {
 }
 
 impl Group {
-    /// The voter that holds most of those that said lately that nothing ails their disk.
+    /// Returns the most up-to-date other voter that recently reported a healthy disk.
     fn well(&self, own: u64, now: Now) -> Option<u64> {
         let is_well = |id: &u64| {
             let heard = self.health.get(id);
@@ -122,8 +121,8 @@ impl Group {
     }
 }
 
-/// Whether a node votes, and the change that gave it its vote is over: until then the majority of before
-/// is needed too, and the group can spare nobody of that.
+/// Returns whether a node is a voter and its promotion is complete. During the joint configuration
+/// the old quorum is still required, so the node adds no fault tolerance yet.
 fn has_vote(membership: &ConfState, id: u64) -> bool {
     let outgoing = &membership.voters_outgoing;
     let was_voter = outgoing.is_empty() || outgoing.contains(&id);
@@ -131,8 +130,8 @@ fn has_vote(membership: &ConfState, id: u64) -> bool {
 }
 
 impl LeaderConfig {
-    /// Whether others shall know this coordinator's own address instead of the one that they know. One
-    /// that nobody named only does if it is the same machine at another port.
+    /// Returns whether this coordinator's address should replace the one in the replicated state.
+    /// An address that was not configured explicitly does so only if just the port differs.
     fn replaces(&self, known: &str) -> bool {
         let (own, known_at) = (self.address.parse(), known.parse());
         let is_same_machine = |own: SocketAddr, known: SocketAddr| own.ip() == known.ip();
@@ -143,7 +142,7 @@ impl LeaderConfig {
 }
 
 impl CoordinatorCore {
-    /// A leader whose disk is full gives way to a member whose disk is not.
+    /// Transfers leadership to a healthy member if this leader is read-only, as with a full disk.
     pub(super) fn give_way(&mut self, now: Now) {
         let is_due = now.mono_ms >= self.group.gives_way_ms;
         if self.scheduler.is_none() || self.read_only().is_none() || !is_due {
@@ -155,21 +154,21 @@ impl CoordinatorCore {
         }
     }
 
-    /// Whether this node certainly does not lead; alone in its group it only has not started to. One
-    /// that a group took for its member but has told nothing yet belongs to no membership that it
-    /// knows of, for ever if it is removed before; one that has just been told may know of itself alone, and of
-    /// who leads.
+    /// Returns whether clients and workers should be redirected because this node is not the
+    /// leader. The sole member of a group makes them wait instead, since it is about to be elected.
+    /// A joining node always redirects: it has either no configuration yet (permanently, if it is
+    /// removed first) or a known leader.
     pub(super) fn is_elsewhere(&self) -> bool {
         let is_alone = self.state.members().len() <= 1 && self.nodes().contains(&self.config.id);
         self.leads.is_none() && (self.knows_leader() || !is_alone)
     }
 
-    /// Nodes of the membership in force, as of the last report; empty before the first.
+    /// Returns the IDs of all current nodes as of the last group report; empty before the first.
     pub fn nodes(&self) -> BTreeSet<u64> {
         self.group.report.nodes()
     }
 
-    /// Whether another coordinator is known to lead.
+    /// Returns whether another coordinator is known to be the leader.
     pub fn knows_leader(&self) -> bool {
         self.group.leader.is_some_and(|id| id != self.config.id)
     }
@@ -187,12 +186,12 @@ impl CoordinatorCore {
         self.group.leader = leader;
         if leader.is_some_and(|id| id != self.config.id) {
             for connection in std::mem::take(&mut self.early).into_keys() {
-                self.send_elsewhere(connection, "another coordinator leads");
+                self.send_elsewhere(connection, "another coordinator is the leader");
             }
         }
     }
 
-    /// Ends a worker's connection, and says who leads.
+    /// Redirects a worker to the leader and closes its connection.
     pub(super) fn send_elsewhere(&mut self, connection: ConnectionId, reason: &str) {
         let leader = self.leader_hint();
         self.out.push(Action::Send {
@@ -205,8 +204,8 @@ impl CoordinatorCore {
         });
     }
 
-    /// A member's process has taken its id, for good; it may vote once that is replicated. Its
-    /// connection says so once, so it is remembered until then.
+    /// Notes that a member has durably claimed its node ID; it may vote once that is replicated.
+    /// The connection reports this only once, so it is remembered until then.
     pub(super) fn joined(&mut self, id: u64, now: Now) {
         if self.state.members().contains_key(&id) {
             self.group.joining.entry(id).or_default();
@@ -214,8 +213,8 @@ impl CoordinatorCore {
         }
     }
 
-    /// Proposes what is known of joined members, once in each term: a proposal of an earlier one may be
-    /// lost.
+    /// Proposes `MemberJoined` for each joining member, once per term, because proposals of earlier
+    /// terms may be lost.
     fn record_joined(&mut self, now: Now) {
         let members = self.state.members();
         let waits = |id: &u64| members.get(id).is_some_and(|member| !member.has_joined);
@@ -231,8 +230,8 @@ impl CoordinatorCore {
         }
     }
 
-    /// A new leader that listens elsewhere than the group knows says so, and what it heard of joined
-    /// members before.
+    /// Proposes pending member joins and, if it changed, this node's address. Called on becoming
+    /// the leader.
     pub(super) fn record_own_address(&mut self, now: Now) {
         self.record_joined(now);
         let Some(member) = self.state.members().get(&self.config.id) else {
@@ -245,8 +244,8 @@ impl CoordinatorCore {
         }
     }
 
-    /// What the other members told lately of themselves; `None` if one of them did not. One that was
-    /// removed applies entries until it has left the membership in force.
+    /// Returns a recent health report from every other member, or `None` if one is missing. Removed
+    /// members count until they leave the configuration, since they still apply entries.
     fn others(&self, now: Now) -> Option<Vec<&PeerHealth>> {
         let mut ids = self.nodes();
         ids.extend(self.state.members().keys());
@@ -258,8 +257,8 @@ impl CoordinatorCore {
         ids.iter().map(told).collect()
     }
 
-    /// Raises the version of the records, and accepts kinds of jobs, once every member has said that it
-    /// reads them (`GROUP-2`, `GROUP-3`).
+    /// Raises the log format version and enables job kinds once every member has reported
+    /// supporting them (`GROUP-2`, `GROUP-3`).
     pub(super) fn raise_version(&mut self, now: Now) {
         if self.scheduler.is_none() || self.state.members().is_empty() {
             return;
@@ -278,7 +277,7 @@ impl CoordinatorCore {
         let Some(version) = all.and_then(|versions| versions.into_iter().min()) else {
             return;
         };
-        // What was proposed in an earlier term may be lost.
+        // A proposal from an earlier term may have been lost.
         let proposal = (self.term(), version);
         if version > self.state.version() && proposal != self.group.version_proposed {
             self.group.version_proposed = proposal;
@@ -295,7 +294,7 @@ impl CoordinatorCore {
             !self.state.accepts(kind) && others.iter().all(|health| health.kinds.contains(kind))
         };
         let kinds: Vec<String> = known_kinds().into_iter().filter(is_new).collect();
-        // What was proposed in an earlier term may be lost.
+        // A proposal from an earlier term may have been lost.
         let proposal = (self.term(), kinds.clone());
         if !kinds.is_empty() && proposal != self.group.kinds_proposed {
             self.group.kinds_proposed = proposal;
@@ -304,7 +303,7 @@ impl CoordinatorCore {
         }
     }
 
-    /// The group for people.
+    /// Builds the cluster status that is shown to users.
     pub(super) fn cluster(&self, now: Now) -> ClusterView {
         let report = &self.group.report;
         let mut members: BTreeMap<u64, MemberView> = BTreeMap::new();
@@ -368,7 +367,7 @@ mod tests {
     use evoring_protocol::worker::{Hello, WorkerCommand};
     use raft::eraftpb::ConfState;
 
-    /// A leader whose entries are committed by hand.
+    /// Test coordinator whose entries are committed manually.
     struct TestCoordinator {
         leader: CoordinatorCore,
         index: u64,
@@ -439,7 +438,7 @@ mod tests {
         }
     }
 
-    /// A membership of these voters, applied.
+    /// Returns a group report with these voters as the applied membership.
     fn report(voters: &[u64]) -> Event {
         let membership = ConfState {
             voters: voters.to_vec(),
@@ -454,8 +453,7 @@ mod tests {
 
     const KEY: Command = Command::SetLeaseKey { key: [2; 32] };
 
-    /// Claim: a leader that lost its leadership with the proposal of a new version proposes it again in
-    /// its next term. Method: the same node leads twice; the first proposal is never committed.
+    /// A version upgrade that was lost with the leadership is proposed again in the next term.
     #[test]
     fn a_lost_version_is_proposed_again() {
         let mut coordinator = coordinator();
@@ -503,9 +501,8 @@ mod tests {
         assert!(Batch::decode(&batch.encode(NEWEST_RECORDS), TEST_NEXT_RECORDS).is_err());
     }
 
-    /// Claim: the version is not raised while one that was removed, and may not read it, still belongs to
-    /// the membership in force: it applies entries, and its vote may be needed.
-    /// Method: a member is removed, and leaves the membership later (simulated: seed 5816).
+    /// The version is not raised while a removed member is still in the configuration, because it
+    /// applies entries and its vote may be needed (found by simulation seed 5816).
     #[test]
     fn a_leaving_member_holds_the_version() {
         let mut coordinator = coordinator();
@@ -526,11 +523,9 @@ mod tests {
         assert_eq!(coordinator.tick(), std::slice::from_ref(&raise));
     }
 
-    /// Claim: a coordinator that a group took in, but told nothing yet, sends workers and clients
-    /// elsewhere, also once it is in the membership and has not applied who else is; the only one of its group lets
-    /// them wait until it leads.
-    /// Method: a hello and a write, each before and after the first report, without an election
-    /// (simulated: seed 1116; it was removed at once, and three workers waited for it for ever).
+    /// A joining coordinator redirects workers and clients, both before and after it learns the
+    /// configuration. The sole member of a group makes them wait until it is the leader (found by
+    /// simulation seed 1116).
     #[test]
     fn who_knows_no_group_sends_elsewhere() {
         let connection = ConnectionId(7);
@@ -583,9 +578,8 @@ mod tests {
         assert!(is_sent_away(&mut joiner, *now));
     }
 
-    /// Claim: what a member that is yet to be taken in told of its problem stays; of one that was
-    /// removed nothing does.
-    /// Method: two members, of which Raft knows neither; a report; both are removed; a report.
+    /// Connection problems are kept for members that Raft has not added yet, and dropped for
+    /// removed members.
     #[test]
     fn problems_of_members_alone_are_kept() {
         let mut coordinator = coordinator();
@@ -610,10 +604,8 @@ mod tests {
         assert_eq!(after, [2]);
     }
 
-    /// Claim: that a process has taken its id is proposed in each term until it is replicated, although
-    /// its connection says it once; then no more, and not for whoever is no member.
-    /// Method: the same node leads twice, and the first proposal is never committed; it hears of a
-    /// member, of a stranger, and of the member again.
+    /// `MemberJoined` is proposed once per term until it is committed, although the connection
+    /// reports the join only once. It is never proposed for non-members.
     #[test]
     fn a_lost_joining_is_proposed_again() {
         let mut coordinator = coordinator();
@@ -640,8 +632,7 @@ mod tests {
         assert_eq!(coordinator.feed(Event::Joined { id: 2 }), []);
     }
 
-    /// Claim: who is being given a vote has none before the change is over.
-    /// Method: a membership of two that becomes one of three, before, during and after.
+    /// A promoted node counts as a voter only after the joint configuration is left.
     #[test]
     fn votes_count_after_the_change() {
         let membership = |voters: &[u64], outgoing: &[u64]| ConfState {
@@ -658,9 +649,8 @@ mod tests {
         }
     }
 
-    /// Claim: a leader tells the group its own address where somebody named it, or where it listens at
-    /// another port than the group knows; what a person told the group otherwise stays.
-    /// Method: pairs of addresses, each with and without a name given.
+    /// A leader publishes its address if it was configured explicitly or only the port changed.
+    /// Otherwise the address given by the operator stays.
     #[test]
     fn which_address_is_told() {
         let config = |address: &str, is_advertised| LeaderConfig {

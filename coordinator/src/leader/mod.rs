@@ -1,13 +1,13 @@
-//! One coordinator's decisions in one place: the replicated state, the scheduler while this node
-//! leads, and the commands on their way into the log. Pure: events and the time in, actions out.
+//! The coordinator core, which combines the replicated state, the scheduler (on the leader) and
+//! pending proposals. Sans-IO: events and the time in, actions out.
 //!
-//! - `LEAD-1`: nothing is acknowledged or answered before the entry with its command is applied.
-//! - `LEAD-2`: the scheduler exists only while this node leads and has applied everything that
-//!   earlier leaders committed.
-//! - `LEAD-3`: while the log is not writable, writes are refused, and what workers deliver waits;
-//!   while space is merely low, running jobs go on and new ones are refused.
-//! - `LEAD-4`: a question about jobs and workers is answered from a state that contains everything
-//!   acknowledged before it was asked, whoever acknowledged it.
+//! - `LEAD-1`: no command is acknowledged before its log entry is applied.
+//! - `LEAD-2`: the scheduler exists only while this node is the leader and has applied everything
+//!   that earlier leaders committed.
+//! - `LEAD-3`: while the log is not writable, writes are rejected and worker results are held back.
+//!   While disk space is merely low, running jobs continue and new ones are rejected.
+//! - `LEAD-4`: queries about jobs and workers are linearizable: they observe every write that any
+//!   leader acknowledged before the query.
 
 mod events;
 mod group;
@@ -34,17 +34,18 @@ use proposals::{Proposals, Waiter};
 use questions::Reads;
 use std::collections::BTreeMap;
 
-/// A snapshot is taken after this many entries, if they have an eighth of the last one's bytes: a
-/// large state is not written for few changes …
+/// Number of entries after which a snapshot is taken, provided that they total an eighth of the
+/// last snapshot's size. This avoids rewriting a large state for few changes.
 const SNAPSHOT_ENTRIES: u64 = 4_096;
-/// … or after this many, which a start replays in about a second …
+/// Number of entries after which a snapshot is always taken. A restart replays this many in about a
+/// second.
 const SNAPSHOT_ENTRIES_AT_MOST: u64 = 32_768;
-/// … or after this many bytes of entries.
+/// Total bytes of entries after which a snapshot is always taken.
 const SNAPSHOT_BYTES: usize = 32 << 20;
-/// Hellos that wait for this node to become the leader.
+/// Maximum number of worker handshakes queued while this node is becoming the leader.
 const EARLY_HELLOS: usize = 16_384;
 
-/// One coordinator's decisions.
+/// Sans-IO decision logic of one coordinator.
 #[derive(Debug)]
 pub struct CoordinatorCore {
     config: LeaderConfig,
@@ -54,35 +55,35 @@ pub struct CoordinatorCore {
     secrets: Secrets,
     reads: Reads,
     group: Group,
-    /// When the clients of jobs that talk with one listened last.
+    /// Monotonic time in milliseconds at which each interactive job's client last polled.
     listeners: BTreeMap<JobId, u64>,
     looked_for_clients_ms: u64,
-    /// Term in which this node leads.
+    /// Current term if this node is the leader.
     leads: Option<u64>,
     /// Term of the last applied entry.
     applied_term: u64,
-    /// Whether the lease key is proposed in this term.
+    /// Whether the lease key has been proposed in this term.
     key_proposed: bool,
-    /// Why the log is not writable.
+    /// Storage error that currently makes the log unwritable.
     store_failure: Option<String>,
-    /// Why no new jobs are taken although the store works.
+    /// Low-disk-space warning, during which new jobs are rejected although the log is writable.
     low_space: Option<String>,
-    /// The event file says that only reads are answered.
+    /// Whether the last writability event announced read-only mode.
     says_read_only: bool,
     early: BTreeMap<ConnectionId, Hello>,
-    /// Monotonic time of the next tick.
+    /// Monotonic time of the next tick, in milliseconds.
     next_tick_ms: u64,
     snapshot_entries: u64,
     snapshot_index: u64,
     snapshot_bytes: usize,
-    /// A snapshot before this index is not good enough for a new member.
+    /// Minimum snapshot index that a new member needs.
     snapshot_wanted: u64,
     bytes_since_snapshot: usize,
     out: Vec<Action>,
 }
 
 impl CoordinatorCore {
-    /// Takes up a state; entries after it follow as [`Event::Committed`].
+    /// Creates a core from a restored state. Later entries arrive as [`Event::Committed`].
     pub fn new(config: LeaderConfig, state: State, secrets: Secrets) -> Self {
         Self {
             config,
@@ -111,8 +112,7 @@ impl CoordinatorCore {
         }
     }
 
-    /// Takes snapshots after so many entries, if they are worth it: for simulations, which hardly
-    /// reach the usual number.
+    /// Sets the snapshot threshold in entries, for simulations, which rarely reach the default.
     pub fn snapshot_every(&mut self, entries: u64) {
         self.snapshot_entries = entries.max(1);
     }
@@ -122,39 +122,39 @@ impl CoordinatorCore {
         &self.state
     }
 
-    /// This node's number in the group.
+    /// Returns this coordinator's Raft node ID.
     pub fn id(&self) -> u64 {
         self.config.id
     }
 
-    /// Whether this node was elected, and is the leader or about to become it.
+    /// Returns whether this node is the Raft leader, even if it has not started scheduling yet.
     pub fn is_elected(&self) -> bool {
         self.leads.is_some()
     }
 
-    /// The scheduler, while this coordinator leads.
+    /// Returns the scheduler, which exists only on an active leader.
     pub fn scheduler(&self) -> Option<&Scheduler> {
         self.scheduler.as_ref()
     }
 
-    /// Why no new jobs are taken.
+    /// Returns the reason why new jobs are rejected, if the coordinator is read-only.
     pub fn read_only(&self) -> Option<&str> {
         self.store_failure.as_deref().or(self.low_space.as_deref())
     }
 
-    /// The term that is led; 0 if none is.
+    /// Returns the current term if this node is the leader, or 0 otherwise.
     pub fn term(&self) -> u64 {
         self.leads.unwrap_or(0)
     }
 
-    /// Whether [`Event::Tick`] is due, whatever other events wait.
+    /// Returns whether [`Event::Tick`] is due, even if other events are queued.
     pub fn is_tick_due(&self, now: Now) -> bool {
         now.mono_ms >= self.next_tick_ms
     }
 
-    /// Monotonic time at which [`Event::Tick`] is wanted if nothing happens until then.
+    /// Returns the monotonic time in milliseconds at which the next [`Event::Tick`] is needed.
     pub fn deadline_ms(&self) -> u64 {
-        // A store that takes nothing is not waited for.
+        // Ignore the flush deadline while the log is not writable.
         let flushes = self.leads.is_some() && self.store_failure.is_none();
         let flush_ms = self.proposals.deadline_ms().filter(|_| flushes);
         let schedule_ms = self.scheduler.as_ref().and_then(Scheduler::deadline_ms);
@@ -162,19 +162,18 @@ impl CoordinatorCore {
         early_ms.fold(self.next_tick_ms, u64::min)
     }
 
-    /// Takes one event.
+    /// Handles one event and returns the resulting actions.
     ///
     /// # Errors
-    /// [`ApplyError`] if the log holds what this build cannot apply.
+    /// Returns [`ApplyError`] if this build cannot apply a log entry or snapshot.
     pub fn handle(&mut self, event: Event, now: Now) -> Result<Vec<Action>, ApplyError> {
         self.handle_all([event], now)
     }
 
-    /// Takes events that came together, in their order. What clients and workers want written shares
-    /// entries, as if it had come at the same moment.
+    /// Handles events in order, batching the resulting commands into shared log entries.
     ///
     /// # Errors
-    /// Those of [`handle`](Self::handle).
+    /// Returns the same errors as [`handle`](Self::handle).
     pub fn handle_all(
         &mut self,
         events: impl IntoIterator<Item = Event>,
@@ -241,12 +240,13 @@ impl CoordinatorCore {
                 }
             }
             Event::Tick => {
-                // One that comes early, to flush, does not put off the next one.
+                // An early tick, which only flushes proposals, does not delay the next periodic
+                // one.
                 if self.is_tick_due(now) {
                     self.next_tick_ms = now.mono_ms + scheduler::TICK_MS;
                     self.raise_version(now);
                     self.give_way(now);
-                    // It looks at every job, and nobody counts on the second.
+                    // This scans every job and is not urgent, so run it at most once per second.
                     if now.mono_ms >= self.looked_for_clients_ms + 1_000 {
                         self.looked_for_clients_ms = now.mono_ms;
                         self.end_abandoned(now);
@@ -276,7 +276,8 @@ impl CoordinatorCore {
             self.resolve(entry.proposal, &applied);
             self.effects(entry.index, applied, now);
         }
-        // Before `Applied`: consensus must not change the membership by an older list.
+        // Must precede `Applied`, so that consensus never reconciles against an outdated member
+        // list.
         if *self.state.members() != members {
             self.out.push(Action::Members(self.state.members().clone()));
         }
@@ -286,7 +287,7 @@ impl CoordinatorCore {
         Ok(())
     }
 
-    /// Takes a snapshot if it is time for one.
+    /// Takes a snapshot if one is due and the log is writable.
     fn take_snapshot(&mut self) {
         let index = self.state.applied();
         if self.is_snapshot_due(index) && self.store_failure.is_none() {
@@ -309,7 +310,7 @@ impl CoordinatorCore {
             || self.bytes_since_snapshot >= SNAPSHOT_BYTES
     }
 
-    /// Takes another leader's whole state in place of its own, which is older.
+    /// Replaces the state with a snapshot from the leader.
     fn installed(&mut self, index: u64, term: u64, data: &[u8]) -> Result<(), ApplyError> {
         let reads = self.state.reads();
         let mut state =
@@ -326,7 +327,7 @@ impl CoordinatorCore {
         Ok(())
     }
 
-    /// Answers those who waited for an entry of ours (`LEAD-1`).
+    /// Replies to the clients and workers waiting for an applied proposal (`LEAD-1`).
     fn resolve(&mut self, proposal: Option<u64>, applied: &Applied) {
         let waiters = proposal
             .and_then(|token| self.proposals.applied(token))
@@ -360,7 +361,7 @@ impl CoordinatorCore {
                     index: Some(index),
                     kind: kind.clone(),
                 }),
-                // A node that becomes the leader stores all blobs that are still pending then.
+                // A new leader stores all blobs that are still pending when it takes over.
                 Effect::StoreBlob(digest) if self.scheduler.is_some() => self.store_blob(*digest),
                 _ => {}
             }
@@ -377,7 +378,7 @@ impl CoordinatorCore {
         }
     }
 
-    /// Starts to schedule once everything that earlier leaders committed is applied (`LEAD-2`).
+    /// Starts the scheduler once everything that earlier leaders committed is applied (`LEAD-2`).
     fn become_leader(&mut self, now: Now) {
         let Some(term) = self.leads else { return };
         if self.scheduler.is_some() || self.applied_term != term {
@@ -432,7 +433,7 @@ impl CoordinatorCore {
         }
         for ticket in self.proposals.abandon() {
             let message =
-                format!("{reason}; whether the request was carried out is not known: repeat it");
+                format!("{reason}; the request may or may not have been applied: retry it");
             self.reply_error(ticket, ErrorCode::NotReady, message);
         }
     }
@@ -441,11 +442,11 @@ impl CoordinatorCore {
         if self.scheduler.is_some() {
             self.schedule(scheduler::Event::Hello { connection, hello }, now);
         } else if self.is_elsewhere() {
-            self.send_elsewhere(connection, "another coordinator leads");
+            self.send_elsewhere(connection, "another coordinator is the leader");
         } else if self.early.len() < EARLY_HELLOS {
             self.early.insert(connection, hello);
         } else {
-            let reason = "this coordinator is becoming the leader; connect again".to_owned();
+            let reason = "this coordinator is becoming the leader; reconnect".to_owned();
             self.out.push(Action::Close { connection, reason });
         }
     }
@@ -536,7 +537,7 @@ impl CoordinatorCore {
     }
 
     fn write(&mut self, ticket: Ticket, command: Command, now: Now) {
-        // What ends work, and makes room, is still taken while space is low.
+        // While space is merely low, still accept commands that end work or free space.
         let refuses = match &command {
             Command::Submit(_)
             | Command::SetPriority { .. }
@@ -548,8 +549,7 @@ impl CoordinatorCore {
             self.deny(ticket);
         } else if command.since() > self.state.version() {
             let message = format!(
-                "the group still has coordinators of a build that cannot do this (version {} of the \
-                 records is in force, {} is needed): upgrade them all, then repeat it",
+                "not supported by all coordinators yet (log format version {} is active, {} is required); upgrade them all, then retry",
                 self.state.version(),
                 command.since()
             );
@@ -559,7 +559,7 @@ impl CoordinatorCore {
             && !self.state.accepts(&kind)
         {
             let message = format!(
-                "not every coordinator has said that it knows jobs of kind {kind}: start or upgrade them (`evoring cluster status` shows their builds), then repeat it"
+                "not every coordinator has reported support for jobs of kind {kind}; start or upgrade them (`evoring cluster status` shows their builds), then retry"
             );
             self.reply_error(ticket, ErrorCode::NotReady, message);
         } else if let Command::Access(command) = &command
@@ -569,7 +569,7 @@ impl CoordinatorCore {
         } else if let Command::Access(AccessCommand::Join { secret, .. }) = &command
             && !self.state.access().knows(secret)
         {
-            // Anybody may ask: that must not fill the log.
+            // Join requests are unauthenticated, so invalid ones must not reach the log.
             self.reply_error(ticket, ErrorCode::Forbidden, UNKNOWN_TOKEN.to_owned());
         } else if let Command::Tell { job, .. } = &command
             && let Some((scheduler, job)) = self.scheduler.as_ref().zip(self.state.jobs().get(job))
@@ -577,10 +577,10 @@ impl CoordinatorCore {
         {
             self.reply_error(ticket, ErrorCode::Busy, message);
         } else if let Some(reason) = refuses {
-            let message = format!("the coordinator only reads: {reason}");
+            let message = format!("the coordinator is read-only: {reason}");
             self.reply_error(ticket, ErrorCode::ReadOnly, message);
         } else if self.scheduler.is_none() {
-            let message = "this coordinator is becoming the leader; ask again".to_owned();
+            let message = "this coordinator is becoming the leader; try again".to_owned();
             self.reply_error(ticket, ErrorCode::NotReady, message);
         } else {
             #[cfg(evoring_injected_bugs)]
@@ -614,14 +614,14 @@ impl CoordinatorCore {
         }
     }
 
-    /// The store failed, or takes writes again (`LEAD-3`).
+    /// Handles a storage failure or recovery (`LEAD-3`).
     fn store(&mut self, outcome: Result<(), String>, now: Now) {
         let had_failed = self.store_failure.is_some();
         self.store_failure = outcome.err();
         if let Some(reason) = self.store_failure.clone().filter(|_| !had_failed) {
             for ticket in self.proposals.clients() {
                 let message = format!(
-                    "the coordinator only reads: {reason}; the request may still be carried out when it writes again"
+                    "the coordinator is read-only: {reason}; the request may still be applied once the log is writable again"
                 );
                 self.reply_error(ticket, ErrorCode::ReadOnly, message);
             }
@@ -632,7 +632,7 @@ impl CoordinatorCore {
         }
     }
 
-    /// Says in an event when writes begin or cease to be refused.
+    /// Emits an event when the coordinator enters or leaves read-only mode.
     fn announce_writability(&mut self) {
         let reason = self.read_only().map(str::to_owned);
         if reason.is_some() == self.says_read_only {
@@ -650,7 +650,7 @@ impl CoordinatorCore {
         if self.leads.is_none() || self.store_failure.is_some() {
             return;
         }
-        // Replicated time never goes back, whatever the leader's clock does.
+        // Replicated time never decreases, even if the leader's clock does.
         let time_ms = now.wall_ms.max(self.state.time_ms());
         #[cfg(evoring_injected_bugs)]
         let time_ms = match is_injected(InjectedBug::TimeGoesBack) {

@@ -1,58 +1,63 @@
-//! Commands on their way into the log.
+//! Batching of commands into log proposals.
 
 use super::Ticket;
 use crate::scheduler::{ConnectionId, Now};
 use crate::state::{BatchEncoder, Command, ItemReport};
 use std::collections::BTreeMap;
 
-/// While an entry is on its way, results that arrive within this time share the next one, and with it one
-/// sync; where none is, nobody waits.
+/// Batching window in milliseconds. While an entry is in flight, results that arrive within it
+/// share the next entry and its sync. With none in flight, they are proposed immediately.
 pub const BATCH_MS: u64 = 5;
-/// Entries that are proposed and not applied yet; what comes more goes into the next one.
+/// Maximum number of entries proposed but not yet applied. Further commands are queued for the next
+/// entry.
 pub const IN_FLIGHT: usize = 6;
-/// Commands of one entry …
+/// Maximum number of commands per entry.
 const BATCH_COMMANDS: usize = 4_096;
-/// … and their bytes, unless one command alone has more: an entry travels in one message.
+/// Maximum bytes of commands per entry, so that it fits in one Raft message. A single command may
+/// exceed it.
 const BATCH_BYTES: usize = 1 << 20;
-/// Bytes of outcomes in one command, so that none is larger than what a job file or a result may be.
+/// Maximum bytes of item outcomes per command, which keeps it no larger than a job file or result
+/// may be.
 const PART_BYTES: usize = 512 << 10;
 
-/// Who waits for a command.
+/// The party to notify when a command is applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Waiter {
-    /// Nobody.
+    /// No notification is needed.
     Nobody,
-    /// A worker's report of this number.
+    /// A worker, waiting for the acknowledgment of the report with this sequence number.
     Worker(ConnectionId, u64),
-    /// A client.
+    /// A client, waiting for the reply to its request.
     Client(Ticket),
 }
 
-/// A command and who waits for it.
+/// A command and the party waiting for it.
 #[derive(Debug)]
 struct Proposal {
-    /// Grows with each; what came first is applied first.
+    /// Sequence number that preserves the order of submission.
     number: u64,
     command: Command,
     waiter: Waiter,
 }
 
-/// Commands that are not applied yet.
+/// Queued and in-flight commands that are not yet applied.
 #[derive(Debug, Default)]
 pub(super) struct Proposals {
-    /// In the order of their numbers.
+    /// Commands not yet proposed, ordered by sequence number.
     waiting: Vec<Proposal>,
     last_number: u64,
-    /// When the first waiting command came.
+    /// Monotonic time in milliseconds at which the oldest queued command arrived.
     since_ms: u64,
     is_urgent: bool,
-    /// An entry was refused: the next attempt waits, or it would be refused again at once.
+    /// Whether the last entry was refused. The retry then waits for the batching window, to avoid
+    /// another immediate refusal.
     was_refused: bool,
     in_flight: BTreeMap<u64, Vec<Proposal>>,
     last_token: u64,
 }
 
-/// Whether a command shall not wait for company: people, drivers or gangs wait for it.
+/// Returns whether a command skips the batching window, because a user, driver or gang is waiting
+/// for it.
 fn is_urgent(command: &Command) -> bool {
     !matches!(
         command,
@@ -60,7 +65,8 @@ fn is_urgent(command: &Command) -> bool {
     )
 }
 
-/// Cuts the outcomes of many items into commands that fit one entry each; errors come with texts.
+/// Splits a command with many item outcomes into commands that each fit in one entry. Error
+/// messages count toward the size.
 fn parts(command: Command) -> Vec<Command> {
     let Command::Record {
         job,
@@ -103,7 +109,7 @@ impl Proposals {
         let parts = parts(command);
         let last = parts.len() - 1;
         for (part, command) in parts.into_iter().enumerate() {
-            // The last is applied last.
+            // Only the last part notifies the waiter, since it is applied last.
             let waiter = if part == last { waiter } else { Waiter::Nobody };
             self.last_number += 1;
             self.waiting.push(Proposal {
@@ -114,13 +120,13 @@ impl Proposals {
         }
     }
 
-    /// When the waiting commands must go.
+    /// Returns the monotonic time in milliseconds by which the queued commands should be proposed.
     pub(super) fn deadline_ms(&self) -> Option<u64> {
         let can_go = !self.waiting.is_empty() && self.in_flight.len() < IN_FLIGHT;
         can_go.then_some(self.since_ms + BATCH_MS)
     }
 
-    /// The next entry, if it is time for one.
+    /// Returns the token and encoding of the next entry, if one is due.
     pub(super) fn take_batch(
         &mut self,
         now: Now,
@@ -148,13 +154,13 @@ impl Proposals {
         Some((self.last_token, data))
     }
 
-    /// Who waited for an entry, in the order of its commands.
+    /// Completes a proposal and returns its waiters in command order.
     pub(super) fn applied(&mut self, token: u64) -> Option<Vec<Waiter>> {
         let applied = self.in_flight.remove(&token)?;
         Some(applied.into_iter().map(|one| one.waiter).collect())
     }
 
-    /// Puts a refused entry's commands back to where they were.
+    /// Requeues the commands of a refused entry in their original order.
     pub(super) fn again(&mut self, token: u64, now: Now) {
         let Some(refused) = self.in_flight.remove(&token) else {
             return;
@@ -166,12 +172,13 @@ impl Proposals {
         if self.waiting.is_empty() {
             self.since_ms = now.mono_ms;
         }
-        // Of several entries, the earlier ones may have been refused before.
+        // Earlier entries may already have been refused and requeued.
         let at = self.waiting.partition_point(|one| one.number < first);
         self.waiting.splice(at..at, refused);
     }
 
-    /// Clients who wait; they will not be answered by an entry any more.
+    /// Detaches and returns all waiting clients. Their commands stay queued but no longer trigger a
+    /// reply.
     pub(super) fn clients(&mut self) -> Vec<Ticket> {
         let mut tickets = Vec::new();
         let in_flight = self.in_flight.values_mut().flatten();
@@ -184,7 +191,7 @@ impl Proposals {
         tickets
     }
 
-    /// Forgets everything; gives the clients who waited.
+    /// Drops all commands and returns the clients that were waiting.
     pub(super) fn abandon(&mut self) -> Vec<Ticket> {
         let tickets = self.clients();
         self.waiting.clear();
@@ -223,10 +230,8 @@ mod tests {
         }
     }
 
-    // Claim: whatever is proposed at once, no entry is larger than what travels in one message; nothing
-    // is lost or changes its place, and whoever waits for a command waits for its last part.
-    // Method: two reports of thousands of failed items with the longest texts, and a small command
-    // between them.
+    // Every entry fits in one Raft message. Splitting neither loses nor reorders outcomes, and a
+    // waiter is notified with its command's last part.
     #[test]
     fn entries_fit_messages() {
         let mut proposals = Proposals::default();
@@ -272,8 +277,7 @@ mod tests {
         assert_eq!((waiters, order), (vec![0, 1, 2], vec![3_000, 3_000, 5_000]));
     }
 
-    // Claim: whatever is refused, and in whatever order that is told, commands keep their order.
-    // Method: three entries are refused, the last first, while a fourth command waits.
+    // Commands keep their order regardless of the order in which their entries are refused.
     #[test]
     fn refused_commands_keep_their_order() {
         let mut proposals = Proposals::default();
@@ -299,7 +303,7 @@ mod tests {
                 .collect();
             assert_eq!(batch.commands, jobs);
             proposals.again(token, NOW);
-            // As three entries again.
+            // Split the commands back into three in-flight entries.
             let mut waiting = std::mem::take(&mut proposals.waiting);
             for token in &mut tokens {
                 *token += 10;

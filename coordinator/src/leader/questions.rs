@@ -1,4 +1,4 @@
-//! What clients ask without changing anything.
+//! Read-only client queries.
 
 use super::proposals::Waiter;
 use super::{Action, CoordinatorCore, Denial, Ticket};
@@ -12,99 +12,100 @@ use evoring_protocol::version::build_id;
 use evoring_protocol::{Digest, ErrorCode, JobId, RemoteError, WorkerId};
 use std::collections::BTreeMap;
 
-/// Bytes of a job's answers that are given at once.
+/// Maximum bytes of job responses returned by one query.
 const ANSWER_BYTES: usize = CLIENT_REPLY_BYTES / 2;
-/// A job whose client has not listened for so long ends.
+/// Time in milliseconds without a client poll after which an interactive job is canceled.
 const ABSENT_MS: u64 = 10_000;
 
-/// Questions that wait.
+/// Queries waiting for a linearizable read.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     last_token: u64,
-    /// Those whose index is not known yet.
+    /// Queries waiting for their read index, by token.
     asked: BTreeMap<u64, (Ticket, Question)>,
-    /// Those whose index is not applied yet.
+    /// Queries waiting for their read index to be applied.
     ready: Vec<(u64, (Ticket, Question))>,
 }
 
-/// A question.
+/// A read-only client query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Question {
-    /// All jobs, without summaries and artifacts.
+    /// Lists the most recent jobs, without metrics and artifacts.
     Jobs,
-    /// One job.
+    /// Gets the status of one job.
     Job(JobId),
-    /// Why a job waits.
+    /// Explains why a job is pending.
     Explain(JobId),
-    /// All workers.
+    /// Lists all workers.
     Workers,
-    /// The coordinator.
+    /// Gets the status of this coordinator.
     Status,
-    /// The group, as this coordinator knows it.
+    /// Gets the status of the group, as known to this coordinator.
     Cluster,
-    /// Whether this coordinator leads and answers.
+    /// Checks that this coordinator is the active leader.
     Leadership,
-    /// A blob that the blob store may not have yet.
+    /// Gets a blob that may not be in the blob store yet.
     PendingBlob(Digest),
-    /// Who may join, and which workers get nothing new.
+    /// Lists usable join tokens and drained workers.
     Access,
-    /// Who uses how many slots.
+    /// Lists slot usage by owner.
     Owners,
-    /// Whose a job is.
+    /// Gets the owner of a job.
     Owner(JobId),
-    /// What a job has said to its client.
+    /// Polls an interactive job for responses to its client.
     Answers {
-        /// The job.
+        /// ID of the job.
         job: JobId,
-        /// Number of the last answer that the client knows.
+        /// Sequence number of the last response that the client has received.
         after: u64,
     },
 }
 
-/// An answer.
+/// Result of a read-only client query.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Answer {
-    /// All jobs.
+    /// Status of the most recent jobs.
     Jobs(Vec<JobView>),
-    /// One job.
+    /// Status of one job.
     Job(Box<JobView>),
-    /// Why a job waits.
+    /// Reasons why a job is pending.
     Explanation(Vec<Reason>),
-    /// All workers.
+    /// Status of all workers.
     Workers(Vec<WorkerView>),
-    /// The coordinator.
+    /// Status of this coordinator.
     Status(CoordinatorView),
-    /// The group.
+    /// Status of the coordinator group.
     Cluster(Box<ClusterView>),
-    /// Who may join, and which workers get nothing new.
+    /// Usable join tokens and drained workers.
     Access {
         /// Tokens that can still be used.
         tokens: Vec<TokenView>,
-        /// The workers.
+        /// Workers that are drained.
         drained: Vec<WorkerId>,
     },
-    /// Who uses how many slots.
+    /// Slot usage by owner.
     Owners(Vec<OwnerView>),
-    /// Whose a job is; nobody's if operators submitted it.
+    /// Owner of a job, or `None` if an operator submitted it.
     Owner(Option<String>),
-    /// It leads.
+    /// This coordinator is the active leader.
     Leads,
-    /// The blob, if it is pending.
+    /// Contents of the blob, if it is still pending.
     PendingBlob(Option<Vec<u8>>),
-    /// Answers of a job, with the number of the first; `None` if the job has ended.
+    /// Sequence number of the first returned response, and the responses; `None` if the job has
+    /// ended.
     Answers(Option<(u64, Vec<Vec<u8>>)>),
 }
 
 impl CoordinatorCore {
-    /// Answers a question from what is applied.
+    /// Serves a query from the locally applied state.
     ///
     /// # Errors
-    /// [`ErrorCode::NotReady`] before this node leads, [`ErrorCode::NotFound`] for an
-    /// unknown job.
+    /// Returns [`ErrorCode::NotReady`] if this node is not yet the active leader, or
+    /// [`ErrorCode::NotFound`] for an unknown job.
     pub fn answer(&self, question: Question, now: Now) -> Result<Answer, RemoteError> {
         let scheduler = || {
             self.scheduler().ok_or_else(|| {
-                let message = "this coordinator is becoming the leader; ask again".to_owned();
+                let message = "this coordinator is becoming the leader; try again".to_owned();
                 RemoteError::new(ErrorCode::NotReady, message)
             })
         };
@@ -176,8 +177,10 @@ impl CoordinatorCore {
                     return Ok(Answer::Answers(None));
                 };
                 let conversation = work.driver.conversation().ok_or_else(|| {
-                    let message =
-                        format!("job {job} is of kind {}, which takes no calls", known.kind);
+                    let message = format!(
+                        "job {job} is of kind {}, which does not accept calls",
+                        known.kind
+                    );
                     RemoteError::new(ErrorCode::Invalid, message)
                 })?;
                 Answer::Answers(Some(conversation.after(after, ANSWER_BYTES)))
@@ -185,13 +188,13 @@ impl CoordinatorCore {
         })
     }
 
-    /// Takes a client's question. What a leader says must be true now, not only when it last heard
-    /// from the others (`LEAD-4`); about itself any coordinator answers.
+    /// Handles a client query. The leader first confirms its leadership with a quorum (`LEAD-4`);
+    /// any coordinator serves status queries about itself.
     pub(super) fn ask(&mut self, ticket: Ticket, question: Question, now: Now) {
         if let Question::Answers { job, .. } = question {
             self.listeners.insert(job, now.mono_ms);
         }
-        // What a job has said, and whose it is, is committed and stays so: nobody need confirm it.
+        // A job's responses and owner never change once committed, so they need no quorum check.
         let is_lasting = matches!(question, Question::Answers { .. } | Question::Owner(_));
         let is_lasting = is_lasting && !self.is_elsewhere();
         if is_lasting || matches!(question, Question::Status | Question::Cluster) {
@@ -208,8 +211,8 @@ impl CoordinatorCore {
         }
     }
 
-    /// Cancels jobs that talk with a client which has gone. Who listened to an earlier leader has as long
-    /// to come back.
+    /// Cancels interactive jobs whose client has stopped polling. After a failover, clients get a
+    /// full timeout to reconnect.
     pub(super) fn end_abandoned(&mut self, now: Now) {
         if self.scheduler().is_none() {
             self.listeners.clear();
@@ -222,7 +225,7 @@ impl CoordinatorCore {
         for job in talking {
             let heard_ms = self.listeners.entry(job).or_insert(now.mono_ms);
             if now.mono_ms.saturating_sub(*heard_ms) > ABSENT_MS {
-                // Once: it is cancelled before this comes round again.
+                // Reset the timer so that the cancellation is proposed only once.
                 *heard_ms = now.mono_ms;
                 self.proposals
                     .add(Command::Cancel { job }, Waiter::Nobody, now);
@@ -244,7 +247,7 @@ impl CoordinatorCore {
         }
     }
 
-    /// Nobody answers what waits for an index any more.
+    /// Fails all queries that are waiting for their read index to be applied.
     pub(super) fn abandon_reads(&mut self) {
         for (_, (ticket, _)) in std::mem::take(&mut self.reads.ready) {
             let answer = Err(Denial::NotLeader(self.leader_hint()));
@@ -252,7 +255,7 @@ impl CoordinatorCore {
         }
     }
 
-    /// Answers what waited for an index that is applied.
+    /// Serves the queries whose read index has been applied.
     pub(super) fn answer_reads(&mut self, now: Now) {
         let applied = self.state().applied();
         let ready = std::mem::take(&mut self.reads.ready);

@@ -1,10 +1,10 @@
-//! Secrets from one seed of true randomness.
+//! Derivation of secrets from a random seed.
 
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 use std::fmt;
 
-/// Gives secrets that nobody can guess who does not know the seed.
+/// Generator of secrets that are unpredictable without its seed.
 pub struct Secrets {
     seed: [u8; 32],
     given: u64,
@@ -19,16 +19,17 @@ impl fmt::Debug for Secrets {
 }
 
 impl Secrets {
-    /// Takes a seed: from the system's generator, or from a test.
+    /// Creates a generator. Outside of tests, `seed` must come from the system's random number
+    /// generator.
     pub fn new(seed: [u8; 32]) -> Self {
         Self { seed, given: 0 }
     }
 
-    /// The next secret: HMAC-SHA-256 of a counter.
+    /// Returns the next secret: HMAC-SHA-256 of a counter, keyed with the seed.
     pub fn next_secret(&mut self) -> [u8; 32] {
         self.given += 1;
         let mut hash = <Hmac<Sha256> as KeyInit>::new_from_slice(&self.seed)
-            .unwrap_or_else(|e| panic!("HMAC refuses a key: {e}"));
+            .unwrap_or_else(|e| panic!("invalid HMAC key: {e}"));
         hash.update(&self.given.to_le_bytes());
         hash.finalize().into_bytes().into()
     }

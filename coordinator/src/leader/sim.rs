@@ -1,5 +1,5 @@
-//! A whole cluster in one thread with a simulated clock: the real leader, a log that is a vector,
-//! workers that compute made-up results.
+//! Single-threaded cluster simulation with a simulated clock: the real coordinator core, an
+//! in-memory log, and fake workers.
 
 mod workers;
 
@@ -20,15 +20,15 @@ use evoring_protocol::{
 use std::collections::{BTreeMap, VecDeque};
 use workers::{Done, STEPS, SimSlot, SimWorker, Task};
 
-/// The cluster.
+/// A simulated cluster with one coordinator.
 pub(crate) struct Sim {
     pub leader: CoordinatorCore,
     pub now: Now,
-    /// Time from proposal to commit.
+    /// Latency from proposal to commit in milliseconds.
     pub commit_ms: u64,
     pub log: Vec<(u64, Vec<u8>)>,
     commits: VecDeque<(u64, Committed)>,
-    /// The log is not writable: proposals wait.
+    /// Whether the disk is full, which holds back commits.
     pub is_full: bool,
     term: u64,
     next_index: u64,
@@ -40,7 +40,7 @@ pub(crate) struct Sim {
     pub replies: BTreeMap<Ticket, Result<Outcome, RemoteError>>,
     next_ticket: u64,
     pub blobs: BTreeMap<Digest, Vec<u8>>,
-    /// Items that workers computed.
+    /// Number of items that workers have computed.
     pub computed: u64,
     pub commands: Vec<(WorkerId, WorkerCommand)>,
     pub snapshots: Vec<(u64, Vec<u8>)>,
@@ -105,8 +105,8 @@ impl Sim {
         ));
     }
 
-    /// The coordinator's process is killed and started again: the log is replayed, connections are
-    /// new, workers compute on meanwhile.
+    /// Simulates a coordinator crash and restart: the log is replayed and workers reconnect without
+    /// interrupting their work.
     pub fn restart(&mut self) {
         self.leader = leader(State::default(), self.term + 1);
         let entries = self
@@ -120,7 +120,7 @@ impl Sim {
             })
             .collect();
         self.commits.clear();
-        // Events of replayed entries are in the event file already.
+        // Events of replayed entries are already in the event log.
         let known = std::mem::take(&mut self.events);
         self.feed(Event::Committed(entries));
         self.events = known;
@@ -166,17 +166,19 @@ impl Sim {
             Action::Reply { ticket, outcome } => {
                 let outcome = outcome.map_err(|denial| match denial {
                     Denial::Error(error) => error,
-                    Denial::NotLeader(_) => panic!("nobody else can lead"),
+                    Denial::NotLeader(_) => {
+                        panic!("unexpected NotLeader with a single coordinator")
+                    }
                 });
                 assert!(
                     self.replies.insert(ticket, outcome).is_none(),
-                    "answered twice"
+                    "duplicate reply"
                 );
             }
             Action::Event { kind, .. } => self.events.push((self.now.mono_ms, kind)),
             Action::Log { lines, .. } => self.job_log.extend(lines),
             Action::Members(_) | Action::Answer { .. } | Action::HandOver { .. } => {}
-            Action::Read { .. } => panic!("nobody asks"),
+            Action::Read { .. } => panic!("unexpected linearizable read"),
             Action::StoreBlob { digest, bytes } => {
                 self.blobs.insert(digest, bytes);
                 self.feed(Event::BlobStored(digest));
@@ -184,7 +186,7 @@ impl Sim {
         }
     }
 
-    /// Starts a worker, or starts it again as a new process.
+    /// Starts a worker, or restarts it as a new process.
     pub fn worker(&mut self, text: &str, spec: Spec) {
         let incarnation = self
             .workers
@@ -221,7 +223,8 @@ impl Sim {
         }
     }
 
-    /// SIGKILL: it is gone, and its connection says so at once if `is_noticed`.
+    /// Kills a worker as if by SIGKILL. The coordinator sees the disconnect immediately only if
+    /// `is_noticed`.
     pub fn kill(&mut self, text: &str, is_noticed: bool) {
         let worker = self.workers.remove(&name(text)).unwrap();
         if let Some(connection) = worker.connection.filter(|_| is_noticed) {
@@ -232,7 +235,7 @@ impl Sim {
         }
     }
 
-    /// An executor dies with what it runs; what waits behind that goes to the next one.
+    /// Kills an executor and its running task. Queued tasks pass to its replacement.
     pub fn executor_dies(&mut self, text: &str, slot: u32) {
         let worker = self.workers.get_mut(&name(text)).unwrap();
         let dying = &mut worker.slots[slot as usize];
@@ -276,7 +279,7 @@ impl Sim {
         worker.slots[slot as usize].start(now_ms, &worker.spec);
     }
 
-    /// A report that may be lost: it is, without a connection.
+    /// Sends a best-effort report, which is dropped if the worker is disconnected.
     pub fn say(&mut self, text: &str, report: WorkerReport) {
         let worker = self.workers.get_mut(&name(text)).unwrap();
         match worker.connection {
@@ -286,7 +289,7 @@ impl Sim {
         }
     }
 
-    /// The connection of a worker breaks; it connects again at once.
+    /// Breaks a worker's connection and reconnects it immediately.
     pub fn reconnect(&mut self, text: &str) {
         let worker = self.workers.get_mut(&name(text)).unwrap();
         let connection = worker.connection.take().unwrap();
@@ -295,7 +298,7 @@ impl Sim {
         self.connect(&name(text));
     }
 
-    /// The item that a slot of a worker runs.
+    /// Returns the item that a worker's slot is running.
     pub fn item(&self, text: &str, slot: u32) -> Option<ItemIndex> {
         match self.workers[&name(text)].slots[slot as usize].queue.front() {
             Some(Task::Items { left, .. }) => left.front().map(|(index, _)| *index),
@@ -303,13 +306,13 @@ impl Sim {
         }
     }
 
-    /// What a slot of a worker runs.
+    /// Returns the lease or rank that a worker's slot is running.
     pub fn running(&self, text: &str, slot: u32) -> Option<Ran> {
         let slot = &self.workers[&name(text)].slots[slot as usize];
         slot.queue.front().map(Task::ran)
     }
 
-    /// A rank ends with an error.
+    /// Fails the rank in a worker's first slot.
     pub fn rank_fails(&mut self, text: &str, error: WorkError) {
         let slot = &mut self.workers.get_mut(&name(text)).unwrap().slots[0];
         let Some(Task::Rank { held, .. }) = slot.queue.pop_front() else {
@@ -331,7 +334,7 @@ impl Sim {
             return;
         };
         match command {
-            WorkerCommand::NotLeader { .. } => panic!("nobody else can lead"),
+            WorkerCommand::NotLeader { .. } => panic!("unexpected NotLeader with a single coordinator"),
             WorkerCommand::Welcome { leases_to_keep, ranks_to_keep, .. } => {
                 for slot in &mut worker.slots {
                     slot.stop(|task| match task {
@@ -386,12 +389,12 @@ impl Sim {
         match sim.connection {
             Some(_) if sim.is_mute => sim.held_back.push(report),
             Some(connection) => self.feed(Event::Report { connection, report }),
-            // It goes with the next connection.
+            // The report is resent from the outbox after reconnecting.
             None => {}
         }
     }
 
-    /// Makes a worker silent, or lets it speak: then what it had to say arrives, late.
+    /// Mutes or unmutes a worker. Reports held back while it is muted are delivered on unmuting.
     pub fn mute(&mut self, text: &str, is_mute: bool) {
         let worker = self.workers.get_mut(&name(text)).unwrap();
         worker.is_mute = is_mute;
@@ -405,7 +408,7 @@ impl Sim {
         }
     }
 
-    /// Lets time pass.
+    /// Advances the simulation by `ms` milliseconds.
     pub fn advance(&mut self, ms: u64) {
         for _ in 0..ms {
             self.now.mono_ms += 1;
@@ -503,7 +506,7 @@ impl Sim {
         }
     }
 
-    /// Lets time pass until a condition holds.
+    /// Advances the simulation until `condition` holds, and panics after `limit_ms` milliseconds.
     pub fn until(&mut self, what: &str, limit_ms: u64, condition: impl Fn(&Self) -> bool) {
         let end = self.now.mono_ms + limit_ms;
         while !condition(self) {
@@ -516,7 +519,7 @@ impl Sim {
         }
     }
 
-    /// The last events, for failed tests.
+    /// Formats the most recent events for test failure messages.
     fn story(&self) -> String {
         let last = self.events.iter().rev().take(40).rev();
         last.map(|(time, kind)| format!("{time}: {kind:?}\n"))
@@ -527,7 +530,7 @@ impl Sim {
         self.submit_for(None, text)
     }
 
-    /// Submits for an owner.
+    /// Submits a job on behalf of an owner.
     pub fn submit_for(&mut self, owner: Option<&str>, text: &str) -> JobId {
         match self.try_submit_for(owner, text, false) {
             Ok(Outcome::Submitted { job, .. }) => job,
@@ -562,7 +565,7 @@ impl Sim {
             submission,
             refuse_unless_fits,
         });
-        self.until("an answer", 1_000, |sim| sim.replies.contains_key(&ticket));
+        self.until("a reply", 1_000, |sim| sim.replies.contains_key(&ticket));
         self.replies[&ticket].clone()
     }
 
@@ -570,7 +573,7 @@ impl Sim {
         let ticket = Ticket(self.next_ticket);
         self.next_ticket += 1;
         self.feed(Event::Write { ticket, command });
-        self.until("an answer", 1_000, |sim| sim.replies.contains_key(&ticket));
+        self.until("a reply", 1_000, |sim| sim.replies.contains_key(&ticket));
         self.replies[&ticket].clone()
     }
 

@@ -1,4 +1,4 @@
-//! Whole jobs in the simulated cluster.
+//! Tests that run whole jobs in the simulated cluster.
 
 use super::sim::{Sim, Spec, name};
 use super::*;
@@ -15,13 +15,14 @@ use evoring_protocol::work::{FailureCause, WorkError};
 use evoring_protocol::worker::WorkerReport;
 use proptest::prelude::*;
 
-/// What must be equal however a job was computed: artifacts, evaluations, cache hits, metrics.
+/// Job outputs that must not depend on scheduling or faults: artifacts, evaluations, cache hits and
+/// metrics.
 type Essence = (Vec<(String, Digest)>, u64, u64, Vec<(String, f64)>);
 
 fn essence(sim: &Sim, job: JobId) -> Essence {
     let mut view = sim.view(job);
     assert_eq!(view.status, JobStatus::Finished, "{:?}", view.error);
-    // A search's history tells of trainings that failed, too.
+    // Exclude the search history, which also records failed training runs.
     view.artifacts.retain(|(name, _)| !is_piece(name));
     (
         view.artifacts,
@@ -41,7 +42,8 @@ fn calm(workers: u32) -> (Sim, JobId) {
     (sim, job)
 }
 
-/// STATE-1: replaying the log, from the start and from a snapshot in its middle, gives the same.
+/// STATE-1: checks that replaying the log, from the start or from a snapshot at `cut`, reproduces
+/// the state.
 fn check_replay(sim: &Sim, cut: usize) {
     let state = sim.leader.state();
     let mut replayed = State::default();
@@ -70,8 +72,7 @@ fn check_replay(sim: &Sim, cut: usize) {
     }
 }
 
-// Claim: the number of workers changes nothing but the time.
-// Method: the same job with 1, 2 and 4 workers; nothing is computed twice.
+// The number of workers affects only the run time, and no item is computed twice.
 #[test]
 fn any_number_of_workers() {
     let (one, job) = calm(1);
@@ -89,8 +90,7 @@ fn any_number_of_workers() {
     assert!(times[1] < times[0] && times[2] <= times[1], "{times:?}");
 }
 
-// Claim: blobs of a driver leave the state once they are stored, and all of them are stored.
-// Method: a whole job; compare artifacts with what was stored.
+// A driver's blobs are written to the blob store and then removed from the state.
 #[test]
 fn blobs_are_stored() {
     let (mut sim, job) = calm(1);
@@ -105,12 +105,11 @@ fn blobs_are_stored() {
     assert!(stored > 5, "{stored}");
 }
 
-// Claim: a leader that dies between apply and store loses no blob.
-// Method: restart with blobs still pending in the state; they are stored again.
+// No blob is lost if the leader crashes between applying an entry and storing its blob.
 #[test]
 fn pending_blobs_survive() {
     let (mut sim, job) = calm(1);
-    // The log up to before the confirmations, as after a crash at that moment.
+    // Drop the `BlobStored` entries, as if the crash had preceded them.
     let confirms = |data: &[u8]| {
         !data.is_empty()
             && Batch::decode(data, crate::state::NEWEST_RECORDS)
@@ -132,9 +131,8 @@ fn pending_blobs_survive() {
     );
 }
 
-// Claim: a coordinator killed in any stage goes on: same result, workers keep what they hold,
-// nothing that was acknowledged is computed again.
-// Method: restart in each stage; compare with an undisturbed job.
+// A job survives a coordinator restart in any stage with the same result. Workers keep their leases
+// and ranks, and no acknowledged work is recomputed.
 #[test]
 fn restarted_in_every_stage() {
     let (undisturbed, job) = calm(2);
@@ -160,7 +158,7 @@ fn restarted_in_every_stage() {
                 } => Some(held_items + held_ranks),
                 _ => None,
             });
-        assert!(joined.sum::<u32>() > 0, "{stage}: nobody held anything");
+        assert!(joined.sum::<u32>() > 0, "{stage}: no worker kept its work");
     }
     sim.until("the job ends", 120_000, |sim| sim.ended(job));
     assert_eq!(essence(&sim, job), expected);
@@ -172,9 +170,8 @@ fn restarted_in_every_stage() {
     check_replay(&sim, 60);
 }
 
-// Claim: a store that is full refuses writes with the reason, loses nothing that was acknowledged,
-// takes what workers deliver when there is space again, and says both in events.
-// Method: fill it in the middle of the search, submit, cancel, free it.
+// With a full disk, writes are rejected with the reason and nothing acknowledged is lost. Worker
+// results are recorded once space is freed, and both transitions emit events.
 #[test]
 fn full_disk() {
     let (undisturbed, job) = calm(1);
@@ -218,8 +215,7 @@ fn full_disk() {
     );
 }
 
-// Claim: while space is low running jobs go on and can be cancelled, and new ones are refused.
-// Method: report low space in the search; submit, cancel, report space.
+// While disk space is low, running jobs continue and can be canceled, but new ones are rejected.
 #[test]
 fn low_space() {
     let mut sim = Sim::new();
@@ -252,8 +248,7 @@ fn low_space() {
     );
 }
 
-// Claim: a submission key makes one job, whatever is repeated, restarts included.
-// Method: the same key twice, and after a restart.
+// A submission key creates exactly one job, across retries and restarts.
 #[test]
 fn one_key_one_job() {
     let mut sim = Sim::new();
@@ -282,8 +277,7 @@ fn one_key_one_job() {
     assert_eq!(sim.leader.state().jobs().len(), 1);
 }
 
-// Claim: results that come within 5 ms share an entry, so many slots do not mean many syncs.
-// Method: 16 slots whose items all take the same time; compare entries with results.
+// Results that arrive within 5 ms share a log entry, so syncs do not grow with the number of slots.
 #[test]
 fn results_share_entries() {
     let mut sim = Sim::new();
@@ -322,9 +316,8 @@ fn results_share_entries() {
     );
 }
 
-// Claim: an item that fails for good fails its job with the reason; one that may be retried is
-// tried a declared number of times.
-// Method: workers whose items all fail, in both ways.
+// A permanent item error fails the job immediately; a retryable one does so after the configured
+// number of attempts.
 #[test]
 fn failing_items() {
     for cause in [FailureCause::Final, FailureCause::Failed] {
@@ -366,8 +359,7 @@ fn failing_items() {
     }
 }
 
-// Claim: ranks that disagree on a result fail the job loudly.
-// Method: a worker whose ranks other than 0 give other bytes.
+// The job fails with a descriptive error if ranks disagree on the result.
 #[test]
 fn disagreeing_ranks() {
     let mut sim = Sim::new();
@@ -385,14 +377,13 @@ fn disagreeing_ranks() {
     let error = sim.view(job).error.unwrap();
     assert!(
         error.contains("disagree")
-            && error.contains("ranks 0 gave")
-            && error.contains("ranks 1 gave"),
+            && error.contains("ranks 0 returned")
+            && error.contains("ranks 1 returned"),
         "{error}"
     );
 }
 
-// Claim: a driver that cannot take a step fails its job and nothing else.
-// Method: two jobs; one rank's result is bytes that no driver understands.
+// A driver error fails only that driver's job.
 #[test]
 fn driver_error_fails_one_job() {
     let mut sim = Sim::new();
@@ -437,8 +428,7 @@ fn driver_error_fails_one_job() {
     assert!(state.jobs()[&good].work().is_some());
 }
 
-// Claim: a snapshot is taken in time and is the state.
-// Method: run jobs until there are enough entries; decode it and replay the rest.
+// A snapshot is eventually taken, and replaying the rest of the log on it reproduces the state.
 #[test]
 fn snapshots_come() {
     let mut sim = Sim::new();
@@ -471,10 +461,8 @@ fn snapshots_come() {
     assert_eq!(state.full_hash(), sim.leader.state().full_hash());
 }
 
-// Claim: an executor that dies while nothing arrives from its worker leaves no item behind that
-// nobody runs.
-// Method: the only worker is lost in the search, its executor dies, and it comes back with nothing
-// but failures of an attempt that was given up.
+// No item is left unscheduled when an executor dies while its worker is unreachable, and the worker
+// later reports only failures of a stale attempt.
 #[test]
 fn executor_dies_unheard() {
     let mut sim = Sim::new();
@@ -495,9 +483,8 @@ fn executor_dies_unheard() {
     assert_eq!(sim.view(job).status, JobStatus::Finished);
 }
 
-// Claim: the time of the next tick does not move while other events come, and a tick that comes
-// late, because this process stood still, loses no worker.
-// Method: reports at every moment; then three seconds without anything, and the tick first.
+// Other events do not postpone the next tick, and a tick that is late because the process was
+// suspended marks no worker as lost.
 #[test]
 fn ticks_come_in_time() {
     let mut sim = Sim::new();
@@ -522,13 +509,13 @@ fn ticks_come_in_time() {
     );
 }
 
-/// Something that goes wrong.
+/// A fault to inject into the simulated cluster.
 #[derive(Debug, Clone)]
 enum Fault {
     KillWorker(u8, bool),
     KillExecutor(u8),
     Mute(u8, u64),
-    /// Its executor dies while nothing arrives from it.
+    /// Kills a worker's executor while the worker is muted.
     MuteAndKillExecutor(u8, u64),
     Restart,
     SlowDisk(u64),
@@ -549,9 +536,8 @@ fn any_fault() -> impl Strategy<Value = (u64, Fault)> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, max_shrink_iters: 200, ..ProptestConfig::default() })]
 
-    // Claim: whatever dies, falls silent or starts again, and whenever: the job ends with the same
-    // result, and replaying the log gives the same state.
-    // Method: random faults at random times on three workers, then calm; compare with a calm run.
+    // Under random crashes, mutes and restarts, the job produces the same result, and replaying the
+    // log reproduces the state.
     #[test]
     fn any_faults(faults in proptest::collection::vec(any_fault(), 1..7), cut in 1usize..200) {
         let (undisturbed, job) = calm(1);
@@ -567,7 +553,7 @@ proptest! {
             sim.advance(wait_ms);
             if matches!(fault, Fault::KillExecutor(_) | Fault::MuteAndKillExecutor(..)) {
                 deaths += 1;
-                // More of them may end a job that is unlucky enough to be hit in one place.
+                // More executor deaths could all hit the same item or gang and exhaust its retries.
                 if deaths >= limits::FAILURES {
                     continue;
                 }

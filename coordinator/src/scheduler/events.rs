@@ -90,7 +90,7 @@ pub enum Action {
     Event(EventKind),
     /// Append lines to a job's log.
     Log {
-        /// The job.
+        /// ID of the job.
         job: JobId,
         /// The worker that wrote the lines; `None` for the coordinator.
         worker: Option<WorkerId>,

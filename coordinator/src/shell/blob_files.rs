@@ -5,28 +5,28 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::time::SystemTime;
 
-/// A file among the blobs of a folder.
+/// A file in a local blob directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct StoredFile {
     pub path: PathBuf,
-    /// Absent if it is still written, or an upload broke off.
+    /// Digest from the file name; `None` for an unfinished or interrupted upload.
     pub digest: Option<Digest>,
     pub bytes: u64,
     pub modified: SystemTime,
 }
 
-/// All files among the blobs of a folder.
+/// Lists all files in a local blob directory.
 pub(super) fn stored_files(folder: &std::path::Path) -> std::io::Result<Vec<StoredFile>> {
     let mut files = Vec::new();
     let folders = match std::fs::read_dir(folder.join(Digest::BLOB_FOLDER)) {
-        // It is made with the first blob.
+        // The directory is created when the first blob is written.
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(files),
         folders => folders?,
     };
     for folder in folders {
         for entry in std::fs::read_dir(folder?.path())? {
             let entry = entry?;
-            // A file whose upload has ended meanwhile has another name.
+            // The file was renamed because its upload has just completed.
             let Ok(metadata) = entry.metadata() else {
                 continue;
             };

@@ -1,4 +1,4 @@
-//! The blob store.
+//! The coordinator's access to the blob store: uploads, downloads and replication.
 
 use super::copies::Copies;
 use anyhow::{Context as _, bail};
@@ -15,49 +15,51 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
-/// A blob that cannot be stored is tried again after this, then half as often, up to …
+/// Initial delay before retrying a failed blob write; doubles after each failure.
 const FIRST_RETRY: Duration = Duration::from_millis(200);
-/// … this.
+/// Maximum delay between retries of a blob write.
 const LAST_RETRY: Duration = Duration::from_secs(10);
 
-/// Parts of an upload that are written at once.
+/// Maximum number of parts of one upload that are written concurrently.
 const PARTS: usize = 2;
 
 /// A handle on the blob store.
 #[derive(Debug, Clone)]
 pub(super) struct Blobs {
     store: Arc<dyn ObjectStore>,
-    /// Absent where the store is no folder.
+    /// Local directory of the store; `None` for a remote object store.
     folder: Option<PathBuf>,
-    /// The other coordinators', if each has its own.
+    /// Replication to the other coordinators; set only if each has its own store.
     copies: Option<Copies>,
-    /// Those that are being stored.
+    /// Digests of the blobs that are currently being written.
     storing: Arc<Mutex<BTreeSet<Digest>>>,
 }
 
-/// A blob on its way from a client.
+/// A blob upload from a client that is in progress.
 pub(super) struct Upload {
     digest: Digest,
-    /// Bytes that are still to come.
+    /// Number of bytes not yet received.
     left: u64,
     hasher: Sha256,
-    /// Never locked: it makes the whole of it shareable, as a request's parts must be.
+    /// Multipart writer. The mutex is never locked; it only makes `Upload` `Sync`, as a request
+    /// must be.
     parts: Mutex<WriteMultipart>,
 }
 
 impl Upload {
-    /// The digest that it was announced with.
+    /// Returns the digest that the client declared for the blob.
     pub(super) fn digest(&self) -> Digest {
         self.digest
     }
 
-    /// Takes the next bytes; gives itself back until the blob is stored.
+    /// Appends a chunk. Returns the upload if more bytes are expected, or `None` once the blob is
+    /// stored.
     pub(super) async fn add(mut self, piece: Vec<u8>) -> anyhow::Result<Option<Self>> {
         let (digest, bytes, left) = (self.digest, piece.len() as u64, self.left);
         let parts = self.parts.get_mut().unwrap_or_else(PoisonError::into_inner);
         if bytes == 0 || bytes > left {
             self.abort().await;
-            bail!("blob {digest}: a piece of {bytes} bytes, {left} are left");
+            bail!("blob {digest}: invalid chunk of {bytes} bytes; {left} bytes remain");
         }
         self.left -= bytes;
         self.hasher.update(&piece);
@@ -69,7 +71,7 @@ impl Upload {
         let got = Digest(self.hasher.clone().finalize().into());
         if got != digest {
             self.abort().await;
-            bail!("blob {digest}: what came has the digest {got}");
+            bail!("blob {digest}: digest mismatch; the uploaded data has digest {got}");
         }
         let parts = self.parts.into_inner();
         parts
@@ -79,23 +81,24 @@ impl Upload {
         Ok(None)
     }
 
-    /// What stays of it is nobody's blob, and there is an error to tell already.
+    /// Aborts the upload. Errors are ignored: leftovers are unreferenced, and the caller already
+    /// has an error to report.
     async fn abort(self) {
         let parts = self.parts.into_inner();
         let _ = parts.unwrap_or_else(PoisonError::into_inner).abort().await;
     }
 }
 
-/// A blob on its way to a client.
+/// A blob that is being streamed to a client.
 pub(super) struct Download {
-    /// Size.
+    /// Size of the blob in bytes.
     pub bytes: u64,
-    /// Pieces of any size.
+    /// Contents of the blob, in chunks of arbitrary size.
     pub pieces: BoxStream<'static, object_store::Result<Vec<u8>>>,
 }
 
 impl Blobs {
-    /// Opens the store behind a URL.
+    /// Opens the blob store at `url`.
     pub(super) fn open(url: &str) -> anyhow::Result<Self> {
         let store = blob_store::open(url).with_context(|| format!("--blobs {url}"))?;
         let folder = evoring_protocol::file_url::to_path(url);
@@ -107,38 +110,38 @@ impl Blobs {
         })
     }
 
-    /// The same store, with those of the other coordinators beside it.
+    /// Enables replication to the stores of the other coordinators.
     ///
     /// # Errors
-    /// If it is no folder.
+    /// Returns an error if the store is not a local directory.
     pub(super) fn with_copies(mut self, copies: Copies) -> anyhow::Result<Self> {
         let folder = self.folder.clone();
-        let folder = folder.context("--own-blobs: expected --blobs file:///FOLDER")?;
+        let folder = folder.context("--own-blobs: expected --blobs file:///DIR")?;
         tokio::spawn(copies.clone().keep_complete(folder));
         self.copies = Some(copies);
         Ok(self)
     }
 
-    /// The folder that they are in, if it is one.
+    /// Returns the store's directory, or `None` for a remote object store.
     pub(super) fn folder(&self) -> Option<&std::path::Path> {
         self.folder.as_deref()
     }
 
-    /// What is free on the disk of that folder.
+    /// Returns the free bytes on the file system of a local store.
     pub(super) fn free_bytes(&self) -> Option<u64> {
-        // It is made with the first blob.
+        // The directory may not exist until the first blob is written.
         let mut folders = self.folder.iter().flat_map(|folder| folder.ancestors());
         let disk = folders.find_map(|folder| rustix::fs::statvfs(folder).ok())?;
         Some(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 
-    /// The file of a blob, where the store is a folder.
+    /// Returns the path of a blob, or `None` for a remote object store.
     fn path(&self, digest: Digest) -> Option<PathBuf> {
         let folder = self.folder.as_ref();
         folder.map(|folder| folder.join(digest.blob_path()))
     }
 
-    /// Waits until a blob that is stored here is safe: a majority of the coordinators has it.
+    /// Replicates a locally stored blob and waits until a majority of the coordinators has it.
     pub(super) async fn spread(&self, digest: Digest) -> anyhow::Result<()> {
         match (&self.copies, self.path(digest)) {
             (Some(copies), Some(path)) => copies.spread(digest, &path).await,
@@ -146,7 +149,8 @@ impl Blobs {
         }
     }
 
-    /// Opens a blob, which another coordinator may have to give first; `None` if nobody has it.
+    /// Opens a blob, first fetching it from another coordinator if necessary. Returns `None` if no
+    /// coordinator has it.
     pub(super) async fn find(&self, digest: Digest) -> anyhow::Result<Option<Download>> {
         let found = self.get(digest).await?;
         let (None, Some(copies), Some(folder), Some(path)) =
@@ -164,8 +168,8 @@ impl Blobs {
         self.get(digest).await
     }
 
-    /// Stores a blob, however long it takes; false if that is under way already: each new leader asks
-    /// for what is not stored yet.
+    /// Stores a blob, retrying until it succeeds. Returns `false` if the same blob is already being
+    /// stored, which happens because every new leader requests all pending blobs again.
     pub(super) async fn put_until_stored(&self, digest: Digest, bytes: Vec<u8>) -> bool {
         let storing = || self.storing.lock().unwrap_or_else(PoisonError::into_inner);
         let is_first = storing().insert(digest);
@@ -188,11 +192,11 @@ impl Blobs {
                 Ok(_) => match self.spread(digest).await {
                     Ok(()) => return,
                     Err(error) => {
-                        tracing::warn!(%digest, "a driver's blob has too few copies yet: {error:#}");
+                        tracing::warn!(%digest, "driver blob is under-replicated; retrying: {error:#}");
                     }
                 },
                 Err(error) => {
-                    tracing::warn!(%digest, %error, "a driver's blob cannot be stored yet")
+                    tracing::warn!(%digest, %error, "failed to store driver blob; retrying")
                 }
             }
             tokio::time::sleep(wait).await;
@@ -200,30 +204,30 @@ impl Blobs {
         }
     }
 
-    /// Whether the store has a blob of so many bytes. It counts as new from then on, so that it is not deleted
-    /// before whoever asks has named it.
+    /// Returns whether the store has this blob with the given size. Refreshes its modification time
+    /// so that it is not garbage-collected before the caller references it.
     pub(super) async fn has(&self, digest: Digest, bytes: u64) -> anyhow::Result<bool> {
         let Some(path) = self.path(digest) else {
-            // Nothing is deleted there.
+            // Remote object stores are not garbage-collected.
             return match self.store.head(&Path::from(digest.blob_path())).await {
                 Ok(found) => Ok(found.size == bytes),
                 Err(object_store::Error::NotFound { .. }) => Ok(false),
-                Err(error) => Err(error).with_context(|| format!("looking for blob {digest}")),
+                Err(error) => Err(error).with_context(|| format!("cannot look up blob {digest}")),
             };
         };
         let Ok(file) = File::open(&path) else {
             return Ok(false);
         };
         match file.set_modified(SystemTime::now()) {
-            // Another user's, in a common folder: it is written anew.
+            // The file belongs to another user of a shared directory; have it uploaded again.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(false),
             renewed => renewed.with_context(|| path.display().to_string())?,
         }
-        // It may have been deleted before that.
+        // The file may have been deleted before its time was refreshed.
         Ok(path.exists() && file.metadata()?.len() == bytes)
     }
 
-    /// Begins to take a blob of so many bytes, at least 1.
+    /// Starts an upload of `bytes` bytes (at least 1).
     pub(super) async fn upload(&self, digest: Digest, bytes: u64) -> anyhow::Result<Upload> {
         let path = Path::from(digest.blob_path());
         let parts = self.store.put_multipart(&path).await?;
@@ -243,7 +247,7 @@ impl Blobs {
                 pieces: blob_store::pieces(found),
             })),
             Err(object_store::Error::NotFound { .. }) => Ok(None),
-            Err(error) => Err(error).with_context(|| format!("reading blob {digest}")),
+            Err(error) => Err(error).with_context(|| format!("cannot read blob {digest}")),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Clients: one stream a request, one or more replies.
+//! Serves client requests. Each request arrives on a stream and gets one or more replies.
 
 mod streams;
 
@@ -27,23 +27,24 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tracing::{Instrument as _, Span};
 
-/// A request must come within this time after its stream.
+/// Time limit for the first request after a stream is opened.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// A question that nobody could answer for so long is given up: no majority may be there.
+/// Time limit for a query, which blocks while there is no quorum.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(20);
-/// A write that is not durable after this is answered as unknown.
+/// Time limit for a write to become durable; after it the outcome is reported as unknown.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
-/// A client that takes nothing of its answer for this long is left: it holds one of the places that a
-/// limit has.
+/// A client that does not read its response for this long is dropped, because it holds a request
+/// permit.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
-/// One that follows something may wait for a person who reads.
+/// Send timeout for clients that follow a stream; longer because the output may be paused in a
+/// pager.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(600);
-/// A followed job is looked at this often.
+/// Polling interval for a followed job.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(200);
-/// Names of job files are cut to this.
+/// Job file names are truncated to this many bytes.
 const FILE_NAME_BYTES: usize = 512;
 
-/// What all clients share.
+/// State shared by all client connections.
 pub(super) struct Clients {
     pub(super) inbox: Inbox,
     pub(super) events: EventFile,
@@ -59,7 +60,8 @@ pub(super) struct Clients {
     pub(super) issuer: Issuer,
 }
 
-/// Serves the streams of one connection until it ends; the first may have been accepted already.
+/// Serves the streams of one connection until it closes. `first` is a stream that was already
+/// accepted.
 pub(super) async fn serve(
     connection: Connection,
     mut first: Option<(Sender, Receiver)>,
@@ -95,8 +97,8 @@ pub(super) async fn serve(
             };
             match outcome {
                 Ok(()) => request.sender.finish(),
-                // The client went away, or never spoke our language: its own side says so.
-                Err(error) => tracing::debug!(%error, "a client's request ended early"),
+                // The client disconnected or violated the protocol, and reports that itself.
+                Err(error) => tracing::debug!(%error, "client request aborted"),
             }
         };
         tokio::spawn(task.in_current_span());
@@ -105,31 +107,31 @@ pub(super) async fn serve(
 
 struct Request {
     clients: Arc<Clients>,
-    /// A job that it may change.
+    /// Job for which the ownership check has already passed on this stream.
     owned: Option<JobId>,
     sender: Sender,
-    /// What it came on.
+    /// Connection that the request arrived on.
     connection: Connection,
-    /// A blob whose pieces come.
+    /// Blob upload in progress on this stream.
     upload: Option<Upload>,
 }
 
-/// Why a request ends without its answer.
+/// Reason that a request ends without its normal response.
 enum Stop {
-    /// The client is told.
+    /// The request was rejected; the error is sent to the client.
     Refused(RemoteError),
-    /// The client is sent to another coordinator.
+    /// The client is redirected to another coordinator.
     Elsewhere(Option<LeaderHint>),
-    /// The client cannot be told.
+    /// No reply can be sent to the client.
     Lost(Lost),
 }
 
-/// Why a client cannot be told anything.
+/// Failure to send a reply to a client.
 #[derive(Debug, thiserror::Error)]
 enum Lost {
     #[error(transparent)]
     Transport(#[from] TransportError),
-    #[error("the client took nothing for {0:?}")]
+    #[error("client did not read for {0:?}")]
     Slow(Duration),
 }
 
@@ -142,7 +144,8 @@ impl From<Lost> for Stop {
     }
 }
 
-/// Sends unless the client takes nothing for so long; the stream is of no use then.
+/// Sends `message`, failing if the client does not read it within `limit`. The stream is unusable
+/// after a timeout.
 async fn send_within<M: evoring_protocol::codec::Message>(
     sender: &mut Sender,
     message: &M,
@@ -179,20 +182,20 @@ impl From<TransportError> for Stop {
     }
 }
 
-/// What the client is told of an answer that exceeds a frame. Nothing of it was sent, so there is
-/// room for a sentence.
+/// Converts a frame-too-large error into an error for the client. None of the response was sent, so
+/// the stream is still usable.
 fn too_long(error: &CodecError) -> Option<RemoteError> {
     matches!(error, CodecError::TooLarge { .. }).then(|| {
         RemoteError::new(
             ErrorCode::Internal,
-            format!("the answer is too long to be sent: {error}"),
+            format!("response is too long to send: {error}"),
         )
     })
 }
 
 impl Request {
-    /// Answers the stream's requests one after the other: the first must come soon, each has one reply
-    /// but the last, which may have many.
+    /// Serves the stream's requests in order. The first must arrive within the request timeout, and
+    /// only the last may have a streaming response.
     async fn serve(&mut self, mut receiver: Receiver) -> Result<(), Lost> {
         let first = receiver.receive::<ClientRequest>();
         let Ok(mut received) = tokio::time::timeout(REQUEST_TIMEOUT, first).await else {
@@ -211,12 +214,12 @@ impl Request {
         }
     }
 
-    /// Sends an answer, or a part of one.
+    /// Sends a response or one part of it.
     async fn send<M: evoring_protocol::codec::Message>(&mut self, reply: &M) -> Result<(), Lost> {
         send_within(&mut self.sender, reply, ANSWER_TIMEOUT).await
     }
 
-    /// Sends the next part of what the client follows.
+    /// Sends the next update to a client that follows a job, a log or the events.
     async fn send_follower(&mut self, reply: &ClientReply) -> Result<(), Lost> {
         send_within(&mut self.sender, reply, FOLLOWER_TIMEOUT).await
     }
@@ -234,7 +237,7 @@ impl Request {
             Ok(None) => return Ok(()),
             Err(error) if is_kind(&error, FrameKind::WorkerReport) => {
                 let message = format!(
-                    "a certificate of the role {} may not compute; use one of the role worker",
+                    "a certificate with role {} cannot run a worker; use one with role worker",
                     self.role()
                 );
                 let refusal =
@@ -306,7 +309,7 @@ impl Request {
             ClientRequest::TransferLeadership => {
                 self.ask(Question::Leadership).await?;
                 if self.clients.status.borrow().members.len() < 2 {
-                    let message = "the group has one member: nobody else can lead";
+                    let message = "cannot transfer leadership: the group has only one member";
                     return Err(RemoteError::new(ErrorCode::Invalid, message).into());
                 }
                 self.clients.inbox.send(Message::HandOver).await;
@@ -378,7 +381,7 @@ impl Request {
                 self.write(Command::Owners(command)).await?
             }
             ClientRequest::Curves { job } => {
-                // What gangs tell is known to the leader alone.
+                // Only the leader receives the progress of gangs.
                 self.ask(Question::Leadership).await?;
                 ClientReply::Curves(self.clients.curves.of(job))
             }
@@ -390,7 +393,7 @@ impl Request {
         self.connection.peer().role
     }
 
-    /// Whose jobs the client may change, and read what they wrote.
+    /// Returns the set of jobs that the client may modify and read the output of.
     fn reach(&self) -> Reach {
         let peer = self.connection.peer();
         if peer.role == Role::Operator {
@@ -401,7 +404,7 @@ impl Request {
         Reach::Of(owner.unwrap_or(&peer.name).clone())
     }
 
-    /// Checks that the client may change a job, or read what it wrote.
+    /// Checks that the client may modify the job or read its output.
     async fn check_owner(&mut self, kind: Kind, job: JobId) -> Result<(), Stop> {
         let reach = self.reach();
         if reach == Reach::All || self.owned == Some(job) {
@@ -420,7 +423,7 @@ impl Request {
         let asked = self.clients.inbox.ask(question);
         let answer = tokio::time::timeout(QUESTION_TIMEOUT, asked).await.map_err(|_| {
             let message = format!(
-                "no majority of the coordinators confirmed within {} s that this one leads; see `evoring cluster status`",
+                "no majority of the coordinators confirmed this leader within {} s; see `evoring cluster status`",
                 QUESTION_TIMEOUT.as_secs()
             );
             RemoteError::new(ErrorCode::NotReady, message)
@@ -459,7 +462,7 @@ impl Request {
     ) -> Result<ClientReply, Stop> {
         if text.len() > limits::JOB_FILE_BYTES {
             let message = format!(
-                "the job file has {} bytes, at most {} are allowed",
+                "the job file has {} bytes; the limit is {}",
                 text.len(),
                 limits::JOB_FILE_BYTES
             );
@@ -475,7 +478,7 @@ impl Request {
             .map_err(|_| {
                 RemoteError::new(
                     ErrorCode::Internal,
-                    "parsing the job file panicked; this is a defect",
+                    "the job file parser panicked; this is a bug",
                 )
             })?
             .map_err(|error| RemoteError::new(ErrorCode::Invalid, error.to_string()))?;
@@ -497,7 +500,7 @@ impl Request {
         self.written(self.clients.inbox.write(command)).await
     }
 
-    /// Waits for a write that adds work, behind others of the same owner.
+    /// Waits for a write that adds work, queueing it behind earlier ones of the same owner.
     async fn added(
         &self,
         outcome: impl Future<Output = Result<Outcome, Denial>>,
@@ -514,13 +517,15 @@ impl Request {
         &self,
         outcome: impl Future<Output = Result<Outcome, Denial>>,
     ) -> Result<ClientReply, Stop> {
-        let outcome = tokio::time::timeout(WRITE_TIMEOUT, outcome).await.map_err(|_| {
-            let message = format!(
-                "not durable within {} s, so whether it was carried out is not known; repeat it",
-                WRITE_TIMEOUT.as_secs()
-            );
-            RemoteError::new(ErrorCode::NotReady, message)
-        })?;
+        let outcome = tokio::time::timeout(WRITE_TIMEOUT, outcome)
+            .await
+            .map_err(|_| {
+                let message = format!(
+                    "the write was not committed within {} s, so its outcome is unknown; retry it",
+                    WRITE_TIMEOUT.as_secs()
+                );
+                RemoteError::new(ErrorCode::NotReady, message)
+            })?;
         match outcome? {
             Outcome::Done => Ok(ClientReply::Done),
             Outcome::Submitted { job, already_known } => {
@@ -531,14 +536,14 @@ impl Request {
         }
     }
 
-    /// Begins an upload, unless the blob is there.
+    /// Starts an upload unless the store already has the blob.
     async fn store(&mut self, digest: Digest, bytes: u64) -> Result<ClientReply, Stop> {
         let internal = |error: anyhow::Error| {
             RemoteError::new(ErrorCode::Internal, format!("blob {digest}: {error:#}"))
         };
         if bytes > limits::BLOB_BYTES {
             let message = format!(
-                "a blob of {bytes} bytes, at most {} are allowed",
+                "the blob has {bytes} bytes; the limit is {}",
                 limits::BLOB_BYTES
             );
             return Err(RemoteError::new(ErrorCode::Invalid, message).into());
@@ -546,7 +551,7 @@ impl Request {
         if let ClientReply::Status(status) = self.ask(Question::Status).await?
             && let Some(reason) = status.read_only
         {
-            let message = format!("the coordinator only reads: {reason}");
+            let message = format!("the coordinator is read-only: {reason}");
             return Err(RemoteError::new(ErrorCode::ReadOnly, message).into());
         }
         self.upload = None;
@@ -570,7 +575,8 @@ impl Request {
         Ok(ClientReply::Wanted)
     }
 
-    /// Counts what a submitter brings: workers store what all jobs leave, and operators may do everything.
+    /// Charges an upload to the submitter's disk allowance. Workers, which store the output of all
+    /// jobs, and operators are exempt.
     fn count_upload(&self, upload: Uploaded) -> Result<(), RemoteError> {
         let Clients {
             blobs,
@@ -585,23 +591,25 @@ impl Request {
         }
     }
 
-    /// The blob is in the store of this coordinator; it must be safe before anybody counts on it.
+    /// Replicates a blob that is in the local store before acknowledging the upload.
     async fn stored(&self, digest: Digest) -> Result<ClientReply, Stop> {
         if self.role() != Role::Coordinator {
             let spread = self.clients.blobs.spread(digest).await;
             spread.map_err(|error| {
-                let message = format!("blob {digest} is not safe yet: {error:#}");
+                let message = format!("blob {digest} is not replicated yet: {error:#}");
                 RemoteError::new(ErrorCode::NotReady, message)
             })?;
         }
         Ok(ClientReply::Done)
     }
 
-    /// Takes a piece of the upload that this stream has begun.
+    /// Appends a chunk to the upload in progress on this stream.
     async fn piece(&mut self, piece: Vec<u8>) -> Result<ClientReply, Stop> {
         let refused = |message: String| RemoteError::new(ErrorCode::Invalid, message);
         let Some(upload) = self.upload.take() else {
-            return Err(refused("a piece of no blob".to_owned()).into());
+            return Err(
+                refused("received a blob chunk without an upload in progress".to_owned()).into(),
+            );
         };
         let digest = upload.digest();
         self.count_upload(Uploaded {
@@ -617,8 +625,8 @@ impl Request {
     }
 }
 
-/// Checks what a client says of a member: an entry of the log is too late for that, since all members
-/// must agree on it, those of older builds too.
+/// Validates the name and address of a new member before they are proposed. Validating on apply
+/// would be too late, since all members, including older builds, must agree on the outcome.
 fn check_member(name: &str, address: &str) -> Result<(), RemoteError> {
     const SHOWN: usize = 80;
     let invalid = |what: &str, got: &str, expected: &str| {
@@ -626,9 +634,9 @@ fn check_member(name: &str, address: &str) -> Result<(), RemoteError> {
         let message = format!("{what} {got:?}: expected {expected}");
         Err(RemoteError::new(ErrorCode::Invalid, message))
     };
-    // What a certificate can name; the same rule as for workers.
+    // Names in certificates follow the same rule as worker names.
     if WorkerId::new(name).is_err() {
-        let expected = "1 to 63 characters of a-z, 0-9 and '-', neither first nor last '-'";
+        let expected = "1 to 63 characters of a-z, 0-9 and '-', not starting or ending with '-'";
         return invalid("name", name, expected);
     }
     if !is_address(address) {
@@ -637,20 +645,20 @@ fn check_member(name: &str, address: &str) -> Result<(), RemoteError> {
     Ok(())
 }
 
-/// Checks the name of an owner: the same rule as for names in certificates, which are owners, too.
+/// Validates an owner name. The rule is that of certificate names, which are also owners.
 fn check_owner_name(name: &str) -> Result<(), RemoteError> {
     if WorkerId::new(name).is_ok() {
         return Ok(());
     }
     let got: String = name.chars().take(80).collect();
     let message = format!(
-        "owner {got:?}: expected 1 to 63 characters of a-z, 0-9 and '-', neither first nor last '-'"
+        "owner {got:?}: expected 1 to 63 characters of a-z, 0-9 and '-', not starting or ending with '-'"
     );
     Err(RemoteError::new(ErrorCode::Invalid, message))
 }
 
-/// All workers, without the process ids of their executors where these are too many for one
-/// reply: nobody may be missing in this list.
+/// Drops the executor PIDs if the worker list would not fit in one reply otherwise, so that no
+/// worker is omitted.
 fn fitting(mut workers: Vec<WorkerView>) -> Vec<WorkerView> {
     if pages::exceeds_reply(&workers) {
         workers
@@ -684,9 +692,8 @@ mod tests {
         (0..count).map(view).collect()
     }
 
-    // Claim: ten thousand workers of many slots still fit into one reply, and none is missing; a
-    // few keep all that is known of them.
-    // Method: the encoder's own limit decides.
+    // Ten thousand workers with many slots all fit in one reply, and a short list keeps every
+    // detail.
     #[test]
     fn all_workers_fit() {
         let many = workers(10_000, 256);
@@ -697,8 +704,7 @@ mod tests {
         assert_eq!(fitting(workers(3, 8)), workers(3, 8));
     }
 
-    // Claim: a member that nobody could ever reach is refused, with the reason that applies.
-    // Method: names and addresses of both kinds.
+    // An invalid member name or address is rejected with the matching reason.
     #[test]
     fn members_are_checked() {
         assert_eq!(check_member("c2", "10.0.0.2:7400"), Ok(()));
@@ -715,8 +721,8 @@ mod tests {
         }
     }
 
-    // Claim: an answer that cannot be encoded is told to the client instead of ending the stream.
-    // Method: the error of the real encoder.
+    // A response that is too large to encode becomes an error for the client instead of closing the
+    // stream.
     #[test]
     fn too_long_answers_are_told() {
         let reply = ClientReply::Explanation(vec!["x".repeat(limits::CLIENT_REPLY_BYTES + 1)]);
@@ -725,10 +731,8 @@ mod tests {
         assert!(error.message.contains("too long"), "{error}");
     }
 
-    // Claim: a client that reads nothing holds its place at a limit for a bounded time; one that reads
-    // gets all.
-    // Method: more than the windows of a connection take, to a real client that does not read, and to
-    // one that does.
+    // Sending to a client that does not read times out once the flow-control window is full, while
+    // a client that reads receives everything.
     #[tokio::test(flavor = "multi_thread")]
     async fn silent_clients_are_left() {
         use evoring_protocol::ClusterId;

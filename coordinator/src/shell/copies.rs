@@ -1,5 +1,6 @@
-//! Blobs on the other coordinators, where each has a store of its own: one counts as stored when a majority
-//! has it, and whoever lacks one takes it from another. Blobs never change, so nothing else is to be agreed.
+//! Blob replication between coordinators that each have their own store. A blob counts as stored
+//! once a majority has it, and a coordinator that lacks one fetches it from a peer. Blobs are
+//! immutable, so no consensus is needed.
 
 use super::blob_files::stored_files;
 use super::inbox::NodeStatus;
@@ -17,20 +18,20 @@ use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 
-/// A coordinator that does not answer is given up after this.
+/// Timeout for connecting to another coordinator.
 const CONNECT: Duration = Duration::from_secs(2);
 
-/// How often it is looked whether a coordinator lacks blobs.
+/// Interval between checks for coordinators that are missing blobs.
 const COMPLETE: Duration = Duration::from_secs(10);
 
-/// The other coordinators' stores.
+/// Replicates blobs to, and fetches them from, the other coordinators.
 #[derive(Debug, Clone)]
 pub(super) struct Copies {
     connector: Connector,
     own: u64,
     status: watch::Receiver<Arc<NodeStatus>>,
     connections: Arc<Mutex<BTreeMap<String, Connection>>>,
-    /// Addresses of coordinators that have all blobs of this one.
+    /// Addresses of the coordinators that have all of this coordinator's blobs.
     complete: Arc<Mutex<BTreeSet<String>>>,
 }
 
@@ -49,8 +50,8 @@ impl Copies {
         }
     }
 
-    /// Gives all blobs in `folder` to coordinators that come, or that missed one, for ever: otherwise each one
-    /// that is lost for good takes copies with it.
+    /// Runs forever, sending all blobs in `folder` to coordinators that are new or missed one.
+    /// Otherwise every permanently lost coordinator would reduce the number of replicas.
     pub(super) async fn keep_complete(self, folder: PathBuf) {
         loop {
             tokio::time::sleep(COMPLETE).await;
@@ -60,7 +61,7 @@ impl Copies {
                 }
                 if let Err(error) = self.send_all(&address, &folder).await {
                     self.complete.lock().await.remove(&address);
-                    tracing::warn!(%address, "a coordinator lacks blobs, which is tried again: {error:#}");
+                    tracing::warn!(%address, "failed to send missing blobs to a coordinator; will retry: {error:#}");
                 }
             }
         }
@@ -75,7 +76,7 @@ impl Copies {
         Ok(())
     }
 
-    /// Addresses of the others that take part.
+    /// Returns the addresses of the other members that have joined.
     fn others(&self) -> Vec<String> {
         let status = self.status.borrow();
         let members = status.members.iter();
@@ -102,13 +103,14 @@ impl Copies {
         Ok(connection)
     }
 
-    /// Gives the others a blob, until a majority has it; the rest gets it in the background.
+    /// Sends a blob to the other coordinators and returns once a majority has it. The remaining
+    /// transfers continue in the background.
     ///
     /// # Errors
-    /// If too few can take it now.
+    /// Returns an error if too few coordinators accept the blob.
     pub(super) async fn spread(&self, digest: Digest, path: &Path) -> anyhow::Result<()> {
         let others = self.others();
-        // Of the others, beside this one.
+        // `needed` counts the other coordinators only; this one already has the blob.
         let (all, needed) = (others.len() + 1, others.len().div_ceil(2));
         let mut tasks = JoinSet::new();
         for address in others {
@@ -128,7 +130,7 @@ impl Copies {
                 Some(Ok(Err(error))) => errors.push(format!("{error:#}")),
                 Some(Err(error)) => errors.push(error.to_string()),
                 None => bail!(
-                    "{} of {all} coordinators have it, which is no majority: {}",
+                    "only {} of {all} coordinators have the blob, which is not a majority: {}",
                     stored + 1,
                     errors.join("; ")
                 ),
@@ -145,7 +147,8 @@ impl Copies {
         Ok(send_blob(&connection, digest, bytes, file).await?)
     }
 
-    /// Takes a blob from another coordinator into `folder`; none if nobody has it.
+    /// Downloads a blob from another coordinator into a temporary file in `folder`. Returns `None`
+    /// if no coordinator has it.
     pub(super) async fn fetch(
         &self,
         digest: Digest,
@@ -173,7 +176,7 @@ impl Copies {
                 Err(error) => problems.push(format!("{address}: {error:#}")),
             }
         }
-        // What stays is overwritten or takes room until the next start.
+        // Best effort: a leftover file only wastes space and may be overwritten after a restart.
         let _ = std::fs::remove_file(&path);
         match problems.is_empty() {
             true => Ok(None),

@@ -1,6 +1,6 @@
-//! What jobs' values were over time, so that whoever looks late sees the whole curve: bounded, in memory. Steps of
-//! jobs (generations) are in the event file and survive a restart; what gangs tell is only known to the leader that
-//! heard it.
+//! Bounded in-memory history of job metrics, so that a client that connects late sees the whole
+//! curve. Job-level progress (such as generations) is in the event file and survives a restart;
+//! gang progress is known only to the leader that received it.
 
 use evoring_protocol::JobId;
 use evoring_protocol::client::Curve;
@@ -10,16 +10,16 @@ use evoring_protocol::work::Progress;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Jobs whose curves are kept; those go first that were told last long ago.
+/// Maximum number of jobs with curves; the least recently updated job is evicted first.
 const JOBS: usize = 128;
 
-/// One value of something that is in progress.
+/// Downsampled history of one metric.
 #[derive(Debug)]
 struct Series {
     points: Vec<(u64, f64)>,
-    /// The newest point, if it is not among them.
+    /// Latest point, if downsampling left it out of `points`.
     newest: Option<(u64, f64)>,
-    /// Each so many-th point is kept.
+    /// Downsampling factor: every `stride`-th point is kept.
     stride: u64,
     seen: u64,
 }
@@ -34,7 +34,8 @@ impl Series {
         }
     }
 
-    /// A training that goes on from a checkpoint repeats steps: the newer value counts.
+    /// Adds a point. Training that resumes from a checkpoint repeats steps, and the newer values
+    /// replace the older ones.
     fn push(&mut self, step: u64, value: f64) {
         let last = self.newest.or(self.points.last().copied());
         match last {
@@ -57,7 +58,7 @@ impl Series {
                 index += 1;
                 index % 2 == 1
             });
-            // It is told once.
+            // Do not report the last point twice.
             self.newest = self.newest.filter(|it| self.points.last() != Some(it));
             self.stride *= 2;
         }
@@ -67,30 +68,30 @@ impl Series {
 /// Curves of a job.
 #[derive(Debug, Default)]
 struct JobCurves {
-    /// By title and name of the value.
+    /// Series keyed by progress title and metric name.
     series: BTreeMap<(String, String), Series>,
-    /// When something was told last, in the order of all jobs.
+    /// Value of the global update counter when this job was last updated.
     told: u64,
 }
 
-/// Those of all jobs, and how often something was told.
+/// Curves of all jobs, and a counter of updates for LRU eviction.
 #[derive(Debug, Default)]
 struct Kept {
     jobs: BTreeMap<JobId, JobCurves>,
     told: u64,
 }
 
-/// A handle on all curves.
+/// Shared handle to the curves of all jobs.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Curves(Arc<Mutex<Kept>>);
 
 impl Curves {
-    /// Takes up what the event file knows of earlier processes.
+    /// Rebuilds the curves from the events recorded before a restart.
     pub(super) fn recover(&self, events: &[Event]) {
         events.iter().for_each(|event| self.event(&event.kind));
     }
 
-    /// A job came a step further.
+    /// Records the event if it reports job progress.
     pub(super) fn event(&self, event: &EventKind) {
         if let EventKind::Progressed {
             job,
@@ -102,7 +103,7 @@ impl Curves {
         }
     }
 
-    /// Adds where something stands.
+    /// Adds one point for each metric in `progress`.
     pub(super) fn add(&self, job: JobId, title: &str, progress: &Progress) {
         let mut kept = self.lock();
         let Kept { jobs, told } = &mut *kept;
@@ -123,7 +124,7 @@ impl Curves {
         }
     }
 
-    /// The curves of a job, by title and name.
+    /// Returns the curves of a job, sorted by title and metric name.
     pub(super) fn of(&self, job: JobId) -> Vec<Curve> {
         let kept = self.lock();
         let curves = kept.jobs.get(&job).into_iter();
@@ -153,9 +154,8 @@ mod tests {
         }
     }
 
-    /// Claim: a curve of any length is kept whole at a lower resolution, with its newest point; steps that a
-    /// training repeats replace the earlier ones. Method: 10,000 steps, looked at after each, then one that is told
-    /// again.
+    /// A curve of any length keeps its full range at a lower resolution, including the latest
+    /// point. Repeated steps replace the earlier ones.
     #[test]
     fn long_curves_are_thinned_out() {
         let curves = Curves::default();
@@ -172,7 +172,7 @@ mod tests {
         assert!(points().is_sorted_by(|a, b| a.0 < b.0));
     }
 
-    /// Claim: a long job keeps its curves beside any number of short ones, whose own go.
+    /// A job that keeps reporting retains its curves while those of many short jobs are evicted.
     #[test]
     fn what_is_told_stays() {
         let curves = Curves::default();

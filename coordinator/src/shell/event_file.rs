@@ -1,9 +1,9 @@
-//! The event file: JSON lines in `events`, numbered across restarts, bounded by rotation into
-//! `events.1`. The last [`KEPT`] events are in memory, as many as [`KEPT_BYTES`] hold, which is what
-//! both files hold, more or less.
+//! The event file: JSON lines in `events`, numbered across restarts and rotated into `events.1`.
+//! The last [`KEPT`] events, up to [`KEPT_BYTES`], are also kept in memory, which roughly matches
+//! the contents of both files.
 //!
-//! Events of log entries carry the entry's index: a replay of the log after a restart gives them
-//! again, and those that the file already holds are skipped.
+//! Events produced by a log entry carry the entry's index. Replaying the log after a restart
+//! produces them again, and those already in the file are skipped.
 
 use super::{pages, wall_clock_ms};
 use anyhow::Context as _;
@@ -18,33 +18,34 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Events of one file; there are at most two files.
+/// Number of events at which the file is rotated; there are at most two files.
 const FILE_EVENTS: u64 = 20_000;
-/// A file that is larger is full.
+/// Size in bytes at which the file is rotated.
 const FILE_BYTES: u64 = 64 << 20;
-/// Events in memory.
+/// Maximum number of events kept in memory.
 const KEPT: usize = 2 * FILE_EVENTS as usize;
-/// Their memory.
+/// Maximum bytes of events kept in memory.
 const KEPT_BYTES: usize = 64 << 20;
-/// A line that is longer than this is damaged.
+/// Maximum line length in bytes; a longer line is treated as corrupt.
 const LINE_BYTES: u64 = 1 << 20;
-/// A file that cannot be written is tried again after this.
+/// Delay before retrying a failed write of the event file.
 const RETRY: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 struct Ring {
     lines: VecDeque<Event>,
-    /// Memory that they take, more or less.
+    /// Approximate memory used by `lines`, in bytes.
     bytes: usize,
     next_number: u64,
-    /// Entries before this one have all their events in the file of an earlier process …
+    /// Highest log index in the file at startup. All events of earlier entries are already
+    /// recorded.
     replayed_to: u64,
-    /// … and this one so many that are still to be skipped.
+    /// Number of events of entry `replayed_to` that are already recorded and remain to be skipped.
     skips: u64,
     is_closed: bool,
 }
 
-/// What an event takes in memory: its items, and what others said in their own words, decide.
+/// Estimates the memory used by an event, including its item lists and free-form text.
 fn memory(event: &Event) -> usize {
     let more = match &event.kind {
         EventKind::LeaseGranted { items, .. } => size_of_val(items.as_slice()),
@@ -73,12 +74,13 @@ impl Ring {
         }
     }
 
-    /// Where the event of this number is, or would be.
+    /// Returns the position at which the event with this number is or would be.
     fn position(&self, number: u64) -> usize {
         self.lines.partition_point(|line| line.number < number)
     }
 
-    /// Whether the next event of this entry is in the file already.
+    /// Returns whether the next event of log entry `index` is already in the file, and if so counts
+    /// it as skipped.
     fn has(&mut self, index: Option<u64>) -> bool {
         match index {
             Some(index) if index < self.replayed_to => true,
@@ -101,7 +103,7 @@ pub(super) struct EventFile {
 }
 
 impl EventFile {
-    /// Reads what is there and starts the writing thread.
+    /// Loads the existing events and starts the writer thread.
     pub(super) fn open(folder: &Path) -> anyhow::Result<Self> {
         let mut lines: VecDeque<Event> = VecDeque::new();
         read(&old_path(folder), &mut lines)?;
@@ -140,7 +142,7 @@ impl EventFile {
         let thread = std::thread::Builder::new()
             .name("evoring-events".to_owned())
             .spawn(move || writer.run(&woken))
-            .context("starting the thread of the event file")?;
+            .context("cannot start the event writer thread")?;
         Ok(Self {
             ring,
             last: watch::Sender::new(next_number - 1),
@@ -149,8 +151,8 @@ impl EventFile {
         })
     }
 
-    /// Appends an event; `index` names the log entry that it comes from. False if the file of an
-    /// earlier process has it.
+    /// Appends an event; `index` is the log entry that produced it. Returns `false` if the event
+    /// was already recorded before a restart.
     pub(super) fn append(&self, index: Option<u64>, kind: EventKind) -> bool {
         let time_ms = wall_clock_ms();
         let mut ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
@@ -167,25 +169,26 @@ impl EventFile {
         });
         drop(ring);
         self.last.send_replace(number);
-        // A full channel says that the writer is awake already.
+        // A full channel means that a wake-up is already pending.
         let _ = self.wake.try_send(());
         true
     }
 
-    /// All events.
+    /// Returns all events in memory.
     pub(super) fn all(&self) -> Vec<Event> {
         let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
         ring.lines.iter().cloned().collect()
     }
 
-    /// A page of events from number `from` on.
+    /// Returns one page of events, starting at number `from`.
     pub(super) fn page(&self, from: u64) -> Vec<Event> {
         let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
         let lines = ring.lines.range(ring.position(from)..);
         pages::page(lines)
     }
 
-    /// Number of the first event of an entry after this one; the next number if there is none.
+    /// Returns the number of the first event from a log entry after `entry`, or the next unused
+    /// number if there is none.
     pub(super) fn first_after(&self, entry: u64) -> u64 {
         let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
         let mut lines = ring.lines.iter();
@@ -194,12 +197,13 @@ impl EventFile {
             .map_or(ring.next_number, |line| line.number)
     }
 
-    /// Number of the newest event.
+    /// Subscribes to the number of the latest event.
     pub(super) fn last(&self) -> watch::Receiver<u64> {
         self.last.subscribe()
     }
 
-    /// Ends the writing thread after what is there is written. The other handles go on in memory.
+    /// Flushes pending events and stops the writer thread. Other handles keep working in memory
+    /// only.
     pub(super) fn close(self) {
         let thread = self
             .writer
@@ -207,7 +211,7 @@ impl EventFile {
             .unwrap_or_else(PoisonError::into_inner)
             .take();
         let Self { wake, ring, .. } = self;
-        // Other handles may exist, so the channel's end does not tell the writer.
+        // Other handles may keep the channel open, so signal the writer with a flag.
         ring.lock()
             .unwrap_or_else(PoisonError::into_inner)
             .is_closed = true;
@@ -216,7 +220,7 @@ impl EventFile {
         if let Some(thread) = thread
             && thread.join().is_err()
         {
-            tracing::error!("the thread of the event file panicked");
+            tracing::error!("event writer thread panicked");
         }
     }
 }
@@ -229,12 +233,12 @@ fn old_path(folder: &Path) -> PathBuf {
     folder.join("events.1")
 }
 
-/// Reads a file's events; gives the bytes up to the end of the last whole line.
+/// Reads the events of a file and returns the byte offset of the end of the last complete line.
 fn read(path: &Path, lines: &mut VecDeque<Event>) -> anyhow::Result<u64> {
     let file = match File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(0),
-        Err(error) => return Err(error).with_context(|| format!("opening {}", path.display())),
+        Err(error) => return Err(error).with_context(|| format!("cannot open {}", path.display())),
     };
     let mut reader = BufReader::new(file);
     let (mut good_bytes, mut number) = (0, 0u64);
@@ -242,8 +246,8 @@ fn read(path: &Path, lines: &mut VecDeque<Event>) -> anyhow::Result<u64> {
         let mut text = Vec::new();
         let bytes = std::io::Read::take(&mut reader, LINE_BYTES)
             .read_until(b'\n', &mut text)
-            .with_context(|| format!("reading {}", path.display()))?;
-        // A line without an end was cut off by a crash; it is written over.
+            .with_context(|| format!("cannot read {}", path.display()))?;
+        // A line without a newline was truncated by a crash and will be overwritten.
         if bytes == 0 || text.last() != Some(&b'\n') {
             return Ok(good_bytes);
         }
@@ -252,7 +256,7 @@ fn read(path: &Path, lines: &mut VecDeque<Event>) -> anyhow::Result<u64> {
         match serde_json::from_slice::<Event>(&text) {
             Ok(line) => lines.push_back(line),
             Err(error) => {
-                tracing::warn!(file = %path.display(), line = number, %error, "an event cannot be read")
+                tracing::warn!(file = %path.display(), line = number, %error, "skipping unreadable event")
             }
         }
     }
@@ -264,7 +268,7 @@ struct Writer {
     /// Number of the last event in the file.
     written: u64,
     in_current: u64,
-    /// Where the file's last whole line ends.
+    /// Byte offset of the end of the last complete line in the file.
     good_bytes: u64,
     file: Option<File>,
 }
@@ -277,7 +281,8 @@ impl Writer {
                 Ok(()) | Err(RecvTimeoutError::Timeout) => false,
                 Err(RecvTimeoutError::Disconnected) => true,
             };
-            // Asked before writing: what comes before the end is written.
+            // Read the flag before writing, so that all events appended before the close are
+            // flushed.
             let is_closed = self
                 .ring
                 .lock()
@@ -286,9 +291,9 @@ impl Writer {
             let outcome = self.write_new();
             match &outcome {
                 Err(error) if !has_failed => {
-                    tracing::warn!(%error, "events stay in memory until their file can be written");
+                    tracing::warn!(%error, "cannot write the event file; buffering events in memory");
                 }
-                Ok(_) if has_failed => tracing::info!("the event file can be written again"),
+                Ok(_) if has_failed => tracing::info!("event file is writable again"),
                 _ => {}
             }
             has_failed = outcome.is_err();
@@ -319,7 +324,7 @@ impl Writer {
             (self.in_current, self.good_bytes) = (0, 0);
         }
         if let Err(error) = self.append(&text) {
-            // Half a line must not stay: the next attempt begins where the last whole one ended.
+            // Reopen on the next attempt, which truncates any partial line.
             self.file = None;
             return Err(error);
         }
@@ -361,9 +366,8 @@ mod tests {
         file.all().iter().map(|event| event.number).collect()
     }
 
-    // Claim: numbers go on after a restart, and events that a replay gives again are not repeated,
-    // even if the file was cut off in the middle of an entry's events.
-    // Method: write events of entries and others; cut half a line; open and replay.
+    // Numbering continues after a restart, and replayed events are not duplicated, even if the file
+    // was truncated in the middle of one entry's events.
     #[test]
     fn restart_and_replay() {
         let folder = tempfile::tempdir().unwrap();
@@ -373,7 +377,7 @@ mod tests {
         file.append(Some(8), ended(3));
         file.append(Some(8), ended(4));
         file.close();
-        // The process died while it wrote the last line.
+        // Simulate a crash while writing the last line.
         let path = path(folder.path());
         let text = fs::read_to_string(&path).unwrap();
         assert_eq!(text.lines().count(), 4);
@@ -392,8 +396,7 @@ mod tests {
         file.close();
     }
 
-    // Claim: the files and the memory are bounded, and the newest events stay readable.
-    // Method: three times as many events as a file holds, in two processes.
+    // Disk and memory use are bounded, and the latest events stay readable.
     #[test]
     fn bounded() {
         let folder = tempfile::tempdir().unwrap();
@@ -401,7 +404,7 @@ mod tests {
         let total = 3 * FILE_EVENTS + 10;
         for job in 1..=total {
             file.append(None, ended(job));
-            // The writer takes what is there at once; a pause lets files fill as in real life.
+            // The writer flushes in batches; wait for it so that the files fill gradually.
             if job % (FILE_EVENTS / 4) == 0 {
                 let began = std::time::Instant::now();
                 while !fs::read_to_string(path(folder.path()))
@@ -433,8 +436,7 @@ mod tests {
         assert_eq!(count, 2);
     }
 
-    // Claim: events of many items take a bounded part of the memory and of the disk; the newest stay.
-    // Method: twice as many as there is memory for; a file that is as large as one may be, and one more.
+    // Events with many items use bounded memory and disk space, and the latest ones are kept.
     #[test]
     fn events_of_many_items() {
         let event = |number| Event {
@@ -487,9 +489,7 @@ mod tests {
         assert!(old_path(folder.path()).exists());
     }
 
-    // Claim: a file that cannot be written loses nothing: events stay in memory and are written
-    // once it can.
-    // Method: a folder in the file's place, removed later.
+    // While the file is unwritable, events stay in memory, and they are written once it recovers.
     #[test]
     fn survives_a_failing_disk() {
         let folder = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! The coordinator's folder: one process at a time, and the announcement.
+//! The coordinator's data directory: exclusive lock, saved address and announcement file.
 
 use anyhow::{Context as _, bail};
 use evoring_protocol::kept_address;
@@ -8,7 +8,7 @@ use std::fs::{self, File, OpenOptions};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-/// The locked folder; dropping it releases the lock.
+/// The locked data directory. Dropping it releases the lock.
 #[derive(Debug)]
 pub(super) struct Folder {
     path: PathBuf,
@@ -16,17 +16,17 @@ pub(super) struct Folder {
 }
 
 impl Folder {
-    /// Makes the folder if needed and locks it.
+    /// Creates the directory if necessary and locks it.
     pub(super) fn open(path: &Path) -> anyhow::Result<Self> {
         fs::create_dir_all(path)
-            .with_context(|| format!("making the folder {}", path.display()))?;
+            .with_context(|| format!("cannot create directory {}", path.display()))?;
         let file = path.join("lock");
         let lock = OpenOptions::new()
             .write(true)
             .create(true)
             .truncate(false)
             .open(&file)
-            .with_context(|| format!("opening {}", file.display()))?;
+            .with_context(|| format!("cannot open {}", file.display()))?;
         match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => Ok(Self {
                 path: path.to_owned(),
@@ -38,13 +38,13 @@ impl Folder {
                     path.display()
                 )
             }
-            Err(errno) => Err(errno).with_context(|| format!("locking {}", file.display())),
+            Err(errno) => Err(errno).with_context(|| format!("cannot lock {}", file.display())),
         }
     }
 
-    /// Listens at `address`; for port 0 at the port of the last process of this folder, if it is
-    /// free. Peers of a killed process then learn at once that it is gone, because its successor
-    /// answers their packets, and need not wait for their idle timeout.
+    /// Listens at `address`. With port 0, reuses the previous process's port if it is free: peers
+    /// of a killed process then get a reset from its successor instead of waiting for their idle
+    /// timeout.
     pub(super) fn listen(
         &self,
         address: SocketAddr,
@@ -58,13 +58,13 @@ impl Folder {
             None => Listener::bind(address, identity),
         }?;
         if let Err(error) = kept_address::keep(&file, listener.local_addr()) {
-            // Only the next start is slower for it.
-            tracing::warn!(%error, file = %file.display(), "the address cannot be kept");
+            // Not fatal: peers only reconnect more slowly after the next restart.
+            tracing::warn!(%error, file = %file.display(), "cannot save the listen address");
         }
         Ok(listener)
     }
 
-    /// Writes the announcement, whole or not at all.
+    /// Writes the announcement file atomically.
     pub(super) fn announce(
         &self,
         path: &Path,
@@ -77,6 +77,6 @@ impl Folder {
             process: std::process::id(),
         };
         let written = announcement.write(path);
-        written.with_context(|| format!("writing {}", path.display()))
+        written.with_context(|| format!("cannot write {}", path.display()))
     }
 }

@@ -13,60 +13,61 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 use tokio::sync::{mpsc, watch};
 
-/// What the thread is told.
+/// A message to the leader thread.
 #[derive(Debug)]
 pub(super) enum Message {
-    /// Something for the leader.
+    /// An event for the coordinator core.
     Event(Event),
-    /// A worker's connection began; commands go into its queue.
+    /// A worker connected; commands for it are sent through `link`.
     Connected {
         connection: ConnectionId,
         link: WorkerLink,
     },
-    /// A question.
+    /// A read-only query.
     Ask {
         question: Question,
         reply: Reply<Result<Answer, Denial>>,
     },
-    /// A job.
+    /// A job submission.
     Submit {
         submission: Box<Submission>,
         refuse_unless_fits: bool,
         reply: Reply<Result<Outcome, Denial>>,
     },
-    /// Something else to write.
+    /// A write other than a job submission.
     Write {
         command: Command,
         reply: Reply<Result<Outcome, Denial>>,
     },
-    /// Which blobs the state names.
+    /// A request for the blobs that the state references.
     Naming(Reply<Naming>),
-    /// Somebody else shall lead.
+    /// A request to transfer leadership to another member.
     HandOver,
-    /// The process ends.
+    /// A request to shut down.
     Stop,
 }
 
-/// The outgoing side of a worker's connection. Dropping it ends the connection.
+/// The outgoing side of a worker's connection. Dropping it closes the connection.
 #[derive(Debug)]
 pub(super) struct WorkerLink {
-    /// Commands that wait for the network.
+    /// Queue of commands to send to the worker.
     pub commands: mpsc::Sender<WorkerCommand>,
-    /// Takes the reason when the connection shall end.
+    /// Closes the connection with the given reason.
     pub close: tokio::sync::oneshot::Sender<String>,
 }
 
-/// What consensus and the log say that waits for the thread; consensus keeps what comes beyond that.
+/// Capacity of the priority queue for consensus and log events. The Raft thread buffers any
+/// overflow.
 const FIRST: usize = 1_024;
 
-/// Sends messages to the thread.
+/// Handle for sending messages to the leader thread.
 #[derive(Debug, Clone)]
 pub(super) struct Inbox {
     sender: mpsc::Sender<Message>,
-    /// For consensus and the log. Free places of the other queue go to those who wait for one, so
-    /// that what the group decided would come after thousands of clients.
+    /// Priority queue for consensus and log events. The main queue is FIFO, so committed entries
+    /// would otherwise wait behind thousands of clients.
     first: mpsc::Sender<Event>,
-    /// The other end, until the thread takes it.
+    /// Receiver of the priority queue, until the leader thread takes it.
     first_events: Arc<Mutex<Option<mpsc::Receiver<Event>>>>,
     next_connection: Arc<AtomicU64>,
     /// Index of the last entry that the thread has applied.
@@ -85,7 +86,7 @@ impl Inbox {
         }
     }
 
-    /// Changes with each entry that is applied.
+    /// Subscribes to the index of the last applied entry.
     pub(super) fn applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
     }
@@ -96,33 +97,31 @@ impl Inbox {
             .send_if_modified(|known| std::mem::replace(known, index) != index);
     }
 
-    /// What comes before all messages: for the thread, once.
+    /// Takes the receiver of the priority queue. Fails if called twice.
     pub(super) fn first_events(&self) -> anyhow::Result<mpsc::Receiver<Event>> {
         let mut events = self
             .first_events
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        events
-            .take()
-            .context("two threads want to be the leader thread")
+        events.take().context("the leader thread was started twice")
     }
 
-    /// A name for a new connection.
+    /// Allocates an ID for a new connection.
     pub(super) fn connection(&self) -> ConnectionId {
         ConnectionId(self.next_connection.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Waits for room; false if the thread has ended.
+    /// Sends a message, waiting for capacity. Returns `false` if the leader thread has exited.
     pub(super) async fn send(&self, message: Message) -> bool {
         self.sender.send(message).await.is_ok()
     }
 
-    /// Sends if there is room; false if there is none.
+    /// Sends a message without waiting. Returns `false` if the queue is full or closed.
     pub(super) fn offer(&self, message: Message) -> bool {
         self.sender.try_send(message).is_ok()
     }
 
-    /// Sends before all messages, if there is room; gives the event back if there is none.
+    /// Sends a priority event without waiting. Returns the event if the queue is full.
     pub(super) fn try_first(&self, event: Event) -> anyhow::Result<Option<Box<Event>>> {
         match self.first.try_send(event) {
             Ok(()) => Ok(None),
@@ -133,14 +132,15 @@ impl Inbox {
         }
     }
 
-    /// Sends before all messages; waits for room, on a thread of its own.
+    /// Sends a priority event, blocking until there is capacity. Must not be called from async
+    /// code.
     pub(super) fn send_first(&self, event: Event) -> Result<(), mpsc::error::SendError<()>> {
         self.first
             .blocking_send(event)
             .map_err(|_| mpsc::error::SendError(()))
     }
 
-    /// Asks a question.
+    /// Runs a query and waits for its result.
     pub(super) async fn ask(&self, question: Question) -> Result<Answer, Denial> {
         let (reply, answer) = tokio::sync::oneshot::channel();
         self.send(Message::Ask { question, reply }).await;
@@ -163,21 +163,22 @@ impl Inbox {
         outcome.await.unwrap_or_else(|_| Err(stopping()))
     }
 
-    /// Writes something and waits until that is durable.
+    /// Proposes a command and waits until it is durable.
     pub(super) async fn write(&self, command: Command) -> Result<Outcome, Denial> {
         let (reply, outcome) = tokio::sync::oneshot::channel();
         self.send(Message::Write { command, reply }).await;
         outcome.await.unwrap_or_else(|_| Err(stopping()))
     }
 
-    /// Asks which blobs the state names, on a thread of its own; `None` if the leader thread has ended.
+    /// Returns the blob references of the state, or `None` if the leader thread has exited. Blocks,
+    /// so it must not be called from async code.
     pub(super) fn naming(&self) -> Option<Naming> {
         let (reply, naming) = tokio::sync::oneshot::channel();
         self.sender.blocking_send(Message::Naming(reply)).ok()?;
         naming.blocking_recv().ok()
     }
 
-    /// Tells the thread to end, after what it has been told before.
+    /// Asks the leader thread to exit after the messages that are already queued.
     pub(super) fn stop(&self) {
         let sender = self.sender.clone();
         tokio::spawn(async move { sender.send(Message::Stop).await });
@@ -185,27 +186,27 @@ impl Inbox {
 }
 
 fn stopping() -> Denial {
-    let message = "the coordinator stops; ask again when it is back";
+    let message = "the coordinator is shutting down; retry when it is back";
     RemoteError::new(ErrorCode::NotReady, message).into()
 }
 
-/// What connections need to know of the leader thread's state at any time.
+/// Snapshot of the leader thread's state, published for connection handlers.
 #[derive(Debug, Clone, Default)]
 pub(super) struct NodeStatus {
-    /// This coordinator was elected, and is the leader or becoming it.
+    /// Whether this coordinator won the election, even if it is not yet ready to serve.
     pub is_elected: bool,
-    /// This coordinator leads.
+    /// Whether this coordinator is the leader and ready to serve.
     pub leads: bool,
-    /// Members, as of what is applied.
+    /// Members of the group according to the applied state.
     pub members: BTreeMap<u64, Member>,
-    /// Lowest id that was never given.
+    /// Lowest member ID that has never been assigned.
     pub next_member: u64,
-    /// Nodes of the membership in force; empty before it is known.
+    /// Node IDs in the current Raft configuration; empty until it is known.
     pub nodes: BTreeSet<u64>,
-    /// Roles and names whose certificates are good for nothing any more.
+    /// Roles and names whose certificates are revoked.
     pub revoked: BTreeSet<(Role, String)>,
     pub revocations: u64,
-    /// For whom those submit who do it for another name than their own.
+    /// Owner on whose behalf each role and name submits jobs, where it differs from the name.
     pub owners: BTreeMap<(Role, String), String>,
 }
 
@@ -224,22 +225,22 @@ impl NodeStatus {
         }
     }
 
-    /// Whether the member of this id was removed, and has left the membership in force: its vote may
-    /// be needed until then.
+    /// Returns whether member `id` was removed and has also left the Raft configuration. Its vote
+    /// may be needed until then.
     pub(super) fn has_left(&self, id: u64) -> bool {
         let is_known = !self.nodes.is_empty() && id < self.next_member;
         is_known && !self.members.contains_key(&id) && !self.nodes.contains(&id)
     }
 }
 
-/// What the leader thread says of the state.
+/// The parts of the replicated state that can reference blobs.
 #[derive(Debug)]
 pub(super) struct Naming {
-    /// Replicated time.
+    /// Replicated time of the state.
     pub time: SystemTime,
-    /// The state, encoded.
+    /// Encoded state, which is scanned for digests.
     pub state: Vec<u8>,
-    /// What jobs have left behind.
+    /// Digests of all job artifacts.
     pub artifacts: Vec<Digest>,
 }
 

@@ -1,4 +1,4 @@
-//! Makes certificates, if this coordinator holds the authority's key.
+//! Issues certificates, if this coordinator holds the key of the certificate authority (CA).
 
 use super::inbox::{Inbox, NodeStatus};
 use super::log_limit::LogLimit;
@@ -13,14 +13,14 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tokio::sync::{Semaphore, watch};
 
-/// A newcomer says what it wants, and gets its answer, within this time.
+/// Time limit for a join request and its reply.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Newcomers that are served at once.
+/// Maximum number of join requests served concurrently.
 const NEWCOMERS: usize = 64;
 
 static REFUSED: LogLimit = LogLimit::new();
 
-/// The authority, or none.
+/// Certificate issuer. Rejects all requests if this coordinator has no CA key.
 #[derive(Debug, Clone)]
 pub(super) struct Issuer {
     authority: Option<Arc<Authority>>,
@@ -28,13 +28,13 @@ pub(super) struct Issuer {
 }
 
 impl Issuer {
-    /// Takes the authority whose key is in `folder`, which must be the one that made `identity`.
+    /// Loads the CA from `folder`, if given, and checks that it issued `identity`.
     pub(super) fn open(folder: Option<&Path>, identity: &Identity) -> anyhow::Result<Self> {
         let open = |folder: &Path| {
             let authority = Authority::keep(folder, identity.peer().cluster, SystemTime::now())?;
             anyhow::ensure!(
                 authority.is_of(identity),
-                "--authority {}: it did not make this coordinator's certificate, so nobody would trust what it makes",
+                "--authority {}: this CA did not issue the coordinator's certificate, so the certificates that it issues would not be trusted",
                 folder.display()
             );
             Ok(Arc::new(authority))
@@ -47,12 +47,12 @@ impl Issuer {
 
     fn authority(&self) -> Result<&Authority, RemoteError> {
         self.authority.as_deref().ok_or_else(|| {
-            let message = "this coordinator holds no key to make certificates with: start it with --authority, as `evoring init` does";
+            let message = "this coordinator has no CA key and cannot issue certificates; start it with --authority, as `evoring init` does";
             RemoteError::new(ErrorCode::Forbidden, message)
         })
     }
 
-    /// A certificate for this key.
+    /// Issues a certificate for `public_key`.
     pub(super) fn certify(
         &self,
         role: Role,
@@ -65,7 +65,7 @@ impl Issuer {
         signed.map_err(|error| RemoteError::new(ErrorCode::Invalid, error.to_string()))
     }
 
-    /// Takes a newcomer in, or says why not.
+    /// Serves one join request, replying with a certificate or the reason for the rejection.
     pub(super) async fn serve(
         self,
         connection: Connection,
@@ -73,7 +73,7 @@ impl Issuer {
         status: watch::Receiver<Arc<NodeStatus>>,
     ) {
         let Ok(_permit) = self.newcomers.try_acquire() else {
-            return connection.close("too many join at once; try again");
+            return connection.close("too many concurrent join requests; try again");
         };
         let served = async {
             let (mut sender, mut receiver) = connection.accept().await?;
@@ -87,7 +87,7 @@ impl Issuer {
                 JoinReply::Joined { .. } => tracing::info!(%role, name, %address, "joined"),
                 JoinReply::Refused(error) => {
                     if let Some(left_out) = REFUSED.enter() {
-                        tracing::warn!(%role, name, %address, %error, left_out, "a newcomer is refused");
+                        tracing::warn!(%role, name, %address, %error, left_out, "join request rejected");
                     }
                 }
                 JoinReply::NotLeader { .. } => {}
@@ -98,7 +98,7 @@ impl Issuer {
         let outcome: Result<Result<(), TransportError>, _> =
             tokio::time::timeout(TIMEOUT, served).await;
         if let Ok(Err(error)) = outcome {
-            tracing::debug!(%error, "a newcomer's connection ended");
+            tracing::debug!(%error, "join connection closed");
         }
         connection.close("done");
     }
@@ -117,12 +117,12 @@ impl Issuer {
         } = request;
         if name.ends_with(WorkerId::GPUS) {
             let message = format!(
-                "name {name}: {} ends the names of machines' workers for GPUs",
+                "name {name}: the suffix {} is reserved for GPU workers",
                 WorkerId::GPUS
             );
             return JoinReply::Refused(RemoteError::new(ErrorCode::Invalid, message));
         }
-        // First, so that nobody uses a token up for a name that no certificate can have.
+        // Sign first, so that an invalid name does not consume a use of the token.
         let certificate = match self.certify(role, &name, &public_key) {
             Ok(certificate) => certificate,
             Err(error) => return JoinReply::Refused(error),

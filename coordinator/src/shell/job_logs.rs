@@ -1,5 +1,5 @@
-//! Log lines of jobs, in memory: not replicated, bounded. Lines of workers are gone with the
-//! process; the coordinator's own come from its events.
+//! Job logs, kept in bounded memory and not replicated. Worker output is lost on restart; the
+//! coordinator's own lines are rebuilt from its events.
 
 use super::{pages, wall_clock_ms};
 use evoring_protocol::client::LogLine;
@@ -9,20 +9,21 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::watch;
 
-/// Jobs whose lines are kept; the oldest job's go first.
+/// Maximum number of jobs with logs; the oldest job is evicted first.
 const JOBS: usize = 256;
-/// Bytes of one job's lines that are kept.
+/// Maximum bytes of log kept per job.
 const JOB_BYTES: usize = 4 << 20;
-/// Bytes of all jobs' lines that are kept.
+/// Maximum bytes of log kept for all jobs together.
 const ALL_BYTES: usize = 128 << 20;
-/// What a line takes besides its text.
+/// Bytes charged per line in addition to its text.
 const LINE_BYTES: usize = 64;
-/// A job's first warnings are kept however much its programs print.
+/// Number of leading warnings of a job that are never evicted by its other output.
 const KEPT_WARNINGS: usize = 16;
 
 #[derive(Debug, Default)]
 struct Lines {
-    /// Number of the first line that is kept. Warnings that outlast later lines take their numbers.
+    /// Number of the first retained line. Pinned warnings take over the numbers of evicted later
+    /// lines.
     first: u64,
     lines: VecDeque<LogLine>,
     bytes: usize,
@@ -50,7 +51,7 @@ impl Lines {
     }
 }
 
-/// Lines by job.
+/// Log lines of all jobs.
 #[derive(Debug, Default)]
 struct Logs {
     jobs: BTreeMap<JobId, Lines>,
@@ -69,7 +70,7 @@ impl Logs {
             };
             self.bytes -= oldest.bytes;
         }
-        // The oldest jobs lose their lines, and keep their numbers: whoever follows one goes on.
+        // Clear the oldest jobs' lines but keep their numbering, so that followers can continue.
         let mut oldest = self.jobs.values_mut();
         while self.bytes > ALL_BYTES {
             let Some(log) = oldest.next() else {
@@ -81,11 +82,11 @@ impl Logs {
     }
 }
 
-/// What the coordinator itself has to say in a job's log.
+/// Returns the line that the coordinator adds to a job's log for `event`, if any.
 pub(super) fn line_of(event: &EventKind) -> Option<(JobId, String)> {
     Some(match event {
-        EventKind::StageStarted { job, stage } => (*job, format!("stage {stage} begins")),
-        EventKind::StageFinished { job, stage } => (*job, format!("stage {stage} is complete")),
+        EventKind::StageStarted { job, stage } => (*job, format!("stage {stage} started")),
+        EventKind::StageFinished { job, stage } => (*job, format!("stage {stage} completed")),
         EventKind::RosterCommitted {
             job,
             demand,
@@ -98,7 +99,7 @@ pub(super) fn line_of(event: &EventKind) -> Option<(JobId, String)> {
             let workers = Vec::from_iter(workers).join(", ");
             let slots = members.len();
             let line = format!(
-                "{stage}: training {demand} has {slots} slots of {workers}, and begins at step {resume_step}"
+                "{stage}: training {demand} placed on {slots} slots of {workers}, starting at step {resume_step}"
             );
             (*job, line)
         }
@@ -109,7 +110,7 @@ pub(super) fn line_of(event: &EventKind) -> Option<(JobId, String)> {
             cause,
             ..
         } => {
-            let line = format!("{stage}: training {demand} is interrupted: {cause}");
+            let line = format!("{stage}: training {demand} interrupted: {cause}");
             (*job, line)
         }
         EventKind::ItemsRetried {
@@ -120,10 +121,7 @@ pub(super) fn line_of(event: &EventKind) -> Option<(JobId, String)> {
             ..
         } => {
             let count = items.len();
-            (
-                *job,
-                format!("{stage}: {count} items are run again: {reason}"),
-            )
+            (*job, format!("{stage}: retrying {count} items: {reason}"))
         }
         EventKind::JobFinished { job } => (*job, "finished".to_owned()),
         EventKind::JobFailed { job, error } => (*job, format!("failed: {error}")),
@@ -132,7 +130,7 @@ pub(super) fn line_of(event: &EventKind) -> Option<(JobId, String)> {
     })
 }
 
-/// A handle on all logs.
+/// Shared handle to the logs of all jobs.
 #[derive(Debug, Clone)]
 pub(super) struct JobLogs {
     logs: Arc<Mutex<Logs>>,
@@ -149,7 +147,7 @@ impl Default for JobLogs {
 }
 
 impl JobLogs {
-    /// Takes up what the event file knows of earlier processes.
+    /// Rebuilds the coordinator's own lines from the events recorded before a restart.
     pub(super) fn recover(&self, events: &[Event]) {
         for event in events {
             if let Some((job, text)) = line_of(&event.kind) {
@@ -158,7 +156,7 @@ impl JobLogs {
         }
     }
 
-    /// Appends lines.
+    /// Appends lines to a job's log.
     pub(super) fn append(&self, job: JobId, worker: Option<WorkerId>, lines: Vec<String>) {
         self.append_at(wall_clock_ms(), job, worker, lines);
     }
@@ -175,7 +173,8 @@ impl JobLogs {
         self.changed.send_replace(());
     }
 
-    /// A page of a job's lines from number `from` on, and the number after them.
+    /// Returns one page of a job's lines starting at number `from`, and the number of the next
+    /// line.
     pub(super) fn page(&self, job: JobId, from: u64) -> (Vec<LogLine>, u64) {
         let logs = self.logs.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(log) = logs.jobs.get(&job) else {
@@ -188,7 +187,7 @@ impl JobLogs {
         (lines, next)
     }
 
-    /// Changes after each append.
+    /// Returns a receiver that is notified after every append.
     pub(super) fn changed(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }
@@ -207,9 +206,8 @@ mod tests {
         logs.push(JobId(job), (0..lines).map(line));
     }
 
-    // Claim: whatever workers say, the lines of a job and of all jobs take a bounded number of bytes, the
-    // newest are kept, and their numbers go on.
-    // Method: long lines for one job, then for more jobs than there is room for.
+    // Log memory is bounded per job and in total; the latest lines are kept and numbering
+    // continues.
     #[test]
     fn bytes_are_bounded() {
         let mut logs = Logs::default();
@@ -232,8 +230,7 @@ mod tests {
         assert_eq!(counted, logs.bytes);
     }
 
-    // Claim: a program that prints much neither drops a warning from the log nor writes one.
-    // Method: the coordinator's line, then more equal ones of a worker than are kept.
+    // A program's output can neither evict a coordinator warning nor forge one.
     #[test]
     fn warnings_outlast_other_lines() {
         let (logs, line) = (JobLogs::default(), format!("{}x", LogLine::WARNING));

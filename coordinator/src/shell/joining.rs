@@ -1,4 +1,4 @@
-//! A coordinator without an id waits until a leader gives it one.
+//! Joining a group: a coordinator without a member ID waits for a leader to assign one.
 
 use super::member_file::{self, Membership};
 use super::peers::first_word;
@@ -8,11 +8,12 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
-/// A refused peer has this long to read why.
+/// Time that a rejected peer gets to read the reason before the connection is closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-const WAITS: &str = "this coordinator waits to join a group";
+const WAITS: &str = "this coordinator is waiting to join a group";
 
-/// Waits for a leader's word and keeps it durably; `None` if the process shall end before.
+/// Waits for a leader's join message and persists the assigned membership. Returns `None` if
+/// shutdown is requested first.
 pub(super) async fn wait(
     listener: &mut Listener,
     folder: &Path,
@@ -28,7 +29,8 @@ pub(super) async fn wait(
                 let mut sender: evoring_protocol::transport::Sender = sender;
                 member_file::write(folder, &membership)?;
                 tracing::info!(group = %membership.group, id = membership.id, "joined a group");
-                // The leader says hello again; that it hears this only spares it an attempt.
+                // Best effort: the leader reconnects anyway, and this reply only saves it one
+                // attempt.
                 let _ = sender.send(&PeerReply::Welcome).await;
                 sender.finish();
                 drop(connection);
@@ -39,13 +41,13 @@ pub(super) async fn wait(
                     let told = told.clone();
                     tokio::spawn(async move {
                         if let Err(error) = hear(connection, told).await {
-                            tracing::debug!(%error, "a coordinator's connection ended");
+                            tracing::debug!(%error, "peer connection closed");
                         }
                     });
                 }
                 Some(Ok(connection)) => connection.close(WAITS),
-                Some(Err(error)) => tracing::warn!(%error, "a connection was refused"),
-                None => anyhow::bail!("the listener at {} ended", listener.local_addr()),
+                Some(Err(error)) => tracing::warn!(%error, "connection rejected"),
+                None => anyhow::bail!("the listener at {} closed", listener.local_addr()),
             },
         }
     }
@@ -64,13 +66,12 @@ async fn hear(connection: Connection, told: mpsc::Sender<Word>) -> Result<(), Tr
                 group: hello.group,
                 id: hello.to,
             };
-            // Only the first word counts; the process goes on as that member.
+            // Only the first join message counts; the process continues as that member.
             let _ = told.send((membership, connection, sender)).await;
             return Ok(());
         }
         PeerMessage::Hello(hello) => format!(
-            "{WAITS}: it is not member {}, whose disk was lost; remove that member and add this \
-             process anew",
+            "{WAITS}: it is not member {}, whose disk was lost; remove that member and add this process again",
             hello.to
         ),
         _ => WAITS.to_owned(),

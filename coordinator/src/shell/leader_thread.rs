@@ -1,4 +1,4 @@
-//! The thread that owns state and scheduler.
+//! The thread that owns the replicated state and the scheduler.
 
 use super::blobs::Blobs;
 use super::event_file::EventFile;
@@ -22,7 +22,7 @@ use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-/// What the thread works with.
+/// Resources that the leader thread is started with.
 pub(super) struct LeaderThread {
     pub leader: CoordinatorCore,
     pub messages: mpsc::Receiver<Message>,
@@ -36,11 +36,11 @@ pub(super) struct LeaderThread {
     pub status: watch::Sender<Arc<NodeStatus>>,
 }
 
-/// The running thread.
+/// Handle to the running leader thread.
 pub(super) struct RunningLeader(std::thread::JoinHandle<()>);
 
 impl RunningLeader {
-    /// Waits for its end.
+    /// Waits for the leader thread to exit.
     pub(super) fn join(self) {
         if self.0.join().is_err() {
             tracing::error!("the leader thread panicked");
@@ -57,48 +57,50 @@ impl LeaderThread {
         let thread = std::thread::Builder::new()
             .name("evoring-leader".to_owned())
             .spawn(move || {
-                // A panic in a core ends the process: half-made decisions must not go on.
+                // A panic in a core stops the process, because its state may be inconsistent.
                 guarded("leader", &failed, || EventLoop::new(self)?.run());
             });
-        Ok(RunningLeader(thread.context("starting the leader thread")?))
+        Ok(RunningLeader(
+            thread.context("cannot start the leader thread")?,
+        ))
     }
 }
 
-/// What is taken together before anything follows from it: so many messages of `MESSAGE_COST` …
+/// Cost budget for one batch of events. It bounds how long the next tick is delayed.
 const COST_AT_ONCE: usize = 4_096;
-/// … fewer if they hold much, each outcome or [`COMMAND_BYTES`] of entries costing 1: the next tick
-/// waits for all of them.
+/// Base cost of one message. Each item outcome, and each [`COMMAND_BYTES`] of committed entries,
+/// adds 1.
 const MESSAGE_COST: usize = 8;
-/// About as many bytes as the outcome of an item has in an entry.
+/// Approximate size in bytes of one item outcome in a log entry.
 const COMMAND_BYTES: usize = 64;
 
 struct EventLoop {
     parts: LeaderThread,
-    /// What consensus and the log say.
+    /// Priority queue of consensus and log events.
     first: mpsc::Receiver<Event>,
     started: Instant,
     links: BTreeMap<ConnectionId, WorkerLink>,
     tickets: BTreeMap<Ticket, Reply<Result<Outcome, Denial>>>,
     questions: BTreeMap<Ticket, Reply<Result<Answer, Denial>>>,
     last_ticket: u64,
-    /// When the others are told next how this process is.
+    /// Monotonic time at which the next health report is sent to the peers.
     next_health_ms: u64,
 }
 
-/// What came.
+/// An input from either the priority queue or the main queue.
 enum Received {
     First(Event),
     Message(Message),
 }
 
-/// What is taken together.
+/// A batch of events that are handled together.
 #[derive(Default)]
 struct Round {
     events: Vec<Event>,
     cost: usize,
-    /// Somebody else shall lead, once the events are taken.
+    /// Whether to transfer leadership after the batch.
     hands_over: bool,
-    /// The process ends, once the events are taken.
+    /// Whether to exit after the batch.
     ends: bool,
 }
 
@@ -123,9 +125,9 @@ impl Round {
     }
 }
 
-/// The others are told this often how this process is.
+/// Interval between health reports to the other coordinators.
 const HEALTH_MS: u64 = 500;
-/// Requests whose clients went away are looked for when there are this many more.
+/// Number of tickets between sweeps for requests whose clients have disconnected.
 const SWEEP: u64 = 256;
 
 impl EventLoop {
@@ -160,10 +162,10 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Waits for something to do, and does all that waits by then; false if the process ends.
+    /// Waits for input and handles one batch. Returns `false` on shutdown.
     fn turn(&mut self, runtime: &tokio::runtime::Runtime) -> anyhow::Result<bool> {
         if self.parts.leader.is_tick_due(self.now()) {
-            // However many messages wait.
+            // Tick on time regardless of how many messages are queued.
             self.feed(vec![Event::Tick])?;
         }
         let deadline_ms = self.parts.leader.deadline_ms();
@@ -191,7 +193,7 @@ impl EventLoop {
         Ok(!round.ends)
     }
 
-    /// Takes what else waits: what consensus and the log say comes first.
+    /// Fills the batch with queued input, consensus and log events first.
     fn take_waiting(&mut self, round: &mut Round) {
         while !round.is_full() {
             if let Ok(event) = self.first.try_recv() {
@@ -231,7 +233,7 @@ impl EventLoop {
                 let ticket = self.ticket(reply);
                 round.add(Event::Write { ticket, command });
             }
-            // As long as a snapshot takes; who asked may have gone away.
+            // This takes as long as encoding a snapshot. The requester may be gone by now.
             Message::Naming(reply) => {
                 let _ = reply.send(Naming::of(self.parts.leader.state()));
             }
@@ -243,7 +245,7 @@ impl EventLoop {
     fn next_ticket(&mut self) -> Ticket {
         self.last_ticket += 1;
         if self.last_ticket.is_multiple_of(SWEEP) {
-            // Clients that went away before their answer leave nothing behind.
+            // Drop the reply channels of clients that have disconnected.
             self.tickets.retain(|_, reply| !reply.is_closed());
             self.questions.retain(|_, reply| !reply.is_closed());
         }
@@ -256,7 +258,7 @@ impl EventLoop {
         ticket
     }
 
-    /// Tells metrics, connections and the other coordinators how this one stands.
+    /// Publishes this coordinator's status to metrics, connection handlers and peers.
     fn publish(&mut self) -> anyhow::Result<()> {
         let leader = &self.parts.leader;
         self.parts.metrics.observe(leader, self.now());
@@ -269,7 +271,7 @@ impl EventLoop {
             || known.members != *state.members()
             || known.nodes != leader.nodes()
             || known.revocations != state.access().revocations()
-            // They are only added.
+            // Entries are never removed, so comparing lengths is enough.
             || known.owners.len() != state.owners().members().len()
         {
             let status = Arc::new(NodeStatus::of(leader));
@@ -290,13 +292,13 @@ impl EventLoop {
             };
             self.parts.raft.send(Input::Health(health.clone()));
             let id = leader.id();
-            // What this process is like is shown like that of the others.
+            // Record this coordinator's own health the same way as that of its peers.
             self.feed(vec![Event::Health { id, health }])?;
         }
         Ok(())
     }
 
-    /// Feeds events that came together, and does what follows.
+    /// Passes a batch of events to the core and executes the resulting actions.
     fn feed(&mut self, events: Vec<Event>) -> anyhow::Result<()> {
         let mut ended = Vec::new();
         let mut committed = Vec::new();
@@ -334,13 +336,16 @@ impl EventLoop {
             }
             Action::Read { token } => self.tell_raft(consensus::Event::Read { token }),
             Action::HandOver { to } => {
-                tracing::warn!(to, "gives way to a member whose disk is not full");
+                tracing::warn!(
+                    to,
+                    "transferring leadership to a member with free disk space"
+                );
                 self.tell_raft(consensus::Event::HandOverTo { id: to });
             }
             Action::Members(members) => self.parts.raft.send(Input::Members(members)),
             Action::Answer { ticket, answer } => {
                 if let Some(reply) = self.questions.remove(&ticket) {
-                    // The asker may have gone away.
+                    // The client may have disconnected.
                     let _ = reply.send(answer);
                 }
             }
@@ -351,7 +356,7 @@ impl EventLoop {
             Action::Close { connection, reason } => self.close(connection, reason),
             Action::Reply { ticket, outcome } => {
                 if let Some(reply) = self.tickets.remove(&ticket) {
-                    // The client may have gone away.
+                    // The client may have disconnected.
                     let _ = reply.send(outcome);
                 }
             }
@@ -394,14 +399,14 @@ impl EventLoop {
         if link.commands.try_send(command).is_err() {
             self.close(
                 connection,
-                "the agent does not read what it is told; connect again".to_owned(),
+                "the agent is not reading its commands; reconnect".to_owned(),
             );
         }
     }
 
     fn close(&mut self, connection: ConnectionId, reason: String) {
         if let Some(link) = self.links.remove(&connection) {
-            // The connection may have ended by itself.
+            // The connection may already be closed.
             let _ = link.close.send(reason);
         }
     }

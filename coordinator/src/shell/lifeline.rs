@@ -1,4 +1,4 @@
-//! What ends the process: signals, and the end of the lifeline.
+//! Shutdown triggers: signals, and EOF on the lifeline pipe from the parent process.
 
 use anyhow::Context as _;
 use std::fs::File;
@@ -7,14 +7,17 @@ use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
-/// A stop that takes longer than this is given up.
+/// Time limit for a graceful shutdown, after which the process exits with status 1.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Resolves with the reason when the process shall end; a stop that hangs ends it by force.
+/// Returns a receiver that resolves with the reason when shutdown is requested. Forces an exit if
+/// the shutdown then hangs.
 pub(super) fn end(lifeline: Option<u32>) -> anyhow::Result<oneshot::Receiver<String>> {
     let (sender, receiver) = oneshot::channel();
-    let mut terminate = signal(SignalKind::terminate()).context("watching for SIGTERM")?;
-    let mut interrupt = signal(SignalKind::interrupt()).context("watching for SIGINT")?;
+    let mut terminate =
+        signal(SignalKind::terminate()).context("cannot install the SIGTERM handler")?;
+    let mut interrupt =
+        signal(SignalKind::interrupt()).context("cannot install the SIGINT handler")?;
     let pipe = lifeline.map(watch).transpose()?;
     tokio::spawn(async move {
         let cut = async {
@@ -26,20 +29,20 @@ pub(super) fn end(lifeline: Option<u32>) -> anyhow::Result<oneshot::Receiver<Str
         let reason = tokio::select! {
             _ = terminate.recv() => "SIGTERM",
             _ = interrupt.recv() => "SIGINT",
-            () = cut => "the process that started this one is gone",
+            () = cut => "the parent process exited",
         };
-        // The receiver is gone only if the process ends for another reason.
+        // The receiver is dropped only if the process is already shutting down.
         let _ = sender.send(reason.to_owned());
         tokio::time::sleep(STOP_TIMEOUT).await;
-        tracing::error!("stopping took longer than {STOP_TIMEOUT:?}");
+        tracing::error!("shutdown timed out after {STOP_TIMEOUT:?}");
         std::process::exit(1);
     });
     Ok(receiver)
 }
 
-/// Resolves at the end of file of an inherited pipe.
+/// Returns a receiver that resolves when the inherited pipe reaches EOF.
 fn watch(descriptor: u32) -> anyhow::Result<oneshot::Receiver<()>> {
-    // Opening the descriptor's own entry gives a handle of ours without taking over a raw number.
+    // Opening the pipe through `/proc` avoids taking ownership of a raw file descriptor.
     let path = format!("/proc/self/fd/{descriptor}");
     let mut pipe =
         File::open(&path).with_context(|| format!("--lifeline-fd {descriptor}: {path}"))?;
@@ -56,7 +59,7 @@ fn watch(descriptor: u32) -> anyhow::Result<oneshot::Receiver<()>> {
                     Err(_) => break,
                 }
             }
-            // Nobody waits any more if the process already stops.
+            // The receiver is dropped if the process is already shutting down.
             let _ = sender.send(());
         })?;
     Ok(receiver)

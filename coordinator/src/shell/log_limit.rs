@@ -1,13 +1,13 @@
-//! Bounds the lines that tell of what anybody can cause, so that nobody fills a disk with them.
+//! Rate limit for log lines that remote peers can trigger, so that they cannot fill the disk.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// So many lines are written in each [`INTERVAL`].
+/// Maximum number of lines logged per [`INTERVAL`].
 const LINES: u64 = 20;
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// Counts the lines of one kind.
+/// Rate limiter for one kind of log line.
 #[derive(Debug)]
 pub(super) struct LogLimit(Mutex<(Option<Instant>, u64)>);
 
@@ -16,7 +16,8 @@ impl LogLimit {
         Self(Mutex::new((None, 0)))
     }
 
-    /// Whether a line may be written now: if so, how many were left out before it.
+    /// Returns the number of lines suppressed since the last one if a line may be logged now,
+    /// otherwise `None`.
     pub(super) fn enter(&self) -> Option<u64> {
         self.enter_at(Instant::now())
     }
@@ -39,8 +40,8 @@ impl LogLimit {
 mod tests {
     use super::*;
 
-    /// Claim: a flood gives a few lines in each interval, the first of which says how many were left out.
-    /// Method: a thousand lines in each of two intervals.
+    /// A flood logs a bounded number of lines per interval, and the first one reports how many were
+    /// suppressed.
     #[test]
     fn floods_are_counted() {
         let limit = LogLimit::new();

@@ -1,6 +1,6 @@
-//! The thread that owns the log's file. It writes and syncs what consensus wants durable; what comes
-//! during one sync shares the next. Raft's own thread never waits for the disk: a leader whose disk
-//! stalls still says that it lives, and hands over.
+//! The thread that owns the Raft log file. It writes and syncs on behalf of consensus, with group
+//! commit: writes that arrive during one sync share the next. The Raft thread never waits for the
+//! disk, so a leader with a stalled disk still sends heartbeats and can transfer leadership.
 
 use super::guarded;
 use super::inbox::Inbox;
@@ -18,41 +18,41 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
-/// A full disk is tried again this often.
+/// Interval between write retries while the disk is full.
 const RETRY: Duration = Duration::from_millis(500);
-/// Free space is looked at this often.
+/// Interval between checks of free disk space.
 const SPACE_INTERVAL: Duration = Duration::from_millis(500);
-/// With less than this, and room for two snapshots, no new jobs are taken: what runs needs the log
-/// to grow, and a snapshot is written whole beside the one that it replaces …
+/// New jobs are rejected when free space falls below this plus the size of two snapshots. Running
+/// jobs need the log to grow, and a new snapshot is written before the old one is freed.
 const LOW_SPACE_BYTES: u64 = 8 << 20;
-/// … until there is this much more again, so that the answer does not flicker.
+/// Hysteresis: additional free bytes required before new jobs are accepted again.
 const SPACE_MARGIN_BYTES: u64 = 4 << 20;
-/// With this much the store need not prepare for a full device.
+/// Free bytes above which the store skips its precautions against a full disk.
 const PLENTY_BYTES: u64 = 1 << 30;
 
-/// What the thread is told.
+/// A request to the log thread.
 #[derive(Debug)]
 pub(super) enum Job {
-    /// Write, sync, and report this token.
+    /// Persists a write, then reports its token to Raft.
     Write(u64, Box<LogWrite>),
-    /// Read the newest snapshot, for this message to another coordinator.
+    /// Reads the latest snapshot, to be attached to this message for a peer.
     ReadSnapshot(Box<eraftpb::Message>),
 }
 
-/// The running thread.
+/// Handle to the running log thread.
 #[derive(Debug)]
 pub(super) struct LogWriter {
     jobs: Sender<Job>,
     thread: JoinHandle<()>,
 }
 
-/// What the thread works with.
+/// Resources that the log thread is started with.
 pub(super) struct LogParts<S> {
     pub store: S,
     pub folder: PathBuf,
     pub inbox: Inbox,
     pub metrics: Arc<Metrics>,
-    /// Size of the state in the stored snapshot.
+    /// Size in bytes of the state in the stored snapshot.
     pub snapshot_bytes: u64,
 }
 
@@ -69,22 +69,22 @@ impl<S: LogStore + 'static> LogParts<S> {
             .spawn(move || {
                 guarded("log", &failed, || EventLoop::new(self, raft).run(&inbox));
             })
-            .context("starting the log's thread")?;
+            .context("cannot start the log thread")?;
         Ok(LogWriter { jobs, thread })
     }
 }
 
 impl LogWriter {
     pub(super) fn send(&self, job: Job) {
-        // The thread has ended only if the process is about to.
+        // The log thread exits only when the process is shutting down.
         let _ = self.jobs.send(job);
     }
 
-    /// Ends it after what it was told, and waits.
+    /// Stops the log thread after its queued requests and waits for it to exit.
     pub(super) fn join(self) {
         drop(self.jobs);
         if self.thread.join().is_err() {
-            tracing::error!("the log's thread panicked");
+            tracing::error!("the log thread panicked");
         }
     }
 }
@@ -92,11 +92,12 @@ impl LogWriter {
 struct EventLoop<S> {
     parts: LogParts<S>,
     raft: RaftSender,
-    /// Writes in order: what came during the last sync, and all while the disk is full.
+    /// Pending writes in order: those that arrived during the last sync or while the disk is full.
     waiting: WriteQueue,
-    /// While the store fails: when to try again; never, if it cannot help.
+    /// `Some` while the store is failing, with the time of the next retry, or `None` inside if the
+    /// failure is permanent.
     retry_at: Option<Option<Instant>>,
-    /// When to look at the free space again.
+    /// Time of the next free-space check.
     space_at: Instant,
     is_low: bool,
 }
@@ -118,7 +119,7 @@ impl<S: LogStore> EventLoop<S> {
             match jobs.recv_timeout(SPACE_INTERVAL) {
                 Ok(job) => {
                     self.take(job)?;
-                    // What came during the last sync is taken before the next one.
+                    // Collect everything that arrived during the last sync into the next one.
                     while let Ok(job) = jobs.try_recv() {
                         self.take(job)?;
                     }
@@ -143,7 +144,7 @@ impl<S: LogStore> EventLoop<S> {
                 Ok(record) => self.raft.send(Input::Snapshot { message, record }),
                 Err(error @ StorageError::Corrupt { .. }) => return Err(error.into()),
                 Err(error) => {
-                    tracing::error!(%error, "the snapshot for another coordinator cannot be read");
+                    tracing::error!(%error, "cannot read the snapshot for a peer");
                     let record = None;
                     self.raft.send(Input::Snapshot { message, record });
                 }
@@ -156,14 +157,14 @@ impl<S: LogStore> EventLoop<S> {
         self.parts
             .inbox
             .send_first(event)
-            .context("the leader thread has ended")
+            .context("the leader thread has exited")
     }
 
     fn persisted(&self, token: u64) {
         self.raft.send(Input::Core(Event::Persisted { token }));
     }
 
-    /// Says when free space becomes low, and when it is enough again.
+    /// Checks free disk space and notifies the leader thread when it becomes low or recovers.
     fn look_at_space(&mut self) -> anyhow::Result<()> {
         let now = Instant::now();
         if now < self.space_at {
@@ -188,15 +189,15 @@ impl<S: LogStore> EventLoop<S> {
         self.is_low = is_low;
         let reason = is_low.then(|| {
             format!(
-                "{}: {} KiB free, new jobs need {} KiB; free some and it goes on by itself",
+                "{}: {} KiB free, but new jobs need {} KiB; free up space and the coordinator resumes automatically",
                 self.parts.folder.display(),
                 free_bytes >> 10,
                 enough >> 10
             )
         });
         match &reason {
-            Some(reason) => tracing::error!(reason, "space is low"),
-            None => tracing::info!(free_bytes, "there is space again"),
+            Some(reason) => tracing::error!(reason, "disk space is low"),
+            None => tracing::info!(free_bytes, "disk space recovered"),
         }
         self.tell(leader::Event::Space(reason))
     }
@@ -225,7 +226,7 @@ impl<S: LogStore> EventLoop<S> {
         Ok(())
     }
 
-    /// Whether the store takes writes, trying to open it again where that can help.
+    /// Returns whether the store accepts writes, reopening it after a retryable failure.
     fn may_write(&mut self) -> anyhow::Result<bool> {
         let Some(retry_at) = self.retry_at else {
             return Ok(true);
@@ -240,7 +241,7 @@ impl<S: LogStore> EventLoop<S> {
             self.fail(error)?;
             return Ok(false);
         }
-        // The write that failed is still the first in the queue.
+        // The failed write is still at the front of the queue.
         if let Some((_, write)) = self.waiting.first()
             && let Err(error) = self.parts.store.write(write)
         {
@@ -251,7 +252,7 @@ impl<S: LogStore> EventLoop<S> {
         if let Some((token, _)) = self.waiting.pop() {
             self.persisted(token);
         }
-        tracing::info!("the log takes writes again");
+        tracing::info!("the log is writable again");
         self.tell(leader::Event::Store(Ok(())))?;
         Ok(true)
     }
@@ -273,7 +274,7 @@ impl<S: LogStore> EventLoop<S> {
     }
 }
 
-/// Free bytes below which space is low, and above which it is enough again.
+/// Returns the free-byte thresholds below which space is low and above which it has recovered.
 fn space_limits(snapshot_bytes: u64) -> (u64, u64) {
     let low = LOW_SPACE_BYTES.saturating_add(snapshot_bytes.saturating_mul(2));
     (low, low.saturating_add(SPACE_MARGIN_BYTES))
@@ -286,7 +287,7 @@ mod tests {
     use crate::storage::{MemoryStore, SnapshotRecord, TRANSACTION_BYTES};
     use raft::eraftpb::{Entry, HardState};
 
-    /// An event loop, and the inputs that it gives to Raft.
+    /// Test harness: a log event loop and its output to Raft.
     struct Bench {
         event_loop: EventLoop<MemoryStore>,
         inputs: Receiver<Input>,
@@ -315,7 +316,7 @@ mod tests {
     }
 
     impl Bench {
-        /// A write of one entry, under its index as token.
+        /// Queues a write of one entry and returns its index, which is also its token.
         fn write(&mut self, bytes: usize) -> u64 {
             self.last += 1;
             let entry = Entry {
@@ -344,8 +345,7 @@ mod tests {
         }
     }
 
-    // Claim: writes that wait share one synced transaction, and the last one's report covers them.
-    // Method: a hundred writes of an entry; count the store's transactions.
+    // Queued writes share one synced transaction, and reporting the last token covers them all.
     #[test]
     fn waiting_writes_share_a_sync() {
         let mut bench = bench();
@@ -359,8 +359,7 @@ mod tests {
         assert_eq!(stored.entries.len(), 100);
     }
 
-    // Claim: a transaction is bounded, and a snapshot among the writes keeps its place.
-    // Method: writes of two transactions' size; then writes around a snapshot.
+    // Transactions are bounded in size, and a snapshot keeps its position among the writes.
     #[test]
     fn transactions_are_bounded() {
         let mut bench = bench();
@@ -399,8 +398,7 @@ mod tests {
         assert_eq!(bench.event_loop.parts.snapshot_bytes, 1_000);
     }
 
-    // Claim: writes that a full disk held up are written once there is space, joined or not.
-    // Method: fail the store, write, heal it, write.
+    // Writes delayed by a full disk are persisted once there is space again.
     #[test]
     fn a_full_disk_delays() {
         let mut bench = bench();
@@ -424,9 +422,8 @@ mod tests {
         assert_eq!(bench.persisted().last(), Some(&bench.last));
     }
 
-    // Claim: after one failed sync nothing is written until the process starts again, although the store
-    // would take it: what was written and not synced may be lost, and is never taken for durable.
-    // Method: fail a sync, put a store that works in its place, write.
+    // After a failed sync nothing is written until a restart, even if the store works again,
+    // because unsynced data may be lost and must never be reported as durable.
     #[test]
     fn a_failed_sync_ends_all_writes() {
         let mut bench = bench();
@@ -447,8 +444,7 @@ mod tests {
         assert_eq!(bench.event_loop.retry_at, Some(None));
     }
 
-    // Claim: space is low while a snapshot of the last one's size might not fit beside it.
-    // Method: a state of the size of a long search, and none.
+    // The low-space threshold leaves room for another snapshot of the current size.
     #[test]
     fn space_follows_the_snapshot() {
         let (low, enough) = space_limits(100 << 20);

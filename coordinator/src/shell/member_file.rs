@@ -1,6 +1,7 @@
-//! Which member of which group this folder is: a small file beside the log, written once, when there
-//! is a log. Without it a process is nobody yet, whatever the group remembers of one that had lost its
-//! disk; without the log it is one that forgot what it acknowledged, and must not go on.
+//! The member file, which records this coordinator's group and member ID. It is written once, after
+//! the log is created. A process without the file has no identity, even if the group remembers a
+//! member at its address. A process with the file but no log has lost acknowledged entries and must
+//! not start.
 
 use crate::storage::{LOG_FILE, LogStore as _, RedbStore, Stored};
 use anyhow::{Context as _, bail};
@@ -11,21 +12,21 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::path::Path;
 
 const FILE: &str = "member.json";
-/// Most bytes of the file.
+/// Maximum size of the member file in bytes.
 const FILE_BYTES: u64 = 4 << 10;
 
-/// Who this folder is.
+/// The group and member ID that a data directory belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Membership {
-    /// The group.
+    /// ID of the Raft group.
     pub group: GroupId,
-    /// Its id there.
+    /// This coordinator's member ID in the group.
     pub id: u64,
 }
 
-/// Reads it; `None` if the folder is nobody's yet. A log of which nothing was ever written is what an
-/// interrupted first start leaves.
+/// Reads the member file. Returns `None` if the directory belongs to no member yet, which includes
+/// an empty log left by an interrupted first start.
 pub(super) fn read(folder: &Path) -> anyhow::Result<Option<Membership>> {
     let path = folder.join(FILE);
     let log = folder.join(LOG_FILE);
@@ -35,8 +36,7 @@ pub(super) fn read(folder: &Path) -> anyhow::Result<Option<Membership>> {
         Err(error) if error.kind() == ErrorKind::NotFound => {
             if log.exists() && RedbStore::open(folder)?.load()? != Stored::default() {
                 bail!(
-                    "{} is missing beside a log: it says who this coordinator is; restore it from a \
-                     copy, or remove the folder and join as a new coordinator",
+                    "{} is missing although a log exists; it identifies this coordinator, so restore it from a backup, or remove the directory and join as a new coordinator",
                     path.display()
                 );
             }
@@ -46,16 +46,13 @@ pub(super) fn read(folder: &Path) -> anyhow::Result<Option<Membership>> {
     }
     let membership: Membership = serde_json::from_slice(&bytes).with_context(|| {
         format!(
-            "{} is not what was written; restore it from a copy, or remove the folder and join as a \
-             new coordinator",
+            "{} is corrupt; restore it from a backup, or remove the directory and join as a new coordinator",
             path.display()
         )
     })?;
     if !log.exists() {
         bail!(
-            "{} is missing, and with it what member {} of group {} had acknowledged; this coordinator \
-             must not go on with an empty log: remove that member (`evoring cluster remove {}`), empty \
-             the folder, start again and add it anew",
+            "{} is missing, so the entries that member {} of group {} acknowledged are lost and it cannot restart with an empty log; remove that member (`evoring cluster remove {}`), empty the directory, restart and add it again",
             log.display(),
             membership.id,
             membership.group,
@@ -65,7 +62,8 @@ pub(super) fn read(folder: &Path) -> anyhow::Result<Option<Membership>> {
     Ok(Some(membership))
 }
 
-/// Writes it, durably, whole or not at all, after an empty log: that is a member's from the start.
+/// Creates an empty log, then writes the member file atomically and durably, so that a member
+/// always has a log.
 pub(super) fn write(folder: &Path, membership: &Membership) -> anyhow::Result<()> {
     drop(RedbStore::open(folder)?);
     let path = folder.join(FILE);
@@ -77,16 +75,15 @@ pub(super) fn write(folder: &Path, membership: &Membership) -> anyhow::Result<()
         std::fs::rename(&unfinished, &path)?;
         File::open(folder)?.sync_all()
     };
-    write().with_context(|| format!("writing {}", path.display()))
+    write().with_context(|| format!("cannot write {}", path.display()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    // Claim: what is written is read; a folder without it is nobody's, unless there is a log with
-    // anything in it; a damaged file is an error, and one without a log.
-    // Method: the folders.
+    // The member file round-trips. A missing file is an error only next to a non-empty log; a
+    // corrupt file or a missing log is always an error.
     #[test]
     fn says_who_the_folder_is() {
         let folder = tempfile::tempdir().unwrap();
@@ -106,7 +103,10 @@ mod tests {
             .unwrap();
         drop(log);
         let error = read(folder.path()).unwrap_err().to_string();
-        assert!(error.contains("is missing beside a log"), "{error}");
+        assert!(
+            error.contains("is missing although a log exists"),
+            "{error}"
+        );
         write(folder.path(), &membership).unwrap();
         assert_eq!(read(folder.path()).unwrap(), Some(membership));
         std::fs::remove_file(folder.path().join(LOG_FILE)).unwrap();

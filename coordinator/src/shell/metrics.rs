@@ -1,4 +1,4 @@
-//! What Prometheus reads; names in `docs/metrics.md`.
+//! Prometheus metrics and health checks of a coordinator; see `docs/metrics.md` for the names.
 
 use super::curves::Curves;
 use super::targets::targets;
@@ -23,38 +23,38 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Gauges are brought up to date this often.
+/// Interval between gauge updates.
 const OBSERVE_MS: u64 = 500;
-/// A leader thread that has done nothing for this long hangs.
+/// The health check fails if the leader thread has been inactive for this long.
 const HANGS_MS: u64 = 5_000;
-/// The list of processes is brought up to date this often.
+/// Interval between updates of the scrape target list.
 const TARGETS_MS: u64 = 5_000;
-/// Values of a job that has ended are shown for so long: short jobs shall be seen, too.
+/// Time for which an ended job's metrics stay exported, so that short jobs are scraped too.
 const ENDED_MS: u64 = 600_000;
-/// Of so many of the newest jobs at most.
+/// Maximum number of recent jobs whose results are exported.
 const ENDED_JOBS: usize = 100;
-/// What is not told again within this time is over.
+/// A series that is not updated within this time is removed.
 const STALE_SERIES_MS: u64 = 2_000;
 
-/// Owners that are shown.
+/// Maximum number of owners exported in the per-owner gauge.
 const OWNERS: usize = 50;
 
-/// From a fast disk's sync to one that stalls.
+/// Histogram buckets in seconds, from a fast sync to a stalled disk.
 const WRITE_SECONDS: [f64; 12] = [
     0.000_5, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 5.0,
 ];
 
-/// All metrics of a coordinator, and what the health pages say.
+/// All metrics of a coordinator, and the state behind its health endpoints.
 pub(super) struct Metrics {
     registry: Registry,
     started: Instant,
     beat_ms: AtomicU64,
     observed_ms: AtomicU64,
-    /// Where these metrics are served.
+    /// Address at which the metrics are served.
     http: OnceLock<SocketAddr>,
-    /// Until when the list of scrape targets is current, the list, and whether it was made as the leader.
+    /// Cached scrape targets: expiry time in ms, JSON list, and whether it was built as the leader.
     targets: Mutex<(u64, String, bool)>,
-    /// What values of jobs were.
+    /// History of job metrics.
     pub(super) curves: Curves,
     not_ready: Mutex<Option<String>>,
     is_leader: IntGauge,
@@ -65,12 +65,12 @@ pub(super) struct Metrics {
     jobs: IntGaugeVec,
     oldest_waits: IntGaugeVec,
     progress: GaugeVec,
-    /// Labels that it has, and when they were last set.
+    /// Label sets of the `progress` gauge, with the time in ms at which each expires.
     shown: Mutex<BTreeMap<[String; 3], u64>>,
     workers: IntGauge,
     slots: IntGaugeVec,
     owner_slots: IntGaugeVec,
-    /// Owners that it has.
+    /// Owners currently exported in `owner_slots`.
     owners: Mutex<BTreeSet<String>>,
     cache_entries: IntGauge,
     blobs_pending: IntGauge,
@@ -84,13 +84,13 @@ pub(super) struct Metrics {
     raft_term: IntGauge,
     leader_changes: IntCounter,
     rejected: IntCounter,
-    /// When proposals that are not applied yet were made.
+    /// Proposal time of each entry that is not yet applied, by token.
     proposals: Mutex<BTreeMap<u64, Instant>>,
     events: EventCounters,
 }
 
 impl Metrics {
-    /// Registers everything.
+    /// Creates and registers all metrics.
     pub(super) fn new() -> prometheus::Result<Self> {
         let made = Registrar(Registry::new());
         made.0.register(Box::new(ProcessCollector::for_self()))?;
@@ -192,44 +192,44 @@ impl Metrics {
         })
     }
 
-    /// Notes where these metrics are served.
+    /// Records the address at which the metrics are served.
     pub(super) fn serves_at(&self, address: SocketAddr) {
-        // Once in a process.
+        // The address is set only once per process.
         let _ = self.http.set(address);
     }
 
-    /// Counts an event.
+    /// Updates the counters and curves for an event.
     pub(super) fn event(&self, event: &EventKind) {
         self.events.count(event);
         self.curves.event(event);
     }
 
-    /// Counts a write of the log.
+    /// Records the duration of a log write.
     pub(super) fn log_write(&self, took: Duration) {
         self.log_write_seconds.observe(took.as_secs_f64());
     }
 
-    /// Counts the syncs of the log's file.
+    /// Returns the histogram of log sync durations.
     pub(super) fn log_syncs(&self) -> Histogram {
         self.log_sync_seconds.clone()
     }
 
-    /// Counts a write of a snapshot.
+    /// Records the duration of a snapshot write.
     pub(super) fn snapshot_write(&self, took: Duration) {
         self.snapshot_write_seconds.observe(took.as_secs_f64());
     }
 
-    /// Notes that an entry is proposed.
+    /// Starts the commit latency timer for a proposal.
     pub(super) fn proposed(&self, token: u64) {
         let mut proposals = lock(&self.proposals);
-        // Proposals of a lost leadership are never applied as such.
+        // Proposals from a lost term never complete, so evict the oldest.
         while proposals.len() >= 2 * crate::leader::IN_FLIGHT {
             proposals.pop_first();
         }
         proposals.insert(token, Instant::now());
     }
 
-    /// Notes that it is applied.
+    /// Records the commit latency of a proposal that was applied.
     pub(super) fn committed(&self, token: u64) {
         let since = lock(&self.proposals).remove(&token);
         if let Some(since) = since {
@@ -237,33 +237,33 @@ impl Metrics {
         }
     }
 
-    /// Notes the size of the log's file.
+    /// Records the size of the log file in bytes.
     pub(super) fn log_bytes(&self, bytes: u64) {
         self.log_bytes.set(bytes as i64);
     }
 
-    /// The size of the log's file.
+    /// Returns the size of the log file in bytes.
     pub(super) fn log_size(&self) -> u64 {
         self.log_bytes.get() as u64
     }
 
-    /// Counts bytes of blobs that were deleted.
+    /// Counts the bytes of garbage-collected blobs.
     pub(super) fn blobs_deleted(&self, bytes: u64) {
         self.blob_bytes_deleted.inc_by(bytes);
     }
 
-    /// Notes what the log's file system has for it.
+    /// Records the free bytes on the log's file system.
     pub(super) fn note_free_bytes(&self, bytes: u64) {
         self.free_bytes
             .set(i64::try_from(bytes).unwrap_or(i64::MAX));
     }
 
-    /// What the log's file system has for it, if it was looked at.
+    /// Returns the free bytes on the log's file system, or `None` before the first check.
     pub(super) fn free_bytes(&self) -> Option<u64> {
         u64::try_from(self.free_bytes.get()).ok()
     }
 
-    /// Notes Raft's term.
+    /// Records the current Raft term.
     pub(super) fn term(&self, term: u64) {
         self.raft_term.set(term as i64);
     }
@@ -273,7 +273,7 @@ impl Metrics {
         self.leader_changes.inc();
     }
 
-    /// Counts a message that was not taken.
+    /// Counts a rejected peer message.
     pub(super) fn rejected(&self) {
         self.rejected.inc();
     }
@@ -282,14 +282,14 @@ impl Metrics {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Looks at the leader; called by its thread after each round.
+    /// Updates gauges and health from the core. The leader thread calls this after every batch.
     pub(super) fn observe(&self, leader: &CoordinatorCore, now: Now) {
         let now_ms = self.now_ms();
         self.beat_ms.store(now_ms, Ordering::Relaxed);
         let not_ready = match (leader.scheduler(), leader.read_only()) {
             (None, _) if leader.knows_leader() => None,
             (None, _) => Some("this coordinator is becoming the leader".to_owned()),
-            (Some(_), Some(reason)) => Some(format!("the coordinator only reads: {reason}")),
+            (Some(_), Some(reason)) => Some(format!("the coordinator is read-only: {reason}")),
             (Some(_), None) => None,
         };
         *lock(&self.not_ready) = not_ready;
@@ -326,7 +326,7 @@ impl Metrics {
         self.list_targets(leader, now, now_ms);
     }
 
-    /// Slots and what waits for them; all 0 where this coordinator does not lead.
+    /// Updates the worker, slot and pending-reason gauges; all are 0 on a follower.
     fn show_workers(&self, leader: &CoordinatorCore, now: Now) {
         let scheduler = leader.scheduler();
         let connected = || {
@@ -371,7 +371,7 @@ impl Metrics {
         }
         let mut before = lock(&self.owners);
         for gone in before.difference(&shown) {
-            // It is there.
+            // Cannot fail: the label was set earlier.
             let _ = self.owner_slots.remove_label_values(&[gone]);
         }
         *before = shown;
@@ -381,7 +381,8 @@ impl Metrics {
         let mut listed = lock(&self.targets);
         let (until_ms, list, has_workers) = &mut *listed;
         let leads = leader.scheduler().is_some();
-        // Until there is another leader nobody else names the workers, and their alerts could not fire.
+        // Keep listing the workers until there is a new leader; otherwise their alerts could not
+        // fire.
         if *has_workers && !leads && !leader.knows_leader() {
             return;
         }
@@ -393,7 +394,7 @@ impl Metrics {
         }
     }
 
-    /// Values of jobs, which the leader alone shows.
+    /// Updates the job progress gauges, which only the leader exports.
     fn show_progress(&self, leader: &CoordinatorCore, now_ms: u64) {
         let mut shown = lock(&self.shown);
         let Some(scheduler) = leader.scheduler() else {
@@ -415,7 +416,8 @@ impl Metrics {
                 for (value, number) in &progress.values {
                     show(id, &title, value, *number, ENDED_MS);
                 }
-                // They end with the job, so that one that stands still can be told from one that has ended.
+                // These series expire with the job, so that a stalled job can be distinguished from
+                // an ended one.
                 show(id, &title, "done", progress.done as f64, STALE_SERIES_MS);
                 show(id, &title, "total", progress.total as f64, STALE_SERIES_MS);
             }
@@ -448,7 +450,7 @@ impl Metrics {
     }
 }
 
-/// A poisoned lock only means that a value is old.
+/// Locks a mutex, ignoring poisoning, which at worst leaves a stale value.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -460,7 +462,7 @@ impl Pages for Metrics {
             .unwrap_or_else(|error| format!("# {error}\n"))
     }
 
-    /// Whether the leader thread works.
+    /// Checks that the leader thread is making progress.
     fn health(&self) -> Result<(), String> {
         let silent_ms = self
             .now_ms()
@@ -469,12 +471,12 @@ impl Pages for Metrics {
             Ok(())
         } else {
             Err(format!(
-                "the leader thread has done nothing for {silent_ms} ms"
+                "the leader thread has been unresponsive for {silent_ms} ms"
             ))
         }
     }
 
-    /// Whether writes are accepted.
+    /// Checks that the coordinator is healthy and that writes can be accepted.
     fn readiness(&self) -> Result<(), String> {
         self.health()?;
         lock(&self.not_ready).clone().map_or(Ok(()), Err)
@@ -485,7 +487,7 @@ impl Pages for Metrics {
     }
 }
 
-/// How often what the event file tells of happened.
+/// Counters derived from cluster events.
 struct EventCounters {
     leases_granted: IntCounter,
     items_granted: IntCounter,
@@ -506,7 +508,7 @@ impl EventCounters {
             "Jobs that reached a final status",
             "status",
         )?;
-        // A series that begins with its first event hides it from `increase()`.
+        // Initialize every series to 0; otherwise `increase()` misses its first event.
         for status in ["finished", "failed", "cancelled"] {
             jobs_ended.with_label_values(&[status]);
         }
@@ -568,7 +570,7 @@ impl EventCounters {
     }
 }
 
-/// Makes metrics and registers them.
+/// Helper that creates and registers metrics.
 struct Registrar(Registry);
 
 impl Registrar {

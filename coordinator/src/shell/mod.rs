@@ -1,8 +1,9 @@
-//! The process around the cores: threads, sockets, files. It waits, feeds the cores and carries
-//! out what they want; it decides nothing.
+//! The I/O shell around the sans-I/O cores: threads, sockets and files. It feeds events to the
+//! cores and executes their actions, but makes no decisions itself.
 //!
-//! Threads: `evoring-raft` owns consensus, `evoring-log` the log's file, `evoring-leader` owns state
-//! and scheduler, `evoring-events` writes the event file; connections and HTTP live on tokio's.
+//! Threads: `evoring-raft` owns consensus, `evoring-log` the log file, `evoring-leader` the state
+//! and the scheduler, and `evoring-events` writes the event file. Connections and HTTP run on the
+//! tokio runtime.
 
 #![allow(
     clippy::disallowed_methods,
@@ -65,14 +66,14 @@ use timed_disk::TimedDisk;
 use tokio::sync::{mpsc, oneshot, watch};
 use unused_blobs::Cleaner;
 
-/// Messages that wait for the leader thread; senders wait beyond that.
+/// Capacity of the leader thread's message queue; senders wait when it is full.
 const INBOX: usize = 4_096;
 
-/// Runs a coordinator until it is told to stop.
+/// Runs a coordinator until shutdown is requested.
 ///
 /// # Errors
-/// With what failed, where, and what to do; the process should exit with 1, or, for a
-/// [`crate::consensus::StopReason`], with [`evoring_protocol::EXIT_CONFIG`].
+/// Returns an error if startup or one of the threads fails. The process should exit with 1, or with
+/// [`evoring_protocol::EXIT_CONFIG`] for a [`crate::consensus::StopReason`].
 pub async fn run(settings: Settings) -> anyhow::Result<()> {
     let mut resources = ProcessResources::open(&settings).await?;
     let Some(own) = resources.membership(&settings).await? else {
@@ -85,12 +86,12 @@ pub async fn run(settings: Settings) -> anyhow::Result<()> {
     let reason = outcome
         .as_ref()
         .map_or_else(ToString::to_string, Clone::clone);
-    tracing::info!(reason, "coordinator stops");
+    tracing::info!(reason, "coordinator shutting down");
     if outcome.is_ok() {
         server.hand_over().await;
     }
     let (folder, events) = server.close().await;
-    // Joining waits for the last sync at most; nothing is acknowledged after it.
+    // Joining waits for at most one sync; nothing is acknowledged after it.
     let threads = tokio::task::spawn_blocking(move || {
         running.leader.join();
         running.raft.join();
@@ -101,13 +102,13 @@ pub async fn run(settings: Settings) -> anyhow::Result<()> {
     if let Err(error) = &outcome
         && matches!(error.downcast_ref(), Some(StopReason::Removed))
     {
-        // Nobody shall look for it here any more.
+        // Remove the announcement so that clients stop looking for a removed member.
         let _ = std::fs::remove_file(&announcement);
     }
     outcome.map(drop)
 }
 
-/// A coordinator whose threads run.
+/// A coordinator whose threads are running.
 struct Running {
     server: Server,
     failure: mpsc::Receiver<anyhow::Error>,
@@ -115,7 +116,7 @@ struct Running {
     raft: RaftThread,
 }
 
-/// Takes up what is stored and starts the threads.
+/// Recovers the stored state and starts the threads.
 fn start(
     settings: Settings,
     mut resources: ProcessResources,
@@ -201,7 +202,7 @@ fn start(
     })
 }
 
-/// Milliseconds since 1970.
+/// Returns the milliseconds since the Unix epoch.
 fn wall_clock_ms() -> u64 {
     let time = SystemTime::now()
         .duration_since(SystemTime::UNIX_EPOCH)
@@ -209,7 +210,7 @@ fn wall_clock_ms() -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Bytes from the system's generator.
+/// Returns random bytes from the operating system.
 fn random<const N: usize>() -> anyhow::Result<[u8; N]> {
     let mut bytes = [0; N];
     let mut file = std::fs::File::open("/dev/urandom").context("/dev/urandom")?;
@@ -217,7 +218,7 @@ fn random<const N: usize>() -> anyhow::Result<[u8; N]> {
     Ok(bytes)
 }
 
-/// Runs a thread's work; an error or a panic ends the process through `failed`.
+/// Runs the body of a thread. An error or panic is sent to `failed`, which stops the process.
 fn guarded(
     name: &str,
     failed: &mpsc::Sender<anyhow::Error>,
@@ -226,11 +227,11 @@ fn guarded(
     let error = match catch_unwind(AssertUnwindSafe(work)) {
         Ok(Ok(())) => return,
         Ok(Err(error)) => error,
-        Err(_) => anyhow::anyhow!("the {name} thread panicked; the lines before say where"),
+        Err(_) => anyhow::anyhow!("the {name} thread panicked; see the preceding log lines"),
     };
-    // The process ends anyway if nobody listens.
+    // If the receiver is gone, the process is already shutting down.
     let _ = failed.blocking_send(error);
 }
 
-/// What a question's sender waits for.
+/// Channel for the response to a request.
 type Reply<T> = oneshot::Sender<T>;

@@ -1,4 +1,5 @@
-//! Limits for each owner, over all its clients. Of files: within a day nobody may bring more than the disk has left for all others. What no job names is
+//! Per-owner limits, summed over all of an owner's clients. Within a day, an owner may not upload
+//! more than the disk space that remains for everyone else. Blobs that no job references are
 //! deleted after that day ([`super::unused_blobs`]).
 
 use evoring_protocol::{ErrorCode, RemoteError};
@@ -7,14 +8,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// What was brought counts for so long.
+/// Window over which uploads are summed.
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// Requests of one owner that add work and are on their way into the log. What they take of the coordinators' memory is
-/// known only afterwards: a few bytes can ask for a million items.
+/// Maximum in-flight requests per owner that add work. Their memory cost is known only once they
+/// are applied: a few bytes can request a million items.
 const ADDITIONS: usize = 4;
 
-/// What owners use.
+/// Upload volume and in-flight additions of each owner.
 #[derive(Debug, Default)]
 pub(super) struct OwnerLimits {
     uploads: Mutex<BTreeMap<String, Received>>,
@@ -27,17 +28,17 @@ struct Received {
     bytes: u64,
 }
 
-/// Bytes of an owner's upload.
+/// Size of an upload, or of one chunk of it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Uploaded {
-    /// Here now.
+    /// Bytes just received and written to disk.
     pub received_bytes: u64,
-    /// Still to come.
+    /// Bytes declared but not yet received.
     pub announced_bytes: u64,
 }
 
 impl OwnerLimits {
-    /// Waits until an owner may add work; it may while the permit lives.
+    /// Waits for a permit that lets `owner` add work while it is held.
     pub(super) async fn addition(&self, owner: String) -> Option<OwnedSemaphorePermit> {
         let permits = {
             let mut owners = self
@@ -51,10 +52,10 @@ impl OwnerLimits {
         permits.acquire_owned().await.ok()
     }
 
-    /// Counts what an owner brings, on a disk with so many bytes free.
+    /// Charges an upload to `owner`, given `free` bytes of disk space.
     ///
     /// # Errors
-    /// If the owner would have brought more than is left then.
+    /// Returns an error if the owner's total would exceed the remaining free space.
     pub(super) fn add(
         &self,
         owner: &str,
@@ -72,7 +73,7 @@ impl OwnerLimits {
         );
         if all > left {
             let message = format!(
-                "{owner}: with this file you would have stored {} MB within a day, and the coordinator's disk would have {} MB left for all others; put large data where the workers read it, or ask an operator to submit it",
+                "{owner}: this file would bring your uploads within a day to {} MB and leave only {} MB on the coordinator's disk for other users; put large data on storage that the workers can read, or ask an operator to submit the job",
                 all / 1_000_000,
                 left / 1_000_000
             );
@@ -94,7 +95,7 @@ mod tests {
     use super::*;
     use futures::FutureExt as _;
 
-    /// Claim: an owner's additions wait for its earlier ones, and for nobody else's. Method: one more than allowed.
+    /// An owner's additions wait only for that owner's earlier ones.
     #[test]
     fn additions_wait_by_owner() {
         let limits = OwnerLimits::default();
@@ -105,9 +106,8 @@ mod tests {
         assert!(add("alice").is_some());
     }
 
-    /// Claim: one owner fills half of what is free, whether it announces that or not; then another one has half of the
-    /// rest, and the first one more after a day.
-    /// Method: a disk of 1,000 MB, and uploads of 10 MB in pieces.
+    /// One owner can fill half of the free space, whether or not the size is declared. A second
+    /// owner gets half of the rest, and the first can upload again after a day.
     #[test]
     fn nobody_fills_the_disk() {
         const MB: u64 = 1_000_000;

@@ -1,17 +1,17 @@
-//! Answers of any length in replies of bounded size.
+//! Pagination of arbitrarily long responses into replies of bounded size.
 
 use evoring_protocol::limits::{CLIENT_REPLY_BYTES, PAGE_ITEMS};
 use postcard::ser_flavors::Size;
 use serde::Serialize;
 
-/// A page is full at this many bytes, counted as they are sent: far below a reply's limit, so that
-/// the first page comes soon and the lock under which it is filled is short.
+/// Maximum encoded size of a page. It is well below the reply limit, so that the first page arrives
+/// quickly and locks are held briefly.
 const PAGE_BYTES: usize = CLIENT_REPLY_BYTES / 4;
-/// Room in a reply for what is around its items.
+/// Bytes reserved in a reply for everything but its items.
 const OVERHEAD_BYTES: usize = 64;
 
-/// The first of `items`, as many as fit into one page and may be there; one at least, if there are any. An item that
-/// exceeds even a reply is found out when it is sent.
+/// Returns the longest prefix of `items` within the page's size and item limits, and at least one
+/// item if there is any. An item too large even for a reply fails when it is sent.
 pub(super) fn page<'a, T>(items: impl IntoIterator<Item = &'a T>) -> Vec<T>
 where
     T: Serialize + Clone + 'a,
@@ -29,7 +29,7 @@ where
         .collect()
 }
 
-/// The last of `items`, in their order, as many as fit into one reply.
+/// Returns the longest suffix of `items` that fits in one reply.
 pub(super) fn newest<T: Serialize>(mut items: Vec<T>) -> Vec<T> {
     let mut filled = OVERHEAD_BYTES;
     let kept = items
@@ -43,14 +43,14 @@ pub(super) fn newest<T: Serialize>(mut items: Vec<T>) -> Vec<T> {
     items.split_off(items.len() - kept)
 }
 
-/// Whether these are too many for one reply.
+/// Returns whether `items` are too large for one reply.
 pub(super) fn exceeds_reply<T: Serialize>(items: &[T]) -> bool {
     items.iter().map(encoded_bytes).sum::<usize>() + OVERHEAD_BYTES > CLIENT_REPLY_BYTES
 }
 
-/// Size of an item as it is sent.
+/// Returns the encoded size of an item in bytes.
 fn encoded_bytes<T: Serialize>(item: &T) -> usize {
-    // What cannot be encoded at all fills a page, and fails when it is sent.
+    // An item that cannot be encoded fills a page and fails when it is sent.
     postcard::serialize_with_flavor(item, Size::default()).unwrap_or(PAGE_BYTES)
 }
 
@@ -88,9 +88,7 @@ mod tests {
         }
     }
 
-    // Claim: the longest events and log lines travel in replies that can be encoded, none is lost
-    // and none comes twice.
-    // Method: more leases of the most items than one reply holds; page after page until the end.
+    // The largest events are split into encodable replies without loss or duplication.
     #[test]
     fn long_events_fit() {
         let events: Vec<Event> = (1..=512).map(granted).collect();
@@ -105,9 +103,8 @@ mod tests {
         assert_eq!(sent, events);
     }
 
-    // Claim: short items share a page, an empty list gives an empty page, and one item that is
-    // longer than a page comes alone.
-    // Method: log lines of both lengths.
+    // Short items share a page, an empty list gives an empty page, and an oversized item gets its
+    // own.
     #[test]
     fn pages_are_filled() {
         let line = |bytes: usize| LogLine {
@@ -122,8 +119,7 @@ mod tests {
         assert_eq!(page(&long), long[..1]);
     }
 
-    // Claim: of too many items the newest ones are kept, in order, and they fit.
-    // Method: strings of 1 KiB, more than a reply holds; the encoder decides.
+    // If the items exceed a reply, the latest ones that fit are kept in order.
     #[test]
     fn newest_items_fit() {
         let items: Vec<String> = (0..8_000).map(|i| format!("{i:01024}")).collect();

@@ -1,27 +1,28 @@
-//! Who may ask what (`docs/security.md` has the table): first the role in the certificate decides, then whose job it is.
+//! Authorization of client requests, first by certificate role and then by job ownership.
+//! `docs/security.md` has the table.
 
 use evoring_protocol::client::ClientRequest;
 use evoring_protocol::transport::Peer;
 use evoring_protocol::{ErrorCode, JobId, RemoteError, Role};
 
-/// What a request does, as far as that matters for who may send it.
+/// Category of a request for authorization.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Makes a job.
+    /// Submits a job.
     Submit,
-    /// Changes a job, or talks with it.
+    /// Modifies a job or exchanges messages with it.
     Change(JobId),
-    /// Reads what a job's programs wrote.
+    /// Reads a job's logs.
     Read(JobId),
-    /// Changes machines, or who belongs to the cluster and counts on what.
+    /// Manages workers, coordinators, credentials or quotas.
     Manage,
-    /// Looks at jobs and workers.
+    /// Views jobs and workers.
     Look,
-    /// Looks at the group of coordinators, or is about the asker's own certificate.
+    /// Views the status of the coordinators, or renews the client's own certificate.
     Ask,
-    /// Brings a blob.
+    /// Uploads a blob.
     Upload,
-    /// Takes a blob, whose digest the asker knows.
+    /// Downloads a blob by its digest.
     Download,
 }
 
@@ -61,8 +62,8 @@ impl Kind {
         }
     }
 
-    /// Whether a client of this role may send such requests, those about jobs at least for its own. Workers and other
-    /// coordinators ask for what they need for themselves.
+    /// Returns whether `role` may send this kind of request; job ownership is checked separately.
+    /// Workers and coordinators may send only what they need to operate.
     fn is_allowed_for(self, role: Role) -> bool {
         match role {
             Role::Operator => true,
@@ -78,7 +79,7 @@ impl Kind {
         }
     }
 
-    /// The job, if it matters whose it is.
+    /// Returns the job whose ownership must be checked, if any.
     pub(super) fn job(self) -> Option<JobId> {
         match self {
             Self::Change(job) | Self::Read(job) => Some(job),
@@ -87,38 +88,38 @@ impl Kind {
     }
 }
 
-/// Checks the role in the client's certificate.
+/// Checks that `role` may send `request`.
 ///
 /// # Errors
-/// [`ErrorCode::Forbidden`] if it may not send this request.
+/// Returns [`ErrorCode::Forbidden`] if it may not.
 pub(super) fn check_role(role: Role, request: &ClientRequest) -> Result<(), RemoteError> {
     let kind = Kind::of(request);
     if kind.is_allowed_for(role) {
         return Ok(());
     }
     let message = match role {
-        _ if kind == Kind::Manage => "machines, quotas and who belongs to a cluster are its operators': type this on a machine with a coordinator, or log in with a token that `evoring token --role operator` made there".to_owned(),
+        _ if kind == Kind::Manage => "only operators can manage machines, quotas and cluster membership; run this on a coordinator machine, or log in with a token created there by `evoring token --role operator`".to_owned(),
         Role::Viewer => format!(
-            "a certificate of the role {role} may only look at things, and this request changes something; use one of the role submitter"
+            "a certificate with role {role} is read-only and cannot make changes; use one with role submitter"
         ),
         _ => format!(
-            "a certificate of the role {role} may not ask what clients ask; use one of the role submitter or viewer"
+            "a certificate with role {role} cannot send client requests; use one with role submitter or viewer"
         ),
     };
     Err(RemoteError::new(ErrorCode::Forbidden, message))
 }
 
-/// Whose jobs somebody may change, and read what their programs wrote.
+/// The jobs that a client may modify and read the output of.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Reach {
-    /// Everybody's.
+    /// All jobs.
     All,
-    /// This owner's.
+    /// The jobs of this owner.
     Of(String),
 }
 
 impl Reach {
-    /// Whether a job of this owner is within it.
+    /// Returns whether a job of `owner` is in scope.
     pub(super) fn has(&self, owner: Option<&str>) -> bool {
         match self {
             Self::All => true,
@@ -126,15 +127,16 @@ impl Reach {
         }
     }
 
-    /// Whether what a job of this owner wrote may be read: what operators submit is for everybody.
+    /// Returns whether the output of a job of `owner` may be read. Jobs submitted by operators are
+    /// readable by all.
     pub(super) fn reads(&self, owner: Option<&str>) -> bool {
         owner.is_none() || self.has(owner)
     }
 
-    /// Checks whose the job is that a request is about.
+    /// Checks that a request of this kind is allowed for a job of `owner`.
     ///
     /// # Errors
-    /// [`ErrorCode::Forbidden`] if it is somebody else's.
+    /// Returns [`ErrorCode::Forbidden`] if the job belongs to another owner.
     pub(super) fn check(
         &self,
         kind: Kind,
@@ -147,13 +149,14 @@ impl Reach {
         }
         let owner = owner.unwrap_or("the operators");
         let message = format!(
-            "job {job} belongs to {owner}, and you are {own}: its owner and operators may change it and read what it wrote"
+            "job {job} belongs to {owner}, and you are {own}: only its owner and operators can modify it or read its output"
         );
         Err(RemoteError::new(ErrorCode::Forbidden, message))
     }
 }
 
-/// Whether a worker says that it goes itself, or looks whether it still computes.
+/// Returns whether the request is one that a worker needs to leave the cluster: draining or
+/// revoking itself, or listing workers to see whether it is still busy.
 pub(super) fn is_leaving(peer: &Peer, request: &ClientRequest) -> bool {
     let is_itself = match request {
         ClientRequest::Drain {
@@ -174,7 +177,8 @@ mod tests {
 
     const DOCUMENTED: &str = include_str!("../../../docs/security.md");
 
-    /// One request of each sort, in turn. The match names all of them, so that none can be left out.
+    /// Returns the next request variant after `request`. The exhaustive match ensures that none is
+    /// skipped.
     fn after(request: &ClientRequest) -> Option<ClientRequest> {
         use ClientRequest as R;
         let (job, digest, text) = (JobId(1), Digest([0; 32]), || "x".to_owned());
@@ -261,7 +265,7 @@ mod tests {
         std::iter::successors(Some(first), after)
     }
 
-    /// What the table says of a request: a cell for each of [`Role::ALL`].
+    /// Returns the cells of the documented table row for `request`, one for each of [`Role::ALL`].
     fn documented(request: &ClientRequest) -> Vec<&'static str> {
         let name: String = format!("{request:?}")
             .chars()
@@ -283,9 +287,8 @@ mod tests {
             .collect()
     }
 
-    /// Claim: for every request and every role the table in `docs/security.md` says what is so: anybody's jobs, the
-    /// own ones, or refused with what to do.
-    /// Method: each request by each role, for a job of its owner and for one of another.
+    /// The table in `docs/security.md` matches the checks for every request and role: any job, own
+    /// jobs only, or forbidden.
     #[test]
     fn requests_and_roles_are_as_documented() {
         let columns = "| coordinator | worker | submitter | viewer | operator |";
@@ -322,8 +325,7 @@ mod tests {
         }
     }
 
-    // Claim: a worker may end its own part in the cluster, and nobody else's. Method: each request about itself and
-    // about another.
+    // A worker may drain and revoke itself, but no other worker.
     #[test]
     fn workers_may_leave() {
         let cluster = evoring_protocol::ClusterId([1; 8]);

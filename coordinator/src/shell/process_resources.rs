@@ -1,4 +1,4 @@
-//! Everything that a process has and others can see before it belongs to a group.
+//! Resources that a coordinator opens before it belongs to a group.
 
 use super::blobs::Blobs;
 use super::event_file::EventFile;
@@ -17,9 +17,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// Sockets and files.
+/// Sockets, files and shared handles of the coordinator process.
 pub(super) struct ProcessResources {
-    /// Locked.
+    /// The locked data directory.
     pub folder: Folder,
     pub identity: Identity,
     pub issuer: Issuer,
@@ -29,17 +29,21 @@ pub(super) struct ProcessResources {
     pub logs: JobLogs,
     pub listener: Listener,
     pub http: HttpServer,
-    /// Why the process shall end, once it shall.
+    /// Resolves with the reason when shutdown is requested.
     pub end: oneshot::Receiver<String>,
-    /// Where others reach this coordinator.
+    /// Address at which peers reach this coordinator.
     pub address: String,
 }
 
 impl ProcessResources {
     pub(super) async fn open(settings: &Settings) -> anyhow::Result<Self> {
         let folder = Folder::open(&settings.dir)?;
-        let identity = Identity::load(&settings.identity)
-            .with_context(|| format!("the identity in {}", settings.identity.display()))?;
+        let identity = Identity::load(&settings.identity).with_context(|| {
+            format!(
+                "cannot load the identity in {}",
+                settings.identity.display()
+            )
+        })?;
         let issuer = Issuer::open(settings.authority.as_deref(), &identity)?;
         let blobs = Blobs::open(&settings.blobs)?;
         let events = EventFile::open(&settings.dir)?;
@@ -70,8 +74,9 @@ impl ProcessResources {
         })
     }
 
-    /// Which member of which group this process is: the one that it was, the first of a new group, or
-    /// the one that a group takes it for, which may take long; none if the process shall end before.
+    /// Returns this process's membership: the stored one, that of a newly created group, or one
+    /// assigned by a leader, which may take indefinitely long. Returns `None` if shutdown is
+    /// requested first.
     pub(super) async fn membership(
         &mut self,
         settings: &Settings,
@@ -84,17 +89,17 @@ impl ProcessResources {
         }
         let (listen, http) = (self.listener.local_addr(), self.http.address());
         self.folder.announce(&settings.announce, listen, http)?;
-        tracing::info!(address = self.address, "waits to join a group");
+        tracing::info!(address = self.address, "waiting to join a group");
         joining::wait(&mut self.listener, &settings.dir, &mut self.end).await
     }
 }
 
-/// Where others reach this coordinator.
+/// Returns the address at which peers reach this coordinator.
 fn own_address(advertised: Option<&str>, listens: SocketAddr) -> anyhow::Result<String> {
     match advertised {
         Some(address) => Ok(address.to_owned()),
         None if listens.ip().is_unspecified() => anyhow::bail!(
-            "nobody can be told to reach this coordinator at {listens}, every address of this machine: name one of them with --advertise HOST:PORT"
+            "cannot advertise the wildcard address {listens}; specify a reachable address with --advertise HOST:PORT"
         ),
         None => Ok(listens.to_string()),
     }

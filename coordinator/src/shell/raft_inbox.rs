@@ -14,66 +14,66 @@ use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 /// most [`crate::leader::IN_FLIGHT`] proposals out and gives one answer to each batch of entries; questions
 /// are bounded by the request_limits of clients; so this is never full.
 pub(super) const QUEUE: usize = 16_384;
-/// Messages from other coordinators that wait; more are dropped, as a network may.
+/// Maximum number of queued peer messages. Further ones are dropped, which Raft tolerates.
 pub(super) const PEER_MESSAGES: usize = 4_096;
-/// Bytes of those messages.
+/// Maximum bytes of queued peer messages.
 pub(super) const PEER_BYTES: usize = 64 << 20;
 
-/// What the thread is told.
+/// An input to the Raft thread.
 #[derive(Debug)]
 pub(super) enum Input {
     /// An event for consensus.
     Core(Event),
-    /// A message of another coordinator, and its size.
+    /// A Raft message from a peer.
     Peer {
-        /// Who, as its connection says.
+        /// Member ID of the sender, as authenticated by its connection.
         from: u64,
-        /// The message.
+        /// Decoded Raft message.
         message: Box<eraftpb::Message>,
-        /// Its size.
+        /// Encoded size of the message in bytes.
         bytes: usize,
     },
-    /// Where another coordinator says that it listens.
+    /// The address that a peer advertised in its hello.
     Address {
-        /// Id of the member.
+        /// Member ID of the peer.
         id: u64,
-        /// Name in its certificate.
+        /// Name in the peer's certificate.
         name: String,
-        /// `HOST:PORT`.
+        /// Advertised address, as `HOST:PORT`.
         address: String,
     },
-    /// The members as of what is applied.
+    /// Members of the group according to the applied state.
     Members(BTreeMap<u64, Member>),
-    /// How this process is, for the others.
+    /// This coordinator's health report, to be sent to its peers.
     Health(PeerHealth),
-    /// The newest stored snapshot, for this message.
+    /// The latest stored snapshot, read by the log thread for a peer.
     Snapshot {
-        /// To another coordinator.
+        /// Raft message to attach the snapshot to.
         message: Box<eraftpb::Message>,
-        /// What is stored, if it could be read.
+        /// Stored snapshot, or `None` if it could not be read.
         record: Option<SnapshotRecord>,
     },
-    /// Another coordinator says that this one was removed.
+    /// A peer reported that this member was removed.
     Removed,
-    /// The process ends.
+    /// A request to shut down.
     Stop,
 }
 
-/// Sends inputs to the thread.
+/// Handle for sending inputs to the Raft thread.
 #[derive(Debug, Clone)]
 pub(super) struct RaftSender {
     sender: SyncSender<Input>,
     pub waiting: Arc<Waiting>,
 }
 
-/// What came from other coordinators and waits.
+/// Number and total size of the queued peer messages.
 #[derive(Debug, Default)]
 pub(super) struct Waiting {
     pub messages: AtomicUsize,
     pub bytes: AtomicUsize,
 }
 
-/// A channel to a thread that is yet to be started.
+/// Creates the input channel of the Raft thread.
 pub(super) fn input_channel() -> (RaftSender, Receiver<Input>) {
     let (sender, inputs) = sync_channel(QUEUE + PEER_MESSAGES);
     let waiting = Arc::default();
@@ -84,16 +84,16 @@ impl RaftSender {
     pub(super) fn send(&self, input: Input) {
         match self.sender.try_send(input) {
             Ok(()) => {}
-            // The thread has ended; the process is about to.
+            // The Raft thread has exited, so the process is shutting down.
             Err(TrySendError::Disconnected(_)) => {}
             Err(TrySendError::Full(_)) => {
-                panic!("more than {QUEUE} inputs wait for the raft thread")
+                panic!("the raft thread's input queue overflowed ({QUEUE} inputs)")
             }
         }
     }
 
-    /// Hands over where another coordinator says that it listens, unless too many messages wait: it
-    /// says so whenever it connects.
+    /// Forwards a peer's advertised address. It is dropped if the queue is full; the peer repeats
+    /// it on every connection.
     pub(super) fn address(&self, id: u64, name: String, address: String) {
         let messages = self.waiting.messages.fetch_add(1, Ordering::Relaxed);
         if messages >= PEER_MESSAGES {
@@ -102,19 +102,16 @@ impl RaftSender {
         self.send(Input::Address { id, name, address });
     }
 
-    /// Hands a message of another coordinator over, unless too many wait.
+    /// Forwards a peer's Raft message, or drops it if the queue is full.
     pub(super) fn peer(&self, from: u64, message: eraftpb::Message, bytes: usize) {
         let waiting = &self.waiting;
         let messages = waiting.messages.fetch_add(1, Ordering::Relaxed);
         let all = waiting.bytes.fetch_add(bytes, Ordering::Relaxed);
-        // A snapshot is alone larger than that; it comes once in a long while.
+        // Snapshots are rare and may exceed the byte limit on their own.
         let is_snapshot = message.snapshot.is_some();
         if messages >= PEER_MESSAGES || (all + bytes > PEER_BYTES && !is_snapshot) {
             self.taken(bytes);
-            tracing::debug!(
-                from,
-                "a message of another coordinator is dropped: too many wait"
-            );
+            tracing::debug!(from, "inbound peer message dropped: queue full");
             return;
         }
         let message = Box::new(message);

@@ -1,5 +1,5 @@
-//! The thread that owns consensus. It never waits for the disk, the network or the leader thread:
-//! whoever waits is given up for dead by the others.
+//! The thread that owns consensus. It never blocks on the disk, the network or the leader thread,
+//! because peers would take missed heartbeats for a failure.
 
 use super::guarded;
 use super::inbox::Inbox;
@@ -23,18 +23,20 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
-/// Raft's clock.
+/// Interval between Raft ticks.
 const TICK: Duration = Duration::from_millis(TICK_MS);
-/// Ticks that are made up for after a pause; more would only call an election that is not needed.
+/// Maximum number of missed ticks replayed after a pause; more would trigger a needless election.
 const LATE_TICKS: u32 = 4;
-/// A process that did not run for so long must not take its own silence for that of its workers, which
-/// are given up after [`LOST_MS`] without the sign of life that they send every [`HEARTBEAT_MS`].
+/// A gap this long means that the process itself was paused. That must not be mistaken for silence
+/// of the workers, which send a heartbeat every [`HEARTBEAT_MS`] and are declared lost after
+/// [`LOST_MS`].
 const PAUSE: Duration = Duration::from_millis(LOST_MS - 2 * HEARTBEAT_MS);
-/// The leader thread is told how the group stands this often, and whenever membership or leader change.
+/// Ticks between group reports to the leader thread. A change of leader or membership is reported
+/// immediately.
 const REPORT_TICKS: u64 = 10;
-/// Inputs that are taken together before anything follows from them.
+/// Maximum number of inputs handled in one batch.
 const INPUTS_AT_ONCE: usize = 256;
-/// The running thread.
+/// Handle to the running Raft thread.
 #[derive(Debug)]
 pub(super) struct RaftThread {
     sender: RaftSender,
@@ -42,7 +44,7 @@ pub(super) struct RaftThread {
 }
 
 impl RaftThread {
-    /// Ends it, after what it has been told before, and waits.
+    /// Stops the Raft thread after its queued inputs and waits for it to exit.
     pub(super) fn join(self) {
         self.sender.send(Input::Stop);
         if self.thread.join().is_err() {
@@ -51,7 +53,7 @@ impl RaftThread {
     }
 }
 
-/// What the thread works with.
+/// Resources that the Raft thread is started with.
 pub(super) struct RaftParts {
     pub consensus: Consensus,
     pub log: LogWriter,
@@ -59,7 +61,7 @@ pub(super) struct RaftParts {
     pub inbox: Inbox,
     pub metrics: Arc<Metrics>,
     pub members: BTreeMap<u64, Member>,
-    /// Try to lead at once: the group of one.
+    /// Whether to campaign immediately, as the only member of a group does.
     pub campaigns: bool,
 }
 
@@ -80,7 +82,7 @@ impl RaftParts {
                     EventLoop::new(self, waiting).run(&inputs)
                 });
             })
-            .context("starting the raft thread")?;
+            .context("cannot start the raft thread")?;
         Ok(RaftThread { sender, thread })
     }
 }
@@ -88,13 +90,14 @@ impl RaftParts {
 struct EventLoop {
     parts: RaftParts,
     waiting: Arc<Waiting>,
-    /// What the leader thread is told as soon as it has room.
+    /// Events buffered until the leader thread's queue has capacity.
     told: VecDeque<leader::Event>,
-    /// Coordinators to which a message was dropped; consensus is to ask them anew what they have.
+    /// Peers for which a message was dropped; they are reported as unreachable so that Raft probes
+    /// them again.
     lost: BTreeSet<u64>,
     complaints: Complaints,
     ticks: u64,
-    /// The durable membership that the leader thread was told last.
+    /// Durable Raft configuration that was last reported to the leader thread.
     reported: ConfState,
 }
 
@@ -123,10 +126,11 @@ impl EventLoop {
         loop {
             let timeout = next_tick.saturating_duration_since(Instant::now());
             let received = inputs.recv_timeout(timeout);
-            // First: the leader thread may already want what follows from workers that seem lost.
+            // Detect a pause before handling input: the leader thread may already have proposed
+            // dropping workers that only seem lost.
             let paused = std::mem::replace(&mut last_seen, Instant::now()).elapsed();
             if paused > PAUSE {
-                tracing::warn!(?paused, "this process did not run for a while");
+                tracing::warn!(?paused, "process was paused");
                 self.feed(Event::Paused)?;
             }
             match received {
@@ -142,7 +146,7 @@ impl EventLoop {
             let now = Instant::now();
             if now >= next_tick {
                 self.tick()?;
-                // A process that was stopped for a while does not hurry through what it missed.
+                // Limit the ticks replayed after a pause.
                 next_tick =
                     (next_tick + TICK).max(now.checked_sub(TICK * LATE_TICKS).unwrap_or(now));
             }
@@ -161,7 +165,7 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Tells the leader thread how the group stands.
+    /// Reports the group's Raft status to the leader thread.
     fn report(&mut self) {
         let consensus = &self.parts.consensus;
         self.parts.metrics.term(consensus.term());
@@ -177,7 +181,7 @@ impl EventLoop {
         self.tell(leader::Event::Group(Box::new(report)));
     }
 
-    /// Takes an input and those that wait behind it; false if the process ends.
+    /// Handles `first` and the inputs queued behind it. Returns `false` on shutdown.
     fn take_all(&mut self, first: Input, inputs: &Receiver<Input>) -> anyhow::Result<bool> {
         let mut events = Vec::new();
         let mut next = Some(first);
@@ -240,7 +244,7 @@ impl EventLoop {
         self.feed_all(vec![event])
     }
 
-    /// Feeds events and hands out what follows.
+    /// Passes events to consensus and executes the resulting actions.
     fn feed_all(&mut self, events: Vec<Event>) -> anyhow::Result<()> {
         let actions = self.parts.consensus.handle_all(events);
         self.act(actions)?;
@@ -254,7 +258,7 @@ impl EventLoop {
         let unreachable = lost.into_iter().map(|id| Event::Unreachable { id });
         let actions = self.parts.consensus.handle_all(unreachable);
         self.act(actions)?;
-        // To be unreachable once is enough.
+        // Do not report the same peers as unreachable again.
         self.lost.clear();
         Ok(())
     }
@@ -278,7 +282,7 @@ impl EventLoop {
                         index,
                         term,
                         bytes = data.len(),
-                        "took the leader's snapshot"
+                        "installing snapshot from the leader"
                     );
                     self.tell(leader::Event::Installed { index, term, data });
                 }
@@ -287,14 +291,14 @@ impl EventLoop {
                 }
                 Action::ReadFailed { token } => self.tell(leader::Event::ReadFailed { token }),
                 Action::Membership(membership) => {
-                    tracing::info!(?membership, "the group's membership");
+                    tracing::info!(?membership, "membership changed");
                     let members = &self.parts.members;
                     let nodes = GroupReport::nodes_of(&membership);
                     self.parts
                         .links
                         .retain(|id| members.contains_key(&id) || nodes.contains(&id));
-                    // At once: who is told that it has left, and what people wait for, must not
-                    // follow from a membership of which the one in question was no part yet.
+                    // Report immediately: removal notices and pending client requests must not be
+                    // decided from a configuration that predates the member in question.
                     self.report();
                 }
                 Action::Leader(leader) => {
@@ -325,13 +329,13 @@ impl EventLoop {
             return;
         };
         let member = self.parts.members.get(&from);
-        let name = member.map_or("not a known member", |member| &member.name);
+        let name = member.map_or("unknown member", |member| &member.name);
         tracing::warn!(
             from,
             name,
             %rejection,
             unsaid,
-            "a message of another coordinator is not taken: does it run the same build as this one?"
+            "peer message rejected; check that both coordinators run the same build"
         );
     }
 
@@ -342,7 +346,7 @@ impl EventLoop {
             .links
             .send(to, Outgoing::Raft(message.encode_to_vec()));
         if !is_sent {
-            tracing::debug!(to, "a message to another coordinator is dropped");
+            tracing::debug!(to, "outbound peer message dropped");
             self.lost.insert(to);
         }
     }
@@ -378,7 +382,7 @@ impl EventLoop {
         self.told.push_back(event);
     }
 
-    /// Hands over what the leader thread has room for.
+    /// Delivers buffered events until the leader thread's queue is full.
     fn tell_waiting(&mut self) -> anyhow::Result<()> {
         while let Some(event) = self.told.pop_front() {
             match self.parts.inbox.try_first(event)? {

@@ -1,4 +1,4 @@
-//! What a process finds in its folder, or puts there as the first of its group.
+//! Startup: recovers the state from the data directory, or bootstraps a new group.
 
 use super::member_file::{self, Membership};
 use super::random;
@@ -14,10 +14,10 @@ use evoring_protocol::worker::BLOBS_BY_COORDINATORS;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Id of the first member of every group.
+/// Member ID of the first member of every group.
 const FOUNDER: u64 = 1;
 
-/// What the threads begin with.
+/// Recovered state that the threads start with.
 pub(super) struct Recovered {
     pub consensus: Consensus,
     pub store: RedbStore,
@@ -25,7 +25,7 @@ pub(super) struct Recovered {
     pub snapshot_bytes: u64,
 }
 
-/// Makes the folder that of the first member of a new group.
+/// Initializes the data directory as the first member of a new group.
 pub(super) fn create(folder: &Path) -> anyhow::Result<Membership> {
     let own = Membership {
         group: GroupId(random()?),
@@ -35,7 +35,8 @@ pub(super) fn create(folder: &Path) -> anyhow::Result<Membership> {
     Ok(own)
 }
 
-/// The first contents of the founder's log; an interrupted start may have left it empty.
+/// Writes the initial log of a group's first member. Also runs if an interrupted start left the log
+/// empty.
 fn found(
     store: &mut RedbStore,
     settings: &Settings,
@@ -57,7 +58,7 @@ fn hold(state: &mut State, settings: &Settings) {
     }
 }
 
-/// Reads the stored state.
+/// Loads the log and snapshot and builds the consensus and coordinator cores.
 pub(super) fn recover(
     settings: &Settings,
     own: Membership,
@@ -75,7 +76,7 @@ pub(super) fn recover(
         Some(snapshot) => {
             let mut state = State::decode(&snapshot.data).with_context(|| {
                 format!(
-                    "the snapshot at index {} in {}",
+                    "cannot decode the snapshot at index {} in {}",
                     snapshot.index,
                     settings.dir.display()
                 )
@@ -83,7 +84,7 @@ pub(super) fn recover(
             state.begin_after(snapshot.index);
             state
         }
-        // A new member, which waits for the leader's snapshot.
+        // A new member starts empty and waits for the leader's snapshot.
         None => State::default(),
     };
     hold(&mut state, settings);

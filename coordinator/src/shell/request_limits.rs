@@ -1,6 +1,6 @@
-//! How many connections and requests there are at once: each class of them has a bound of its own, so that streams that follow
-//! something for hours cannot keep short questions from being answered; and of each class one client has half at most,
-//! so that nobody keeps all others out.
+//! Concurrency limits for client connections and requests. Each request class has its own limit, so
+//! that long-lived streams cannot starve short queries, and one client may use at most half of a
+//! class.
 
 use evoring_protocol::client::ClientRequest;
 use evoring_protocol::transport::Peer;
@@ -8,30 +8,30 @@ use evoring_protocol::{ErrorCode, RemoteError, Role};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Requests of one class that are worked on at once. Each may hold a reply of a few MiB.
+/// Maximum concurrent requests per class. Each may hold a reply of a few MiB.
 const REQUESTS: usize = 512;
-/// Those of them that one client may have.
+/// Maximum concurrent requests per class and client.
 const REQUESTS_OF_ONE: usize = REQUESTS / 2;
 
-/// Connections that one client may have; a listener takes sixteen times as many.
+/// Maximum connections per client; the listener accepts sixteen times as many in total.
 const CONNECTIONS_OF_ONE: usize = 1_024;
 
-/// The classes of requests.
+/// Class of requests that share a concurrency limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Class {
-    /// Changes something; small replies.
+    /// A write, which has a small reply.
     Write,
-    /// One reply.
+    /// A query with one reply.
     Question,
-    /// One reply, which waits for no other coordinator: for people who ask why questions wait.
+    /// A query that needs no quorum, so that operators can diagnose why other queries block.
     Diagnosis,
-    /// Many replies, as fast as the client reads them.
+    /// A streaming response, paced by the client.
     Stream,
-    /// A blob comes.
+    /// A blob upload.
     Upload,
-    /// A blob goes.
+    /// A blob download.
     Download,
-    /// None yet, but any may come.
+    /// An open connection, with or without requests.
     Connection,
 }
 
@@ -73,9 +73,9 @@ impl Class {
 
     fn name(self) -> &'static str {
         match self {
-            Self::Write => "submissions and other changes",
-            Self::Question => "questions",
-            Self::Diagnosis => "questions about the group",
+            Self::Write => "writes",
+            Self::Question => "queries",
+            Self::Diagnosis => "status queries",
             Self::Stream => "streams",
             Self::Upload => "uploads",
             Self::Download => "downloads",
@@ -83,7 +83,7 @@ impl Class {
         }
     }
 
-    /// How many there may be at once of all clients, and of one.
+    /// Returns the concurrency limits for all clients together and for one client.
     fn most(self) -> (usize, usize) {
         match self {
             Self::Connection => (usize::MAX, CONNECTIONS_OF_ONE),
@@ -92,18 +92,18 @@ impl Class {
     }
 }
 
-/// The bounds.
+/// Concurrency limiter for client connections and requests.
 #[derive(Debug, Default)]
 pub(super) struct RequestLimits(Arc<Mutex<Counts>>);
 
-/// Requests that are worked on: all of a class, and those of each client.
+/// Requests in progress, per class and per client.
 #[derive(Debug, Default)]
 struct Counts {
     all: BTreeMap<Class, usize>,
     of_one: BTreeMap<(Class, Role, String), usize>,
 }
 
-/// The right to work on a request until this is dropped.
+/// Permit for one request or connection, released on drop.
 #[derive(Debug)]
 pub(super) struct Permit {
     counts: Arc<Mutex<Counts>>,
@@ -131,10 +131,10 @@ impl Drop for Permit {
 }
 
 impl RequestLimits {
-    /// The right to work on a client's request.
+    /// Acquires a permit for a client's request.
     ///
     /// # Errors
-    /// [`ErrorCode::Busy`] if there are too many of its class, or too many of this client's.
+    /// Returns [`ErrorCode::Busy`] if the total or per-client limit of its class is reached.
     pub(super) fn enter(
         &self,
         peer: &Peer,
@@ -143,10 +143,10 @@ impl RequestLimits {
         self.take(peer, Class::of(request))
     }
 
-    /// The right to keep a connection.
+    /// Acquires a permit for a client's connection.
     ///
     /// # Errors
-    /// [`ErrorCode::Busy`] if this client has too many.
+    /// Returns [`ErrorCode::Busy`] if the client has too many connections.
     pub(super) fn connect(&self, peer: &Peer) -> Result<Permit, RemoteError> {
         self.take(peer, Class::Connection)
     }
@@ -158,12 +158,12 @@ impl RequestLimits {
         let all = counts.all.get(&class).copied().unwrap_or(0);
         let own = counts.of_one.get(&client).copied().unwrap_or(0);
         let problem = match () {
-            () if own >= most_of_one => Some(format!("{own} {} of yours", class.name())),
+            () if own >= most_of_one => Some(format!("{own} {} from this client", class.name())),
             () if all >= most => Some(format!("{all} {}", class.name())),
             () => None,
         };
         if let Some(many) = problem {
-            let message = format!("the coordinator works on {many} already; ask again");
+            let message = format!("the coordinator is already handling {many}; try again");
             return Err(RemoteError::new(ErrorCode::Busy, message));
         }
         *counts.all.entry(class).or_default() += 1;
@@ -178,10 +178,8 @@ mod tests {
     use super::*;
     use evoring_protocol::{ClusterId, JobId};
 
-    // Claim: any number of followers leaves room for submissions and questions, and the other way round,
-    // and whatever waits for a majority leaves room for asking why; nobody takes all places of a class, and beyond a
-    // bound the client is told to ask again.
-    // Method: take all permits that one client gets of one class, then another's; then ask for each of the others.
+    // Exhausting one request class does not affect the others, one client cannot exhaust a class,
+    // and requests over a limit get a retryable error.
     #[test]
     fn nobody_blocks_the_others() {
         let job = JobId(1);

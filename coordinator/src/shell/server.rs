@@ -1,4 +1,4 @@
-//! Where peers come in, until the process shall end.
+//! The accept loop, which dispatches connections by role until shutdown.
 
 use super::clients::{self, Clients};
 use super::event_file::EventFile;
@@ -22,36 +22,36 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tracing::Instrument as _;
 
-/// A coordinator that starts looks this often whether anybody leads.
+/// Interval at which a starting coordinator polls for a leader.
 const OFFICE_INTERVAL: Duration = Duration::from_millis(2);
-/// A coordinator that stops waits this long for another one to lead.
+/// Time that a stopping leader waits for the leadership transfer.
 const HAND_OVER: Duration = Duration::from_secs(1);
-/// A worker or coordinator says why it is here within this time.
+/// Time limit for a worker or coordinator to send on its first stream.
 const FIRST_STREAM: Duration = Duration::from_secs(10);
-/// Workers that wait until this coordinator announces itself.
+/// Maximum number of worker connections held back until the announcement is written.
 const EARLY_WORKERS: usize = 16_384;
 
-/// Where peers come in.
+/// The QUIC server for workers, clients and peers.
 pub(super) struct Server {
     settings: Settings,
     resources: ProcessResources,
     clients: Arc<Clients>,
     peer_server: PeerServer,
-    /// Tells connections that the process ends.
+    /// Signals shutdown to all connection handlers.
     stop: watch::Sender<bool>,
-    /// The group had one member at the start.
+    /// Whether the group had a single member at startup.
     is_alone: bool,
 }
 
 static REFUSED: LogLimit = LogLimit::new();
 
-/// Keeps a worker's connection for later, with those that have not ended.
+/// Holds a worker's connection until the announcement is written, and prunes closed ones.
 fn keep(early: &mut Vec<Connection>, connection: Connection) {
     early.retain(|connection| !connection.is_closed());
     if early.len() < EARLY_WORKERS {
         early.push(connection);
     } else {
-        connection.close("this coordinator is becoming the leader; connect again");
+        connection.close("this coordinator is becoming the leader; reconnect");
     }
 }
 
@@ -85,24 +85,25 @@ impl Server {
         }
     }
 
-    /// Lets peers in until the process shall end; gives the reason.
+    /// Accepts connections until shutdown and returns the shutdown reason.
     pub(super) async fn open(
         &mut self,
         mut failure: mpsc::Receiver<anyhow::Error>,
     ) -> anyhow::Result<String> {
-        // In a group others answer as well, and a coordinator without a leader can say so.
+        // In a larger group, announce without waiting for a leader: other members can serve, and
+        // this one can report that there is none.
         let mut is_announced = !self.is_alone;
         if is_announced {
             self.announce()?;
         }
-        // An agent takes what is announced when it is first spoken to for the announcement of whom it
-        // talks with.
+        // Hold workers back until the announcement is written, because an agent attributes the
+        // announcement that it reads on first contact to the coordinator it is connected to.
         let mut early = Vec::new();
         loop {
             tokio::select! {
                 biased;
-                reason = &mut self.resources.end => return Ok(reason.unwrap_or_else(|_| "the watcher of signals ended".to_owned())),
-                error = failure.recv() => return Err(error.unwrap_or_else(|| anyhow::anyhow!("a thread ended"))),
+                reason = &mut self.resources.end => return Ok(reason.unwrap_or_else(|_| "the signal handler task exited".to_owned())),
+                error = failure.recv() => return Err(error.unwrap_or_else(|| anyhow::anyhow!("a coordinator thread exited"))),
                 () = until_led(&self.peer_server.inbox), if !is_announced => {
                     is_announced = true;
                     self.announce()?;
@@ -113,10 +114,10 @@ impl Server {
                     Some(Ok(connection)) => self.serve(connection),
                     Some(Err(error)) => {
                         if let Some(left_out) = REFUSED.enter() {
-                            tracing::warn!(%error, left_out, "a connection was refused");
+                            tracing::warn!(%error, left_out, "connection rejected");
                         }
                     }
-                    None => anyhow::bail!("the listener at {} ended", self.resources.listener.local_addr()),
+                    None => anyhow::bail!("the listener at {} closed", self.resources.listener.local_addr()),
                 },
             }
         }
@@ -134,7 +135,8 @@ impl Server {
         Ok(())
     }
 
-    /// Gives a connection to those who talk with its role, until it is revoked.
+    /// Spawns the handler for the connection's role, and closes the connection if its certificate
+    /// is revoked.
     fn serve(&self, connection: Connection) {
         let mut status = self.peer_server.status.clone();
         let permit = match self.clients.request_limits.connect(connection.peer()) {
@@ -154,9 +156,9 @@ impl Server {
             }
             tokio::select! {
                 biased;
-                // Its sender goes with the process.
+                // The status sender is dropped only at shutdown.
                 Ok(_) = status.wait_for(|status| status.revoked.contains(&name)) => {
-                    tracing::warn!(%peer, address = %connection.remote_address(), "a revoked certificate is refused");
+                    tracing::warn!(%peer, address = %connection.remote_address(), "revoked certificate rejected");
                     connection.close(workers::REVOKED);
                 }
                 () = served => tracing::debug!("connection closed"),
@@ -178,9 +180,9 @@ impl Server {
             }
             role => async move {
                 let Some((first, kind)) = first_stream(&connection).await else {
-                    return connection.close("nothing was said");
+                    return connection.close("no request received");
                 };
-                // Workers and coordinators have connections of their own for blobs.
+                // Workers and coordinators open separate client connections for blobs.
                 if kind == FrameKind::ClientRequest as u8 {
                     clients::serve(connection, Some(first), clients, stopped).await;
                 } else if role == Role::Worker {
@@ -193,7 +195,8 @@ impl Server {
         }
     }
 
-    /// Lets another coordinator lead before this one ends, so that nobody waits for an election.
+    /// Transfers leadership before shutdown, so that the group need not wait for an election
+    /// timeout.
     pub(super) async fn hand_over(&self) {
         let mut status = self.peer_server.status.clone();
         let is_needed = {
@@ -204,27 +207,31 @@ impl Server {
             let handed = status.wait_for(|status| !status.is_elected);
             match tokio::time::timeout(HAND_OVER, handed).await {
                 Ok(Ok(_)) => tracing::info!("leadership transferred"),
-                // The leader thread has ended, and says why.
+                // The leader thread has exited and reports the reason itself.
                 Ok(Err(_)) => {}
                 Err(_) => tracing::warn!(
-                    "nobody became the leader within {HAND_OVER:?}; the others find out by themselves"
+                    "leadership transfer timed out after {HAND_OVER:?}; the remaining members will hold an election"
                 ),
             }
         }
     }
 
-    /// Ends all connections and tells the leader thread to end; gives back the locked folder, and the
-    /// event file that is still to be closed.
+    /// Closes all connections and stops the leader thread. Returns the locked data directory and
+    /// the event file, which the caller must close.
     pub(super) async fn close(self) -> (Folder, EventFile) {
         self.stop.send_replace(true);
-        self.resources.listener.close("the coordinator stops").await;
+        self.resources
+            .listener
+            .close("the coordinator is shutting down")
+            .await;
         drop(self.resources.http);
         self.peer_server.inbox.stop();
         (self.resources.folder, self.resources.events)
     }
 }
 
-/// The first stream of a connection, and the kind of what comes on it; none if nothing comes soon.
+/// Accepts a connection's first stream and peeks at the kind of its first frame. Returns `None` on
+/// timeout or error.
 async fn first_stream(connection: &Connection) -> Option<((Sender, Receiver), u8)> {
     let first = async {
         let (sender, mut receiver) = connection.accept().await.ok()?;
@@ -234,7 +241,7 @@ async fn first_stream(connection: &Connection) -> Option<((Sender, Receiver), u8
     tokio::time::timeout(FIRST_STREAM, first).await.ok()?
 }
 
-/// Waits until this coordinator is the leader, or knows who is.
+/// Waits until this coordinator is the leader or knows the leader.
 async fn until_led(inbox: &Inbox) {
     loop {
         match inbox.ask(Question::Leadership).await {

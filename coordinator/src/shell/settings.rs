@@ -1,57 +1,55 @@
-//! The command line, checked.
+//! Command-line arguments of the coordinator.
 
 use clap::Parser;
 use evoring_protocol::client::is_address;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// The Evoring coordinator: keeps jobs, decides who computes what.
+/// The Evoring coordinator: stores jobs and schedules them on workers.
 #[derive(Debug, Clone, Parser)]
 #[command(name = "evoring-coordinator", version)]
 pub struct Settings {
-    /// Folder of the log, the event file and the lock; made if absent. One process at a time.
+    /// Data directory for the Raft log and the event file; created if missing. Locked while in use.
     #[arg(long, value_name = "DIR")]
     pub dir: PathBuf,
-    /// Folder with this coordinator's certificate, key and authority.
+    /// Directory with this coordinator's certificate, private key and CA certificate.
     #[arg(long, value_name = "DIR")]
     pub identity: PathBuf,
-    /// Address for workers and clients (QUIC, UDP); port 0 takes a free one.
+    /// Address for workers and clients (QUIC, UDP); port 0 picks a free port.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:0")]
     pub listen: SocketAddr,
-    /// Address for /metrics, /healthz and /readyz (HTTP, read-only); port 0 takes a free one.
+    /// Address for /metrics, /healthz and /readyz (HTTP, read-only); port 0 picks a free port.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:0")]
     pub http: SocketAddr,
-    /// URL of the blob store: file:///DIR, s3://BUCKET/DIR, gs://BUCKET/DIR or az://CONTAINER/DIR; what reaches an
-    /// object store is read from the environment (AWS_…, GOOGLE_…, AZURE_…).
+    /// URL of the blob store: file:///DIR, s3://BUCKET/DIR, gs://BUCKET/DIR or az://CONTAINER/DIR.
+    /// Object store credentials are read from the environment (AWS_…, GOOGLE_…, AZURE_…).
     #[arg(long, value_name = "URL")]
     pub blobs: String,
-    /// The blob store is this coordinator's own: workers get blobs from the coordinators, which keep copies
-    /// of each other's. Without it, all coordinators and workers must see the same folder.
+    /// Use a blob store local to this coordinator: coordinators replicate blobs among themselves
+    /// and serve them to workers. Otherwise all coordinators and workers must share one store.
     #[arg(long)]
     pub own_blobs: bool,
-    /// Folder with the key of the cluster's authority: with it, this coordinator makes certificates for
-    /// those who join with a token, and renews them.
+    /// Directory with the key of the cluster's CA. Lets this coordinator issue certificates to
+    /// nodes and users that join with a token, and renew them.
     #[arg(long, value_name = "DIR")]
     pub authority: Option<PathBuf>,
-    /// File to write, once ready, as JSON: {"listen", "http", "process"}.
+    /// File to write once ready, as JSON: {"listen", "http", "process"}.
     #[arg(long, value_name = "FILE")]
     pub announce: PathBuf,
-    /// Address under which other coordinators and workers reach this one, if it is not the one of
-    /// --listen: HOST:PORT
+    /// Address at which other coordinators and workers reach this one, if it differs from --listen.
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     pub advertise: Option<String>,
-    /// Make an empty folder a new group with this coordinator as its only member. Without it, a
-    /// coordinator with an empty folder waits to join a group (`evoring cluster add`).
+    /// Create a new single-member group if the data directory is empty. Otherwise a coordinator
+    /// with an empty directory waits to join a group (`evoring cluster add`).
     #[arg(long)]
     pub create: bool,
-    /// Read and write records up to this version only, so that the group can go back to an older
-    /// build; for the time of an upgrade.
+    /// Read and write log records only up to this version, so that an upgrade can be rolled back.
     #[arg(long, value_name = "N")]
     pub hold_version: Option<u16>,
     /// Act as the next build, which reads one more record version; only for testing rolling upgrades.
     #[arg(long, hide = true, conflicts_with = "hold_version")]
     pub test_next_version: bool,
-    /// Inherited pipe at whose end of file the coordinator stops.
+    /// File descriptor of an inherited pipe; the coordinator stops when it reaches EOF.
     #[arg(long, value_name = "N")]
     pub lifeline_fd: Option<u32>,
 }

@@ -1,15 +1,15 @@
-//! Scrape targets, as Prometheus' `http_sd_configs` reads them: this coordinator, the others of its group,
-//! and, where it leads, its workers.
+//! Scrape targets for Prometheus `http_sd_configs`: this coordinator, its peers and, on the leader,
+//! the workers.
 
 use crate::leader::CoordinatorCore;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-/// A worker that has gone is named for so long, so that its end is seen.
+/// Time for which a lost worker stays listed, so that Prometheus sees it go down.
 const LOST_WORKER_LISTED_MS: u64 = 600_000;
 
-/// One process. Its name stays when its address changes.
+/// One scrape target. Its `instance` label is stable across address changes.
 #[derive(Debug, Serialize)]
 struct Target<'a> {
     targets: [String; 1],
@@ -25,18 +25,19 @@ impl<'a> Target<'a> {
     }
 }
 
-/// Whether who reads this list at `http` also reaches a worker at this address: loopback is there for its own machine.
+/// Returns whether a scraper that reads the list at `http` can reach `worker`. Loopback addresses
+/// are listed only for local scrapers.
 fn is_reachable(http: SocketAddr, worker: SocketAddr) -> bool {
     http.ip().is_loopback() || !(worker.ip().is_loopback() || worker.ip().is_unspecified())
 }
 
-/// The host in `HOST:PORT`.
+/// Returns the host part of `HOST:PORT`.
 fn host(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
-/// All of them, as JSON. `http` is where this coordinator serves its own: the others are taken to use the same port of
-/// their own hosts, and those of this host to name themselves.
+/// Returns all scrape targets as JSON. `http` is this coordinator's metrics address. Peers on other
+/// hosts are assumed to use the same port, and peers on this host to list themselves.
 pub(super) fn targets(leader: &CoordinatorCore, http: SocketAddr, now_ms: u64) -> String {
     let members = leader.state().members();
     let own = members.get(&leader.id());
@@ -72,7 +73,7 @@ pub(super) fn targets(leader: &CoordinatorCore, http: SocketAddr, now_ms: u64) -
 mod tests {
     use super::*;
 
-    /// Claim: nobody elsewhere is sent to its own loopback.
+    /// Loopback addresses are not listed for remote scrapers.
     #[test]
     fn loopback_is_for_this_machine() {
         for (http, worker, expected) in [

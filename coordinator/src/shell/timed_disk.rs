@@ -1,4 +1,4 @@
-//! The folder of the log, with a clock: how long each sync takes. Stores have none.
+//! A disk wrapper that measures sync latency, since the stores themselves have no clock.
 
 use crate::storage::{Disk, DiskFile, LOG_FILE, OpenAs, RealDisk};
 use prometheus::Histogram;
@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-/// A disk that counts the syncs of the log's file.
+/// A disk that records the duration of each sync of the log file.
 #[derive(Debug)]
 pub(super) struct TimedDisk {
     disk: RealDisk,
@@ -14,7 +14,7 @@ pub(super) struct TimedDisk {
 }
 
 impl TimedDisk {
-    /// The disk that `folder`, which exists, lies on.
+    /// Creates a timed disk for the existing directory `folder`.
     pub(super) fn new(folder: &Path, syncs: Histogram) -> Self {
         let disk = RealDisk::new(folder);
         Self { disk, syncs }
@@ -52,7 +52,7 @@ impl Disk for TimedDisk {
     }
 }
 
-/// A file whose syncs are counted, those that fail too: a disk may take its time for that.
+/// A file whose syncs are timed, including failed ones, which can be slow too.
 #[derive(Debug)]
 struct TimedFile {
     file: Box<dyn DiskFile>,
@@ -100,9 +100,8 @@ mod tests {
     use prometheus::HistogramOpts;
     use std::sync::Arc;
 
-    /// Claim: each transaction of a store is some syncs of the log's file, which are counted, and the
-    /// time of all of them is no more than passed; the store is the same as without a clock.
-    /// Method: a store on such a disk, one write, and the folder opened again without it.
+    /// The syncs of a write are recorded with plausible durations, and timing does not change the
+    /// stored data.
     #[test]
     fn syncs_are_counted() {
         let folder = tempfile::tempdir().unwrap();

@@ -1,15 +1,18 @@
-//! Deletes blobs that nothing names any more, from the folder of this coordinator.
+//! Garbage collection of unreferenced blobs in this coordinator's blob directory.
 //!
-//! A blob is used if the replicated state has its digest anywhere, as bytes or as text, so no kind of job can
-//! forget to name one; texts that jobs left behind (lists of answers) name further ones.
+//! The scan is conservative: a blob is live if its digest appears anywhere in the replicated state,
+//! in binary or hex, so no job kind can forget to declare a reference. Live JSON blobs (such as
+//! result lists) are scanned for further digests.
 //!
-//! Nothing is to be agreed on, because a file stays while it is less than a day older than the state:
-//! - *This coordinator lags.* Its state is old as well. What later entries name was stored, or found to be there
-//!   ([`Blobs::has`] renews the time), within the day before them, so it is younger than that.
-//! - *A result, or a job, whose files are here is on its way.* It has a day. After a start nothing is deleted for an
-//!   hour, in which workers report what waited for a coordinator.
-//! - *An upload finds its blob while it is deleted.* The upload renews the time and then looks for the file; the
-//!   deletion moves the file aside and then looks at its time. Whoever comes last sees the other.
+//! No consensus is needed, because a file is kept until it is a day older than the state:
+//! - *This coordinator lags.* Its state is equally old. Blobs referenced by later entries were
+//!   stored or touched ([`Blobs::has`] refreshes the time) at most a day before those entries, so
+//!   they are kept.
+//! - *A result or job that references a blob is in flight.* It has a day to commit. Nothing is
+//!   deleted in the first hour after startup, during which workers report their buffered results.
+//! - *An upload finds its blob during deletion.* The upload refreshes the time and then checks that
+//!   the file exists; the collector renames the file and then checks its time. One of them always
+//!   sees the other.
 
 use super::blob_files::{StoredFile, stored_files};
 use super::blobs::Blobs;
@@ -26,20 +29,20 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-/// Between two times that the folder is looked through.
+/// Interval between garbage collection passes.
 const INTERVAL: Duration = Duration::from_secs(3600);
-/// Files that are less than this older than the state stay.
+/// Grace period: a file is kept until it is this much older than the replicated state.
 const SPARED: Duration = Duration::from_secs(24 * 3600);
-/// Of the thread's priority: whatever else runs comes first.
+/// Nice value of the collector thread (lowest priority).
 const NICE: i32 = 19;
-/// Bytes of a digest, and its digits as text.
+/// Length of a digest in bytes.
 const DIGEST_BYTES: usize = 32;
 const DIGITS: usize = 2 * DIGEST_BYTES;
 
-/// What the thread works with.
+/// The blob garbage collector.
 pub(super) struct Cleaner {
     pub blobs: Blobs,
-    /// Where they are.
+    /// Directory of the blob store.
     pub folder: PathBuf,
     pub group: GroupId,
     pub inbox: Inbox,
@@ -48,26 +51,28 @@ pub(super) struct Cleaner {
 }
 
 impl Cleaner {
-    /// Starts the thread, which ends with the process: whatever it does may be interrupted.
+    /// Starts the collector thread. It is never joined, since it can safely be interrupted at any
+    /// point.
     ///
     /// # Errors
-    /// If the folder is another cluster's: each would delete what the other one uses.
+    /// Returns an error if the directory belongs to another cluster, because each would delete the
+    /// other's blobs.
     pub(super) fn start(self) -> anyhow::Result<()> {
         self.check_folder()?;
         let run = move || {
-            // Without it the thread is as important as the others.
+            // Best effort: on failure the thread runs at normal priority.
             let _ = rustix::process::nice(NICE);
             loop {
                 std::thread::sleep(INTERVAL);
                 if let Err(error) = self.clean() {
-                    tracing::warn!("unused blobs are not deleted now: {error:#}");
+                    tracing::warn!("blob garbage collection failed: {error:#}");
                 }
             }
         };
         let thread = std::thread::Builder::new().name("evoring-blobs".to_owned());
         thread
             .spawn(run)
-            .context("starting the thread for unused blobs")?;
+            .context("cannot start the blob garbage collector thread")?;
         Ok(())
     }
 
@@ -75,18 +80,21 @@ impl Cleaner {
         let folder = self.folder.display();
         if !is_of_group(&self.folder, self.group).with_context(|| folder.to_string())? {
             anyhow::bail!(
-                "{folder} has the blobs of another cluster: give each a folder of its own (or delete {folder}/group if that one is gone)"
+                "{folder} holds the blobs of another cluster; give each cluster its own directory, or delete {folder}/group if the other cluster no longer exists"
             );
         }
         Ok(())
     }
 
-    /// Deletes what is unused now.
+    /// Runs one garbage collection pass.
     fn clean(&self) -> anyhow::Result<()> {
         self.check_folder()?;
-        let naming = self.inbox.naming().context("the leader thread has ended")?;
+        let naming = self
+            .inbox
+            .naming()
+            .context("the leader thread has exited")?;
         for artifact in &naming.artifacts {
-            // What is not here, but elsewhere, may name what is.
+            // Fetch missing artifacts from peers, because they may reference local blobs.
             self.runtime.block_on(self.blobs.find(*artifact))?;
         }
         let spared = naming.time.min(SystemTime::now()) - SPARED;
@@ -101,17 +109,18 @@ impl Cleaner {
         if count > 0 {
             self.metrics.blobs_deleted(bytes);
             let mb = bytes.div_ceil(1_000_000);
-            tracing::info!(count, mb, "unused blobs are deleted");
+            tracing::info!(count, mb, "deleted unused blobs");
         }
         Ok(())
     }
 }
 
-/// Whether a folder is this group's, which it becomes if it is nobody's: what another one's jobs use is unused here.
+/// Returns whether the blob directory belongs to `group`, claiming it if it has no owner. Another
+/// group's blobs would look unreferenced.
 fn is_of_group(folder: &Path, group: GroupId) -> std::io::Result<bool> {
     let path = folder.join("group");
     if !path.exists() {
-        // Whole or not at all: several coordinators may start at once.
+        // Claim atomically with a hard link, since several coordinators may start at once.
         let own = folder.join(format!("group-{}", std::process::id()));
         std::fs::write(&own, group.to_string())?;
         match std::fs::hard_link(&own, &path) {
@@ -122,7 +131,8 @@ fn is_of_group(folder: &Path, group: GroupId) -> std::io::Result<bool> {
     Ok(std::fs::read_to_string(&path)? == group.to_string())
 }
 
-/// Files older than `spared` that neither the state names nor a text that it names, and so on.
+/// Returns the files older than `spared` that the state does not reference, directly or through
+/// JSON blobs.
 fn unused(
     files: &[StoredFile],
     spared: SystemTime,
@@ -134,7 +144,7 @@ fn unused(
     }
     let names = Names::new(files.iter().filter_map(|file| file.digest));
     let mut used = names.in_bytes(&state);
-    // It may be large.
+    // Free the encoded state early; it may be large.
     drop(state);
     let mut unread = used.clone();
     while !unread.is_empty() {
@@ -153,7 +163,8 @@ fn unused(
     files.iter().filter(is_unused).collect()
 }
 
-/// A file that may name others: what drivers write is no larger, and JSON.
+/// Reads a file if it may reference other blobs, that is, if it looks like JSON and is within the
+/// size limit of driver blobs.
 fn text_of(file: &StoredFile) -> Option<Vec<u8>> {
     if file.bytes > DRIVER_BLOB_BYTES as u64 {
         return None;
@@ -168,10 +179,10 @@ fn text_of(file: &StoredFile) -> Option<Vec<u8>> {
     Some(text)
 }
 
-/// Digests to look for.
+/// A set of digests to search for in raw bytes.
 struct Names {
     digests: BTreeSet<Digest>,
-    /// Whether one begins with these two bytes.
+    /// Prefilter, indexed by two bytes: whether any digest starts with them.
     beginnings: Vec<bool>,
 }
 
@@ -188,7 +199,7 @@ impl Names {
         }
     }
 
-    /// Those that stand in some bytes, wherever, as they are or in hexadecimal digits.
+    /// Returns the digests of the set that occur anywhere in `bytes`, in binary or hex.
     fn in_bytes(&self, bytes: &[u8]) -> BTreeSet<Digest> {
         let mut found = BTreeSet::new();
         let mut look = |digest: Digest| {
@@ -225,12 +236,12 @@ fn beginning(bytes: &[u8]) -> usize {
     usize::from(bytes[0]) << 8 | usize::from(bytes[1])
 }
 
-/// Deletes a file, unless somebody has found it meanwhile.
+/// Deletes a file unless an upload has touched it in the meantime. Returns whether it was deleted.
 fn delete(path: &Path, spared: SystemTime) -> std::io::Result<bool> {
-    // Such a name is no digest's: if this process ends now, the file goes the next time.
+    // The new name is not a digest, so if the process exits now, the next pass deletes the file.
     let aside = path.with_extension(format!("unused-{}", std::process::id()));
     match std::fs::rename(path, &aside) {
-        // Another coordinator has the same folder.
+        // Another coordinator that shares the directory deleted it first.
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
         renamed => renamed?,
     }
@@ -249,7 +260,7 @@ mod tests {
 
     const GROUP: GroupId = GroupId([1; 16]);
 
-    /// A coordinator's folder, whose state names what a test says.
+    /// Test harness: a blob directory and a collector whose state is supplied by the test.
     struct Bench {
         folder: tempfile::TempDir,
         runtime: tokio::runtime::Runtime,
@@ -286,7 +297,7 @@ mod tests {
             }
         }
 
-        /// Puts a blob into the folder that is so many hours old.
+        /// Stores a blob and backdates it by `hours`.
         fn put(&self, bytes: &[u8], hours: u64) -> Digest {
             let digest = Digest::of(bytes);
             let blobs = &self.cleaner.blobs;
@@ -304,9 +315,8 @@ mod tests {
         }
     }
 
-    /// Claim: what the state names stays, as bytes or as text, and what a text that it names does; so does what is
-    /// under a day old, or was asked for by an upload. Everything else goes, also what a broken upload left.
-    /// Method: a folder with one of each, and a state that names two.
+    /// Blobs that are referenced (in binary, in hex or through a JSON blob), less than a day old,
+    /// or touched by an upload are kept. All other files are deleted, including partial uploads.
     #[test]
     fn only_old_and_unused_blobs_go() {
         let [program, weights] = [b"program", b"weights"].map(|bytes| Digest::of(bytes));
@@ -333,8 +343,7 @@ mod tests {
         assert!(!broken.exists());
     }
 
-    /// Claim: a coordinator that lags deletes nothing that later entries may name. Method: a state of two days ago, and
-    /// blobs that are younger than it, or less than a day older.
+    /// A lagging coordinator deletes nothing that later entries may reference.
     #[test]
     fn old_states_delete_little() {
         let bench = Bench::new(Vec::new());
@@ -348,8 +357,8 @@ mod tests {
         assert_eq!(unused, gone.map(|(digest, _)| *digest).collect::<Vec<_>>());
     }
 
-    /// Claim: an upload that finds its blob after it was chosen for deletion keeps it; nothing is deleted in the folder of
-    /// another cluster. Method: renew the time in between; another group's name in the folder.
+    /// A blob touched by an upload after it was selected for deletion is kept, and nothing is
+    /// deleted in another cluster's directory.
     #[test]
     fn found_again_is_kept() {
         let bench = Bench::new(Vec::new());

@@ -1,4 +1,4 @@
-//! One worker's connection: its one stream, both ways.
+//! Serves one worker's connection, which has a single bidirectional stream.
 
 use super::inbox::{Inbox, Message, WorkerLink};
 use crate::leader::Event;
@@ -11,18 +11,18 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
-/// The hello must come within this time.
+/// Time limit for the agent's hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
-/// Reports that wait to be taken by the leader thread.
+/// Capacity of the per-worker queue of reports for the leader thread.
 const REPORTS: usize = 64;
-/// What the holder of a revoked certificate is told.
-pub(super) const REVOKED: &str = "this certificate was revoked: join anew, with a new token";
-/// Commands that wait for the network; an agent that reads none of these is cut off.
+/// Error message for the holder of a revoked certificate.
+pub(super) const REVOKED: &str = "this certificate was revoked; join again with a new token";
+/// Capacity of the per-worker command queue. An agent that lets it fill up is disconnected.
 const COMMANDS: usize = 1_024;
-/// A refused agent has this long to read why.
+/// Time that a rejected agent gets to read the reason before the connection is closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A connection whose agent has said hello.
+/// A worker connection that has completed its hello.
 struct Session {
     hello: Hello,
     reports: mpsc::Receiver<Result<WorkerReport, TransportError>>,
@@ -30,7 +30,7 @@ struct Session {
     writer: JoinHandle<Result<(), TransportError>>,
 }
 
-/// Serves the connection, whose first stream is open, until either side ends it.
+/// Serves a worker's connection on its first stream until either side closes it.
 pub(super) async fn serve(
     id: ConnectionId,
     connection: Connection,
@@ -69,12 +69,12 @@ pub(super) async fn serve(
     }
     let reason = tokio::select! {
         biased;
-        _ = stopped.wait_for(|stopped| *stopped) => End::Here("the coordinator stops".to_owned()),
-        reason = closed => End::Here(reason.unwrap_or_else(|_| "the coordinator stops".to_owned())),
+        _ = stopped.wait_for(|stopped| *stopped) => End::Here("the coordinator is shutting down".to_owned()),
+        reason = closed => End::Here(reason.unwrap_or_else(|_| "the coordinator is shutting down".to_owned())),
         reason = forward(&mut reports, &inbox, id) => End::There(reason),
         outcome = writer => End::There(match outcome {
             Ok(Err(error)) => error.to_string(),
-            Ok(Ok(())) | Err(_) => "the stream to the agent ended".to_owned(),
+            Ok(Ok(())) | Err(_) => "the stream to the agent closed".to_owned(),
         }),
     };
     match reason {
@@ -90,12 +90,12 @@ pub(super) async fn serve(
     }
 }
 
-/// Waits for the hello; refuses whoever is not the agent that the certificate names.
+/// Waits for the hello, and rejects an agent whose name does not match its certificate.
 async fn greet(connection: &Connection, sender: Sender, receiver: Receiver) -> Option<Session> {
     let peer = connection.peer();
     let mut reports = receiver.into_queue::<WorkerReport>(REPORTS);
     let Ok(first) = tokio::time::timeout(HELLO_TIMEOUT, reports.recv()).await else {
-        connection.close("no hello came");
+        connection.close("timed out waiting for the hello");
         return None;
     };
     let (commands, writer) = sender.into_queue::<WorkerCommand>(COMMANDS);
@@ -112,7 +112,7 @@ async fn greet(connection: &Connection, sender: Sender, receiver: Receiver) -> O
         }
         Some(Ok(WorkerReport::Hello(hello))) => {
             let message = format!(
-                "the agent calls itself {}, its certificate is for {}",
+                "the agent's name is {}, but its certificate is for {}",
                 hello.worker, peer.name
             );
             RemoteError::new(ErrorCode::Forbidden, message)
@@ -122,17 +122,20 @@ async fn greet(connection: &Connection, sender: Sender, receiver: Receiver) -> O
             "the first message of an agent must be its hello",
         ),
         Some(Err(error)) => RemoteError::new(ErrorCode::Invalid, error.to_string()),
-        None => RemoteError::new(ErrorCode::Invalid, "the agent said nothing"),
+        None => RemoteError::new(
+            ErrorCode::Invalid,
+            "the agent closed its stream without a hello",
+        ),
     };
-    tracing::warn!(%peer, %error, "a worker is refused");
+    tracing::warn!(%peer, %error, "worker rejected");
     let reason = error.message.clone();
-    // An agent that reads nothing is cut off below.
+    // An agent that does not read the reply is disconnected below anyway.
     let _ = commands.send(WorkerCommand::Refuse(error)).await;
     finish_and_close(connection, commands, &reason).await;
     None
 }
 
-/// Tells a worker whose certificate was revoked that it need not come back.
+/// Sends a permanent rejection to a worker whose certificate was revoked.
 pub(super) async fn refuse_revoked(connection: &Connection) {
     let Ok(Ok((sender, _reports))) = tokio::time::timeout(HELLO_TIMEOUT, connection.accept()).await
     else {
@@ -144,7 +147,7 @@ pub(super) async fn refuse_revoked(connection: &Connection) {
     finish_and_close(connection, commands, REVOKED).await;
 }
 
-/// Whether the other side sent a message of this kind, which this stream does not carry.
+/// Returns whether `error` was caused by an unexpected frame of this `kind`.
 pub(super) fn is_kind(error: &TransportError, kind: FrameKind) -> bool {
     matches!(
         error,
@@ -152,13 +155,13 @@ pub(super) fn is_kind(error: &TransportError, kind: FrameKind) -> bool {
     )
 }
 
-/// Who ended a connection.
+/// The side that closed a connection, with the reason.
 enum End {
     Here(String),
     There(String),
 }
 
-/// Hands reports on until the stream ends; gives the reason.
+/// Forwards reports to the leader thread until the stream ends, and returns the reason.
 async fn forward(
     reports: &mut mpsc::Receiver<Result<WorkerReport, TransportError>>,
     inbox: &Inbox,
@@ -171,22 +174,22 @@ async fn forward(
                     .send(Message::Event(Event::Report { connection, report }))
                     .await
                 {
-                    return "the coordinator stops".to_owned();
+                    return "the coordinator is shutting down".to_owned();
                 }
             }
             Some(Err(error)) => return error.to_string(),
-            None => return "the agent ended its stream".to_owned(),
+            None => return "the agent closed its stream".to_owned(),
         }
     }
 }
 
-/// Lets the agent read what was sent, then ends the connection.
+/// Gives the agent time to read the queued commands, then closes the connection.
 async fn finish_and_close(
     connection: &Connection,
     commands: mpsc::Sender<WorkerCommand>,
     reason: &str,
 ) {
-    // The stream is finished once nobody can add to it.
+    // Dropping the last sender finishes the stream.
     drop(commands);
     let _ = tokio::time::timeout(CLOSE_TIMEOUT, connection.closed()).await;
     connection.close(reason);

@@ -1,8 +1,9 @@
-//! Who may join the cluster, who was revoked, and which workers get nothing new.
+//! Cluster access control: join tokens, revoked certificates and drained workers.
 //!
-//! - `ACCESS-1`: a token takes in as many as it says; a copy of one request counts once.
-//! - `ACCESS-2`: a name of a role belongs to one key, and to nobody once it is revoked, for as long as a
-//!   certificate of it can be valid.
+//! - `ACCESS-1`: a token admits at most its configured number of joins; a duplicate request counts
+//!   once.
+//! - `ACCESS-2`: each (role, name) pair is bound to one key. A revoked name cannot be reused while
+//!   a certificate for it may still be valid.
 
 use super::{Outcome, State};
 #[cfg(evoring_injected_bugs)]
@@ -13,19 +14,20 @@ use evoring_protocol::{Digest, ErrorCode, Role, WorkerId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Names that are remembered.
+/// Maximum number of registered names.
 const NAMES: usize = 200_000;
 
-/// Why a token that nobody made, or that was revoked, lets nobody in.
-pub const UNKNOWN_TOKEN: &str = "the cluster does not know this token: it was revoked, or is older than many others; make a new one with `evoring token`";
+/// Error message for a join token that is unknown or revoked.
+pub const UNKNOWN_TOKEN: &str =
+    "unknown token: it was revoked or has expired; create a new one with `evoring token`";
 
-/// What all coordinators know about it.
+/// Replicated access control state.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Access {
-    /// By the digests of their secrets.
+    /// Join tokens, keyed by the digest of their secret.
     tokens: BTreeMap<Digest, Token>,
     names: BTreeMap<(Role, String), Holder>,
-    /// Counts changes of who is revoked.
+    /// Counter that is incremented on every revocation.
     revocations: u64,
     drained: BTreeSet<WorkerId>,
 }
@@ -33,96 +35,97 @@ pub struct Access {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Token {
     role: Role,
-    /// How many may still use it; absent = any number.
+    /// Remaining uses; `None` means unlimited.
     uses: Option<u32>,
     expires_ms: u64,
 }
 
-/// Whose a name is.
+/// Registration of a name.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Holder {
-    /// Digest of the public key that it was given for; absent if it came without a token.
+    /// Digest of the public key bound to the name; `None` if the certificate was issued without a
+    /// token.
     key: Option<Digest>,
     revoked_ms: Option<u64>,
 }
 
-/// A change of it.
+/// A command that changes the access control state.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum AccessCommand {
-    /// Makes a token.
+    /// Creates a join token.
     MakeToken {
-        /// Digest of its secret.
+        /// Digest of the token's secret.
         secret: Digest,
-        /// What it makes of a newcomer.
+        /// Role that the token grants.
         role: Role,
-        /// How many may use it; absent = any number.
+        /// Maximum number of uses; `None` means unlimited.
         uses: Option<u32>,
-        /// For how long.
+        /// Lifetime of the token in milliseconds.
         lifetime_ms: u64,
     },
-    /// Makes a token useless.
+    /// Revokes a join token.
     RevokeToken {
-        /// Digest of its secret.
+        /// Digest of the token's secret.
         secret: Digest,
     },
-    /// A newcomer takes a name.
+    /// Registers a name for a node or user that joins with a token.
     Join {
-        /// Digest of its token's secret.
+        /// Digest of the token's secret.
         secret: Digest,
-        /// What it wants to be.
+        /// Requested role.
         role: Role,
-        /// The name.
+        /// Requested name.
         name: String,
-        /// Digest of its public key.
+        /// Digest of the requester's public key.
         key: Digest,
     },
-    /// Ends what a certificate is good for.
+    /// Revokes a node or user certificate.
     Revoke {
-        /// Its role.
+        /// Role in the certificate.
         role: Role,
-        /// Its name.
+        /// Name in the certificate.
         name: String,
     },
-    /// Gives a worker nothing new, or ends that.
+    /// Drains a worker, so that it is assigned no new work, or undrains it.
     Drain {
-        /// The worker.
+        /// ID of the worker.
         worker: WorkerId,
-        /// Whether it gets nothing new.
+        /// `true` to drain the worker, `false` to undrain it.
         is_drained: bool,
     },
 }
 
 impl Access {
-    /// Roles and names whose certificates are good for nothing any more.
+    /// Returns the role and name of every revoked certificate.
     pub fn revoked(&self) -> BTreeSet<(Role, String)> {
         let names = self.names.iter();
         let revoked = names.filter(|(_, holder)| holder.revoked_ms.is_some());
         revoked.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Whether there is a token of this secret, which may have expired.
+    /// Returns whether a token with this secret exists, even if it has expired.
     pub fn knows(&self, secret: &Digest) -> bool {
         self.tokens.contains_key(secret)
     }
 
-    /// Changes with [`Access::revoked`].
+    /// Returns a counter that changes whenever [`Access::revoked`] does.
     pub fn revocations(&self) -> u64 {
         self.revocations
     }
 
-    /// Workers that get nothing new. With a machine's name, its GPUs do not either.
+    /// Returns the drained workers. Draining a machine's name also drains its GPU workers.
     pub fn drained(&self) -> &BTreeSet<WorkerId> {
         &self.drained
     }
 
-    /// Whether a worker gets nothing new, because somebody said so.
+    /// Returns whether the worker or its machine was explicitly drained.
     fn is_drained(&self, worker: &WorkerId) -> bool {
         let names = [worker.as_str(), worker.machine()];
         let mut drained = self.drained.iter();
         drained.any(|drained| names.contains(&drained.as_str()))
     }
 
-    /// Tokens that somebody can still use.
+    /// Returns the tokens that are neither expired nor used up.
     pub fn tokens(&self, time_ms: u64) -> Vec<TokenView> {
         let open = |token: &Token| token.expires_ms > time_ms && token.uses != Some(0);
         let tokens = self.tokens.iter().filter(|(_, token)| open(token));
@@ -143,18 +146,20 @@ impl Access {
                 uses,
                 lifetime_ms,
             } => {
-                // What has expired is remembered until then, to say so.
+                // Expired tokens are kept until the table is full, so that the error can name the
+                // cause.
                 if self.tokens.len() >= TOKENS {
                     self.tokens
                         .retain(|_, token| token.expires_ms > time_ms && token.uses != Some(0));
                 }
                 if self.tokens.len() >= TOKENS {
-                    let message =
-                        format!("there are {TOKENS} tokens: revoke some (`evoring token list`)");
+                    let message = format!(
+                        "the limit of {TOKENS} tokens is reached; revoke some (see `evoring token list`)"
+                    );
                     return Err((ErrorCode::Busy, message));
                 }
                 let expires_ms = time_ms.saturating_add(lifetime_ms);
-                // A copy of the request changes nothing, even if the token was used in between.
+                // A duplicate request has no effect, even if the token was used in between.
                 self.tokens.entry(secret).or_insert(Token {
                     role,
                     uses,
@@ -171,7 +176,8 @@ impl Access {
                 key,
             } => return self.join(secret, role, name, key, time_ms),
             AccessCommand::Revoke { role, name } => {
-                // Certificates of these are valid for longer than anybody counts.
+                // Coordinator and operator certificates are long-lived, so their revocations are
+                // never pruned.
                 let lasts = |role| matches!(role, Role::Coordinator | Role::Operator);
                 let is_over = |role: Role, holder: &Holder| {
                     let lifetime_ms = LIFETIME.as_millis() as u64;
@@ -196,7 +202,7 @@ impl Access {
         Ok(())
     }
 
-    /// `ACCESS-1`, `ACCESS-2`.
+    /// Redeems a token and binds `name` to `key` (`ACCESS-1`, `ACCESS-2`).
     fn join(
         &mut self,
         secret: Digest,
@@ -212,7 +218,7 @@ impl Access {
         if token.role != role {
             let made = token.role;
             return refused(format!(
-                "this token is for a {made}, not for a {role}; make one with `evoring token --role {role}`"
+                "this token is for a {made}, not for a {role}; create one with `evoring token --role {role}`"
             ));
         }
         if let Some(holder) = self.names.get(&(role, name.clone())) {
@@ -221,27 +227,26 @@ impl Access {
             }
             let why = match holder.revoked_ms {
                 Some(_) => "was revoked",
-                None => "has joined already",
+                None => "has already joined",
             };
             return refused(format!(
-                "a {role} of the name {name} {why}: choose another with --name"
+                "a {role} named {name} {why}; choose another name with --name"
             ));
         }
         if token.expires_ms <= time_ms {
             let minutes = (time_ms - token.expires_ms) / 60_000;
             return refused(format!(
-                "the token expired {minutes} minutes ago; make a new one with `evoring token`"
+                "the token expired {minutes} minutes ago; create a new one with `evoring token`"
             ));
         }
         if self.names.len() >= NAMES {
-            let message = format!("{NAMES} names are taken");
+            let message = format!("the limit of {NAMES} registered names is reached");
             return Err((ErrorCode::Busy, message));
         }
         match &mut token.uses {
             Some(0) => {
                 return refused(
-                    "the token was used as often as it may be; make a new one with `evoring token`"
-                        .to_owned(),
+                    "the token has no uses left; create a new one with `evoring token`".to_owned(),
                 );
             }
             Some(uses) => *uses -= 1,
@@ -254,7 +259,7 @@ impl Access {
 }
 
 impl State {
-    /// Whether a worker gets nothing new.
+    /// Returns whether a worker must be assigned no new work, because it is drained or distrusted.
     pub fn is_drained(&self, worker: &WorkerId) -> bool {
         #[cfg(evoring_injected_bugs)]
         if is_injected(InjectedBug::LiarGetsWork) {
@@ -263,7 +268,7 @@ impl State {
         self.access.is_drained(worker) || self.distrusted.contains(worker)
     }
 
-    /// Who may join, and who was revoked.
+    /// Returns the access control state.
     pub fn access(&self) -> &Access {
         &self.access
     }
@@ -287,8 +292,9 @@ impl State {
         }
     }
 
-    /// Why a newcomer cannot have its name, where only the other process of a machine has it yet: a machine with a
-    /// coordinator has a worker of the same name, now or in a moment. For the leader, before it proposes.
+    /// Returns an error message if a joining machine's name is already used by a coordinator or
+    /// worker. The two roles share a namespace, because a coordinator's machine also runs a worker
+    /// of the same name. The leader calls this before proposing.
     pub fn refuses_newcomer(&self, command: &AccessCommand) -> Option<String> {
         let AccessCommand::Join { role, name, .. } = command else {
             return None;
@@ -301,7 +307,8 @@ impl State {
         is_taken.then(|| name_taken(name))
     }
 
-    /// Names may belong to somebody who came without a token, from a machine that makes certificates.
+    /// Validates a join or revocation against existing members, workers and owners, whose
+    /// certificates may have been issued without a token.
     fn check_name(&self, command: &AccessCommand) -> Result<(), (ErrorCode, String)> {
         let (AccessCommand::Join { role, name, .. } | AccessCommand::Revoke { role, name }) =
             command
@@ -326,18 +333,18 @@ impl State {
                     }) =>
             {
                 let message = format!(
-                    "jobs of {name} are somebody's already: choose another name with --name, or join with a token that was made with --owner {name}"
+                    "owner {name} already exists; choose another name with --name, or join with a token created with --owner {name}"
                 );
                 Err((ErrorCode::Forbidden, message))
             }
             AccessCommand::Revoke { .. } if is_member && *role == Role::Coordinator => {
                 let message = format!(
-                    "coordinator {name} has a vote, which would count on: first `evoring cluster remove {name}`"
+                    "coordinator {name} is still a Raft member; first run `evoring cluster remove {name}`"
                 );
                 Err((ErrorCode::Invalid, message))
             }
             AccessCommand::Revoke { .. } if !is_here && !has_joined => {
-                let message = format!("no {role} of the name {name} has ever joined the cluster");
+                let message = format!("no {role} named {name} has ever joined the cluster");
                 Err((ErrorCode::NotFound, message))
             }
             _ => Ok(()),
@@ -346,7 +353,7 @@ impl State {
 }
 
 fn name_taken(name: &str) -> String {
-    format!("a machine of the name {name} is there already: choose another with --name")
+    format!("a machine named {name} already exists; choose another name with --name")
 }
 
 #[cfg(test)]
@@ -373,8 +380,8 @@ mod tests {
         }
     }
 
-    /// Claim (ACCESS-1, ACCESS-2): a token takes in as many as it says, a copy of a request counts once, and
-    /// each refusal says why. Method: newcomers in every wrong way.
+    /// ACCESS-1, ACCESS-2: a token admits its configured number of joins, a duplicate request
+    /// counts once, and each refusal gives its reason.
     #[test]
     fn tokens_take_in_whom_they_say() {
         let mut access = Access::default();
@@ -390,13 +397,13 @@ mod tests {
         };
         let late = 5 + HOUR_MS + 120_000;
         for (secret, role, name, time_ms, why) in [
-            (b"x", Role::Worker, "b", 6, "does not know this token"),
+            (b"x", Role::Worker, "b", 6, "unknown token"),
             (
                 b"t",
                 Role::Worker,
                 "a",
                 6,
-                "a worker of the name a has joined",
+                "a worker named a has already joined",
             ),
             (
                 b"t",
@@ -417,12 +424,11 @@ mod tests {
         let (_, message) = access
             .handle(join(b"t", Role::Worker, "c", b"c"), 7)
             .unwrap_err();
-        assert!(message.contains("as often as it may be"), "{message}");
+        assert!(message.contains("no uses left"), "{message}");
     }
 
-    /// Claim: names of those who came without a token are taken too; who has a vote, or was never there, cannot be
-    /// revoked. A snapshot has all of it, and how far gangs have come.
-    /// Method: a group of one with a worker, whose names others want; the state there and back.
+    /// Names registered without a token are also reserved, and neither Raft members nor unknown
+    /// names can be revoked. Access state and gang progress survive a snapshot round trip.
     #[test]
     fn names_of_those_who_are_there() {
         let mut state = State::default();
@@ -457,13 +463,13 @@ mod tests {
         };
         refusal(token(b"t", None));
         for (command, why) in [
-            (join(b"t", Role::Worker, "gpu1", b"k"), "is there already"),
+            (join(b"t", Role::Worker, "gpu1", b"k"), "already exists"),
             (join(b"t", Role::Worker, "gpu2", b"k"), ""),
             (
                 revoke(Role::Coordinator, "gpu1"),
-                "first `evoring cluster remove gpu1`",
+                "first run `evoring cluster remove gpu1`",
             ),
-            (revoke(Role::Worker, "gpu3"), "no worker of the name gpu3"),
+            (revoke(Role::Worker, "gpu3"), "no worker named gpu3"),
             (revoke(Role::Worker, "gpu1"), ""),
             (revoke(Role::Worker, "gpu2"), ""),
         ] {
@@ -482,8 +488,7 @@ mod tests {
         assert_eq!(State::decode(&state.encode()).unwrap(), state);
     }
 
-    /// Claim: who is revoked stays so for as long as its certificate could be valid, also under a new token,
-    /// and is forgotten after that. Method: a name before, in and after that time.
+    /// A revoked name stays revoked while its certificate may be valid, and is pruned afterwards.
     #[test]
     fn revoked_names_stay_revoked() {
         let mut access = Access::default();

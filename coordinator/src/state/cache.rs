@@ -1,4 +1,4 @@
-//! Results that equal inputs give again.
+//! Cache of map item results, keyed by a hash of their inputs.
 
 use evoring_jobs::driver::Call;
 use evoring_protocol::Digest;
@@ -8,26 +8,29 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeMap;
 
-/// Results kept; the oldest goes first. At 300 bytes an entry this is at most 20 MB of state.
+/// Cache capacity in results, with FIFO eviction. At 300 bytes per entry, this adds at most 20 MB
+/// of state.
 pub const CACHE_ENTRIES: usize = 1 << 16;
 
-/// The cache, a part of the replicated state: which entries it holds depends on the log alone.
+/// Cache of item results. It is part of the replicated state, so its contents depend only on the
+/// log.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct FitnessCache {
     #[serde(serialize_with = "map_to_bytes::serialize")]
     #[serde(deserialize_with = "map_to_bytes::at_most::<_, _, { usize::MAX }>")]
     results: BTreeMap<Digest, Vec<u8>>,
-    /// Order of arrival.
+    /// Keys in insertion order.
     order: BTreeMap<u64, Digest>,
     next: u64,
 }
 
-/// What the items of one map have in common in their keys.
+/// Hash state shared by the cache keys of all items of one map.
 #[derive(Clone)]
 pub struct KeyPrefix(Sha256);
 
 impl KeyPrefix {
-    /// Hashes kernel (with its version), payload, inputs and class; each part with its length.
+    /// Hashes the versioned kernel name, payload, numerics class and inputs, each prefixed with its
+    /// length.
     pub fn new(call: &Call, class: &NumericsClass) -> Self {
         let mut hash = Sha256::new();
         for part in [
@@ -44,7 +47,7 @@ impl KeyPrefix {
         Self(hash)
     }
 
-    /// Key of one item.
+    /// Returns the cache key of one item.
     pub fn key(&self, item: &[u8]) -> Digest {
         let mut hash = self.0.clone();
         hash.update(item);
@@ -53,29 +56,30 @@ impl KeyPrefix {
 }
 
 impl FitnessCache {
-    /// Result of a key.
+    /// Returns the cached result for `key`.
     pub fn result(&self, key: &Digest) -> Option<&Vec<u8>> {
         self.results.get(key)
     }
 
-    /// Number of results.
+    /// Returns the number of cached results.
     pub fn len(&self) -> usize {
         self.results.len()
     }
 
-    /// Whether it is empty.
+    /// Returns whether the cache is empty.
     pub fn is_empty(&self) -> bool {
         self.results.is_empty()
     }
 
-    /// Forgets a result that was wrong.
+    /// Removes a result that turned out to be wrong.
     pub(super) fn forget(&mut self, key: &Digest) {
         if self.results.remove(key).is_some() {
             self.order.retain(|_, other| other != key);
         }
     }
 
-    /// Keeps a result; the first one of a key stays.
+    /// Inserts a result unless the key is already cached, evicting the oldest entry if the cache is
+    /// full.
     pub fn insert(&mut self, key: Digest, result: Vec<u8>) {
         if self.results.contains_key(&key) {
             return;
@@ -97,8 +101,7 @@ mod tests {
     use super::*;
     use evoring_protocol::work::KernelName;
 
-    // Claim: the cache never holds more than its cap, and what goes is the oldest.
-    // Method: insert one more than the cap.
+    // The cache never exceeds its capacity and evicts the oldest entry first.
     #[test]
     fn oldest_goes_first() {
         let mut cache = FitnessCache::default();
@@ -111,8 +114,7 @@ mod tests {
         assert_eq!(cache.result(&key(1)), Some(&vec![1]));
     }
 
-    // Claim: each part of the key counts, and bytes cannot move from one part to the next.
-    // Method: change one part at a time; shift a byte from payload to class.
+    // Every input affects the key, and moving bytes between adjacent inputs changes it.
     #[test]
     fn every_part_of_the_key_counts() {
         let class = |name: &str| NumericsClass(name.to_owned());

@@ -1,4 +1,4 @@
-//! What applying a command leads to.
+//! Outcomes and side effects of applying commands.
 
 use evoring_protocol::event::EventKind;
 use evoring_protocol::{DemandId, Digest, ErrorCode, ItemIndex, JobId, WorkerId};
@@ -6,123 +6,123 @@ use evoring_protocol::{DemandId, Digest, ErrorCode, ItemIndex, JobId, WorkerId};
 /// Result of applying one entry.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Applied {
-    /// One for each command, in order.
+    /// Outcome of each command, in order.
     pub outcomes: Vec<Outcome>,
-    /// In order.
+    /// Side effects of all commands, in order.
     pub effects: Vec<Effect>,
 }
 
-/// What became of a command, for whoever asked for it.
+/// Outcome of a command, returned to the client that requested it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// It was carried out, or had been before.
+    /// The command succeeded, or had already been applied.
     Done,
     /// A job was accepted, now or by an earlier submission with the same key.
     Submitted {
-        /// The job.
+        /// ID of the job.
         job: JobId,
-        /// Whether it was known.
+        /// Whether an earlier submission with the same key created the job.
         already_known: bool,
     },
-    /// A member of the group was added, now or before.
+    /// A coordinator was added to the group, or was already a member.
     MemberAdded {
-        /// Its id.
+        /// Node ID of the coordinator.
         id: u64,
     },
-    /// It was not carried out.
+    /// The command was rejected.
     Refused {
-        /// The kind.
+        /// Error category.
         code: ErrorCode,
-        /// The message, for people.
+        /// Human-readable error message.
         message: String,
     },
 }
 
-/// What others must know or do.
+/// A side effect of a command, for the scheduler or the shell to act on.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Effect {
-    /// For the event file.
+    /// An event to append to the event log.
     Event(EventKind),
-    /// A demand wants work.
+    /// A demand was created and needs scheduling.
     DemandStarted {
-        /// The job.
+        /// ID of the job that the demand belongs to.
         job: JobId,
-        /// The demand.
+        /// ID of the new demand.
         demand: DemandId,
     },
-    /// A demand wants no more work.
+    /// A demand completed, failed or was closed, and needs no more scheduling.
     DemandEnded {
-        /// The job.
+        /// ID of the job that the demand belongs to.
         job: JobId,
-        /// The demand.
+        /// ID of the removed demand.
         demand: DemandId,
     },
-    /// Items have their results.
+    /// Results were recorded for map items.
     ItemsRecorded {
-        /// The job.
+        /// ID of the job that the map belongs to.
         job: JobId,
-        /// The map.
+        /// Demand ID of the map.
         demand: DemandId,
-        /// The items.
+        /// Indices of the completed items.
         items: Vec<ItemIndex>,
     },
-    /// Items are given up: nobody wants their results.
+    /// The driver canceled map items whose results it no longer needs.
     ItemsGivenUp {
-        /// The job.
+        /// ID of the job that the map belongs to.
         job: JobId,
-        /// The map.
+        /// Demand ID of the map.
         demand: DemandId,
-        /// The items.
+        /// Indices of the canceled items.
         items: Vec<ItemIndex>,
     },
-    /// Items wait for an attempt: another one, or the first of items that were added.
+    /// Map items need scheduling, because they were added or must be retried.
     ItemsWait {
-        /// The job.
+        /// ID of the job that the map belongs to.
         job: JobId,
-        /// The map.
+        /// Demand ID of the map.
         demand: DemandId,
-        /// The items.
+        /// Indices of the pending items.
         items: Vec<ItemIndex>,
     },
-    /// The class of a job is known; its maps may be granted.
+    /// A job was pinned to a numerics class, so its map items may be leased.
     ClassAssigned {
-        /// The job.
+        /// ID of the job.
         job: JobId,
     },
-    /// A gang may start with its roster.
+    /// A gang's roster was committed, so its ranks may start.
     RosterCommitted {
-        /// The job.
+        /// ID of the job that the gang belongs to.
         job: JobId,
-        /// The gang.
+        /// Demand ID of the gang.
         demand: DemandId,
     },
-    /// A gang's roster is void.
+    /// A gang's roster was invalidated.
     RosterBroken {
-        /// The job.
+        /// ID of the job that the gang belongs to.
         job: JobId,
-        /// The gang.
+        /// Demand ID of the gang.
         demand: DemandId,
     },
     /// A gang's checkpoint is committed.
     Checkpointed {
-        /// The job.
+        /// ID of the job that the gang belongs to.
         job: JobId,
-        /// The gang.
+        /// Demand ID of the gang.
         demand: DemandId,
     },
-    /// A job ended; all its demands with it.
+    /// A job finished, failed or was canceled, which ends all of its demands.
     JobEnded {
-        /// The job.
+        /// ID of the job.
         job: JobId,
     },
-    /// A job comes earlier or later among those of its owner.
+    /// A job's priority among its owner's jobs changed.
     PriorityChanged {
-        /// The job.
+        /// ID of the job.
         job: JobId,
     },
-    /// A worker gets nothing new, or does again.
+    /// A worker was drained, undrained or distrusted.
     WorkerDrained {
-        /// The worker.
+        /// ID of the worker.
         worker: WorkerId,
     },
     /// Write a pending blob to the blob store, then propose [`super::Command::BlobStored`].

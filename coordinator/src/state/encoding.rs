@@ -10,18 +10,18 @@ const MAGIC: &[u8; 4] = b"EVST";
 const VERSION: u16 = 9;
 const HEADER_BYTES: usize = 6;
 
-/// Bytes that are not an encoded state.
+/// Error from decoding a state snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("snapshot of {bytes} bytes: {reason}")]
 pub struct StateError {
-    /// Size.
+    /// Size of the snapshot in bytes.
     pub bytes: usize,
-    /// What does not fit.
+    /// Description of the decoding failure.
     pub reason: String,
 }
 
 impl State {
-    /// Encodes the state; equal states give equal bytes.
+    /// Encodes the state. Equal states produce identical bytes.
     pub fn encode(&self) -> Vec<u8> {
         #[cfg(evoring_injected_bugs)]
         if is_injected(InjectedBug::SnapshotForgetsKeys) && !self.submissions.is_empty() {
@@ -39,22 +39,21 @@ impl State {
         }
         let mut header = MAGIC.to_vec();
         header.extend_from_slice(&VERSION.to_le_bytes());
-        // Writing plain data into a growing vector cannot fail.
-        postcard::to_extend(self, header)
-            .unwrap_or_else(|e| panic!("the state does not encode: {e}"))
+        // Serializing plain data into a `Vec` cannot fail.
+        postcard::to_extend(self, header).unwrap_or_else(|e| panic!("cannot encode state: {e}"))
     }
 
-    /// Decodes a state; bytes left over are an error.
+    /// Decodes a state. Trailing bytes are an error.
     pub fn decode(bytes: &[u8]) -> Result<Self, StateError> {
         let error = |reason: String| StateError {
             bytes: bytes.len(),
             reason,
         };
         let Some((header, body)) = bytes.split_first_chunk::<HEADER_BYTES>() else {
-            return Err(error("it is too short".to_owned()));
+            return Err(error("too short for a header".to_owned()));
         };
         if header[..4] != *MAGIC {
-            return Err(error("it is not a state of Evoring".to_owned()));
+            return Err(error("not an Evoring snapshot".to_owned()));
         }
         let version = u16::from_le_bytes([header[4], header[5]]);
         if version != VERSION {
@@ -75,7 +74,7 @@ impl State {
         Ok(state)
     }
 
-    /// Hash over the whole state, taken at snapshots.
+    /// Returns the digest of the encoded state, as computed for snapshots.
     pub fn full_hash(&self) -> Digest {
         Digest::of(&self.encode())
     }

@@ -1,4 +1,4 @@
-//! A gang: ranks that run together or not at all.
+//! Replicated state of a gang: a set of ranks that are scheduled all together or not at all.
 
 use evoring_jobs::driver::Call;
 use evoring_protocol::bounded::map_to_bytes;
@@ -10,28 +10,29 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-/// A gang.
+/// Replicated state of a gang.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GangState {
-    /// Fewest ranks.
+    /// Minimum world size.
     pub min: u32,
-    /// Most ranks.
+    /// Maximum world size.
     pub max: u32,
-    /// What its ranks run.
+    /// Kernel call that every rank runs.
     pub call: Call,
-    /// Number of the last roster; 0 before the first.
+    /// Number of the latest roster; 0 before the first.
     pub last_roster: RosterNumber,
     /// The current roster; absent while the gang waits for slots.
     pub roster: Option<Roster>,
-    /// The newest durable checkpoint.
+    /// Latest durable checkpoint.
     pub checkpoint: Option<Checkpoint>,
-    /// Attempts that failed since the newest checkpoint.
+    /// Number of failed attempts since the latest checkpoint.
     pub failures: u32,
-    /// Attempts that were lost since the newest checkpoint.
+    /// Number of lost attempts since the latest checkpoint.
     pub losses: u32,
-    /// The last roster that counts as lost: the rank that is to blame may speak after its peers.
+    /// Latest roster that was counted as lost. It may be reclassified as failed, because the
+    /// failing rank can report after its peers.
     pub lost: Option<RosterNumber>,
-    /// The last roster ended by a failure or a loss: the next one is a retry.
+    /// Whether the last roster ended in a failure or loss, which makes the next one a retry.
     pub is_interrupted: bool,
     /// Results of the current roster's ranks.
     #[serde(serialize_with = "map_to_bytes::serialize")]
@@ -40,7 +41,7 @@ pub struct GangState {
 }
 
 impl GangState {
-    /// A gang that waits for its first slots.
+    /// Creates a gang without a roster.
     pub(super) fn new(ranks: &RangeInclusive<u32>, call: Call) -> Self {
         Self {
             min: *ranks.start(),
@@ -57,7 +58,7 @@ impl GangState {
         }
     }
 
-    /// The current roster if it has this number.
+    /// Returns the current roster if it has this number.
     pub fn current(&self, number: RosterNumber) -> Option<&Roster> {
         #[cfg(evoring_injected_bugs)]
         if is_injected(InjectedBug::OldRosterCounts) {
@@ -68,7 +69,7 @@ impl GangState {
             .filter(|roster| roster.number == number)
     }
 
-    /// Makes the next roster, if the gang waits and the number is right.
+    /// Installs the next roster, if the gang has none and the number and size are valid.
     pub(super) fn commit(
         &mut self,
         number: RosterNumber,
@@ -97,7 +98,7 @@ impl GangState {
         }))
     }
 
-    /// Voids the roster; gives why the gang is given up, if it is.
+    /// Invalidates the roster. Returns an error message if the gang has exhausted its retries.
     pub(super) fn void(&mut self, cause: Option<FailureCause>, reason: &str) -> Option<String> {
         let number = self.roster.take().map(|roster| roster.number);
         self.results.clear();
@@ -106,8 +107,8 @@ impl GangState {
         self.count(cause, reason)
     }
 
-    /// A rank of a roster says that its work failed, after a peer said that it was lost; gives why the
-    /// gang is given up, if it is.
+    /// Reclassifies a lost roster as failed, when a rank reports a failure after a peer reported
+    /// the loss. Returns an error message if the gang has exhausted its retries.
     pub(super) fn blame(&mut self, number: RosterNumber, reason: &str) -> Option<String> {
         if self.lost != Some(number) {
             return None;
@@ -127,13 +128,12 @@ impl GangState {
         *count += 1;
         let is_given_up = *count >= limit;
         is_given_up.then(|| {
-            format!(
-                "the gang {what} {count} times without a new checkpoint; the last time: {reason}"
-            )
+            format!("the gang {what} {count} times without a new checkpoint; last error: {reason}")
         })
     }
 
-    /// Takes a durable checkpoint of the current roster, if it is newer.
+    /// Records a checkpoint if it comes from the current roster and is newer, and returns whether
+    /// it did.
     pub(super) fn checkpoint(&mut self, number: RosterNumber, checkpoint: Checkpoint) -> bool {
         let is_newer = self
             .checkpoint
@@ -147,7 +147,8 @@ impl GangState {
         is_taken
     }
 
-    /// Takes a rank's result; gives the gang's once all ranks agree, an error if they do not.
+    /// Records a rank's result. Once all ranks have reported, returns the common result, or an
+    /// error if they disagree.
     pub(super) fn finish(
         &mut self,
         number: RosterNumber,
@@ -171,7 +172,7 @@ impl GangState {
         }
         let sides: Vec<String> = groups
             .iter()
-            .map(|(result, ranks)| format!("ranks {} gave {}", ranks.join(", "), short(result)))
+            .map(|(result, ranks)| format!("ranks {} returned {}", ranks.join(", "), short(result)))
             .collect();
         Some(Err(format!(
             "the ranks of roster {number} disagree on the result: {}",
@@ -180,7 +181,7 @@ impl GangState {
     }
 }
 
-/// First bytes of a result's digest, enough to tell two apart.
+/// Returns a short prefix of a result's digest, for error messages.
 fn short(result: &[u8]) -> String {
     Digest::of(result).to_string().chars().take(12).collect()
 }

@@ -1,4 +1,4 @@
-//! Commands about gangs.
+//! Handlers for gang commands.
 
 use super::{Command, Effect, GangState, Job, Phase, State};
 use evoring_jobs::driver::DriverEvent;
@@ -6,7 +6,7 @@ use evoring_protocol::event::{EventKind, RosterEnd};
 use evoring_protocol::work::{Checkpoint, FailureCause, Member, WorkError};
 use evoring_protocol::{DemandId, JobId, Rank, RosterNumber, Step, limits};
 
-/// A roster, as commands name it, and the entry that does.
+/// Identifies the roster that a command refers to, along with the command's log index.
 #[derive(Clone, Copy)]
 struct At {
     index: u64,
@@ -16,7 +16,7 @@ struct At {
 }
 
 impl State {
-    /// Takes one of the commands that name a roster.
+    /// Applies a gang command.
     pub(super) fn gang_command(&mut self, index: u64, command: Command, effects: &mut Vec<Effect>) {
         let at = |job, demand, number| At {
             index,
@@ -76,12 +76,12 @@ impl State {
                     self.reached.insert((job, demand), step);
                 }
             }
-            // All others are taken elsewhere.
+            // Other commands are dispatched elsewhere.
             _ => {}
         }
     }
 
-    /// Steps that a gang had completed when its last roster ended, as far as that was noted.
+    /// Returns the highest step count recorded for a gang at the end of a roster.
     pub fn reached(&self, job: JobId, demand: DemandId) -> Step {
         let reached = self.reached.get(&(job, demand));
         reached.copied().unwrap_or_default()
@@ -193,7 +193,8 @@ impl State {
             return;
         };
         let given_up = match error.cause {
-            // From an older roster too: a peer that noticed the loss first may have broken that one.
+            // Also accepted from an older roster, which a peer that noticed the loss first may have
+            // invalidated.
             FailureCause::Final => Some(message),
             FailureCause::Failed if gang.current(at.number).is_none() => {
                 gang.blame(at.number, &message)
@@ -222,7 +223,7 @@ impl State {
         } = at;
         if result.len() > limits::RESULT_BYTES {
             let message = format!(
-                "a result of {} bytes, at most {} are allowed",
+                "result of {} bytes exceeds the limit of {} bytes",
                 result.len(),
                 limits::RESULT_BYTES
             );
@@ -256,7 +257,8 @@ impl State {
                 );
             }
             Err(message) => {
-                // Not left to the driver: numbers that do not repeat are a defect, never a result.
+                // Fail the job without consulting the driver: nondeterministic results indicate a
+                // bug.
                 let error = format!("gang {demand} of job {id}: {message}");
                 self.end(id, Phase::Failed { error }, effects);
             }

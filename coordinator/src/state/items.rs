@@ -1,4 +1,4 @@
-//! Commands about items of maps.
+//! Handlers for commands about map items.
 
 use super::cache::FitnessCache;
 use super::map::ItemState;
@@ -11,7 +11,7 @@ use evoring_protocol::{Attempt, DemandId, ItemIndex, JobId, WorkerId};
 use std::collections::BTreeSet;
 
 impl State {
-    /// Fixes the class of a job; the cache may then answer items of its maps.
+    /// Pins a job to a numerics class, then resolves its map items from the cache where possible.
     pub(super) fn assign_class(
         &mut self,
         index: u64,
@@ -44,7 +44,7 @@ impl State {
         }
     }
 
-    /// Takes results, and attempts that failed.
+    /// Records results and failed attempts of map items.
     pub(super) fn record(
         &mut self,
         index: u64,
@@ -106,17 +106,18 @@ impl State {
         }
     }
 
-    /// Gives a worker nothing more, and computes again what it answered in maps that still run.
+    /// Stops assigning work to a worker and recomputes its results in maps that are still running.
     pub(super) fn distrust(
         &mut self,
         worker: WorkerId,
         answers: Vec<(JobId, DemandId, Vec<ItemIndex>)>,
         effects: &mut Vec<Effect>,
     ) {
-        let reason = format!("worker {worker} gave wrong results");
+        let reason = format!("worker {worker} returned wrong results");
         self.distrusted.insert(worker.clone());
         effects.push(Effect::WorkerDrained { worker });
-        // It does not know whose results it has, and would give them to later generations and to other jobs.
+        // The cache does not track which worker produced a result, and would serve wrong ones to
+        // later generations and other jobs.
         self.cache = FitnessCache::default();
         for (id, demand, items) in answers {
             let Some(job) = self.jobs.get_mut(&id) else {
@@ -136,7 +137,7 @@ impl State {
         }
     }
 
-    /// Counts and announces items that had a result and wait for these attempts now.
+    /// Counts retries and emits effects for items whose results were discarded.
     pub(super) fn reopened(
         &mut self,
         id: JobId,
@@ -166,7 +167,7 @@ impl State {
         });
     }
 
-    /// Tells the driver of an open map which of its results may be wrong.
+    /// Notifies the driver of an open map that some of its results may be wrong.
     pub(super) fn retract(
         &mut self,
         index: u64,
@@ -194,7 +195,8 @@ impl State {
         }
     }
 
-    /// Tells the drivers of open maps what the entry brought: one event for each map.
+    /// Delivers the results recorded by this entry to the drivers of open maps, as one event per
+    /// map.
     pub(super) fn hear_results(&mut self, index: u64, effects: &mut Vec<Effect>) {
         let recorded = effects.iter().filter_map(|effect| match effect {
             Effect::ItemsRecorded { job, demand, .. } => Some((*job, *demand)),
@@ -215,7 +217,7 @@ impl State {
         }
     }
 
-    /// Tells the driver of a map whose items all have results.
+    /// Removes a map and notifies its driver, if all items have results.
     fn finish_map(&mut self, index: u64, id: JobId, demand: DemandId, effects: &mut Vec<Effect>) {
         self.hear_map(index, id, demand, effects);
         let Some(job) = self.jobs.get_mut(&id) else {
@@ -244,7 +246,7 @@ impl State {
         );
     }
 
-    /// Tells the driver of a demand that failed for good.
+    /// Removes a permanently failed demand and notifies its driver.
     pub(super) fn fail_demand(
         &mut self,
         index: u64,

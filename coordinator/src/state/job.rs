@@ -11,12 +11,12 @@ use evoring_protocol::{DemandId, Digest, JobId, SubmissionKey};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A job. When it ends it shrinks to what people look at later.
+/// Replicated state of a job. Once the job ends, only its summary is kept.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Job {
-    /// Name for people.
+    /// Human-readable job name.
     pub name: String,
-    /// Kind, as in the job file.
+    /// Job kind, as written in the job file.
     pub kind: String,
     /// Owner, or `None` if an operator submitted the job. Determines access and fair share.
     pub owner: Option<String>,
@@ -24,81 +24,81 @@ pub struct Job {
     pub resources: Resources,
     /// Scheduling policy.
     pub policy: Policy,
-    /// The key of its submission.
+    /// Idempotency key of the job's submission.
     pub key: SubmissionKey,
-    /// Replicated time of submission.
+    /// Submission time, in replicated milliseconds since the Unix epoch.
     pub submitted_ms: u64,
-    /// Replicated time of the first work.
+    /// Time at which the job first ran, in replicated milliseconds since the Unix epoch.
     pub started_ms: Option<u64>,
-    /// Replicated time of the end.
+    /// Time at which the job ended, in replicated milliseconds since the Unix epoch.
     pub ended_ms: Option<u64>,
-    /// How it ended, or its work.
+    /// Lifecycle phase, with the job's pending work or final outcome.
     pub phase: Phase,
-    /// All stages in order.
+    /// Names of all stages, in order.
     pub stages: Vec<String>,
-    /// The stage that runs, or ran last.
+    /// Name of the current or most recent stage.
     pub stage: String,
-    /// How far it has come, with what is counted ("generation").
+    /// Latest progress report, with its unit (such as "generation").
     pub progress: Option<(String, Progress)>,
-    /// Class of all its work, fixed before the first.
+    /// Numerics class that all of the job's work runs on, once assigned.
     pub numerics: Option<NumericsClass>,
-    /// Items computed.
+    /// Number of map items computed by workers.
     pub evaluated: u64,
-    /// Items answered from the cache or from an equal item.
+    /// Number of map items served from the cache or from a duplicate item.
     pub cache_hits: u64,
-    /// Items and gangs that were run again.
+    /// Number of item and gang retries.
     pub retries: u64,
-    /// Blobs by name, in the order of their making.
+    /// Artifact names and blob digests, in creation order.
     pub artifacts: Vec<(String, Digest)>,
-    /// Labels by name.
+    /// Job labels, by key.
     pub labels: BTreeMap<String, String>,
 }
 
-/// Whether a job goes on.
+/// Lifecycle phase of a job.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Phase {
-    /// It does.
+    /// The job is pending or running.
     Active(Box<Work>),
-    /// It has its result.
+    /// The job completed successfully.
     Finished {
-        /// Numbers that it is known by.
+        /// Final metrics of the job, by name.
         metrics: Vec<(String, f64)>,
     },
-    /// It failed.
+    /// The job failed.
     Failed {
-        /// The error.
+        /// Error message.
         error: String,
     },
-    /// Its owner stopped it.
+    /// The job was canceled.
     Cancelled,
 }
 
-/// What an active job has to do.
+/// Driver and outstanding demands of an active job.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Work {
-    /// Says what runs next.
+    /// State machine that decides which work the job runs next.
     pub driver: JobDriver,
-    /// What runs now.
+    /// Outstanding demands, by ID.
     pub demands: BTreeMap<DemandId, DemandState>,
 }
 
-/// A demand that is not complete.
+/// State of an outstanding demand.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DemandState {
-    /// Stage of the job.
+    /// Name of the job stage that the demand belongs to.
     pub stage: String,
-    /// What people read while it runs.
+    /// Human-readable description, shown while the demand runs.
     pub title: String,
-    /// The work.
+    /// State of the gang or map.
     pub body: Body,
 }
 
-/// The work of a demand.
+/// State specific to the type of a demand.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Body {
-    /// Ranks together.
+    /// A gang of ranks that run together.
     Gang(GangState),
-    /// Items apart.
+    /// A map of independent items.
     Map(MapState),
 }
 
@@ -108,7 +108,7 @@ impl Job {
         self.owner.as_deref()
     }
 
-    /// Its work, while it is active.
+    /// Returns the job's driver and demands, or `None` if it has ended.
     pub fn work(&self) -> Option<&Work> {
         match &self.phase {
             Phase::Active(work) => Some(work),
@@ -125,7 +125,7 @@ impl Job {
 }
 
 impl DemandState {
-    /// What all its items or ranks are told.
+    /// Returns the assignment that is sent with each of the demand's items or ranks.
     pub fn assignment(&self, job: JobId, demand: DemandId) -> Assignment {
         let call = self.call();
         Assignment {
@@ -138,7 +138,7 @@ impl DemandState {
         }
     }
 
-    /// What its items or ranks run.
+    /// Returns the kernel call that the demand's items or ranks run.
     pub fn call(&self) -> &Call {
         match &self.body {
             Body::Gang(gang) => &gang.call,
@@ -146,7 +146,7 @@ impl DemandState {
         }
     }
 
-    /// The gang, if it is one.
+    /// Returns the gang state if the demand is a gang.
     pub fn gang(&self) -> Option<&GangState> {
         match &self.body {
             Body::Gang(gang) => Some(gang),
@@ -161,7 +161,7 @@ impl DemandState {
         }
     }
 
-    /// The map, if it is one.
+    /// Returns the map state if the demand is a map.
     pub fn map(&self) -> Option<&MapState> {
         match &self.body {
             Body::Map(map) => Some(map),

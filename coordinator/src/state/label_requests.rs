@@ -6,12 +6,12 @@ use evoring_protocol::{JobId, RequestKey};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 
-/// The latest requests of each job, at most [`LABEL_REQUESTS`], the oldest first.
+/// Keys of each job's latest label requests, oldest first, at most [`LABEL_REQUESTS`] per job.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct LabelRequests(BTreeMap<JobId, VecDeque<RequestKey>>);
 
 impl LabelRequests {
-    /// Notes a request; gives whether it is the first copy.
+    /// Records a request and returns `false` if it is a duplicate.
     pub(super) fn is_first(&mut self, job: JobId, request: RequestKey) -> bool {
         let latest = self.0.entry(job).or_default();
         if latest.contains(&request) {
@@ -24,7 +24,7 @@ impl LabelRequests {
         true
     }
 
-    /// The job is not kept any more.
+    /// Drops the request keys of an evicted job.
     pub(super) fn forget(&mut self, job: JobId) {
         self.0.remove(&job);
     }

@@ -1,4 +1,4 @@
-//! A map: independent items, each computed until it has one result.
+//! Replicated state of a map: independent items, each retried until it has exactly one result.
 
 use super::cache::{FitnessCache, KeyPrefix};
 use super::command::ItemReport;
@@ -13,14 +13,14 @@ use evoring_protocol::{Attempt, ItemIndex, limits};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Where an item stands.
+/// State of a map item.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ItemState {
-    /// It has no result.
+    /// The item has no result yet.
     Open(Tries),
-    /// It equals an earlier item of the map and gets that one's result.
+    /// The item is a duplicate of an earlier one and shares its result.
     Same(ItemIndex),
-    /// Its one result.
+    /// The item is complete, with this encoded result.
     Done(
         #[serde(serialize_with = "bytes::serialize")]
         #[serde(deserialize_with = "bytes::at_most::<_, { usize::MAX }>")]
@@ -28,60 +28,61 @@ pub enum ItemState {
     ),
 }
 
-/// How often an open item was tried.
+/// Attempt counters of a pending item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tries {
-    /// Its current attempt.
+    /// Number of the current attempt.
     pub attempt: Attempt,
-    /// Earlier attempts that failed; all others were lost.
+    /// Number of earlier attempts that failed. All other earlier attempts were lost.
     pub failures: u32,
 }
 
-/// A map.
+/// Replicated state of a map.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MapState {
-    /// What its items run.
+    /// Kernel call that is run for each item.
     pub call: Call,
-    /// What may be done with its items. The first two rules are written as the truth values that stood here
-    /// before there were others.
+    /// Caching and retry policy for the items. The first two variants have the same encoding as a
+    /// `bool`.
     pub rule: ItemRule,
-    /// Items are added while it runs, and its end is the driver's to say.
+    /// Whether the driver adds items while the map runs, and closes it explicitly.
     pub is_open: bool,
-    /// Items of an open map whose results the driver has not heard; none between two entries.
+    /// Items of an open map whose results have not been delivered to the driver. Always empty
+    /// between log entries.
     unheard: Vec<ItemIndex>,
-    /// The items; of an open map those without a result.
+    /// Encoded items. An open map clears each item once its result is delivered.
     #[serde(serialize_with = "pieces::serialize")]
     #[serde(deserialize_with = "pieces::at_most::<_, { usize::MAX }, { usize::MAX }>")]
     pub items: Vec<Vec<u8>>,
-    /// Where each stands.
+    /// State of each item, by index.
     pub states: Vec<ItemState>,
-    /// Items without a result, equal ones not counted.
+    /// Number of items without a result, excluding duplicates.
     pub open: u32,
-    /// Items that were computed for this map.
+    /// Number of items computed by workers.
     pub evaluated: u32,
-    /// Items answered from the cache or from an equal item.
+    /// Number of items served from the cache or from a duplicate item.
     pub cache_hits: u32,
 }
 
-/// What reports changed.
+/// Changes to a map caused by a batch of item reports.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Changes {
-    /// Items that got their result.
+    /// Items that received their result.
     pub recorded: Vec<ItemIndex>,
-    /// Items that wait for another attempt, with its number.
+    /// Items to retry, with their next attempt numbers.
     pub retried: Vec<(ItemIndex, Attempt)>,
-    /// Why the first of them failed.
+    /// Error message of the first retried item.
     pub reason: String,
-    /// The map failed for good.
+    /// Error that permanently failed the map, if any.
     pub failed: Option<WorkError>,
 }
 
-/// What a report means for an open item.
+/// Effect of a report on a pending item.
 enum Verdict<'a> {
     Result(&'a Vec<u8>),
     Again(Tries, &'a str),
     Failed(String),
-    /// A failure of an attempt that was given up before.
+    /// A failure of an attempt that is no longer current.
     Stale,
 }
 
@@ -94,7 +95,7 @@ fn judge(report: &ItemReport, tries: Tries, rule: ItemRule) -> Verdict<'_> {
     match outcome {
         Ok(result) if result.len() <= limits::RESULT_BYTES => Verdict::Result(result),
         Ok(result) => Verdict::Failed(format!(
-            "item {index}: a result of {} bytes, at most {} are allowed",
+            "item {index}: result of {} bytes exceeds the limit of {} bytes",
             result.len(),
             limits::RESULT_BYTES
         )),
@@ -115,11 +116,11 @@ fn judge(report: &ItemReport, tries: Tries, rule: ItemRule) -> Verdict<'_> {
             if count < limit {
                 Verdict::Again(next, &error.message)
             } else if matches!(rule, ItemRule::Program { .. }) {
-                // It is read by whoever wrote the program, beside the item itself.
+                // The program's author sees this message next to the item, so it needs no prefix.
                 Verdict::Failed(error.message.clone())
             } else {
                 Verdict::Failed(format!(
-                    "item {index} {what} {count} times; the last time: {}",
+                    "item {index} {what} {count} times; last error: {}",
                     error.message
                 ))
             }
@@ -128,13 +129,13 @@ fn judge(report: &ItemReport, tries: Tries, rule: ItemRule) -> Verdict<'_> {
 }
 
 impl Tries {
-    /// Before the first attempt.
+    /// Counters of an item that has not been attempted.
     const NONE: Self = Self {
         attempt: Attempt(1),
         failures: 0,
     };
 
-    /// With one more attempt that gave no result.
+    /// Returns the counters after one more unsuccessful attempt.
     fn after(self, cause: FailureCause) -> Self {
         Self {
             attempt: Attempt(self.attempt.0 + 1),
@@ -144,13 +145,14 @@ impl Tries {
 }
 
 impl MapState {
-    /// A map with nothing computed.
+    /// Creates a map without results, marking duplicate items if the rule allows reuse.
     pub(super) fn new(call: Call, items: Vec<Vec<u8>>, rule: ItemRule, is_open: bool) -> Self {
         let mut first: BTreeMap<&[u8], ItemIndex> = BTreeMap::new();
         let mut states = Vec::with_capacity(items.len());
         for (item, index) in items.iter().zip(0u32..) {
             states.push(match first.get(item.as_slice()) {
-                // The driver of an open map hears each item once, whenever it is ready.
+                // Open maps are not deduplicated: their driver receives each item's result
+                // separately.
                 Some(&earlier) if rule == ItemRule::Reuse && !is_open => ItemState::Same(earlier),
                 _ => {
                     first.insert(item, ItemIndex(index));
@@ -180,7 +182,7 @@ impl MapState {
         KeyPrefix::new(&self.call, class)
     }
 
-    /// Answers what the cache knows, from an item on.
+    /// Resolves pending items from the cache, starting at index `first`.
     pub(super) fn answer_from(
         &mut self,
         cache: &FitnessCache,
@@ -205,7 +207,7 @@ impl MapState {
         }
     }
 
-    /// Takes reports; results go to the cache as well.
+    /// Applies item reports, and caches results if the rule allows reuse.
     pub(super) fn record(
         &mut self,
         reports: &[ItemReport],
@@ -264,7 +266,7 @@ impl MapState {
         changes
     }
 
-    /// Counts an item that got its result.
+    /// Updates the counters for an item that received its result.
     fn done(&mut self, index: ItemIndex, changes: &mut Changes) {
         self.open -= 1;
         self.evaluated += 1;
@@ -272,8 +274,8 @@ impl MapState {
         changes.recorded.push(index);
     }
 
-    /// Forgets results of a map whose driver has not heard them: they were wrong. Gives the items with their next
-    /// attempts.
+    /// Discards wrong results that the driver has not received yet. Returns the reopened items with
+    /// their next attempt numbers.
     pub(super) fn reopen(
         &mut self,
         items: &[ItemIndex],
@@ -293,7 +295,8 @@ impl MapState {
         reopened
     }
 
-    /// Puts items back into an open map whose driver has heard their results. Gives them with their next attempts.
+    /// Requeues items of an open map whose results were already delivered. Returns them with their
+    /// next attempt numbers.
     pub(super) fn repeat(&mut self, items: Vec<(ItemIndex, Vec<u8>)>) -> Vec<(ItemIndex, Attempt)> {
         let repeat = |(index, content)| {
             let (item, attempt) = self.forget_result(index)?;
@@ -303,7 +306,7 @@ impl MapState {
         items.into_iter().filter_map(repeat).collect()
     }
 
-    /// Opens an item that has a result; gives its content and its next attempt.
+    /// Discards an item's result, and returns its payload and next attempt number.
     fn forget_result(&mut self, index: ItemIndex) -> Option<(&mut Vec<u8>, Attempt)> {
         let item = self.items.get_mut(index.0 as usize)?;
         let state @ ItemState::Done(_) = self.states.get_mut(index.0 as usize)? else {
@@ -316,7 +319,8 @@ impl MapState {
         Some((item, tries.attempt))
     }
 
-    /// Gives up items of an open map: the driver hears an empty result. Gives those that had none.
+    /// Cancels items of an open map; the driver receives an empty result for each. Returns the
+    /// items that were still pending.
     pub(super) fn give_up(&mut self, items: &[ItemIndex]) -> Vec<ItemIndex> {
         let mut given_up = Vec::new();
         for &index in items {
@@ -330,7 +334,7 @@ impl MapState {
         given_up
     }
 
-    /// Adds items to an open map; gives the index of the first.
+    /// Appends items to an open map and returns the index of the first.
     pub(super) fn extend(&mut self, items: Vec<Vec<u8>>) -> ItemIndex {
         let first = ItemIndex(self.items.len() as u32);
         self.open += items.len() as u32;
@@ -340,8 +344,8 @@ impl MapState {
         first
     }
 
-    /// Results of an open map that its driver has not heard. They are given once; the items and their
-    /// results are forgotten, so that a long search takes little memory.
+    /// Takes an open map's undelivered results. Their items and results are then dropped, so that a
+    /// long search uses little memory.
     pub(super) fn hear(&mut self) -> Vec<(ItemIndex, Vec<u8>)> {
         let mut results = Vec::new();
         for index in std::mem::take(&mut self.unheard) {
@@ -356,17 +360,17 @@ impl MapState {
         results
     }
 
-    /// Whether every item has its result, and none will be added.
+    /// Returns whether every item has a result and no more can be added.
     pub(super) fn is_complete(&self) -> bool {
         self.open == 0 && !self.is_open
     }
 
-    /// Current attempt of an item, while it has no result.
+    /// Returns the current attempt number of a pending item.
     pub fn attempt(&self, index: ItemIndex) -> Option<Attempt> {
         self.tries(index).map(|tries| tries.attempt)
     }
 
-    /// How often an item was tried, while it has no result.
+    /// Returns the attempt counters of a pending item.
     pub fn tries(&self, index: ItemIndex) -> Option<Tries> {
         match self.states.get(index.0 as usize) {
             Some(ItemState::Open(tries)) => Some(*tries),
@@ -374,7 +378,7 @@ impl MapState {
         }
     }
 
-    /// Items without a result, in order.
+    /// Iterates over the pending items in index order.
     pub fn open_items(&self) -> impl Iterator<Item = ItemIndex> + '_ {
         let is_open = |(state, index): (&ItemState, u32)| {
             matches!(state, ItemState::Open(_)).then_some(ItemIndex(index))
@@ -382,7 +386,7 @@ impl MapState {
         self.states.iter().zip(0u32..).filter_map(is_open)
     }
 
-    /// All results in order, once none is open.
+    /// Returns all results in item order, or `None` if any item is pending.
     pub(super) fn results(&self) -> Option<Vec<Vec<u8>>> {
         self.states
             .iter()

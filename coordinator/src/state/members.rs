@@ -1,11 +1,11 @@
-//! Who belongs to the group of coordinators, and which version of the records all of them read.
+//! Membership of the coordinator group, and the log format version that all members support.
 //!
-//! - `GROUP-1`: an id is given once and never again: whoever comes back without its disk is another
+//! - `GROUP-1`: node IDs are never reused. A coordinator that loses its disk rejoins as a new
 //!   member.
-//! - `GROUP-2`: the version of the records only grows, and only to what every member has said that
-//!   it reads. What is newer than the version in force is in no entry.
-//! - `GROUP-3`: a kind of job, in a version, is in an entry only once every member has said that it
-//!   reads it.
+//! - `GROUP-2`: the log format version only increases, and only to a version that every member has
+//!   reported supporting. No entry uses a newer format than the active one.
+//! - `GROUP-3`: a version of a job kind appears in the log only after every member has reported
+//!   supporting it.
 
 use super::{Outcome, State};
 use evoring_protocol::ErrorCode;
@@ -15,7 +15,7 @@ use evoring_protocol::limits::{KINDS, MEMBERS, TEXT_BYTES};
 use evoring_protocol::peer::GroupId;
 use serde::{Deserialize, Serialize};
 
-/// Oldest version of the records that this build reads.
+/// Oldest log format version that this build supports.
 pub const OLDEST_RECORDS: u16 = 11;
 /// Newest record version that this build reads.
 pub const NEWEST_RECORDS: u16 = 11;
@@ -23,19 +23,19 @@ pub const NEWEST_RECORDS: u16 = 11;
 /// byte, and a process rejects them unless it opts in with [`State::read_up_to`].
 pub const TEST_NEXT_RECORDS: u16 = NEWEST_RECORDS + 1;
 
-/// A coordinator of the group.
+/// A member of the coordinator group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Name in its certificate.
+    /// Name in the coordinator's certificate.
     pub name: String,
-    /// `HOST:PORT` where it listens.
+    /// Address of the coordinator as `HOST:PORT`.
     pub address: String,
-    /// Whether its process has taken its id for good.
+    /// Whether the coordinator has durably claimed its node ID.
     pub has_joined: bool,
 }
 
 impl State {
-    /// State of a new group, whose only member has the id 1.
+    /// Creates the state of a new group whose only member has ID 1.
     pub fn of_new_group(group: GroupId, name: String, address: String) -> Self {
         let mut state = Self {
             group,
@@ -53,32 +53,32 @@ impl State {
         state
     }
 
-    /// The group's number.
+    /// Returns the ID of the group.
     pub fn group(&self) -> GroupId {
         self.group
     }
 
-    /// Members by id, those that are on their way in included.
+    /// Returns the members by node ID, including those still joining.
     pub fn members(&self) -> &std::collections::BTreeMap<u64, Member> {
         &self.members
     }
 
-    /// Lowest id that was never given.
+    /// Returns the next unused node ID.
     pub fn next_member(&self) -> u64 {
         self.next_member
     }
 
-    /// Whether the member of this id was removed.
+    /// Returns whether the member with this ID was removed.
     pub fn was_removed(&self, id: u64) -> bool {
         id < self.next_member && !self.members.contains_key(&id)
     }
 
-    /// Version of the records in force (`GROUP-2`).
+    /// Returns the active log format version (`GROUP-2`).
     pub fn version(&self) -> u16 {
         self.version
     }
 
-    /// Whether every member reads this kind of job (`GROUP-3`).
+    /// Returns whether every member supports this job kind (`GROUP-3`).
     pub fn accepts(&self, kind: &str) -> bool {
         self.kinds.contains(kind)
     }
@@ -100,7 +100,8 @@ impl State {
                 "the group has {} members, at most {MEMBERS} are allowed; remove one first",
                 self.members.len()
             )),
-            // Whoever takes requests refuses what is far shorter; all members must agree here.
+            // Request handling enforces a much lower limit; this check is deterministic across
+            // members.
             () if name.len() + address.len() > TEXT_BYTES => Some(format!(
                 "name and address have {} bytes, at most {TEXT_BYTES} are allowed",
                 name.len() + address.len()
@@ -133,7 +134,7 @@ impl State {
         let voters = self.members.values().filter(|m| m.has_joined).count();
         let refused = |code, message| Outcome::Refused { code, message };
         match self.members.get(&id) {
-            // Asked again, by somebody who may not have heard the answer.
+            // Idempotent, because a client may retry after a lost response.
             None if self.was_removed(id) => Outcome::Done,
             None => refused(
                 ErrorCode::NotFound,
@@ -141,7 +142,7 @@ impl State {
             ),
             Some(member) if member.has_joined && voters == 1 => refused(
                 ErrorCode::Invalid,
-                format!("member {id} is the only one; add another first"),
+                format!("member {id} is the only voter; add another first"),
             ),
             Some(_) => {
                 self.members.remove(&id);

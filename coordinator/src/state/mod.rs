@@ -1,18 +1,18 @@
-//! The replicated state: what every coordinator agrees on.
+//! The replicated state machine, identical on every coordinator.
 //!
-//! [`State::apply`] is a pure function of the state and a log entry: no clock, no randomness, no
-//! IO, no hash maps. Time comes with the entries.
+//! [`State::apply`] is a pure function of the state and a log entry: no clock, randomness, I/O or
+//! hash maps. Time comes from the entries.
 //!
-//! - `STATE-1`: applying the same entries, or a snapshot and the entries after it, gives the same
+//! - `STATE-1`: applying the same entries, or a snapshot and the entries after it, yields the same
 //!   [`State::hash`] and the same encoding.
-//! - `STATE-2`: each item of a map gets exactly one result; later ones change nothing.
-//! - `STATE-3`: a driver takes its step on a copy; an error or a panic fails its job, at the same
-//!   index everywhere, and touches nothing else.
-//! - `STATE-4`: a driver's blob stays here until the blob store has it.
-//! - `STATE-5`: one submission key makes one job, for as long as the job is kept.
-//! - `STATE-6`: a gang has at most one roster; its numbers only grow.
-//! - `STATE-7`: of the copies of one request that labels a job, only the first has an effect, as long as
-//!   fewer than [`evoring_protocol::limits::LABEL_REQUESTS`] others labelled that job in between.
+//! - `STATE-2`: each map item gets exactly one result; later ones are ignored.
+//! - `STATE-3`: a driver step runs on a copy of the driver. An error or panic fails only that job,
+//!   at the same index on every coordinator.
+//! - `STATE-4`: a driver's blob stays in the state until it is in the blob store.
+//! - `STATE-5`: a submission key creates at most one job, for as long as that job is retained.
+//! - `STATE-6`: a gang has at most one roster, and roster numbers only increase.
+//! - `STATE-7`: duplicates of a label request have no effect, provided that fewer than
+//!   [`evoring_protocol::limits::LABEL_REQUESTS`] other requests labeled the job in between.
 
 mod access;
 mod cache;
@@ -58,21 +58,21 @@ use evoring_protocol::{
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Jobs that are kept, ended ones included, at 8 KiB for an ended job under 1 GB; the oldest ended
-/// ones are forgotten.
+/// Maximum number of retained jobs, including ended ones; the oldest ended jobs are evicted. At 8
+/// KiB per ended job, this is under 1 GB.
 pub const JOBS: usize = 100_000;
-/// Ended jobs that are forgotten at once.
+/// Number of ended jobs evicted at a time.
 const FORGOTTEN: usize = 100;
-/// Jobs that may be active at once …
+/// Maximum number of active jobs in the cluster.
 pub const ACTIVE_JOBS: usize = 40_000;
-/// … and those of one owner among them, so that nobody takes the room of all others.
+/// Maximum number of active jobs per owner, so that one owner cannot exhaust the cluster's limit.
 pub const ACTIVE_JOBS_OF_OWNER: usize = 10_000;
 /// Label keys that are rejected, because they would be mistaken for the job fields of the same name.
 const RESERVED_LABELS: [&str; 4] = ["owner", "priority", "verify", "speculate"];
-/// Workers that are remembered.
+/// Maximum number of registered workers.
 pub const WORKERS: usize = 100_000;
 
-/// What every coordinator agrees on.
+/// The replicated state of the cluster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct State {
     applied: u64,
@@ -81,21 +81,21 @@ pub struct State {
     lease_key: Option<[u8; 32]>,
     next_job: u64,
     jobs: BTreeMap<JobId, Job>,
-    /// Those of them that are not ended.
+    /// IDs of the jobs that have not ended.
     active: BTreeSet<JobId>,
     submissions: BTreeMap<SubmissionKey, JobId>,
     workers: BTreeMap<WorkerId, Admission>,
     cache: FitnessCache,
-    /// Blobs that drivers wrote and the blob store does not have yet (`STATE-4`).
+    /// Blobs written by drivers that are not yet in the blob store (`STATE-4`).
     #[serde(serialize_with = "map_to_bytes::serialize")]
     #[serde(deserialize_with = "map_to_bytes::at_most::<_, _, { usize::MAX }>")]
     blobs: BTreeMap<Digest, Vec<u8>>,
     group: GroupId,
     members: BTreeMap<u64, Member>,
     next_member: u64,
-    /// Version of the records in force (`GROUP-2`).
+    /// Active log format version (`GROUP-2`).
     version: u16,
-    /// Kinds of jobs that every member reads, as `NAME/VERSION` (`GROUP-3`).
+    /// Job kinds that every member supports, as `NAME/VERSION` (`GROUP-3`).
     kinds: BTreeSet<String>,
     label_requests: LabelRequests,
     access: Access,
@@ -106,10 +106,10 @@ pub struct State {
     distrusted: BTreeSet<WorkerId>,
     /// Recorded histories of running searches.
     histories: BTreeMap<JobId, Recorder>,
-    /// Number of active jobs of each owner; it follows from them.
+    /// Number of active jobs per owner. Derived from `jobs` and not serialized.
     #[serde(skip)]
     active_of: BTreeMap<Option<String>, usize>,
-    /// Newest version that this process reads; not replicated.
+    /// Newest log format version that this process supports; not replicated.
     #[serde(skip, default = "newest_records")]
     reads: u16,
 }
@@ -150,7 +150,7 @@ impl Default for State {
 }
 
 impl State {
-    /// Says that the log begins after `index`; for the very first state, which no entry made.
+    /// Advances the applied index to `index`, for an initial state that no log entry produced.
     pub fn begin_after(&mut self, index: u64) {
         self.applied = self.applied.max(index);
     }
@@ -165,22 +165,22 @@ impl State {
         self.hash
     }
 
-    /// Replicated time, milliseconds since 1970; never goes back.
+    /// Returns the replicated time in milliseconds since the Unix epoch. It never decreases.
     pub fn time_ms(&self) -> u64 {
         self.time_ms
     }
 
-    /// Key of lease MACs, once set.
+    /// Returns the key for lease MACs, if it has been set.
     pub fn lease_key(&self) -> Option<&[u8; 32]> {
         self.lease_key.as_ref()
     }
 
-    /// All jobs.
+    /// Returns all retained jobs, active and ended.
     pub fn jobs(&self) -> &BTreeMap<JobId, Job> {
         &self.jobs
     }
 
-    /// Jobs that are not ended.
+    /// Iterates over the jobs that have not ended.
     pub fn active_jobs(&self) -> impl Iterator<Item = (JobId, &Job, &Work)> {
         self.active.iter().filter_map(|&id| {
             let job = self.jobs.get(&id)?;
@@ -188,37 +188,37 @@ impl State {
         })
     }
 
-    /// Whether a job has not ended.
+    /// Returns whether a job exists and has not ended.
     pub fn is_active(&self, job: JobId) -> bool {
         self.active.contains(&job)
     }
 
-    /// One demand of an active job.
+    /// Returns an outstanding demand of an active job.
     pub fn demand(&self, job: JobId, demand: DemandId) -> Option<&DemandState> {
         self.jobs.get(&job)?.work()?.demands.get(&demand)
     }
 
-    /// Job of a submission.
+    /// Returns the ID of the job created with this submission key.
     pub fn submission(&self, key: &SubmissionKey) -> Option<JobId> {
         self.submissions.get(key).copied()
     }
 
-    /// Admitted workers.
+    /// Returns the registered workers.
     pub fn workers(&self) -> &BTreeMap<WorkerId, Admission> {
         &self.workers
     }
 
-    /// Workers that gave wrong results: what they say changes nothing.
+    /// Returns the workers that returned wrong results. Their reports are ignored.
     pub fn distrusted(&self) -> &BTreeSet<WorkerId> {
         &self.distrusted
     }
 
-    /// The fitness cache.
+    /// Returns the cache of map item results.
     pub fn cache(&self) -> &FitnessCache {
         &self.cache
     }
 
-    /// Blobs that wait for the blob store.
+    /// Returns the blobs that are not yet in the blob store.
     pub fn blobs(&self) -> &BTreeMap<Digest, Vec<u8>> {
         &self.blobs
     }
@@ -232,16 +232,16 @@ impl State {
         }
     }
 
-    /// Newest version of the records that this process reads.
+    /// Returns the newest log format version that this process supports.
     pub fn reads(&self) -> u16 {
         self.reads
     }
 
-    /// Applies one committed entry; an empty one is Raft's own.
+    /// Applies one committed entry. Empty entries, which Raft creates, carry no commands.
     ///
     /// # Errors
-    /// [`BatchError`] if the entry is not one of this build's: nothing is changed then, and this
-    /// coordinator must not go on.
+    /// Returns [`BatchError`] if this build cannot decode the entry. The state is then unchanged,
+    /// and the coordinator must stop.
     pub fn apply(&mut self, index: u64, entry: &[u8]) -> Result<Applied, BatchError> {
         let batch = match entry {
             [] => Batch {
@@ -331,7 +331,7 @@ impl State {
         Outcome::Done
     }
 
-    /// A worker that is undrained is trusted again, too.
+    /// Emits the effect of a drain change. Undraining a worker also clears its distrust.
     fn drain(&mut self, worker: WorkerId, is_drained: bool, effects: &mut Vec<Effect>) {
         if !is_drained {
             self.distrusted.remove(&worker);
@@ -423,7 +423,7 @@ impl State {
         }
     }
 
-    /// Whether an owner may have one more active job.
+    /// Checks that one more active job stays within the cluster and per-owner limits.
     fn check_room(&self, owner: Option<&String>) -> Result<(), String> {
         let active = self.active.len();
         if active >= ACTIVE_JOBS {
@@ -441,8 +441,8 @@ impl State {
         ))
     }
 
-    /// Makes room for one more job: of the owner who has most ended jobs, those with the lowest numbers go, and their
-    /// keys.
+    /// Evicts the oldest ended jobs of the owner with the most ended jobs, along with their
+    /// submission keys, if the job table is full.
     fn forget_oldest(&mut self) {
         if self.jobs.len() < JOBS {
             return;
@@ -470,7 +470,7 @@ impl State {
                     message: format!("no job {id}; `evoring jobs` lists them"),
                 };
             }
-            // Asked again, by somebody who may not have heard the answer.
+            // Idempotent, because a client may retry after a lost response.
             Some(job) if job.phase == Phase::Cancelled => return Outcome::Done,
             Some(job) if job.work().is_none() => {
                 let message = format!("job {id} has already ended");
@@ -485,7 +485,7 @@ impl State {
         Outcome::Done
     }
 
-    /// Passes on what a client says to a job that talks with it.
+    /// Delivers a client's message to the driver of an interactive job.
     fn tell(
         &mut self,
         index: u64,
@@ -502,7 +502,10 @@ impl State {
             return refused(ErrorCode::Invalid, format!("job {id} has already ended"));
         };
         if work.driver.conversation().is_none() {
-            let message = format!("job {id} is of kind {}, which takes no calls", job.kind);
+            let message = format!(
+                "job {id} is of kind {}, which does not accept calls",
+                job.kind
+            );
             return refused(ErrorCode::Invalid, message);
         }
         self.step(index, id, DriverEvent::Told(message), effects);
@@ -521,14 +524,14 @@ impl State {
         };
         if key.is_empty() || key.len() > LABEL_KEY_BYTES || value.len() > LABEL_BYTES {
             let message = format!(
-                "a label's name has 1 to {LABEL_KEY_BYTES} bytes, its value at most {LABEL_BYTES}; got {} and {}",
+                "a label's name must have 1 to {LABEL_KEY_BYTES} bytes and its value at most {LABEL_BYTES}; got {} and {}",
                 key.len(),
                 value.len()
             );
             return refused(ErrorCode::Invalid, message);
         }
         if job.labels.len() >= LABELS && !job.labels.contains_key(&key) {
-            let message = format!("job {id} has {LABELS} labels, more are not kept");
+            let message = format!("job {id} has reached the limit of {LABELS} labels");
             return refused(ErrorCode::Busy, message);
         }
         let is_first = self.label_requests.is_first(id, request);
@@ -564,7 +567,7 @@ impl State {
         Outcome::Done
     }
 
-    /// Ends a job: it shrinks to what people look at later.
+    /// Ends a job, dropping everything but its summary.
     fn end(&mut self, id: JobId, phase: Phase, effects: &mut Vec<Effect>) {
         self.keep_history(id, true, effects);
         self.histories.remove(&id);

@@ -9,48 +9,49 @@ use evoring_protocol::{Digest, ErrorCode, Role};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// What all coordinators know about owners.
+/// Replicated owner assignments and quotas.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Owners {
-    /// For whom tokens were made, by the digests of their secrets.
+    /// Owner assigned to each token, keyed by the digest of its secret.
     tokens: BTreeMap<Digest, String>,
-    /// For whom those submit who joined with such a token.
+    /// Owner of each (role, name) that joined with an assigned token.
     members: BTreeMap<(Role, String), String>,
-    /// Slots that owners count on.
+    /// Slot quota of each owner.
     quotas: BTreeMap<String, u32>,
 }
 
-/// A change of it.
+/// A command that changes owner assignments or quotas.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OwnerCommand {
-    /// Who joins with this token submits for an owner.
+    /// Assigns a token to an owner, who then owns the jobs of all users that join with it.
     AssignToken {
-        /// Digest of its secret.
+        /// Digest of the token's secret.
         secret: Digest,
-        /// The owner.
+        /// Name of the owner.
         owner: String,
     },
-    /// Says how many slots an owner counts on.
+    /// Sets or clears an owner's slot quota.
     SetQuota {
-        /// The owner.
+        /// Name of the owner.
         owner: String,
-        /// So many; absent = an equal part of what the others' quotas leave.
+        /// Quota in slots. With `None`, the owner gets an equal share of the slots not covered by
+        /// quotas.
         slots: Option<u32>,
     },
 }
 
 impl Owners {
-    /// Those who submit for somebody else than themselves.
+    /// Returns the users that submit on behalf of an assigned owner, with that owner.
     pub fn members(&self) -> &BTreeMap<(Role, String), String> {
         &self.members
     }
 
-    /// Slots that owners count on.
+    /// Returns the slot quota of each owner that has one.
     pub fn quotas(&self) -> &BTreeMap<String, u32> {
         &self.quotas
     }
 
-    /// Notes for whom a newcomer submits, if its token says that.
+    /// Records the owner that a joining user submits for, if the token has one.
     pub(super) fn joined(&mut self, secret: &Digest, role: Role, name: String) {
         match self.tokens.get(secret) {
             Some(owner) => drop(self.members.insert((role, name), owner.clone())),
@@ -58,8 +59,8 @@ impl Owners {
         }
     }
 
-    /// Whether a newcomer's name is an owner's, for whom its token was not made: its jobs would be that one's.
-    /// `has_joined` says whether somebody of this name submits, or looks.
+    /// Returns whether joining as `name` with an unassigned token would grant access to an existing
+    /// owner's jobs. `has_joined` reports whether `name` is already registered in a role.
     pub(super) fn is_taken(
         &self,
         secret: &Digest,
@@ -79,7 +80,7 @@ impl Owners {
 }
 
 impl State {
-    /// Owners of jobs.
+    /// Returns the owner assignments and quotas.
     pub fn owners(&self) -> &Owners {
         &self.owners
     }
@@ -106,7 +107,7 @@ impl State {
             } => {
                 let quotas = &mut self.owners.quotas;
                 if quotas.len() >= QUOTAS && !quotas.contains_key(&owner) {
-                    let message = format!("{QUOTAS} owners have a quota, more are not kept");
+                    let message = format!("the limit of {QUOTAS} owners with a quota is reached");
                     return refused(ErrorCode::Busy, message);
                 }
                 quotas.insert(owner, slots);
@@ -132,9 +133,8 @@ mod tests {
         applied.outcomes.into_iter().next().unwrap()
     }
 
-    /// Claim: who joins with a token that was made for somebody submits for that one, and nobody else can take that
-    /// one's name; a snapshot has all of it.
-    /// Method: two tokens, one of them for alice; newcomers with both, one of whom calls itself alice.
+    /// A user who joins with an assigned token submits for its owner, and no other user can take
+    /// the owner's name. Assignments survive a snapshot round trip.
     #[test]
     fn tokens_have_owners() {
         let mut state = State::default();
@@ -171,7 +171,8 @@ mod tests {
             Outcome::Refused { message, .. } => assert!(message.contains("--owner"), "{message}"),
             other => panic!("{other:?}"),
         }
-        // Nor can somebody who only looks take the name of one who submits, and read what that one's jobs wrote.
+        // A viewer cannot take a submitter's name either, which would expose the output of that
+        // submitter's jobs.
         let viewer = Digest::of(b"viewer");
         let (role, uses, lifetime_ms) = (Role::Viewer, None, 1_000);
         let command = AccessCommand::MakeToken {

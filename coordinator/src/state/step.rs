@@ -1,4 +1,4 @@
-//! Steps of drivers (`STATE-3`).
+//! Execution of driver steps and their actions (`STATE-3`).
 
 use super::gang::GangState;
 use super::job::{Body, DemandState, Phase};
@@ -11,14 +11,14 @@ use evoring_protocol::{DemandId, Digest, ItemIndex, JobId, limits};
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// Steps that one command may cause: a search whose generations are all in the cache takes one
-/// for each. More is a driver that runs in circles.
+/// Maximum driver steps per command, to stop infinite loops. A fully cached search takes one step
+/// per generation.
 const STEPS: usize = 100_000;
-/// Bytes of an artifact's name.
+/// Maximum length of an artifact name in bytes.
 const NAME_BYTES: usize = 256;
 
 impl State {
-    /// Lets a job's driver take the step of `event`, and the steps that follow at once.
+    /// Delivers `event` to a job's driver, followed by any events that result immediately.
     pub(super) fn step(
         &mut self,
         index: u64,
@@ -26,7 +26,7 @@ impl State {
         event: DriverEvent,
         effects: &mut Vec<Effect>,
     ) {
-        // What open maps have brought by now comes first: the step may close them.
+        // Deliver pending open-map results first, because this step may close those maps.
         let mut events: VecDeque<DriverEvent> = self.unheard(id).into();
         events.push_back(event);
         let mut steps = 0;
@@ -58,8 +58,8 @@ impl State {
         }
     }
 
-    /// Puts what is recorded of a search into the blob store, if it is enough or the last. A search with more steps than
-    /// its list of artifacts has room for keeps the first ones.
+    /// Flushes a search's recorded history to the blob store once enough has accumulated, or when
+    /// the job ends. Later chunks are dropped once half the artifact limit is used.
     pub(super) fn keep_history(&mut self, id: JobId, is_last: bool, effects: &mut Vec<Effect>) {
         let history = self.histories.get_mut(&id);
         let Some((name, bytes)) = history.and_then(|history| history.piece(is_last)) else {
@@ -75,7 +75,7 @@ impl State {
         }
     }
 
-    /// Results of a job's open maps that its driver has not heard.
+    /// Takes the undelivered results of a job's open maps, as driver events.
     fn unheard(&mut self, id: JobId) -> Vec<DriverEvent> {
         let work = self.jobs.get_mut(&id).and_then(Job::work_mut);
         let demands = work.into_iter().flat_map(|work| &mut work.demands);
@@ -102,7 +102,7 @@ impl State {
     ) -> Result<(), String> {
         for action in actions {
             if self.jobs.get(&id).is_none_or(|job| job.work().is_none()) {
-                return Err("the driver went on after its end".to_owned());
+                return Err("the driver emitted an action after the job ended".to_owned());
             }
             match action {
                 DriverAction::Run {
@@ -221,7 +221,7 @@ impl State {
             events.push_back(DriverEvent::Results { demand, results });
         }
         if work.demands.insert(demand, state).is_some() {
-            return Err(format!("the driver numbered two demands {demand}"));
+            return Err(format!("the driver reused demand ID {demand}"));
         }
         effects.push(Effect::DemandStarted { job: id, demand });
         Ok(())
@@ -263,7 +263,7 @@ impl State {
         Ok(())
     }
 
-    /// Gives up items of an open map; who runs them is told to stop.
+    /// Cancels items of an open map, so that the workers running them are stopped.
     fn give_up(
         &mut self,
         id: JobId,
@@ -286,7 +286,7 @@ impl State {
         Ok(())
     }
 
-    /// Computes items of an open map again.
+    /// Requeues items of an open map for recomputation.
     fn repeat(
         &mut self,
         id: JobId,
@@ -296,13 +296,13 @@ impl State {
     ) -> Result<(), String> {
         if let Some(job) = self.jobs.get_mut(&id) {
             let attempts = open_map(job, demand)?.repeat(items);
-            let reason = "their worker gave wrong results; `evoring logs` names it";
+            let reason = "their worker returned wrong results; see `evoring logs` for its name";
             self.reopened(id, demand, attempts, reason, effects);
         }
         Ok(())
     }
 
-    /// Ends an open map.
+    /// Closes an open map.
     fn close(
         &mut self,
         id: JobId,
@@ -334,7 +334,7 @@ impl State {
     }
 }
 
-/// One step, on a copy that replaces the driver only if the step was taken.
+/// Runs one driver step on a copy, catching panics. The copy replaces the driver only on success.
 pub(super) fn guarded<D: Driver + Clone>(
     driver: &mut D,
     event: &DriverEvent,
@@ -353,7 +353,7 @@ pub(super) fn guarded<D: Driver + Clone>(
     }
 }
 
-/// An open map of a job.
+/// Looks up an open map of a job.
 fn open_map(job: &mut Job, demand: DemandId) -> Result<&mut MapState, String> {
     let demands = job.work_mut().map(|work| &mut work.demands);
     let map = demands.and_then(|demands| demands.get_mut(&demand)?.map_mut());
@@ -361,7 +361,7 @@ fn open_map(job: &mut Job, demand: DemandId) -> Result<&mut MapState, String> {
         .ok_or_else(|| format!("the driver has no open map {demand}"))
 }
 
-/// Checks a demand against the limits.
+/// Validates a demand against the limits and creates its state.
 fn body(demand: Demand) -> Result<Body, String> {
     let (Demand::Gang { call, .. } | Demand::Map { call, .. }) = &demand;
     let bytes = call.payload.len();
@@ -390,14 +390,14 @@ fn body(demand: Demand) -> Result<Body, String> {
     }
 }
 
-/// Checks the items of a map that has `known` others.
+/// Validates items to be added to a map that already has `known` items.
 fn check_items(items: &[Vec<u8>], known: usize) -> Result<(), String> {
     check("items of a map", known + items.len(), limits::MAP_ITEMS)?;
     let largest = items.iter().map(Vec::len).max().unwrap_or_default();
     check("bytes of an item", largest, limits::ITEM_BYTES)
 }
 
-/// Checks names that people read and Prometheus keeps.
+/// Checks the length of metric and progress names, which are displayed and exported to Prometheus.
 fn check_names<'a>(names: impl Iterator<Item = &'a String>) -> Result<(), String> {
     let longest = names.map(String::len).max().unwrap_or_default();
     check("bytes of a name", longest, limits::VALUE_NAME_BYTES)
@@ -408,7 +408,7 @@ fn check(what: &str, got: usize, limit: usize) -> Result<(), String> {
         Ok(())
     } else {
         Err(format!(
-            "the driver asked for {got} {what}, at most {limit} are allowed"
+            "the driver requested {got} {what}, at most {limit} are allowed"
         ))
     }
 }
@@ -418,5 +418,5 @@ fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {
         .downcast_ref::<String>()
         .map(String::as_str)
         .or_else(|| panic.downcast_ref::<&str>().copied())
-        .unwrap_or("without a message")
+        .unwrap_or("no message")
 }

@@ -1,4 +1,4 @@
-//! Commands in, effects out; whole jobs are in `leader/tests.rs`.
+//! Tests of individual commands and their effects. Whole jobs are tested in `leader/tests.rs`.
 
 use super::*;
 use evoring_jobs::made_up::{JOB, compute, trained};
@@ -20,7 +20,7 @@ fn submission(number: u8) -> Command {
     )))
 }
 
-/// A state that one applies commands to, one entry each.
+/// Test helper that applies commands to a state and records the log entries.
 #[derive(Default)]
 struct Log {
     state: State,
@@ -110,9 +110,8 @@ fn gang(log: &Log) -> &GangState {
     log.state.demand(JOB_1, GANG).unwrap().gang().unwrap()
 }
 
-// Claim (STATE-6): rosters follow one another; checkpoints only go forward and belong to the
-// current roster; the next roster resumes from the newest.
-// Method: commands in and out of order.
+// STATE-6: rosters are numbered consecutively, checkpoints must advance and come from the current
+// roster, and a new roster resumes from the latest checkpoint.
 #[test]
 fn rosters_and_checkpoints() {
     let mut log = Log::default();
@@ -130,7 +129,7 @@ fn rosters_and_checkpoints() {
     assert_eq!(log.one(roster(1, &["a", "b"])).effects.len(), 2);
     assert!(
         log.one(roster(2, &["c"])).effects.is_empty(),
-        "a second roster beside the first"
+        "a second roster while the first is current"
     );
     log.one(checkpoint(1, 50));
     assert!(log.one(checkpoint(1, 50)).effects.is_empty());
@@ -141,11 +140,11 @@ fn rosters_and_checkpoints() {
     assert_eq!(log.one(void(1, LOST)).effects.len(), 2);
     assert!(
         log.one(checkpoint(1, 60)).effects.is_empty(),
-        "a voided roster's checkpoint"
+        "checkpoint of an invalidated roster"
     );
     assert!(
         log.one(finished(1, 1, b"half of it")).effects.is_empty(),
-        "a voided roster's result"
+        "result of an invalidated roster"
     );
     log.one(roster(2, &["b"]));
     let current = gang(&log).roster.clone().unwrap();
@@ -156,9 +155,8 @@ fn rosters_and_checkpoints() {
     assert_eq!(log.state.jobs()[&JOB_1].retries, 1);
 }
 
-// Claim: a gang is given up after a declared number of failures without progress; progress starts
-// the count anew; neither growing nor what was lost counts.
-// Method: break rosters, with and without checkpoints in between, and with steps that were reached.
+// A gang fails permanently after the configured number of failures without progress. Progress
+// resets the count; growth and losses do not count as failures.
 #[test]
 fn gang_gives_up() {
     let mut log = Log::default();
@@ -181,7 +179,7 @@ fn gang_gives_up() {
         assert!(broken(&mut log, None));
         assert!(broken(&mut log, LOST));
     }
-    // The last of these is no progress.
+    // The final step repeats the previous one, so it is not progress.
     for step in (10..20).chain([19]) {
         let (demand, step) = (GANG, Step(step));
         let job = JOB_1;
@@ -201,9 +199,8 @@ fn gang_gives_up() {
     );
 }
 
-// Claim: a gang whose work fails is given up although its peers always speak first and say that they
-// lost it; each roster counts once.
-// Method: rosters of which one rank is lost, and then another one failed, twice said.
+// A failing gang exhausts its retries even if peers always report the loss before the failing rank
+// reports. Each roster counts once.
 #[test]
 fn peers_speak_first() {
     let mut log = Log::default();
@@ -235,7 +232,7 @@ fn peers_speak_first() {
     );
 }
 
-/// A job whose training is done and whose first map is open, with its class.
+/// Returns a job that has finished training, has a numerics class, and is at its first map.
 fn at_first_map() -> (Log, DemandId) {
     let mut log = Log::default();
     log.one(submission(1));
@@ -276,9 +273,8 @@ fn result_of(log: &Log, demand: DemandId, item: u32) -> Vec<u8> {
     compute(&call.kernel, &call.payload, &map.items[item as usize]).unwrap()
 }
 
-// Claim (STATE-2): the first result of an item counts; failures of attempts that were given up,
-// unknown items and unknown demands change nothing.
-// Method: record each, and compare the encoded state.
+// STATE-2: an item's first result wins. Failures of stale attempts, unknown items and unknown
+// demands are ignored.
 #[test]
 fn first_result_counts() {
     let (mut log, demand) = at_first_map();
@@ -296,10 +292,10 @@ fn first_result_counts() {
     }));
     assert!(
         log.one(record(demand, 0, 1, lost())).effects.is_empty(),
-        "attempt 1 was given up"
+        "attempt 1 is stale"
     );
     let result = result_of(&log, demand, 0);
-    // Late, from the attempt that was given up: still the first result.
+    // A late result from the stale attempt is still the first result.
     let applied = log.one(record(demand, 0, 1, Ok(result.clone())));
     assert!(applied.effects.contains(&Effect::ItemsRecorded {
         job: JOB_1,
@@ -318,9 +314,8 @@ fn first_result_counts() {
     assert_eq!(log.state.jobs(), &jobs);
 }
 
-// Claim: failures and losses of an item have bounds of their own: few failures end its job, as many
-// losses do not, and even losses end it at last.
-// Method: attempts in order, all lost, or all lost but some that failed.
+// Failures and losses of an item have separate limits: a few failures fail the job, whereas many
+// more losses are needed.
 #[test]
 fn failures_and_losses() {
     let give_up = |causes: &mut dyn Iterator<Item = FailureCause>| {
@@ -354,9 +349,7 @@ fn failures_and_losses() {
     assert!(error.contains("was lost 1000 times"), "{error}");
 }
 
-// Claim: cancelling is idempotent, for whoever did not hear the first answer; a job that ended
-// otherwise is not cancelled any more.
-// Method: cancel twice, and cancel a job that failed.
+// Cancellation is idempotent, but a job that ended in another way cannot be canceled.
 #[test]
 fn cancelling_again_changes_nothing() {
     let mut log = Log::default();
@@ -381,9 +374,8 @@ fn cancelling_again_changes_nothing() {
     ));
 }
 
-// Claim: a cluster that has run many jobs takes more: the oldest ended ones go, with their keys;
-// what is active stays.
-// Method: a state that holds as many jobs as allowed, the first one active.
+// When the job table is full, the oldest ended jobs and their submission keys are evicted, and
+// active jobs stay.
 #[test]
 fn oldest_jobs_are_forgotten() {
     let mut log = Log::default();
@@ -412,8 +404,7 @@ fn oldest_jobs_are_forgotten() {
     assert_eq!(log.one(submission(9)).outcomes, [submitted(true)]);
 }
 
-// Claim: a result that is larger than allowed fails its job with the sizes.
-// Method: one byte more than the limit.
+// An oversized result fails its job with an error that gives both sizes.
 #[test]
 fn oversized_result() {
     let (mut log, demand) = at_first_map();
@@ -424,8 +415,7 @@ fn oversized_result() {
     assert!(error.contains("257") && error.contains("256"), "{error}");
 }
 
-// Claim (STATE-3): a panicking driver fails its job at the entry's index; the state is unharmed.
-// Method: a driver that panics, on a copy of which the step is taken.
+// STATE-3: a driver panic becomes an error and leaves the driver's state unchanged.
 #[test]
 fn panics_are_errors() {
     #[derive(Clone)]
@@ -449,8 +439,7 @@ fn panics_are_errors() {
     assert_eq!(driver.0, 1);
 }
 
-// Claim: bytes that are no entry, or no state, are refused with the reason.
-// Method: empty, wrong version, cut off, bytes left over.
+// Malformed log entries and snapshots are rejected with a reason.
 #[test]
 fn malformed_bytes() {
     let entry = Batch {
@@ -487,7 +476,7 @@ fn malformed_bytes() {
     for (wrong, reason) in [
         (&longer[..], "left over"),
         (&newer[..], "version 10, expected 9"),
-        (&other[..], "not a state of Evoring"),
+        (&other[..], "not an Evoring snapshot"),
         (&bytes[..3], "too short"),
         (&bytes[..bytes.len() - 1], "snapshot of"),
     ] {
@@ -496,8 +485,7 @@ fn malformed_bytes() {
     }
 }
 
-// Claim: a member that is not taken in is told why: too many, or too long.
-// Method: one with a long address; members up to the limit, and one more.
+// Adding a member fails with a reason if the group is full or the address is too long.
 #[test]
 fn members_that_are_refused() {
     let mut log = Log::default();
@@ -517,8 +505,7 @@ fn members_that_are_refused() {
     assert!(many.unwrap().contains("9 members, at most 9"));
 }
 
-// Claim: time never goes back, whatever a leader's clock says.
-// Method: an entry with an older time.
+// Replicated time never decreases, even if a leader's clock does.
 #[test]
 fn time_is_monotonic() {
     let mut state = State::default();
@@ -562,7 +549,7 @@ fn any_result() -> impl Strategy<Value = Vec<u8>> {
     proptest::collection::vec(any::<u8>(), 0..300)
 }
 
-/// Any command about a gang.
+/// Generates a random gang command.
 fn any_gang_command() -> impl Strategy<Value = Command> {
     let number = (0u32..4).prop_map(RosterNumber);
     let result = prop_oneof![any_result(), Just(trained(b""))];
@@ -618,7 +605,7 @@ fn any_gang_command() -> impl Strategy<Value = Command> {
     })
 }
 
-/// Any command at all, aimed at the jobs that may exist.
+/// Generates a random command that targets jobs which may exist.
 fn any_command() -> impl Strategy<Value = Command> {
     let outcome = (
         0u32..20,
@@ -656,9 +643,8 @@ fn any_command() -> impl Strategy<Value = Command> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
-    // Claim (STATE-1): no sequence of commands panics; applying it twice, or a snapshot and the
-    // rest, gives the same state, hash and effects.
-    // Method: random commands in random batches.
+    // STATE-1: no command sequence panics, and replaying it, from the start or from a snapshot,
+    // yields the same state, hash and effects.
     #[test]
     fn any_commands(
         batches in proptest::collection::vec(proptest::collection::vec(any_command(), 1..4), 1..30),
@@ -689,8 +675,7 @@ proptest! {
         prop_assert_eq!(replayed.full_hash(), log.state.full_hash());
     }
 
-    // Claim: no bytes make the decoders panic.
-    // Method: random bytes, and random damage to a real entry and a real state.
+    // The decoders do not panic on random or corrupted input.
     #[test]
     fn any_bytes(bytes in proptest::collection::vec(any::<u8>(), 0..200), place in any::<prop::sample::Index>(), value in any::<u8>()) {
         let _ = Batch::decode(&bytes, NEWEST_RECORDS);
@@ -711,9 +696,7 @@ fn labelled(value: &str, request: u8) -> Command {
     }
 }
 
-// Claim: a copy of a request that labels a job changes nothing when it comes after another request, and
-// what is remembered of requests is bounded.
-// Method: two requests and the first once more; then as many others as are remembered, and it again.
+// A late duplicate of a label request has no effect, and the deduplication window is bounded.
 #[test]
 fn late_copies_of_labels() {
     let mut log = Log::default();

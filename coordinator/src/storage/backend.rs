@@ -1,5 +1,4 @@
-//! The file under redb, watched: it remembers how it failed, and gives redb the one lock that it
-//! needs, over the whole file.
+//! Storage backend for redb that records the first I/O failure and supports whole-file locking.
 
 use super::disk::{DiskFile, is_full};
 #[cfg(evoring_injected_bugs)]
@@ -9,28 +8,28 @@ use std::io;
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The first failure of the file.
+/// Classification of the log file's first I/O failure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Failure {
-    /// No space, found before any sync: what was durable still is.
+    /// The disk was full before any sync, so previously durable data is intact.
     Full,
-    /// A sync failed: nothing that was written since the last good one can be trusted.
+    /// A sync failed, so data written since the last successful sync cannot be trusted.
     Sync(String),
-    /// Anything else.
+    /// Any other I/O error.
     Other(String),
 }
 
-/// What the store and its file tell each other.
+/// Failure state shared between the store and its file backend.
 #[derive(Debug, Clone, Default)]
 pub(super) struct FileNotes {
     failure: Arc<Mutex<Option<Failure>>>,
-    /// How writes and syncs shall fail.
+    /// Failure to inject into writes and syncs.
     #[cfg(test)]
     injected: Arc<Mutex<Option<Failure>>>,
 }
 
 impl FileNotes {
-    /// The first failure; it stays until the file is opened again.
+    /// Returns the first failure since the file was opened.
     pub(super) fn failure(&self) -> Option<Failure> {
         self.failure
             .lock()
@@ -45,7 +44,7 @@ impl FileNotes {
             .get_or_insert(failure);
     }
 
-    /// Notes for the same file, opened again.
+    /// Returns a tracker for the reopened file, with the recorded failure cleared.
     pub(super) fn reopened(&self) -> Self {
         let mut notes = self.clone();
         notes.failure = Arc::default();
@@ -72,7 +71,7 @@ impl FileNotes {
     }
 }
 
-/// A watched file.
+/// A file wrapper that records its first I/O failure.
 #[derive(Debug)]
 pub(super) struct WatchedFile {
     file: Box<dyn DiskFile>,
@@ -101,8 +100,8 @@ fn is_whole(start: Bound<u64>, end: Bound<u64>) -> bool {
     matches!(start, Bound::Unbounded | Bound::Included(0)) && end == Bound::Unbounded
 }
 
-/// Byte ranges cannot be locked; redb then asks for the whole file, which is what one process with
-/// one database needs.
+/// Byte-range locks are unsupported. redb falls back to a whole-file lock, which suffices for one
+/// process with one database.
 impl StorageBackend for WatchedFile {
     fn len(&self) -> io::Result<u64> {
         self.keep(self.file.len(), false)

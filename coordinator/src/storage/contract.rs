@@ -1,4 +1,4 @@
-//! One suite that every store must pass.
+//! Contract tests that every `LogStore` implementation must pass.
 
 use super::backend::Failure;
 use super::{
@@ -50,7 +50,7 @@ pub(super) fn snapshot(index: u64, term: u64) -> LogWrite {
     }
 }
 
-/// A snapshot from the leader.
+/// Returns a write that installs a snapshot from the leader.
 pub(super) fn install(index: u64, term: u64) -> LogWrite {
     LogWrite {
         installs: true,
@@ -58,7 +58,7 @@ pub(super) fn install(index: u64, term: u64) -> LogWrite {
     }
 }
 
-/// A kind of store: how to open it, and how to make its next writes fail.
+/// Test fixture that opens a store implementation and injects write faults into it.
 trait Kind {
     type Store: LogStore;
     fn open(&mut self) -> Self::Store;
@@ -97,7 +97,7 @@ impl Kind for OnDisk {
     }
 }
 
-/// The store of [`OnDisk`], on a simulated disk.
+/// Fixture for the same store as [`OnDisk`], but on a simulated disk.
 #[derive(Default)]
 pub(super) struct OnSimDisk(pub(super) SimDisk);
 
@@ -127,7 +127,8 @@ fn on_disk() -> OnDisk {
     OnDisk(tempfile::tempdir().unwrap())
 }
 
-/// STORE-1, STORE-2: what is written is what is loaded, conflicts are replaced, snapshots cut.
+/// STORE-1, STORE-2: writes are loaded back unchanged, conflicting entries are replaced, and
+/// snapshots compact the log.
 fn takes_writes(kind: &mut impl Kind) {
     let mut store = kind.open();
     assert_eq!(store.load().unwrap(), Stored::default());
@@ -158,8 +159,8 @@ fn takes_writes(kind: &mut impl Kind) {
     assert_eq!((model.snapshot_index(), model.last_index()), (9, 9));
 }
 
-/// STORE-2: writes that leave a gap, go back behind the snapshot, or claim to have committed more than
-/// there is, are refused and change nothing.
+/// STORE-2: writes that leave a gap, precede the snapshot or commit past the last entry are
+/// rejected without effect.
 fn refuses_gaps(kind: &mut impl Kind) {
     let mut store = kind.open();
     store.write(&snapshot(4, 1)).unwrap();
@@ -189,7 +190,7 @@ fn refuses_gaps(kind: &mut impl Kind) {
         assert!(is_misused, "{wrong:?}: {outcome:?}");
         assert_eq!(store.load().unwrap(), before);
     }
-    // What is committed is replaced by nothing shorter.
+    // The log cannot be truncated below the commit index.
     let commits = LogWrite {
         hard_state: Some(HardState {
             term: 1,
@@ -206,8 +207,8 @@ fn refuses_gaps(kind: &mut impl Kind) {
     store.write(&entries(8..=8, 1)).unwrap();
 }
 
-/// STORE-1, STORE-2: a snapshot from the leader replaces the log, entries after it too; what does
-/// not say so wholly is refused and changes nothing; the log goes on from the snapshot.
+/// STORE-1, STORE-2: a leader snapshot replaces the whole log, and appends continue from it.
+/// Malformed install writes are rejected without effect.
 fn installs_snapshots(kind: &mut impl Kind) {
     let mut store = kind.open();
     assert_eq!(store.snapshot().unwrap(), None);
@@ -245,7 +246,8 @@ fn installs_snapshots(kind: &mut impl Kind) {
     }
 }
 
-/// STORE-5: after a full disk nothing is taken until it is opened again; then the same write is.
+/// STORE-5: after a disk-full error, writes fail until the store is reopened; the same write then
+/// succeeds.
 fn recovers_from_full(kind: &mut impl Kind) {
     let mut store = kind.open();
     store.write(&snapshot(1, 1)).unwrap();
@@ -265,7 +267,7 @@ fn recovers_from_full(kind: &mut impl Kind) {
     assert_eq!(store.load().unwrap().last_index(), 5);
 }
 
-/// STORE-5: after a failed sync nothing is taken any more in this process.
+/// STORE-5: after a failed sync, all later writes in the process fail.
 fn stays_poisoned(kind: &mut impl Kind) {
     let mut store = kind.open();
     store.write(&snapshot(1, 1)).unwrap();
@@ -301,7 +303,7 @@ contract!(
     stays_poisoned
 );
 
-/// One random write that may or may not fit.
+/// Generates a random write, which may be invalid for the store's contents.
 fn any_write() -> impl Strategy<Value = LogWrite> {
     let entries = (1u64..12, 0u64..5, 1u64..4).prop_map(|(first, count, term)| {
         let entries = (first..first + count)
@@ -330,9 +332,8 @@ fn any_write() -> impl Strategy<Value = LogWrite> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
 
-    // Claim: both stores agree after any writes, and the one on a disk holds the same after it was
-    // closed and opened again.
-    // Method: random writes, many of which do not fit; open again in the middle and at the end.
+    // The memory and disk stores agree after any sequence of writes, including invalid ones, and
+    // the disk store survives reopening.
     #[test]
     fn stores_agree(writes in proptest::collection::vec(any_write(), 1..30)) {
         let mut on_disk = on_disk();
@@ -355,8 +356,7 @@ proptest! {
 }
 
 proptest! {
-    // Claim: writes that share a transaction leave what they leave one after the other.
-    // Method: random writes that fit; neighbours are joined wherever that is possible.
+    // Merging writes into one transaction gives the same result as applying them one by one.
     #[test]
     fn joined_writes_agree(writes in proptest::collection::vec(any_write(), 1..20)) {
         let (mut single, mut joined) = (MemoryStore::new(), MemoryStore::new());
@@ -377,7 +377,7 @@ proptest! {
     }
 }
 
-/// A folder with a store of some writes, closed.
+/// Creates a store in `folder`, writes some entries, closes it and returns its contents.
 pub(super) fn closed_store(folder: &Path) -> Stored {
     let mut store = RedbStore::open(folder).unwrap();
     store.write(&snapshot(1, 1)).unwrap();

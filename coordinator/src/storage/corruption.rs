@@ -1,18 +1,20 @@
-//! Damage is reported at opening and never passes for a shorter log (`STORE-3`, `STORE-4`).
+//! Tests that corruption is reported on open and never mistaken for a shorter log (`STORE-3`,
+//! `STORE-4`).
 
 use super::contract::{closed_store, entries};
 use super::{LogStore, RedbStore, StorageError, Stored};
 use std::fs;
 use std::path::Path;
 
-/// Opens a damaged store: the damage must be reported, or have hit bytes that hold nothing.
+/// Opens a damaged store and returns whether corruption was reported. If it was not, the log must
+/// be intact.
 fn open_damaged(folder: &Path, whole: &Stored, what: &str) -> bool {
     match RedbStore::open(folder) {
         Ok(store) => {
             assert_eq!(
                 &store.load().unwrap(),
                 whole,
-                "{what}: passed for another log"
+                "{what}: opened with different contents"
             );
             false
         }
@@ -30,10 +32,8 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-// Claim: a flipped byte anywhere in the file is reported or harmless, never a shorter or another
-// log, never a panic.
-// Method: flip one byte in each of some hundred places of the log's file, in the header densely,
-// each in a fresh copy; many must be reported.
+// A flipped byte anywhere in the log file is either reported or harmless. It never changes the log
+// or causes a panic.
 #[test]
 fn flipped_bytes() {
     let folder = tempfile::tempdir().unwrap();
@@ -56,12 +56,11 @@ fn flipped_bytes() {
             &format!("byte {place}"),
         ));
     }
-    assert!(reported > 10, "only {reported} places were reported");
+    assert!(reported > 10, "only {reported} flipped bytes were reported");
 }
 
-// Claim: so is each single bit of the header, also where it makes the file one of another version of
-// its format (simulated: seed 8630).
-// Method: flip one after the other.
+// Every flipped header bit is either reported or harmless, including those that change the file
+// format version (found by simulation seed 8630).
 #[test]
 fn flipped_bits_of_the_header() {
     let folder = tempfile::tempdir().unwrap();
@@ -83,8 +82,7 @@ fn flipped_bits_of_the_header() {
     assert!(reported > 100, "only {reported} bits were reported");
 }
 
-// Claim: a log that is cut off, emptied or gone is reported, not begun anew.
-// Method: truncate to several lengths, to nothing, remove.
+// A truncated, empty or missing log file is reported rather than treated as a new store.
 #[test]
 fn truncated_files() {
     let folder = tempfile::tempdir().unwrap();
@@ -111,8 +109,7 @@ fn truncated_files() {
     assert!(open_damaged(damaged.path(), &whole, "removed"));
 }
 
-// Claim: an older copy of the log, sound in itself, is not taken for the newest.
-// Method: keep a copy, write more, put the copy back.
+// A valid but outdated copy of the log file is reported as corrupt.
 #[test]
 fn older_copy() {
     let folder = tempfile::tempdir().unwrap();
@@ -131,8 +128,7 @@ fn older_copy() {
     assert!(error.to_string().contains("was acknowledged"), "{error}");
 }
 
-// Claim: a damaged witness is reported.
-// Method: flip each of its bytes.
+// Corruption of any byte of the witness file is reported.
 #[test]
 fn damaged_witness() {
     let folder = tempfile::tempdir().unwrap();
@@ -153,10 +149,8 @@ fn damaged_witness() {
     }
 }
 
-// Claim: a first start that was interrupted, by a full disk or a kill, does not stop the next one:
-// nothing was acknowledged.
-// Method: what an interruption leaves: an empty witness, one under its temporary name, a log file
-// without a magic number; then it must open and take writes.
+// A first start interrupted by a full disk or a kill does not block the next start, because nothing
+// was acknowledged yet.
 #[test]
 fn interrupted_first_start() {
     let lay = |files: &[(&str, &[u8])]| {
@@ -181,9 +175,8 @@ fn interrupted_first_start() {
     }
 }
 
-// Claim: once something was acknowledged, an empty witness, or a log without its magic number, is
-// damage and not a first start.
-// Method: empty the one, zero the first page of the other.
+// Once a write has been acknowledged, an empty witness file or a log without its magic number
+// counts as corruption rather than a first start.
 #[test]
 fn emptied_later() {
     let folder = tempfile::tempdir().unwrap();
@@ -204,8 +197,7 @@ fn emptied_later() {
     assert!(is_corrupt());
 }
 
-// Claim: two processes cannot have one store.
-// Method: open it twice.
+// A store cannot be opened twice concurrently.
 #[test]
 fn in_use() {
     let folder = tempfile::tempdir().unwrap();

@@ -1,20 +1,20 @@
-//! The store of coordinators on a simulated disk: power cuts, flipped bits, failing syncs, no space.
-//! (`STORE-1`, `STORE-3`, `STORE-4`, `STORE-5`.)
+//! Crash tests of the redb store on a simulated disk: power cuts, bit flips, failed syncs and full
+//! disks (`STORE-1`, `STORE-3`, `STORE-4`, `STORE-5`).
 
 use super::contract::{OnSimDisk, entries, snapshot};
 use super::sim_disk::SplitMix;
 use super::{DiskFaults, Flip, LogStore, LogWrite, RedbStore, StorageError, Stored};
 use raft::eraftpb::{Entry, HardState};
 
-/// Writes between two power cuts, at most.
+/// Maximum number of writes between two power cuts.
 const WRITES: u64 = 12;
-/// Changes and syncs of the disk that most of them take.
+/// Approximate number of disk operations (writes and syncs) between two power cuts.
 const OPERATIONS: u64 = 160;
-/// … and that a first start takes.
+/// Approximate number of disk operations in a first start.
 const FIRST_OPERATIONS: u64 = 40;
 
-/// A random write that fits what is stored: mostly entries of different sizes, behind the last or
-/// in place of some; terms, snapshots of what is there, and such as come from a leader.
+/// Returns a random write that is valid for `stored`: usually an append or overwrite of entries,
+/// otherwise a hard state, a local snapshot or a leader snapshot.
 fn fitting_write(random: &mut SplitMix, stored: &Stored) -> LogWrite {
     let (cut, last) = (stored.snapshot_index(), stored.last_index());
     let committed = stored.hard_state.as_ref().map_or(0, |it| it.commit);
@@ -54,14 +54,14 @@ fn fitting_write(random: &mut SplitMix, stored: &Stored) -> LogWrite {
     }
 }
 
-/// What is stored after one write more.
+/// Returns `stored` with `write` applied.
 fn after(stored: &Stored, write: &LogWrite) -> Stored {
     let mut stored = stored.clone();
     stored.take(write).unwrap();
     stored
 }
 
-/// Writes until the store fails, and returns the write that it failed at.
+/// Performs random writes and returns the first one that fails, if any.
 fn write_some(
     store: &mut RedbStore,
     model: &mut Stored,
@@ -77,16 +77,14 @@ fn write_some(
     None
 }
 
-// Claim (STORE-1, STORE-4): after a power cut at any moment, the opening of a store included, it has
-// all that it acknowledged, and of a write under way all or nothing.
-// Method: random writes; the power fails at a random operation, a random part of what was not
-// synced stays; compare with a model; go on with what is there.
+// STORE-1, STORE-4: after a power cut at any point, even while opening, all acknowledged writes
+// survive and an in-flight write is atomic.
 #[test]
 fn power_cuts() {
     let kind = OnSimDisk::default();
     let mut random = SplitMix(7);
     let mut model = Stored::default();
-    // Not under way; gone; there.
+    // Counts of: no write in flight, write lost, write persisted.
     let mut outcomes = [0; 3];
     for cut in 0..400 {
         let mut store = kind.try_open().unwrap();
@@ -95,7 +93,7 @@ fn power_cuts() {
         kind.0.power_cut(random.next());
         drop(store);
         if cut % 3 == 0 {
-            // Again, while it is opened.
+            // Cut the power again while the store is being opened.
             kind.0.power_fails_after(random.below(OPERATIONS / 2));
             drop(kind.try_open());
             kind.0.power_cut(random.next());
@@ -118,8 +116,7 @@ fn power_cuts() {
     );
 }
 
-// Claim (STORE-4): a first start that the power cuts short does not stop the next one.
-// Method: as above, for the first start and the first write, cut at each operation.
+// STORE-4: a power cut at any point of the first start does not block the next start.
 #[test]
 fn first_starts() {
     for seed in 0..3 * FIRST_OPERATIONS {
@@ -138,7 +135,7 @@ fn first_starts() {
     }
 }
 
-/// A store with something of everything.
+/// Returns a store that holds entries, a snapshot and a hard state.
 fn written(kind: &OnSimDisk) -> RedbStore {
     let mut store = kind.try_open().unwrap();
     for write in [entries(1..=4, 1), snapshot(3, 1), entries(5..=7, 2)] {
@@ -147,14 +144,14 @@ fn written(kind: &OnSimDisk) -> RedbStore {
     store
 }
 
-/// The same, closed and written back.
+/// Populates a store, closes it cleanly and flushes the disk.
 fn closed(kind: &OnSimDisk) -> Stored {
     let stored = written(kind).load().unwrap();
     kind.0.settle();
     stored
 }
 
-/// The same, killed: the store did nothing to close its files.
+/// Populates a store, kills the process without closing its files, and flushes the disk.
 fn killed(kind: &OnSimDisk) -> Stored {
     let store = written(kind);
     let stored = store.load().unwrap();
@@ -164,8 +161,8 @@ fn killed(kind: &OnSimDisk) -> Stored {
     stored
 }
 
-/// STORE-3, STORE-4: opens a copy with a flipped bit. Whether it was reported; if not, the log is
-/// the same, takes writes, and is the same again.
+/// STORE-3, STORE-4: opens a copy with one flipped bit and returns whether corruption was reported.
+/// If it was not, the log must be intact, also after more writes and a reopen.
 fn is_reported(kind: &OnSimDisk, whole: &Stored, flip: &Flip) -> bool {
     let disk = kind.0.fork();
     disk.flip(flip);
@@ -184,9 +181,8 @@ fn is_reported(kind: &OnSimDisk, whole: &Stored, flip: &Flip) -> bool {
     false
 }
 
-// Claim (STORE-5): whichever change or sync fails, nothing is taken after it; the next start has what
-// was acknowledged.
-// Method: fail each operation of a write in turn.
+// STORE-5: after any failed disk operation, the store rejects writes, and a restart recovers all
+// acknowledged ones.
 #[test]
 fn failing_operations() {
     for operation in 0..30 {
@@ -217,9 +213,8 @@ fn failing_operations() {
     }
 }
 
-// Claim (STORE-5): after a failed sync nothing is taken, though later syncs succeed; a power cut then
-// leaves what was acknowledged, or what was under way as well.
-// Method: fail the syncs of a random write, cut the power, open; again and again.
+// STORE-5: after a failed sync, writes are rejected even if later syncs would succeed. A power cut
+// then preserves all acknowledged writes and possibly the failed one.
 #[test]
 fn failed_syncs() {
     let kind = OnSimDisk::default();
@@ -245,8 +240,7 @@ fn failed_syncs() {
     }
 }
 
-// Claim (STORE-1): a full disk changes nothing; with room again, the same write is taken.
-// Method: random writes of which some do not fit, then room, then the same write.
+// STORE-1: a write to a full disk has no effect, and succeeds when retried after space is freed.
 #[test]
 fn full_then_room() {
     let kind = OnSimDisk::default();
@@ -283,9 +277,8 @@ fn full_then_room() {
     assert_eq!(kind.try_open().unwrap().load().unwrap(), model);
 }
 
-// Claim (STORE-3): where syncs lied, the next start has a state that was once written, or reports
-// damage.
-// Method: a few random writes, then a power cut; for several seeds.
+// STORE-3: if syncs silently do nothing, a restart after a power cut either recovers an earlier
+// state or reports corruption.
 #[test]
 fn lying_syncs() {
     let mut reported = 0;
@@ -313,11 +306,10 @@ fn lying_syncs() {
             Err(other) => panic!("seed {seed}: {other}"),
         }
     }
-    assert!(reported > 0, "no lie was found out");
+    assert!(reported > 0, "no ineffective sync was detected");
 }
 
-// Claim: a disk that cannot be read is not taken for an empty or a damaged one.
-// Method: open a store while reads fail, and again when they work.
+// A read failure is reported as an I/O error, not as an empty or corrupt store.
 #[test]
 fn failing_reads() {
     let kind = OnSimDisk::default();
@@ -331,10 +323,8 @@ fn failing_reads() {
     assert_eq!(kind.try_open().unwrap().load().unwrap(), whole);
 }
 
-// Claim: a flipped bit is reported or harmless, after further writes too.
-// Method: of a store that was closed and of one that was killed, flip each bit of the byte that
-// chooses the newest commit, some of the rest of the header, those of the witness, and random ones
-// of all sectors that hold anything.
+// A flipped bit is either reported or harmless, after a clean close and after a kill. Covers the
+// byte that selects the commit slot, other header bits, the witness file and random data sectors.
 #[test]
 fn flips() {
     let header = (0..320 * 8).step_by(37).chain(9 * 8..10 * 8);

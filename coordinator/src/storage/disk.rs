@@ -1,5 +1,5 @@
-//! What a store needs of a disk: a few files in one folder, by name. [`RealDisk`] is a folder;
-//! [`SimDisk`](super::SimDisk) is its simulated twin.
+//! File system abstraction for the log store: named files in one directory. [`RealDisk`] uses the
+//! real file system and [`SimDisk`](super::SimDisk) simulates one.
 
 use std::fmt::Debug;
 use std::fs::{File, OpenOptions, TryLockError};
@@ -7,116 +7,116 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-/// What to do about a file's absence, or its presence.
+/// Creation and truncation behavior when opening a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OpenAs {
-    /// It must be there; [`io::ErrorKind::NotFound`] if not.
+    /// Opens an existing file; fails with [`io::ErrorKind::NotFound`] if it is missing.
     Present,
-    /// It is made if it is not there.
+    /// Creates the file if it is missing.
     PresentOrNew,
-    /// It is made, or emptied.
+    /// Creates the file, or truncates it if it exists.
     Emptied,
 }
 
-/// Files of one folder.
+/// A directory of files.
 ///
-/// Names change in memory first: that a file was made or renamed is durable after
-/// [`sync_names`](Self::sync_names).
+/// Creating or renaming a file is durable only after [`sync_names`](Self::sync_names).
 pub trait Disk: Debug + Send + Sync {
     /// Opens a file for reading and writing.
     ///
     /// # Errors
-    /// What the system says.
+    /// Returns the underlying I/O error.
     fn open(&self, name: &str, open_as: OpenAs) -> io::Result<Box<dyn DiskFile>>;
 
-    /// Whether a file is there.
+    /// Returns whether the file exists.
     fn exists(&self, name: &str) -> bool;
 
-    /// Gives a file another name, in place of the one that has it.
+    /// Renames a file, replacing any file at the destination.
     ///
     /// # Errors
-    /// What the system says.
+    /// Returns the underlying I/O error.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
-    /// Copies a file, as evidence; nothing depends on the copy.
+    /// Copies a file for diagnosis. The copy need not be durable.
     ///
     /// # Errors
-    /// What the system says.
+    /// Returns the underlying I/O error.
     fn copy(&self, from: &str, to: &str) -> io::Result<()>;
 
-    /// Makes names durable.
+    /// Syncs the directory, making file creations and renames durable.
     ///
     /// # Errors
-    /// What the system says.
+    /// Returns the underlying I/O error.
     fn sync_names(&self) -> io::Result<()>;
 
-    /// Where a file lies, for messages; the folder itself for an empty name.
+    /// Returns a file's path for error messages, or the directory's path if `name` is empty.
     fn path(&self, name: &str) -> PathBuf;
 }
 
 /// An open file. Dropping it closes it and releases its lock.
 pub trait DiskFile: Debug + Send + Sync {
-    /// Length in bytes.
+    /// Returns the file's length in bytes.
     ///
     /// # Errors
-    /// What the system says.
+    /// Returns the underlying I/O error.
     fn len(&self) -> io::Result<u64>;
 
-    /// Whether it has no bytes.
+    /// Returns whether the file is empty.
     ///
     /// # Errors
-    /// What the system says.
+    /// Returns the underlying I/O error.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
 
-    /// Fills `out` from `offset` on.
+    /// Reads exactly `out.len()` bytes at `offset`.
     ///
     /// # Errors
-    /// [`io::ErrorKind::UnexpectedEof`] if the file ends before, or what the system says.
+    /// Returns [`io::ErrorKind::UnexpectedEof`] if the file is too short, or the underlying I/O
+    /// error.
     fn read_at(&self, offset: u64, out: &mut [u8]) -> io::Result<()>;
 
-    /// Writes all of `data`; the file grows if it must.
+    /// Writes all of `data` at `offset`, extending the file if needed.
     ///
     /// # Errors
-    /// What the system says; a part may have been written.
+    /// Returns the underlying I/O error. Part of the data may have been written.
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()>;
 
-    /// Cuts or extends it. An extension reads as zeros and has its blocks: a full disk says so
-    /// here and not when they are written.
+    /// Truncates or extends the file. An extension is zero-filled and preallocated, so a full disk
+    /// fails here rather than on a later write.
     ///
     /// # Errors
-    /// What the system says; the file may have been extended in part.
+    /// Returns the underlying I/O error. The file may have been partially extended.
     fn set_len(&self, len: u64) -> io::Result<()>;
 
-    /// Makes bytes and length durable.
+    /// Makes the file's contents and length durable.
     ///
     /// # Errors
-    /// What the system says. After a failure nothing that was written since the last success can
-    /// be trusted, even if a later sync succeeds (`STORE-5`).
+    /// Returns the underlying I/O error. After a failure, data written since the last successful
+    /// sync cannot be trusted, even if a later sync succeeds (`STORE-5`).
     fn sync(&self) -> io::Result<()>;
 
-    /// Takes the file for this opening of it alone; `false` if another has it.
+    /// Tries to lock the file exclusively. Returns `false` if another handle holds the lock.
     ///
     /// # Errors
-    /// What the system says.
+    /// Returns the underlying I/O error.
     fn try_lock(&self) -> io::Result<bool>;
 
-    /// Releases the lock.
+    /// Releases the file lock.
     ///
     /// # Errors
-    /// What the system says.
+    /// Returns the underlying I/O error.
     fn unlock(&self) -> io::Result<()>;
 }
 
-/// A folder of the file system.
+/// A directory on the real file system.
 #[derive(Debug, Clone)]
 pub struct RealDisk {
     folder: PathBuf,
 }
 
 impl RealDisk {
-    /// The disk that `folder`, which exists, lies on.
+    /// Creates a disk backed by an existing directory.
     pub fn new(folder: &Path) -> Self {
         Self {
             folder: folder.to_owned(),
@@ -145,7 +145,7 @@ impl Disk for RealDisk {
 
     fn copy(&self, from: &str, to: &str) -> io::Result<()> {
         let copied = std::fs::copy(self.path(from), self.path(to)).map(drop);
-        // Half a copy helps nobody, and on a full disk its space is needed.
+        // A partial copy is useless and wastes space on a full disk.
         copied.inspect_err(|_| drop(std::fs::remove_file(self.path(to))))
     }
 
@@ -162,7 +162,7 @@ impl Disk for RealDisk {
     }
 }
 
-/// A file of the file system.
+/// A file on the real file system.
 #[derive(Debug)]
 struct RealFile(File);
 
@@ -184,7 +184,8 @@ impl DiskFile for RealFile {
         if len > old {
             use rustix::fs::{FallocateFlags, fallocate};
             match fallocate(&self.0, FallocateFlags::empty(), old, len - old) {
-                // A file system without it grows by writing, and shows ENOSPC there.
+                // Without `fallocate` support, blocks are allocated on write and ENOSPC surfaces
+                // there.
                 Ok(()) | Err(rustix::io::Errno::OPNOTSUPP) => {}
                 Err(errno) => return Err(errno.into()),
             }
@@ -209,7 +210,7 @@ impl DiskFile for RealFile {
     }
 }
 
-/// Whether an error says that no space is left.
+/// Returns whether an error indicates a full disk or an exceeded quota.
 pub(super) fn is_full(error: &io::Error) -> bool {
     use rustix::io::Errno;
     let full = [Errno::NOSPC, Errno::DQUOT];

@@ -1,23 +1,23 @@
-//! A store in memory, for tests and the simulator. It keeps exactly what it acknowledged, and fails on
-//! demand.
+//! In-memory log store with fault injection, for tests and the simulator. It retains exactly the
+//! acknowledged writes.
 
 use super::{LogStore, LogWrite, SnapshotRecord, StorageError, Stored};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// What the next writes do.
+/// Fault to inject into subsequent writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Fault {
-    /// They succeed.
+    /// Writes succeed.
     #[default]
     None,
-    /// They fail for want of space, before anything is written.
+    /// Writes fail with a disk-full error before anything is written.
     Full,
-    /// Their sync fails.
+    /// Writes fail at the sync.
     Sync,
 }
 
-/// What outlives a process.
+/// Store state that survives a simulated process restart.
 #[derive(Debug, Clone, Default)]
 struct Kept {
     stored: Stored,
@@ -25,10 +25,10 @@ struct Kept {
     writes: u64,
 }
 
-/// A store in memory.
+/// An in-memory log store.
 ///
-/// Clones hold the same log, as processes do that open one folder after the other: what is stored,
-/// and how writes fail, is common to them; that a write has failed concerns one clone alone.
+/// Clones model successive processes that open the same directory. They share the log and the
+/// injected fault, but each tracks its own failed state.
 #[derive(Debug, Clone, Default)]
 pub struct MemoryStore {
     kept: Arc<Mutex<Kept>>,
@@ -36,12 +36,12 @@ pub struct MemoryStore {
 }
 
 impl MemoryStore {
-    /// An empty store.
+    /// Creates an empty store.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Another store with the same content.
+    /// Returns an independent copy of the store.
     pub fn fork(&self) -> Self {
         let kept = self.kept().clone();
         Self {
@@ -50,7 +50,7 @@ impl MemoryStore {
         }
     }
 
-    /// Sets what the next writes do.
+    /// Sets the fault to inject into subsequent writes.
     pub fn set_fault(&self, fault: Fault) {
         self.kept().fault = fault;
     }

@@ -1,15 +1,16 @@
-//! What a coordinator must not forget: Raft log, hard state, membership and the snapshot of the
-//! replicated state, behind one trait, [`LogStore`]. Coordinators have a [`RedbStore`] on a [`Disk`],
-//! real or simulated; most simulated ones have the quicker [`MemoryStore`].
+//! Durable coordinator storage behind the [`LogStore`] trait: Raft log, hard state, membership and
+//! the state machine snapshot. Coordinators use a [`RedbStore`] on a real or simulated [`Disk`];
+//! most simulated ones use the faster [`MemoryStore`].
 //!
-//! Invariants, checked by the contract suite in `contract.rs` and, over a failing disk, in `crash.rs`:
+//! Invariants, checked by the contract tests in `contract.rs` and, with disk faults, in `crash.rs`:
 //!
-//! - `STORE-1`: a [`LogWrite`] is taken wholly or not at all, and is synced before `write` returns.
-//! - `STORE-2`: indices are contiguous; a write that would leave a gap is refused.
-//! - `STORE-3`: every record carries a CRC over its place and its bytes; a mismatch stops the store.
-//! - `STORE-4`: a store never opens shorter than what it acknowledged.
-//! - `STORE-5`: after a failed write nothing is taken until the store is opened again; after a
-//!   failed *sync* not in this process, because the kernel may claim success for lost pages.
+//! - `STORE-1`: a [`LogWrite`] is atomic and is synced before `write` returns.
+//! - `STORE-2`: indices are contiguous; a write that would leave a gap is rejected.
+//! - `STORE-3`: every record has a CRC over its key and payload; a mismatch stops the store.
+//! - `STORE-4`: a store never opens with less than it acknowledged.
+//! - `STORE-5`: after a failed write, writes are rejected until the store is reopened. After a
+//!   failed *sync* they are rejected until the process restarts, because the kernel may report
+//!   success for lost pages.
 
 mod backend;
 mod disk;
@@ -38,45 +39,45 @@ use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
 use raft::eraftpb::{ConfState, Entry, HardState};
 use std::path::PathBuf;
 
-/// No index is higher, so that there is always a next one.
+/// Maximum log index, chosen so that `index + 1` cannot overflow.
 const LAST_INDEX: u64 = u64::MAX - 1;
 
-/// The replicated state at one index.
+/// A snapshot of the replicated state at one log index.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SnapshotRecord {
-    /// Last index that it contains.
+    /// Last log index included in the snapshot.
     pub index: u64,
-    /// Term of that index.
+    /// Term of the entry at `index`.
     pub term: u64,
-    /// Membership at that index.
+    /// Membership that was active at `index`.
     pub membership: ConfState,
     /// The encoded state.
     pub data: Vec<u8>,
 }
 
-/// What one transaction changes.
+/// A set of changes to the log store, written in one transaction.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct LogWrite {
     /// Entries to append, contiguous; entries already stored at or after the first are replaced.
     pub entries: Vec<Entry>,
-    /// Term, vote and commit.
+    /// New hard state (term, vote and commit index), if it changed.
     pub hard_state: Option<HardState>,
     /// A new snapshot; entries up to its index are dropped, later ones stay.
     pub snapshot: Option<SnapshotRecord>,
-    /// The snapshot came from the leader: it replaces the log, so that all stored entries are
-    /// dropped, later ones too. Such a write has a snapshot and no entries.
+    /// Whether the snapshot came from the leader and replaces the whole log, including later
+    /// entries. Such a write must have a snapshot and no entries.
     pub installs: bool,
 }
 
 impl LogWrite {
-    /// Whether a write that comes directly after this one may share its transaction. A snapshot's
-    /// stays alone: what follows it is checked against what is stored by then.
+    /// Returns whether the directly following write `next` can share this write's transaction.
+    /// Snapshot writes are never merged, because later writes are validated against their result.
     pub fn takes(&self, next: &LogWrite) -> bool {
         let is_plain = |write: &LogWrite| write.snapshot.is_none() && !write.installs;
         is_plain(self) && is_plain(next)
     }
 
-    /// Adds a write that it [`takes`](Self::takes).
+    /// Merges the following write into this one. Requires [`takes`](Self::takes) to be true.
     pub fn join(&mut self, next: LogWrite) {
         if let Some(first) = next.entries.first() {
             let kept = self
@@ -94,13 +95,13 @@ impl LogWrite {
         }
     }
 
-    /// Bytes of commands in it.
+    /// Returns the total size of the entries' data in bytes.
     pub fn bytes(&self) -> usize {
         self.entries.iter().map(|entry| entry.data.len()).sum()
     }
 }
 
-/// Everything that a store holds.
+/// The complete contents of a log store.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Stored {
     /// Term, vote and commit, if ever written.
@@ -124,10 +125,12 @@ impl Stored {
         self.snapshot.as_ref().map_or(0, |snapshot| snapshot.index)
     }
 
-    /// Checks a write and takes it, in memory; the one definition of what it means (`STORE-2`).
+    /// Validates a write and applies it in memory. This defines the semantics of a write
+    /// (`STORE-2`).
     ///
     /// # Errors
-    /// [`StorageError::NotContiguous`] or [`StorageError::Misused`]; nothing is taken then.
+    /// Returns [`StorageError::NotContiguous`] or [`StorageError::Misused`] if the write is
+    /// invalid, and changes nothing.
     pub fn take(&mut self, write: &LogWrite) -> Result<(), StorageError> {
         check_write(Extent::of(self, 0), write)?;
         if let Some(first) = write.entries.first() {
@@ -155,7 +158,7 @@ impl Stored {
     }
 }
 
-/// Sequence number and extent of what is stored, to check writes and reopenings against.
+/// Transaction sequence number and index range of the store, used to validate writes and reopens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct Extent {
     sequence: u64,
@@ -175,7 +178,7 @@ impl Extent {
         }
     }
 
-    /// What it is after a write.
+    /// Returns the extent after applying `write`.
     fn after(mut self, write: &LogWrite) -> Self {
         self.sequence += 1;
         if let Some(hard_state) = &write.hard_state {
@@ -195,25 +198,25 @@ impl Extent {
         self
     }
 
-    /// Checks that the commit index is within the log: `raft` takes up no other store.
+    /// Checks that the commit index lies within the log, as `raft` requires at startup.
     fn check_commit(self) -> Result<(), String> {
         let (first, last) = (self.snapshot, self.last);
         match self.committed {
             Some(commit) if !(first..=last).contains(&commit) => Err(format!(
-                "index {commit} is committed, but the log has {first} to {last}"
+                "commit index {commit} is outside the log range {first} to {last}"
             )),
             _ => Ok(()),
         }
     }
 }
 
-/// Checks a write against what is stored: entries without gaps, snapshots that go forward, nothing
-/// beside a snapshot that replaces the log, and a commit index within the log.
+/// Validates a write: entries are contiguous, the snapshot index does not decrease, an installed
+/// snapshot has no entries, and the commit index lies within the log.
 fn check_write(stored: Extent, write: &LogWrite) -> Result<(), StorageError> {
     let Extent { snapshot, last, .. } = stored;
     if write.installs && (write.snapshot.is_none() || !write.entries.is_empty()) {
         return Err(StorageError::Misused(
-            "a write that replaces the log has a snapshot and no entries".to_owned(),
+            "a write that replaces the log must have a snapshot and no entries".to_owned(),
         ));
     }
     let mut next = None;
@@ -236,7 +239,7 @@ fn check_write(stored: Extent, write: &LogWrite) -> Result<(), StorageError> {
         && (new.index < snapshot || new.index > LAST_INDEX)
     {
         return Err(StorageError::Misused(format!(
-            "a snapshot at index {}, after one at {snapshot}",
+            "invalid snapshot index {}; the current snapshot is at {snapshot}",
             new.index
         )));
     }
@@ -246,72 +249,71 @@ fn check_write(stored: Extent, write: &LogWrite) -> Result<(), StorageError> {
         .map_err(StorageError::Misused)
 }
 
-/// Checks what was read as a snapshot.
+/// Checks that a loaded snapshot's index is in range.
 fn check_snapshot(snapshot: &Option<SnapshotRecord>) -> Result<(), String> {
     match snapshot {
         Some(snapshot) if snapshot.index > LAST_INDEX => {
-            Err(format!("a snapshot at index {}", snapshot.index))
+            Err(format!("snapshot index {} is out of range", snapshot.index))
         }
         _ => Ok(()),
     }
 }
 
-/// Why a store cannot be opened, read or written.
+/// Error from opening, reading or writing a log store.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
-    /// What is on the disk is not what was written.
+    /// The data on disk differs from what was written.
     #[error(
-        "{}: corrupt: {what}; the file was left as it is{}; this coordinator must not go on with it: \
-         restore the folder from a copy, or remove it and join as a new coordinator",
+        "{}: corrupt: {what}; the file was left unchanged{}; restore the data directory from a backup, or delete it and join as a new coordinator",
         path.display(),
         copy.as_ref().map_or(String::new(), |copy| format!(" and copied to {}", copy.display()))
     )]
     Corrupt {
-        /// The file.
+        /// Path of the corrupt file.
         path: PathBuf,
-        /// What does not fit.
+        /// Description of the corruption.
         what: String,
-        /// Where a copy was kept.
+        /// Path of the copy saved for diagnosis, if one was made.
         copy: Option<PathBuf>,
     },
     /// No space is left on the device; nothing was written.
-    #[error("{}: no space left on the device while writing; free some and it goes on by itself", path.display())]
+    #[error("{}: no space left on the device; free some space and writes will resume automatically", path.display())]
     Full {
-        /// The file.
+        /// Path of the file being written.
         path: PathBuf,
     },
     /// A read or write failed.
     #[error("{}: {reason}", path.display())]
     Io {
-        /// The file.
+        /// Path of the affected file.
         path: PathBuf,
-        /// What the system says.
+        /// Message of the underlying I/O error.
         reason: String,
     },
-    /// An earlier sync failed, so nothing that the system says about this file can be trusted.
-    #[error("{}: refuses all writes since a sync failed ({reason}); check the disk, then restart", path.display())]
+    /// An earlier sync failed, so the file's durability can no longer be trusted.
+    #[error("{}: writes are disabled because a sync failed ({reason}); check the disk, then restart", path.display())]
     Poisoned {
-        /// The file.
+        /// Path of the affected file.
         path: PathBuf,
-        /// The first failure.
+        /// Message of the first failure.
         reason: String,
     },
-    /// Another process has the store.
-    #[error("{}: another coordinator process uses this folder", path.display())]
+    /// Another process holds the store's lock.
+    #[error("{}: data directory is in use by another coordinator process", path.display())]
     InUse {
-        /// The file.
+        /// Path of the locked file.
         path: PathBuf,
     },
-    /// A write would leave a gap in the log: a defect of the caller.
-    #[error("log entry {got} does not follow: expected {expected}")]
+    /// A write would leave a gap in the log. Indicates a bug in the caller.
+    #[error("log entry {got} is not contiguous: expected index {expected}")]
     NotContiguous {
-        /// Next possible index.
+        /// Next valid log index.
         expected: u64,
         /// Index of the entry.
         got: u64,
     },
-    /// A write contradicts itself: a defect of the caller.
-    #[error("a log write was refused: {0}")]
+    /// A write is inconsistent. Indicates a bug in the caller.
+    #[error("invalid log write: {0}")]
     Misused(String),
 }
 
@@ -324,21 +326,21 @@ impl StorageError {
 
 /// Durable storage of one coordinator.
 pub trait LogStore: Send {
-    /// Reads everything, checking every record.
+    /// Loads the store's contents, verifying every record.
     fn load(&self) -> Result<Stored, StorageError>;
 
-    /// Reads the newest snapshot alone, checking it.
+    /// Loads and verifies only the latest snapshot.
     fn snapshot(&self) -> Result<Option<SnapshotRecord>, StorageError>;
 
     /// Writes and syncs one transaction (`STORE-1`).
     fn write(&mut self, write: &LogWrite) -> Result<(), StorageError>;
 
-    /// Opens the store again after [`StorageError::Full`] and proves that it holds exactly what
-    /// it held before the write that failed; after that, the same write may be repeated.
+    /// Reopens the store after [`StorageError::Full`] and verifies that the failed write left no
+    /// trace. The write may then be retried.
     fn reopen(&mut self) -> Result<(), StorageError>;
 
-    /// Says whether there is plenty of space on the device. Without, as at first, a store works so that
-    /// a start on a full device can still write the little that an election takes, if that costs time.
+    /// Hints whether the device has ample free space. If not (the default), the store trades write
+    /// speed for the ability to restart on a full device and still persist an election.
     fn expect_space(&mut self, is_plenty: bool) {
         let _ = is_plenty;
     }

@@ -4,7 +4,8 @@ use prost::Message;
 
 const CRC_BYTES: usize = 4;
 
-/// Frames a payload. `key` is where it will lie: a record in another's place is found out.
+/// Prefixes a payload with its CRC. The CRC covers `key`, so a record stored under the wrong key is
+/// detected.
 pub(super) fn frame(key: u64, payload: &[u8]) -> Vec<u8> {
     let mut record = Vec::with_capacity(CRC_BYTES + payload.len());
     record.extend_from_slice(&checksum(key, payload).to_le_bytes());
@@ -12,7 +13,7 @@ pub(super) fn frame(key: u64, payload: &[u8]) -> Vec<u8> {
     record
 }
 
-/// Checks and unwraps a record.
+/// Verifies a record's CRC and returns its payload.
 pub(super) fn unframe(key: u64, record: &[u8]) -> Result<&[u8], String> {
     let Some((crc, payload)) = record.split_first_chunk::<CRC_BYTES>() else {
         return Err(format!(
@@ -31,12 +32,12 @@ pub(super) fn unframe(key: u64, record: &[u8]) -> Result<&[u8], String> {
     }
 }
 
-/// Encodes and frames one of Raft's messages.
+/// Encodes a protobuf message as a record.
 pub(super) fn frame_message(key: u64, message: &impl Message) -> Vec<u8> {
     frame(key, &message.encode_to_vec())
 }
 
-/// Checks, unwraps and decodes one of Raft's messages.
+/// Verifies a record and decodes its protobuf message.
 pub(super) fn unframe_message<M: Message + Default>(key: u64, record: &[u8]) -> Result<M, String> {
     M::decode(unframe(key, record)?).map_err(|e| format!("record {key}: {e}"))
 }
@@ -52,8 +53,7 @@ fn checksum(key: u64, payload: &[u8]) -> u32 {
 mod tests {
     use super::*;
 
-    // Claim: a record is accepted only in its own place and with all its bits as written.
-    // Method: flip every single bit of a framed record, and read it under another key.
+    // A record is rejected if any bit is flipped or if it is read under a different key.
     #[test]
     fn every_flipped_bit_is_found() {
         let record = frame(7, b"payload");

@@ -1,4 +1,5 @@
-//! The store of a coordinator: one redb file and its witness.
+//! On-disk log store: a redb file plus a witness file that records the last acknowledged
+//! transaction.
 
 use super::backend::{Failure, FileNotes, WatchedFile};
 use super::disk::{Disk, OpenAs, RealDisk};
@@ -16,12 +17,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Name of the log's file in its folder.
+/// File name of the log in the data directory.
 pub const LOG_FILE: &str = "log.redb";
 
-/// Index to framed entry.
+/// Table that maps log indices to checksummed entries.
 const ENTRIES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("entries/1");
-/// Single records by the keys below.
+/// Table of metadata and snapshot records, under the keys below.
 const SINGLES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("singles/1");
 const SEQUENCE: u64 = 1;
 const HARD_STATE: u64 = 2;
@@ -29,22 +30,21 @@ const MEMBERSHIP: u64 = 3;
 const SNAPSHOT_PLACE: u64 = 4;
 const SNAPSHOT_DATA: u64 = 5;
 
-/// The cache holds the log's suffix and the snapshot of every job file seen so far; more is
-/// never read, because Raft's view is kept in memory.
+/// Size of redb's page cache in bytes. It can be small because Raft reads the log from memory.
 const CACHE_BYTES: usize = 16 << 20;
-/// Copies of damaged files that are kept; a process that is started again and again makes no more.
+/// Maximum number of copies of a corrupt file, so that a crash loop cannot fill the disk.
 const COPIES: u32 = 3;
-/// Bytes of redb's magic number, with which its files begin.
+/// Length of the magic number at the start of a redb file.
 const MAGIC_BYTES: usize = 9;
-/// redb reports a repair's progress: 0.0 and 0.6 come with every integrity check, 0.3 says that
-/// the newest commit is broken and an older one would be taken.
+/// Range of redb repair progress that signals a rollback. Every integrity check reports 0.0 and
+/// 0.6; 0.3 means that the latest commit is corrupt and an older one would be used.
 const FALLS_BACK: std::ops::Range<f64> = 0.2..0.5;
 
-/// The store of a coordinator.
+/// Log store backed by a redb file.
 #[derive(Debug)]
 pub struct RedbStore {
     disk: Arc<dyn Disk>,
-    /// Absent only while a reopening has failed.
+    /// Open database; `None` only after a failed reopen.
     database: Option<Database>,
     witness: Witness,
     notes: FileNotes,
@@ -54,18 +54,18 @@ pub struct RedbStore {
 }
 
 impl RedbStore {
-    /// Opens or creates the store in `folder`, reading and checking all of it.
+    /// Opens or creates the store in `folder`, verifying all of its contents.
     ///
     /// # Errors
-    /// [`StorageError::Corrupt`] if anything is not as it was written; a copy of the file is kept.
+    /// Returns [`StorageError::Corrupt`] if verification fails; a copy of the file is saved.
     pub fn open(folder: &Path) -> Result<Self, StorageError> {
         Self::open_on(Arc::new(RealDisk::new(folder)))
     }
 
-    /// Opens or creates the store on a disk, real or simulated.
+    /// Opens or creates the store on a real or simulated disk.
     ///
     /// # Errors
-    /// Those of [`open`](Self::open).
+    /// Returns the same errors as [`open`](Self::open).
     pub fn open_on(disk: Arc<dyn Disk>) -> Result<Self, StorageError> {
         let io = |e: io::Error| StorageError::Io {
             path: disk.path(""),
@@ -107,14 +107,15 @@ impl RedbStore {
         Ok(store)
     }
 
-    /// Checks what was read against what the witness says.
+    /// Checks the loaded sequence number against the witness file.
     fn check_statement(&mut self, statement: Statement) -> Result<(), StorageError> {
         let sequence = self.extent.sequence;
         match statement {
-            // The first transaction is stated durably before it is acknowledged.
+            // The witness is synced before the first transaction is acknowledged, so it can lag by
+            // at most that one.
             Statement::Nothing if sequence <= 1 => Ok(()),
             Statement::Nothing => Err(self.corrupt(format!(
-                "log.witness says nothing of its {sequence} transactions; it was removed or emptied"
+                "log.witness has no record of the log's {sequence} transactions; it was removed or emptied"
             ))),
             // Nothing was ever acknowledged: the first start was interrupted.
             Statement::Empty if sequence == 0 => {
@@ -127,7 +128,7 @@ impl RedbStore {
             Statement::Empty => Err(self.corrupt("log.witness is empty".to_owned())),
             Statement::Acknowledged(acknowledged) if acknowledged <= sequence => Ok(()),
             Statement::Acknowledged(acknowledged) => Err(self.corrupt(format!(
-                "it ends with transaction {sequence}, but transaction {acknowledged} was acknowledged"
+                "the log ends at transaction {sequence}, but transaction {acknowledged} was acknowledged"
             ))),
             Statement::Damaged(what) => Err(self.corrupt(what)),
         }
@@ -153,7 +154,7 @@ impl RedbStore {
         })
     }
 
-    /// Everything, and the sequence number of the last transaction.
+    /// Reads the store's contents and the sequence number of the last transaction.
     fn read(&self) -> Result<(Stored, u64), StorageError> {
         self.try_read().map_err(|error| self.read_error(error))
     }
@@ -225,16 +226,16 @@ impl RedbStore {
             return Err(redb::Error::DatabaseClosed);
         };
         let mut transaction = database.begin_write()?;
-        // The older commit is never taken for the newer one, if that is damaged.
+        // Two-phase commit prevents a silent rollback if the latest commit is corrupt.
         transaction.set_two_phase_commit(true);
-        // Each commit writes the table of free pages, so that pages of the file are always on their way
-        // to be written again. It costs a fifth of the commands; without it redb looks through the whole
-        // file after a crash, as we do at every start.
+        // Quick repair writes the free-page table on every commit, which keeps reusable pages in
+        // the file. It costs about 20% of throughput. Without it, redb scans the whole file after a
+        // crash, which every start does anyway.
         transaction.set_quick_repair(!self.has_space);
         {
             let mut entries = transaction.open_table(ENTRIES)?;
             let first = write.entries.first().map(|entry| entry.index);
-            // Mostly there is nothing to replace.
+            // Most writes only append.
             let replaced = first.filter(|first| *first <= self.extent.last);
             if let Some(replaced) = replaced.or(write.installs.then_some(0)) {
                 entries.retain_in(replaced.., |_, _| false)?;
@@ -268,7 +269,7 @@ impl RedbStore {
         Ok(())
     }
 
-    /// What a failed write means, from what the file saw first.
+    /// Classifies a failed write by the first I/O failure that the backend recorded.
     fn failure(&self, error: &redb::Error) -> StorageError {
         let path = self.path();
         match self.notes.failure() {
@@ -323,7 +324,7 @@ impl LogStore for RedbStore {
             Some(Failure::Full) => {}
             _ => return Err(self.failure(&redb::Error::PreviousIo)),
         }
-        // Closing releases the file's lock; the failed transaction is gone with it.
+        // Closing releases the file lock and discards the failed transaction.
         self.database = None;
         let notes = self.notes.reopened();
         let opened = open_database(&*self.disk, &notes);
@@ -338,7 +339,7 @@ impl LogStore for RedbStore {
         let found = Extent::of(&stored, sequence);
         if found != self.extent {
             return Err(self.corrupt(format!(
-                "after a full disk it holds {found:?}, expected {:?}",
+                "after a disk-full error the log holds {found:?}, expected {:?}",
                 self.extent
             )));
         }
@@ -354,7 +355,7 @@ impl LogStore for RedbStore {
 
 type Singles = redb::ReadOnlyTable<u64, &'static [u8]>;
 
-/// The table of single records; none before the first write.
+/// Opens the metadata table. Returns `None` before the first write.
 fn open_singles(transaction: &redb::ReadTransaction) -> Result<Option<Singles>, ReadError> {
     match transaction.open_table(SINGLES) {
         Ok(table) => Ok(Some(table)),
@@ -369,7 +370,7 @@ fn number(bytes: &[u8]) -> Option<u64> {
         .map(|bytes| u64::from_le_bytes(*bytes))
 }
 
-/// A checked single record.
+/// Reads and verifies one record of the metadata table.
 fn single(singles: &Singles, key: u64) -> Result<Option<Vec<u8>>, ReadError> {
     let Some(record) = singles.get(key)? else {
         return Ok(None);
@@ -385,7 +386,7 @@ fn read_snapshot(singles: &Singles) -> Result<Option<SnapshotRecord>, ReadError>
     let Some(place) = single(singles, SNAPSHOT_PLACE)? else {
         return Ok(None);
     };
-    let missing = |what: &str| ReadError::Record(format!("a snapshot without its {what}"));
+    let missing = |what: &str| ReadError::Record(format!("snapshot is missing its {what}"));
     let membership = singles
         .get(MEMBERSHIP)?
         .ok_or_else(|| missing("membership"))?;
@@ -421,13 +422,13 @@ fn open_database(disk: &dyn Disk, notes: &FileNotes) -> Result<Database, Storage
     let database = builder
         .create_with_backend(backend)
         .map_err(|e| database_error(disk, e))?;
-    // A file that was just made is durable only with its folder's entry.
+    // A new file is durable only once its directory entry is synced.
     disk.sync_names().map_err(io)?;
     Ok(database)
 }
 
-/// Empties a log file whose making was interrupted. redb gives a file its magic number last; one
-/// without it, and without any acknowledgement, holds nothing.
+/// Truncates a log file whose creation was interrupted. redb writes the magic number last, so a
+/// file without it holds no data if nothing was acknowledged.
 fn empty_unmade(disk: &dyn Disk) -> io::Result<()> {
     let file = match disk.open(LOG_FILE, OpenAs::Present) {
         Ok(file) => file,
@@ -446,12 +447,10 @@ fn database_error(disk: &dyn Disk, error: DatabaseError) -> StorageError {
     let path = disk.path(LOG_FILE);
     match error {
         DatabaseError::DatabaseAlreadyOpen => StorageError::InUse { path },
-        DatabaseError::RepairAborted => corrupt(disk, "its newest commit is broken".to_owned()),
+        DatabaseError::RepairAborted => corrupt(disk, "the latest commit is damaged".to_owned()),
         DatabaseError::Storage(redb::StorageError::Corrupted(what)) => corrupt(disk, what),
         DatabaseError::UpgradeRequired(version) => {
-            let what = format!(
-                "its header says version {version} of the file format, which was never written here"
-            );
+            let what = format!("unexpected file format version {version} in the header");
             corrupt(disk, what)
         }
         DatabaseError::Storage(redb::StorageError::Io(e))
@@ -462,7 +461,10 @@ fn database_error(disk: &dyn Disk, error: DatabaseError) -> StorageError {
         DatabaseError::Storage(redb::StorageError::Io(e))
             if e.kind() == io::ErrorKind::UnexpectedEof =>
         {
-            corrupt(disk, format!("it is shorter than its header says: {e}"))
+            corrupt(
+                disk,
+                format!("the file is shorter than its header specifies: {e}"),
+            )
         }
         other => StorageError::Io {
             path,
@@ -471,7 +473,7 @@ fn database_error(disk: &dyn Disk, error: DatabaseError) -> StorageError {
     }
 }
 
-/// Keeps a copy of the damaged file, so that nothing done later loses evidence.
+/// Builds a corruption error and saves a copy of the file for diagnosis.
 fn corrupt(disk: &dyn Disk, what: String) -> StorageError {
     let copy = (0..COPIES)
         .map(|number| format!("{LOG_FILE}.corrupt-{number}"))

@@ -1,44 +1,45 @@
-//! A small file beside the log that says how far it was acknowledged (`STORE-4`).
+//! Witness file: records the last acknowledged transaction next to the log, to detect rollback
+//! (`STORE-4`).
 //!
-//! The log's file has two commit slots and one bit that chooses between them: with that bit
-//! flipped, or with the file gone, it would open as a shorter and otherwise sound log. The
-//! witness is written after each commit and before the acknowledgement. It is not synced each
-//! time: it may fall behind the log on a power loss, which weakens the check until the next start
-//! (which catches up, durably) and breaks nothing, and it survives a killed process. The first
-//! statement is synced: from then on an empty log is never taken for a first start.
+//! The log file has two commit slots and one bit that selects between them. With that bit flipped,
+//! or the file deleted, it would open as a shorter but valid log. The witness is written after each
+//! commit and before the acknowledgment, but is not synced each time. It survives a killed process.
+//! After a power loss it may lag behind the log, which only weakens the check until the next start
+//! updates it durably. The first record is synced, so from then on an empty log is never mistaken
+//! for a first start.
 
 use super::disk::{Disk, DiskFile, OpenAs};
 use super::record::{frame, unframe};
 use std::io;
 
-/// The file's name.
+/// File name of the witness in the data directory.
 pub(super) const WITNESS_FILE: &str = "log.witness";
-/// Its name while it is made.
+/// Temporary file name used while the witness is being created.
 const UNMADE_FILE: &str = "log.witness.new";
 const KEY: u64 = 0x7769_746e_6573_7300;
 const RECORD_BYTES: usize = 12;
 
-/// The open file.
+/// An open witness file.
 #[derive(Debug)]
 pub(super) struct Witness {
     file: Box<dyn DiskFile>,
 }
 
-/// What a witness says.
+/// Contents of the witness file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Statement {
-    /// No acknowledgement was ever given.
+    /// No transaction has been acknowledged.
     Nothing,
     /// Transactions up to this sequence number were acknowledged.
     Acknowledged(u64),
-    /// The file holds nothing at all: its making was interrupted, or it was cut off.
+    /// The file is empty: its creation was interrupted, or it was truncated.
     Empty,
-    /// Its bytes are not what was written.
+    /// The file is corrupt.
     Damaged(String),
 }
 
 impl Witness {
-    /// Opens it, or makes one that says [`Statement::Nothing`].
+    /// Opens the witness file, or creates one that reads as [`Statement::Nothing`].
     pub(super) fn open(disk: &dyn Disk) -> io::Result<Self> {
         match disk.open(WITNESS_FILE, OpenAs::Present) {
             Ok(file) => Ok(Self { file }),
@@ -47,12 +48,12 @@ impl Witness {
         }
     }
 
-    /// Makes one that says [`Statement::Nothing`], in place of any that is there. Under its name
-    /// it is whole at once: a full disk or a kill in between leaves nothing there.
+    /// Atomically creates or replaces the witness file with one that reads as
+    /// [`Statement::Nothing`].
     pub(super) fn make(disk: &dyn Disk) -> io::Result<Self> {
         let file = disk.open(UNMADE_FILE, OpenAs::Emptied)?;
-        // The blocks are taken now: where files are written in place, a full disk then cannot stop
-        // a later statement. Elsewhere (copy on write) it can, and the store stops with it.
+        // Allocate the blocks now, so that a full disk cannot fail later in-place updates. On a
+        // copy-on-write file system it still can, which stops the store.
         file.write_at(0, &[0; RECORD_BYTES])?;
         file.sync()?;
         disk.rename(UNMADE_FILE, WITNESS_FILE)?;
@@ -60,7 +61,7 @@ impl Witness {
         Ok(Self { file })
     }
 
-    /// Reads it.
+    /// Reads and verifies the witness record.
     pub(super) fn read(&self) -> io::Result<Statement> {
         if self.file.is_empty()? {
             return Ok(Statement::Empty);
@@ -86,7 +87,8 @@ impl Witness {
         })
     }
 
-    /// States that everything up to `sequence` is durable.
+    /// Records that all transactions up to `sequence` are durable. Syncs only for the first
+    /// transaction.
     pub(super) fn state(&self, sequence: u64) -> io::Result<()> {
         self.file
             .write_at(0, &frame(KEY, &sequence.to_le_bytes()))?;
@@ -96,7 +98,7 @@ impl Witness {
         Ok(())
     }
 
-    /// States it durably.
+    /// Records `sequence` and syncs the witness file.
     pub(super) fn state_durably(&self, sequence: u64) -> io::Result<()> {
         self.state(sequence)?;
         self.file.sync()

@@ -1,23 +1,23 @@
-//! Writes that wait for the disk, in order: those that may share a transaction do.
+//! Ordered queue of pending log writes, with group commit.
 
 use super::LogWrite;
 use std::collections::VecDeque;
 
-/// Writes share a transaction up to this size; one that is larger is alone.
+/// Maximum bytes of writes merged into one transaction. A larger write gets its own transaction.
 pub const TRANSACTION_BYTES: usize = 8 << 20;
 
-/// The queue. Each write has a token, which grows.
+/// Queue of pending log writes, each with a monotonically increasing token.
 #[derive(Debug, Default)]
 pub struct WriteQueue(VecDeque<(u64, LogWrite)>);
 
 impl WriteQueue {
-    /// Adds a write.
+    /// Appends a write to the queue.
     pub fn push(&mut self, token: u64, write: LogWrite) {
         self.0.push_back((token, write));
     }
 
-    /// Joins the writes at the front into one, under the token of the last: that it is durable says so
-    /// of those before it. Gives it, if any write waits.
+    /// Merges the writes at the front into one and returns it, or `None` if the queue is empty. The
+    /// merged write has the last write's token, which implies all earlier ones.
     pub fn join(&mut self) -> Option<&(u64, LogWrite)> {
         let (mut token, mut joined) = self.0.pop_front()?;
         let mut bytes = joined.bytes();
@@ -34,23 +34,22 @@ impl WriteQueue {
         self.0.front()
     }
 
-    /// The write at the front, as it is: one that failed is not joined with others before it is
-    /// repeated.
+    /// Returns the front write without merging, as needed to retry a failed write unchanged.
     pub fn first(&self) -> Option<&(u64, LogWrite)> {
         self.0.front()
     }
 
-    /// Takes the write at the front out.
+    /// Removes and returns the front write.
     pub fn pop(&mut self) -> Option<(u64, LogWrite)> {
         self.0.pop_front()
     }
 
-    /// Writes that wait.
+    /// Returns the number of queued writes.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether none waits.
+    /// Returns whether the queue is empty.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

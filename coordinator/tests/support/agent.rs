@@ -1,4 +1,5 @@
-//! A made-up worker: reconnects for ever, computes on while nobody answers, delivers afterwards.
+//! A fake worker that reconnects forever, keeps computing while disconnected, and then delivers its
+//! results.
 
 use super::{Plan, hello};
 use evoring_jobs::made_up::{compute, trained};
@@ -65,7 +66,7 @@ impl Agent {
             loop {
                 let reports = tokio::select! {
                     command = commands.recv() => match command {
-                        // Another one of the list leads.
+                        // Try the next coordinator in the list.
                         Some(Ok(WorkerCommand::NotLeader { .. })) => break,
                         Some(Ok(command)) => {
                             if let WorkerCommand::Welcome { heartbeat_ms, .. } = &command {
@@ -110,7 +111,7 @@ impl Agent {
         }
     }
 
-    /// What is said at once.
+    /// Handles a command and returns the reports to send immediately.
     fn command(&mut self, command: WorkerCommand) -> Vec<WorkerReport> {
         match command {
             WorkerCommand::NotLeader { .. } => {}

@@ -1,5 +1,5 @@
-//! A real coordinator process, and workers that speak the real protocol but compute made-up
-//! results: pure functions of what they are asked, so that any two runs must agree.
+//! Test support: a real coordinator process, and fake workers that speak the real protocol. Their
+//! results are pure functions of the input, so any two runs must agree.
 
 #![allow(dead_code, reason = "the benchmarks use only a part")]
 
@@ -22,25 +22,25 @@ use std::process::{Child, Command, Stdio};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
 
-/// Nothing in these tests takes longer than this.
+/// Upper bound for any wait in these tests.
 pub const TIMEOUT: Duration = Duration::from_secs(20);
 
 const THIS_BUILD: &str = env!("CARGO_BIN_EXE_evoring-coordinator");
 
-/// A folder, an authority and a coordinator process.
+/// A coordinator process with its temporary directory and CA.
 pub struct Cluster {
     pub folder: tempfile::TempDir,
     authority: std::sync::Arc<Authority>,
-    /// Name in the certificate.
+    /// Name in the coordinator's certificate.
     name: String,
-    /// The first of its group.
+    /// Whether this coordinator creates the group (`--create`).
     creates: bool,
     /// Whether the process starts as the test-only next build.
     pub is_next_build: bool,
     child: Option<Child>,
-    /// Passes on what the process logs, and gives it back when the process has ended.
+    /// Thread that echoes the process's log and returns it when the process exits.
     log: Option<JoinHandle<String>>,
-    /// Size of a tmpfs that only the process sees, under `dir`.
+    /// Size of a tmpfs mounted at `dir` that only the process sees.
     tmpfs_bytes: Option<u64>,
     pub address: SocketAddr,
     pub http: SocketAddr,
@@ -51,12 +51,12 @@ impl Cluster {
         Self::start_with(None)
     }
 
-    /// With a small file system of its own under the coordinator's folder.
+    /// Starts a coordinator whose data directory is a private tmpfs of `bytes` bytes.
     pub fn start_on_tmpfs(bytes: u64) -> Self {
         Self::start_with(Some(bytes))
     }
 
-    /// The coordinator's folder as the process sees it.
+    /// Returns the path of the data directory through the process's mount namespace.
     pub fn seen_dir(&self) -> PathBuf {
         let process = self.child.as_ref().unwrap().id();
         PathBuf::from(format!("/proc/{process}/root{}", self.dir().display()))
@@ -68,14 +68,14 @@ impl Cluster {
         Self::start_named("c1", true, authority.into(), folder, tmpfs_bytes)
     }
 
-    /// Starts a process that is expected to end by itself; the log goes nowhere.
+    /// Starts a process that is expected to exit by itself and waits for it. Its log is discarded.
     pub fn start_until_end(&mut self) -> std::process::ExitStatus {
         let mut command = self.command();
         self.child = Some(command.stderr(Stdio::null()).spawn().unwrap());
         self.wait_end()
     }
 
-    /// A coordinator of the same cluster that waits to join its group.
+    /// Starts another coordinator of the same cluster, which waits to join the group.
     pub fn start_another(&self, name: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
         Self::start_named(name, false, self.authority.clone(), folder, None)
@@ -167,7 +167,10 @@ impl Cluster {
             if let Ok(text) = std::fs::read_to_string(&announce) {
                 break serde_json::from_str(&text).unwrap();
             }
-            assert!(child.try_wait().unwrap().is_none(), "the coordinator ended");
+            assert!(
+                child.try_wait().unwrap().is_none(),
+                "the coordinator exited"
+            );
             assert!(began.elapsed() < TIMEOUT, "no announcement");
             std::thread::sleep(Duration::from_millis(5));
         };
@@ -180,7 +183,7 @@ impl Cluster {
         self.child = Some(child);
     }
 
-    /// Its process.
+    /// Returns the PID of the coordinator.
     pub fn process(&self) -> u32 {
         self.child.as_ref().unwrap().id()
     }
@@ -189,12 +192,12 @@ impl Cluster {
         self.child.is_some()
     }
 
-    /// Another port is no surprise at the next start.
+    /// Allows the next start to listen on a different port.
     pub fn forget_address(&mut self) {
         self.address = "127.0.0.1:1".parse().unwrap();
     }
 
-    /// Waits until the process ends by itself.
+    /// Waits for the process to exit by itself.
     pub fn wait_end(&mut self) -> std::process::ExitStatus {
         let mut child = self.child.take().unwrap();
         let began = Instant::now();
@@ -204,20 +207,20 @@ impl Cluster {
             }
             if began.elapsed() > TIMEOUT {
                 child.kill().unwrap();
-                panic!("{} does not end", self.name);
+                panic!("{} did not exit", self.name);
             }
             std::thread::sleep(Duration::from_millis(10));
         }
     }
 
-    /// SIGKILL.
+    /// Kills the process with SIGKILL.
     pub fn kill(&mut self) {
         let mut child = self.child.take().unwrap();
         child.kill().unwrap();
         child.wait().unwrap();
     }
 
-    /// SIGTERM, and the exit status.
+    /// Sends SIGTERM and returns the exit status.
     pub fn stop(&mut self) -> std::process::ExitStatus {
         let mut child = self.child.take().unwrap();
         let process = rustix::process::Pid::from_child(&child);
@@ -225,7 +228,7 @@ impl Cluster {
         child.wait().unwrap()
     }
 
-    /// What the process logged that has ended.
+    /// Returns the log of the process, which must have exited.
     pub fn log(&mut self) -> String {
         self.log.take().unwrap().join().unwrap()
     }
@@ -246,14 +249,14 @@ impl Cluster {
         Client(self.connect(Role::Operator, "tester").await)
     }
 
-    /// A worker of one slot.
+    /// Starts a fake worker with one slot.
     pub fn worker(&self, name: &str, incarnation: u64, plan: Plan) -> FakeWorker {
         let connector = Connector::new(&self.identity(Role::Worker, name)).unwrap();
         let agent = Agent::new(WorkerId::new(name).unwrap(), incarnation, plan);
         FakeWorker(tokio::spawn(agent.run(connector, vec![self.address])))
     }
 
-    /// A worker of one slot that knows several coordinators.
+    /// Starts a fake worker with one slot that tries several coordinators.
     pub fn worker_of(&self, name: &str, plan: Plan, addresses: Vec<SocketAddr>) -> FakeWorker {
         let connector = Connector::new(&self.identity(Role::Worker, name)).unwrap();
         let agent = Agent::new(WorkerId::new(name).unwrap(), 1, plan);
@@ -284,7 +287,7 @@ impl Drop for Cluster {
     }
 }
 
-/// A client.
+/// A test client on one connection.
 pub struct Client(pub Connection);
 
 impl Client {
@@ -353,7 +356,7 @@ impl Client {
         bytes
     }
 
-    /// Waits until the job's view fulfils a condition.
+    /// Waits until the job's view satisfies `condition`.
     pub async fn wait(
         &self,
         job: JobId,
@@ -368,7 +371,7 @@ impl Client {
             }
             assert!(
                 began.elapsed() < TIMEOUT,
-                "waited for: {what}; last: {view:?}"
+                "timed out waiting for: {what}; last view: {view:?}"
             );
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -384,7 +387,7 @@ pub fn submission(number: u8, text: &str, refuse_unless_fits: bool) -> ClientReq
     }
 }
 
-/// A hello of a worker that holds nothing.
+/// Returns the hello of a worker that holds no leases or ranks.
 pub fn hello(name: &str) -> Hello {
     Hello {
         build: build_id(),
@@ -401,12 +404,12 @@ pub fn hello(name: &str) -> Hello {
     }
 }
 
-/// How a made-up worker behaves.
+/// Simulated task durations of a fake worker.
 #[derive(Debug, Clone, Copy)]
 pub struct Plan {
-    /// Time of one item.
+    /// Time to compute one item.
     pub item: Duration,
-    /// Time of a gang's training.
+    /// Time to run one rank of a gang.
     pub training: Duration,
 }
 
@@ -419,7 +422,7 @@ impl Default for Plan {
     }
 }
 
-/// A running worker; dropping it kills it without a word, as SIGKILL does.
+/// A running fake worker. Dropping it stops it abruptly, like SIGKILL.
 pub struct FakeWorker(tokio::task::JoinHandle<()>);
 
 impl Drop for FakeWorker {
@@ -428,7 +431,7 @@ impl Drop for FakeWorker {
     }
 }
 
-/// Blobs in the store.
+/// Returns whether the blob store under `folder` has the blob.
 #[allow(dead_code, reason = "used by some of the test binaries")]
 pub fn stored(folder: &Path, digest: Digest) -> bool {
     folder.join("blobs").join(digest.blob_path()).exists()

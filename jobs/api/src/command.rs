@@ -1,26 +1,27 @@
-//! Commands that a kind of job brings to the command line: they fill in a job file and run it.
+//! CLI subcommands provided by job kinds. Each generates a job file and runs it.
 
-/// A command. The command line gives it `--workers`, `--out` and what else `evoring run` has.
+/// A job kind's subcommand. The CLI adds the options of `evoring run`, such as `--workers` and
+/// `--out`.
 pub struct JobCommand {
-    /// The word behind `evoring`, or two of them.
+    /// Subcommand name after `evoring`: one or two words.
     pub name: &'static str,
-    /// What it is for, in one line.
+    /// One-line description for `--help`.
     pub about: &'static str,
-    /// What is given without a name, in this order.
+    /// Positional arguments, in order.
     pub arguments: &'static [JobOption],
-    /// Its own options, all with a value.
+    /// Named options; each takes a value.
     pub options: &'static [JobOption],
-    /// Text of the job file, from a value for each argument and then each option, in their order. Wrong values are found when
-    /// that is read, as in any job file.
+    /// Generates the job file from the values of the arguments followed by those of the options.
+    /// Values are validated when the job file is parsed.
     pub job_file: fn(&[String]) -> String,
 }
 
-/// An option of a [`JobCommand`].
+/// An argument or option of a [`JobCommand`].
 pub struct JobOption {
-    /// Name, behind `--` where it is an option.
+    /// Argument name, or long option name without the leading `--`.
     pub name: &'static str,
-    /// What it is, with its unit.
+    /// Help text, including the unit.
     pub help: &'static str,
-    /// Value where none is given; without one it must be.
+    /// Default value; `None` makes the argument required.
     pub default: Option<&'static str>,
 }

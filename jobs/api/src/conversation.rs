@@ -1,9 +1,8 @@
-//! What a job says to its client while it runs.
+//! Messaging between a running job and the client that submitted it.
 //!
-//! A job's driver may talk with the client that submitted it: messages come as
-//! [`DriverEvent::Told`](crate::driver::DriverEvent::Told), answers lie in its [`Conversation`] until the
-//! client says that it has read them. Both sides number what they say, so that a message that is
-//! repeated after a lost connection changes nothing, and no answer is missed.
+//! Client messages reach the driver as [`DriverEvent::Told`](crate::driver::DriverEvent::Told).
+//! Responses stay in its [`Conversation`] until the client acknowledges them. Both directions use
+//! sequence numbers, so retransmissions after a reconnect are ignored and no response is lost.
 
 use evoring_protocol::bounded::bytes;
 use evoring_protocol::limits::PAGE_ITEMS;
@@ -11,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Bytes that copies share: a driver is copied with each step.
+/// Reference-counted bytes, cheap to clone: the driver is cloned on every step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Shared(Arc<Vec<u8>>);
 
@@ -28,19 +27,19 @@ impl<'de> Deserialize<'de> for Shared {
     }
 }
 
-/// A client's last message and the answers that it has not read.
+/// State of a client channel: the last received sequence number and the unacknowledged responses.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Conversation {
-    /// Number of the last message; the first has 1.
+    /// Sequence number of the last client message, starting at 1.
     heard: u64,
-    /// Answers that are gone.
+    /// Number of responses acknowledged and dropped.
     read: u64,
     answers: VecDeque<Shared>,
 }
 
 impl Conversation {
-    /// Notes a message and that the client has read the answers up to `read`; false if the message came
-    /// before.
+    /// Records client message `number` and drops the responses up to `read`. Returns `false` for a
+    /// duplicate message.
     pub fn hear(&mut self, number: u64, read: u64) -> bool {
         while self.read < read && self.answers.pop_front().is_some() {
             self.read += 1;
@@ -50,18 +49,19 @@ impl Conversation {
         is_new
     }
 
-    /// Whether the client has read everything.
+    /// Returns whether the client has acknowledged all responses.
     pub fn is_read(&self) -> bool {
         self.answers.is_empty()
     }
 
-    /// Says something; answers are numbered from 1.
+    /// Queues a response. Responses are numbered from 1.
     pub fn say(&mut self, answer: Vec<u8>) {
         self.answers.push_back(Shared(Arc::new(answer)));
     }
 
-    /// Number of the first answer after `after` that is kept, and the answers from there on: as many as
-    /// have `most` bytes together, at least one if there is one, and at most [`PAGE_ITEMS`].
+    /// Returns the sequence number of the first queued response after `after`, and a page of
+    /// responses starting there. A page holds at most [`PAGE_ITEMS`] responses and `most` bytes,
+    /// but at least one response if any is queued.
     pub fn after(&self, after: u64, most: usize) -> (u64, Vec<Vec<u8>>) {
         let skipped = after.saturating_sub(self.read);
         let mut bytes = 0;
@@ -80,8 +80,8 @@ impl Conversation {
 mod tests {
     use super::*;
 
-    /// Claim: a repeated message is known as one, answers stay until they are read, and are given in
-    /// order from any place, a bounded number at once.
+    /// Duplicates are detected, and responses stay queued until acknowledged and are paged in order
+    /// from any position.
     #[test]
     fn nothing_is_missed_or_heard_twice() {
         let mut conversation = Conversation::default();

@@ -1,8 +1,8 @@
-//! Drivers: what a job runs next.
+//! Drivers: state machines that decide what a job runs next.
 //!
-//! A driver lives in the replicated state. Each step takes one event, changes the driver and
-//! returns actions; it is a pure function, takes at most 10 ms, and uses only + − × ÷ √,
-//! `total_cmp` and `libm`. The caller works on a copy, so an error leaves no half-made step.
+//! A driver is part of the replicated state. Each step consumes one event, updates the driver and
+//! returns actions. A step must be pure, take at most 10 ms, and use only + − × ÷ √, `total_cmp`
+//! and `libm` for floats. The caller steps a clone, so an error leaves no partial update.
 
 use crate::conversation::Conversation;
 use evoring_protocol::bounded::bytes;
@@ -11,114 +11,117 @@ use evoring_protocol::{DemandId, Digest, ItemIndex};
 use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 
-/// What a driver hears.
+/// An input event for a driver.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum DriverEvent {
-    /// The job was accepted; comes once, first.
+    /// The job was accepted. Always the first event, delivered once.
     Start,
-    /// A gang ended with this result.
+    /// A gang completed.
     GangFinished {
-        /// The demand.
+        /// ID of the gang's demand.
         demand: DemandId,
         /// The kernel's result, at most [`evoring_protocol::limits::RESULT_BYTES`].
         result: Vec<u8>,
     },
     /// Every item of a map has a result.
     MapFinished {
-        /// The demand.
+        /// ID of the map's demand.
         demand: DemandId,
-        /// Results in the order of the items.
+        /// Results in item order.
         results: Vec<Vec<u8>>,
-        /// Items that were computed for this map.
+        /// Number of items computed for this map.
         evaluated: u32,
-        /// Items answered from the cache or from an equal item of the same map.
+        /// Number of items resolved from the cache or from a duplicate in the same map.
         cache_hits: u32,
     },
-    /// Items of an open map have results; everything that one log entry brought at once.
+    /// New results of an open map, batched per log entry.
     Results {
-        /// The demand.
+        /// ID of the map's demand.
         demand: DemandId,
-        /// Items and their results, each item once unless it is repeated ([`DriverAction::Repeat`]).
+        /// Item indices and results. An item appears once unless it is rerun with
+        /// [`DriverAction::Repeat`].
         results: Vec<(ItemIndex, Vec<u8>)>,
     },
-    /// A demand failed for good (an error that no retry mends, or too many attempts).
+    /// A demand failed permanently: the error is not retryable, or the retries are exhausted.
     DemandFailed {
-        /// The demand.
+        /// ID of the failed demand.
         demand: DemandId,
-        /// The error.
+        /// Error that failed the demand.
         error: WorkError,
     },
-    /// The job's client said something; comes only to drivers with a [`Conversation`].
+    /// A message from the job's client. Delivered only to drivers with a [`Conversation`].
     Told(Vec<u8>),
-    /// Results of an open map that it has heard came from a worker that answers wrongly.
+    /// Previously delivered results of an open map are invalid: their worker was found to return
+    /// wrong results.
     Retracted {
-        /// The map.
+        /// ID of the map's demand.
         demand: DemandId,
-        /// The results, each once.
+        /// Retracted results, without duplicates.
         results: Vec<UncheckedResult>,
     },
 }
 
-/// A result that counted without a comparison with another worker's.
+/// A result that was accepted without verification by a second worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UncheckedResult {
-    /// Its item.
+    /// Index of the item in its map.
     pub index: ItemIndex,
-    /// Whether it was a program's answer without a value.
+    /// Whether the program reported a failure instead of a value.
     pub is_failure: bool,
 }
 
-/// What the ranks of a gang or the items of a map run.
+/// A kernel invocation, shared by the ranks of a gang or the items of a map.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Call {
-    /// How it is computed.
+    /// Name and version of the kernel.
     pub kernel: KernelName,
-    /// The kernel's arguments.
+    /// Serialized kernel arguments.
     #[serde(serialize_with = "bytes::serialize")]
     #[serde(deserialize_with = "bytes::at_most::<_, { usize::MAX }>")]
     pub payload: Vec<u8>,
-    /// Blobs that it reads.
+    /// Digests of the input blobs.
     pub inputs: Vec<Digest>,
     /// Whether the kernel runs the submitter's own code; a failed rank then does not count against its worker.
     pub runs_user_code: bool,
 }
 
-/// Work that a driver wants done.
+/// Work requested by a driver.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub enum Demand {
-    /// Ranks that run together or not at all.
+    /// Ranks that are scheduled together or not at all.
     Gang {
-        /// Fewest and most ranks.
+        /// Minimum and maximum world size.
         ranks: RangeInclusive<u32>,
-        /// What they run.
+        /// Kernel invocation that every rank runs.
         call: Call,
     },
-    /// Independent items.
+    /// Independent work items.
     Map {
-        /// The items.
+        /// Serialized items.
         items: Vec<Vec<u8>>,
-        /// What they run.
+        /// Kernel invocation applied to each item.
         call: Call,
-        /// What may be done with them.
+        /// Caching and failure policy for the items.
         rule: ItemRule,
-        /// Items are added while it runs ([`DriverAction::Extend`]), results are heard in batches
-        /// ([`DriverEvent::Results`]), and it ends when the driver says so ([`DriverAction::Close`]).
+        /// Whether the map is open: the driver adds items with [`DriverAction::Extend`], receives
+        /// results incrementally as [`DriverEvent::Results`], and completes the map with
+        /// [`DriverAction::Close`].
         open: bool,
     },
 }
 
-/// What may be done with the items of a map, and what becomes of those that fail.
+/// Caching and failure policy for the items of a map.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ItemRule {
-    /// Each is computed; one that fails for good fails the map.
+    /// Every item is computed. A permanent item failure fails the map.
     Each,
-    /// The same, and equal items have equal results: they are computed once, and may be answered by
-    /// results of earlier maps.
+    /// Like `Each`, but items are deterministic: duplicates are computed once, and cached results
+    /// of earlier maps may be used.
     Reuse,
-    /// Programs of users: a failure is the result of its item alone, and results are
-    /// [`ProgramOutcome`]s. An item takes as long as it takes, and never runs twice at once.
+    /// Items run a user program. A failure affects only its item, and results are
+    /// [`ProgramOutcome`]s. An item may run for any duration and never runs twice concurrently.
     Program {
-        /// Further attempts at an item whose program failed.
+        /// Number of retries for an item whose program failed.
         retries: u32,
     },
 }
@@ -126,13 +129,13 @@ pub enum ItemRule {
 /// Result of an item of a map with [`ItemRule::Program`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ProgramOutcome {
-    /// What the kernel gave.
+    /// Serialized result returned by the kernel.
     Answered(
         #[serde(serialize_with = "bytes::serialize")]
         #[serde(deserialize_with = "bytes::at_most::<_, { usize::MAX }>")]
         Vec<u8>,
     ),
-    /// Why the last attempt gave nothing.
+    /// Error message of the last attempt.
     Failed(String),
 }
 
@@ -147,94 +150,96 @@ pub enum ResultStatus {
     Timeout,
 }
 
-/// What a driver wants.
+/// An action requested by a driver step.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub enum DriverAction {
-    /// Run this. The driver numbers its demands from 1; `stage` is one of [`Driver::stages`].
+    /// Schedules a demand.
     Run {
-        /// Number of the demand.
+        /// ID of the demand; the driver numbers its demands from 1.
         demand: DemandId,
-        /// Stage it belongs to.
+        /// Stage of the demand, one of [`Driver::stages`].
         stage: String,
-        /// What to show people while it runs ("fine-tuning the compressed net").
+        /// Description shown to users while the demand runs, such as "fine-tuning the compressed
+        /// net".
         title: String,
-        /// The work.
+        /// Gang or map to run.
         what: Demand,
     },
-    /// Add items to an open map; their indices follow those that it has.
+    /// Appends items to an open map, with consecutive indices.
     Extend {
-        /// The map.
+        /// ID of the map's demand.
         demand: DemandId,
-        /// The items.
+        /// Serialized items to append.
         items: Vec<Vec<u8>>,
     },
-    /// Give up items of an open map; they get no result.
+    /// Cancels items of an open map; they produce no result.
     GiveUp {
-        /// The map.
+        /// ID of the map's demand.
         demand: DemandId,
-        /// The items.
+        /// Indices of the items to cancel.
         items: Vec<ItemIndex>,
     },
-    /// End an open map; items without a result are given up.
+    /// Closes an open map and cancels its unfinished items.
     Close {
-        /// The map.
+        /// ID of the map's demand.
         demand: DemandId,
     },
-    /// A stage began.
+    /// Reports that the named stage started.
     StageStarted(String),
-    /// A stage ended.
+    /// Reports that the named stage finished.
     StageFinished(String),
-    /// The job came a step further.
+    /// Reports job progress.
     Progress {
-        /// What is counted ("generation").
+        /// Unit of progress, such as "generation".
         title: String,
-        /// How far it has come.
+        /// Completed and total counts, with current metrics.
         progress: Progress,
     },
-    /// Write a blob and list it among the job's artifacts under this name.
+    /// Stores a blob and registers it as a job artifact.
     Store {
-        /// Name, unique within the job.
+        /// Artifact name, unique within the job.
         name: String,
-        /// At most [`evoring_protocol::limits::DRIVER_BLOB_BYTES`].
+        /// Contents, at most [`evoring_protocol::limits::DRIVER_BLOB_BYTES`].
         bytes: Vec<u8>,
     },
-    /// List a blob that a kernel wrote among the job's artifacts.
+    /// Registers a blob written by a kernel as a job artifact.
     Artifact {
-        /// Name, unique within the job.
+        /// Artifact name, unique within the job.
         name: String,
-        /// The blob.
+        /// Digest of the blob.
         digest: Digest,
     },
-    /// The job has its result; comes once, last.
+    /// Completes the job successfully. Must be the last action.
     Finish {
-        /// Numbers that the job is known by, also when everything else is forgotten: at most
-        /// [`evoring_protocol::limits::METRICS`], the most important first.
+        /// Summary metrics, most important first, retained after the job's other state is dropped.
+        /// At most [`evoring_protocol::limits::METRICS`].
         metrics: Vec<(String, f64)>,
     },
-    /// The job has failed; comes once, last.
+    /// Fails the job. Must be the last action.
     Fail {
-        /// What failed, where, and what to do.
+        /// Error message for the user: what failed, where, and how to fix it.
         error: String,
     },
-    /// Compute items of an open map again whose results were retracted.
+    /// Reruns items of an open map whose results were retracted.
     Repeat {
-        /// The map.
+        /// ID of the map's demand.
         demand: DemandId,
-        /// The items with their contents, which an open map forgets with the results.
+        /// Indices and contents of the items; an open map drops an item's contents once it has a
+        /// result.
         items: Vec<(ItemIndex, Vec<u8>)>,
     },
 }
 
-/// A step that could not be taken: a defect, or results that do not fit the demand.
+/// A failed driver step, caused by a bug or by results that do not match the demand.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct DriverError(pub String);
 
 /// A job's pure state machine.
 pub trait Driver {
-    /// Stages in order, for people.
+    /// Returns the names of the job's stages in order, for display.
     fn stages(&self) -> Vec<String>;
-    /// Takes one step.
+    /// Handles one event and returns the resulting actions.
     fn on(&mut self, event: &DriverEvent) -> Result<Vec<DriverAction>, DriverError>;
     /// Returns the result to record for an item, given the untrusted bytes that a worker reported.
     fn sanitize_result(&self, result: Vec<u8>) -> Vec<u8> {
@@ -244,7 +249,7 @@ pub trait Driver {
     fn result_status(&self, _result: &[u8]) -> ResultStatus {
         ResultStatus::Value
     }
-    /// What it says to its client, if it talks with one: the job then ends with the client.
+    /// Returns the client channel of an interactive job. Such a job ends when its client goes away.
     fn conversation(&self) -> Option<&Conversation> {
         None
     }

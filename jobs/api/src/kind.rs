@@ -8,33 +8,33 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fmt;
 
-/// A kind of job: its driver, its part of the job file, and what people see of its results.
+/// A job kind: its driver, its job-file schema and its report.
 pub trait Kind:
     Driver + Clone + fmt::Debug + Serialize + DeserializeOwned + Send + Sync + 'static
 {
-    /// `kind` in the job file.
+    /// Value of `kind` in the job file.
     const NAME: &'static str;
-    /// Version of what the driver stores in the log. Raise it with any change of the driver's fields,
-    /// and keep the old type in the list of kinds for as long as its jobs may run.
+    /// Version of the driver's serialized state. Increment it whenever the driver's fields change,
+    /// and keep the old type registered for as long as its jobs may run.
     const VERSION: u16;
-    /// A command that fills in a job file of this kind and runs it.
+    /// Optional subcommand that generates and runs a job file of this kind.
     const COMMAND: Option<JobCommand> = None;
 
-    /// Reads all sections of a job file; `None` where a defect was reported.
+    /// Parses all sections of a job file. Returns `None` if an error was reported.
     fn read(file: &mut Section<'_>, name: &str) -> Option<Self>;
 
-    /// Whether its work can use the GPU of a slot.
+    /// Whether jobs of this kind can use a slot's GPU.
     const USES_GPUS: bool = false;
 
-    /// Fewest slots that its gangs need at once.
+    /// Returns the minimum number of slots that the job's gangs need at once.
     fn slots(&self) -> u32 {
         0
     }
 
-    /// Tables and pictures of what the job has written so far. The last version of a kind reads the files
-    /// of all earlier ones.
+    /// Builds tables and figures from the artifacts written so far. The latest version of a kind
+    /// must read the files of all earlier versions.
     ///
     /// # Errors
-    /// If a file is not what this kind writes.
+    /// Returns an error if an artifact is malformed.
     fn report(title: &str, files: &dyn Files) -> Result<Report, ReportError>;
 }

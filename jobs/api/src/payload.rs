@@ -5,23 +5,23 @@ use serde::de::DeserializeOwned;
 
 /// Encodes an argument, item or result.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    // Writing plain data into a growing vector cannot fail.
+    // Serializing plain data into a `Vec` cannot fail.
     postcard::to_allocvec(value).unwrap_or_default()
 }
 
-/// Bytes that are not what was expected.
+/// A payload that could not be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{what}: {reason} ({bytes} bytes)")]
 pub struct CallError {
-    /// Type that was expected.
+    /// Name of the expected type.
     pub what: &'static str,
-    /// What the decoder says.
+    /// Error message of the decoder.
     pub reason: String,
-    /// Size.
+    /// Payload size in bytes.
     pub bytes: usize,
 }
 
-/// Decodes an argument, item or result; bytes left over are an error.
+/// Decodes an argument, item or result. Trailing bytes are an error.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CallError> {
     let error = |reason: String| CallError {
         what: std::any::type_name::<T>(),

@@ -20,9 +20,10 @@ fn mix(mut z: u64) -> u64 {
 }
 
 impl Stream {
-    /// The stream of (`seed`, `purpose`, `a`, `b`).
+    /// Creates the stream keyed by (`seed`, `purpose`, `a`, `b`).
     ///
-    /// `purpose` is a stream number that the job kind declares; it keeps the kind's streams independent.
+    /// `purpose` is a stream number declared by the job kind; it keeps the kind's streams
+    /// independent.
     pub fn new(seed: u64, purpose: impl Into<u64>, a: u64, b: u64) -> Self {
         let mut key = mix(seed.wrapping_add(GOLDEN));
         for part in [purpose.into(), a, b] {
@@ -31,30 +32,30 @@ impl Stream {
         Self { key, counter: 0 }
     }
 
-    /// 64 random bits.
+    /// Returns 64 random bits.
     pub fn bits(&mut self) -> u64 {
         self.counter = self.counter.wrapping_add(1);
         mix(self.key.wrapping_add(self.counter.wrapping_mul(GOLDEN)))
     }
 
-    /// Uniform in `[0, 1)`, a multiple of 2⁻⁵³.
+    /// Samples uniformly from `[0, 1)`, in multiples of 2⁻⁵³.
     pub fn uniform(&mut self) -> f64 {
         (self.bits() >> 11) as f64 * (1.0 / (1u64 << 53) as f64)
     }
 
-    /// Uniform in `low..high`.
+    /// Samples uniformly from `low..high`.
     pub fn between(&mut self, low: f64, high: f64) -> f64 {
         low + (high - low) * self.uniform()
     }
 
-    /// Normal with mean 0 and deviation 1 (Box and Muller 1958).
+    /// Samples from the standard normal distribution (Box and Muller 1958).
     pub fn normal(&mut self) -> f64 {
-        // libm: the same bits on every machine.
+        // libm gives bit-identical results on every machine.
         let radius = (-2.0 * libm::log(1.0 - self.uniform())).sqrt();
         radius * libm::cos(std::f64::consts::TAU * self.uniform())
     }
 
-    /// Uniform in `0..bound` without bias (Lemire 2019, §3); 0 if `bound` is 0.
+    /// Samples an unbiased integer from `0..bound` (Lemire 2019, §3). Returns 0 if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         if bound == 0 {
             return 0;

@@ -1,32 +1,32 @@
-//! What people see of a job's results: tables and pictures, in one form for all kinds. A kind fills
-//! them in from the files that its jobs write; commands print, draw and store them.
+//! Kind-independent job reports: tables and figures. A kind builds them from its artifacts; the CLI
+//! prints, renders and saves them.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::Read;
 
-/// Files of a job, by the names of its artifacts; generations (`population/NNN.json`) are one file,
-/// `population.json`.
+/// Access to a job's artifacts by name. Per-generation files (`population/NNN.json`) appear as a
+/// single `population.json`.
 pub trait Files {
     /// Opens a file; `None` if the job has not written it.
     fn open(&self, name: &str) -> Option<Box<dyn Read + '_>>;
 }
 
-/// A file that is not what the kind writes.
+/// A malformed artifact.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{file}: {reason}")]
 pub struct ReportError {
-    /// The file.
+    /// Name of the artifact.
     pub file: String,
-    /// What does not fit.
+    /// Parse error message.
     pub reason: String,
 }
 
-/// Reads a JSON file, of which unknown fields are ignored; `None` if the job has not written it.
+/// Reads a JSON artifact, ignoring unknown fields. Returns `None` if the job has not written it.
 ///
 /// # Errors
-/// If it is not JSON, or lacks a field.
+/// Returns an error if the file is not valid JSON or lacks a field.
 pub fn read_json<T: DeserializeOwned>(
     files: &dyn Files,
     name: &str,
@@ -41,160 +41,161 @@ pub fn read_json<T: DeserializeOwned>(
     })
 }
 
-/// Everything to show.
+/// Tables and figures that present a job's results.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Report {
-    /// In the order of reading.
+    /// Tables in display order.
     pub tables: Vec<Table>,
-    /// The most important first.
+    /// Figures, most important first.
     pub pictures: Vec<Picture>,
 }
 
-/// A table, narrow enough for 80 characters.
+/// A table that fits in 80 columns.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Table {
-    /// Headings, and whether the column holds numbers.
+    /// Column headings, each with a flag that marks numeric columns.
     pub columns: Vec<(&'static str, bool)>,
-    /// One text for each column.
+    /// Rows, with one string per column.
     pub rows: Vec<Vec<String>>,
-    /// What the columns mean, in lines of at most 80 characters.
+    /// Footnote that explains the columns, in lines of at most 80 characters.
     pub note: String,
 }
 
-/// A picture.
+/// A figure of a report.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Picture {
-    /// Name of its file without the ending, and of the picture for `evoring plot --what`.
+    /// File stem of the figure, also its name in `evoring plot --what`.
     pub name: &'static str,
-    /// Title.
+    /// Title shown above the figure.
     pub title: String,
     /// One line below the title.
     pub subtitle: String,
-    /// What is drawn.
+    /// Contents of the figure.
     pub drawing: Drawing,
 }
 
-/// What a picture shows.
+/// Contents of a figure.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Drawing {
-    /// Series over two axes.
+    /// A chart of data series on two axes.
     Chart(Chart),
-    /// Groups of cells of which some are marked, with the meaning of marked and unmarked.
+    /// Grids of cells, with the legend labels for marked and unmarked cells.
     Cells(Vec<Cells>, [&'static str; 2]),
-    /// Nodes and edges, once for each set of shares.
+    /// A graph, drawn once per set of node values.
     Graph(Graph),
-    /// Named boxes, with the meaning of marked and unmarked ones.
+    /// Panels of labeled boxes, with the legend labels for marked and unmarked boxes.
     Boxes(Vec<Panel>, [&'static str; 2]),
 }
 
-/// Named boxes under a heading.
+/// A titled panel of labeled boxes.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Panel {
-    /// Heading.
+    /// Heading of the panel.
     pub title: String,
-    /// Later ones lie above earlier ones.
+    /// Boxes in drawing order, back to front.
     pub boxes: Vec<NamedBox>,
 }
 
-/// A box with a name in it.
+/// A labeled rectangle.
 #[derive(Debug, Clone, PartialEq)]
 pub struct NamedBox {
-    /// Its name.
+    /// Label drawn inside the box.
     pub name: String,
-    /// Left and upper edge, from 0 to 1.
+    /// Top-left corner, in normalized coordinates from 0 to 1.
     pub corner: [f64; 2],
-    /// Width and height, from 0 to 1.
+    /// Width and height, normalized to the range 0 to 1.
     pub size: [f64; 2],
-    /// Whether it is marked.
+    /// Whether the box is highlighted.
     pub is_marked: bool,
 }
 
-/// A graph whose nodes have a share of something, shown by their colour.
+/// A graph whose nodes are colored by a value.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Graph {
-    /// Places, from 0 to 1.
+    /// Node positions, in normalized coordinates from 0 to 1.
     pub nodes: Vec<[f64; 2]>,
-    /// Pairs of nodes.
+    /// Edges as pairs of node indices.
     pub edges: Vec<[u32; 2]>,
-    /// Heading, and the share of each node, from 0 to 1.
+    /// Heading and per-node values (0 to 1) of each panel.
     pub shares: Vec<(String, Vec<f64>)>,
-    /// What the shares are of.
+    /// Legend label for the node values.
     pub meaning: &'static str,
 }
 
-/// Series over two axes.
+/// A chart of data series on two axes.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Chart {
-    /// From left to right.
+    /// Horizontal axis.
     pub x: Axis,
-    /// From below to above.
+    /// Vertical axis.
     pub y: Axis,
-    /// Later ones lie above earlier ones.
+    /// Series in drawing order, back to front.
     pub series: Vec<Series>,
 }
 
-/// An axis.
+/// A chart axis.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Axis {
-    /// What it measures, with the unit.
+    /// Axis label, including the unit.
     pub title: &'static str,
-    /// How its numbers lie.
+    /// Scale and tick format.
     pub scale: Scale,
 }
 
-/// How the numbers of an axis lie.
+/// Scale and tick format of an axis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scale {
-    /// Evenly, with labels of so many decimals.
+    /// Linear scale, with this many decimals in tick labels.
     Linear(usize),
-    /// Evenly, with labels at whole numbers alone.
+    /// Linear scale with integer ticks.
     Whole,
-    /// By their logarithm; numbers below 1 count as 1.
+    /// Logarithmic scale; values below 1 are clamped to 1.
     Logarithmic,
 }
 
-/// Points of one meaning.
+/// A data series of a chart.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Series {
-    /// For the legend.
+    /// Legend label.
     pub name: &'static str,
-    /// How they are drawn.
+    /// Line or marker style.
     pub style: Style,
-    /// Points with finite numbers, from left to right.
+    /// Finite `(x, y)` points, ordered by `x`.
     pub points: Vec<(f64, f64)>,
-    /// Text beside the last point.
+    /// Annotation next to the last point.
     pub label: Option<String>,
 }
 
-/// How a series is drawn; each style has a colour of its own.
+/// Line or marker style of a series. Each style has its own color.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Style {
-    /// A line.
+    /// A solid line.
     Line,
     /// A dashed line.
     Dashes,
-    /// A line of steps: each point's value holds until the next one, the last to the edge.
+    /// A step line: each value holds until the next point, and the last until the edge of the
+    /// chart.
     Steps,
-    /// A crowd of points; what lies on top of each other is drawn once.
+    /// A scatter plot; overlapping points are drawn once.
     Dots,
-    /// A square, for a point of reference.
+    /// A square marker, for a reference point.
     Square,
-    /// A triangle, for the point that was chosen.
+    /// A triangle marker, for the selected point.
     Triangle,
 }
 
-/// A group of cells, numbered from left to right, row by row.
+/// A grid of cells, indexed in row-major order.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Cells {
-    /// Heading.
+    /// Heading of the grid.
     pub title: String,
     /// Number of cells.
     pub count: u32,
-    /// Those that are marked.
+    /// Indices of the marked cells.
     pub marked: Vec<u32>,
 }
 
-/// `12,345`.
+/// Formats a number with thousands separators, as in `12,345`.
 pub fn thousands(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
@@ -207,12 +208,13 @@ pub fn thousands(number: u64) -> String {
     text
 }
 
-/// `result.json` of most kinds: what depends on the job alone.
+/// Contents of `result.json` for most kinds. Depends only on the job, not on the cluster that ran
+/// it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ResultFile<J> {
     format: String,
     metrics: BTreeMap<String, f64>,
-    /// The job as it was understood.
+    /// Parsed job configuration.
     pub job: J,
 }
 
@@ -227,9 +229,9 @@ impl<J: Clone> ResultFile<J> {
     }
 }
 
-/// Indented JSON with a line end at the end, as jobs write their files.
+/// Serializes an artifact as pretty-printed JSON with a trailing newline.
 pub fn json<T: Serialize>(value: &T) -> Vec<u8> {
-    // Plain data with finite numbers and string keys always has a JSON form.
+    // Serializing plain data with string keys cannot fail.
     let mut text = serde_json::to_vec_pretty(value).unwrap_or_default();
     text.push(b'\n');
     text

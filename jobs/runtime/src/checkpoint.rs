@@ -1,4 +1,4 @@
-//! The state of a training, and its file: safetensors with the tensors by name and `step`.
+//! Training state and its checkpoint format: a safetensors file with named tensors and `step`.
 
 use crate::KernelError;
 use crate::files::{read_bounded, write_tensors};
@@ -6,9 +6,9 @@ use safetensors::tensor::{Dtype, SafeTensors};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// Bytes of a file that will be read.
+/// Maximum size of a checkpoint file, in bytes.
 const MAX_BYTES: u64 = 16 << 30;
-/// Name of the completed steps in the file.
+/// Name of the tensor that holds the number of completed steps.
 const STEP: &str = "step";
 
 /// An element type of checkpoint tensors.
@@ -53,11 +53,11 @@ struct RawTensor {
     bytes: Vec<u8>,
 }
 
-/// Everything that the next step depends on, beside the arguments of the training.
+/// Training state: everything the next step depends on, except the kernel arguments.
 #[derive(Debug, Default)]
 pub struct State {
     tensors: BTreeMap<String, RawTensor>,
-    /// Where it was read, for messages.
+    /// Source path, for error messages.
     path: PathBuf,
 }
 
@@ -72,7 +72,7 @@ impl State {
         self.tensors.insert(name.to_owned(), tensor);
     }
 
-    /// Size of its file, but for the names.
+    /// Returns the total size of the tensor data in bytes, excluding the header.
     pub fn bytes(&self) -> u64 {
         self.tensors
             .values()
@@ -80,15 +80,15 @@ impl State {
             .sum()
     }
 
-    /// File that it was read from.
+    /// Returns the path that the state was loaded from.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Takes a tensor out, which must be of this kind and flat, with `length` values.
+    /// Removes and returns a one-dimensional tensor of `length` elements of type `T`.
     ///
     /// # Errors
-    /// If it is another one, or missing.
+    /// Returns an error if the tensor is missing or has a different dtype or shape.
     pub fn take<T: Element>(&mut self, name: &str, length: usize) -> Result<Vec<T>, KernelError> {
         let expected = format!("expected {:?} [{length}]", T::DTYPE);
         match self.tensors.remove(name) {
@@ -102,10 +102,10 @@ impl State {
         }
     }
 
-    /// Takes bytes out, however many there are.
+    /// Removes and returns a byte tensor of any length.
     ///
     /// # Errors
-    /// If there are none of this name.
+    /// Returns an error if there is no byte tensor with this name.
     pub fn take_bytes(&mut self, name: &str) -> Result<Vec<u8>, KernelError> {
         let length = self
             .tensors
@@ -118,10 +118,10 @@ impl State {
         KernelError::corrupt(&self.path, 8, message)
     }
 
-    /// The bytes of its file.
+    /// Serializes the state as a checkpoint of `step`.
     ///
     /// # Errors
-    /// If safetensors rejects the header.
+    /// Returns an error if safetensors rejects the header.
     pub fn encode(&self, step: u64) -> Result<Vec<u8>, KernelError> {
         let step = step.to_le_bytes();
         let tensors = self.tensors.iter().map(|(name, tensor)| {
@@ -135,10 +135,10 @@ impl State {
         write_tensors(tensors.chain([(STEP, Dtype::I64, vec![1], &step[..])]))
     }
 
-    /// Writes the file; it appears whole or not at all.
+    /// Writes a checkpoint file atomically.
     ///
     /// # Errors
-    /// If it cannot be written.
+    /// Returns an error if the file cannot be written.
     pub fn save(&self, step: u64, path: &Path) -> Result<(), KernelError> {
         let bytes = self.encode(step)?;
         let temporary = path.with_extension("part");
@@ -146,18 +146,18 @@ impl State {
         std::fs::rename(&temporary, path).map_err(KernelError::io(path))
     }
 
-    /// Reads the file of a state after `step` steps.
+    /// Loads the checkpoint taken after `step` steps.
     ///
     /// # Errors
-    /// If it cannot be read, is damaged, or of another step.
+    /// Returns an error if the file is unreadable, corrupt, or from a different step.
     pub fn load(path: &Path, step: u64) -> Result<Self, KernelError> {
         Self::decode(&read_bounded(path, MAX_BYTES)?, path, step)
     }
 
-    /// Reads the bytes of such a file; `path` is for messages.
+    /// Deserializes a checkpoint; `path` is used only in error messages.
     ///
     /// # Errors
-    /// If they are damaged, or of another step.
+    /// Returns an error if the data is corrupt or from a different step.
     pub fn decode(bytes: &[u8], path: &Path, step: u64) -> Result<Self, KernelError> {
         let corrupt = |message: String| KernelError::corrupt(path, 8, message);
         let file = SafeTensors::deserialize(bytes).map_err(|e| corrupt(e.to_string()))?;
@@ -168,7 +168,7 @@ impl State {
         for (name, view) in file.iter() {
             if !DTYPES.contains(&view.dtype()) {
                 return Err(corrupt(format!(
-                    "{name}: {:?} is not expected in a state",
+                    "{name}: unsupported dtype {:?} in checkpoint",
                     view.dtype()
                 )));
             }

@@ -1,25 +1,26 @@
-//! Where this process computes: on the processor, or on the GPU of its slot.
+//! Device selection: the CPU, or the GPU assigned to this executor's slot.
 
 use evoring_protocol::numerics::{GPU_VARIABLE, Gpu};
 
-/// The GPU that the agent gave this slot.
+/// Returns the GPU that the agent assigned to this slot.
 pub fn slot_gpu() -> Option<Gpu> {
     std::env::var(GPU_VARIABLE).ok()?.parse().ok()
 }
 
-/// What a kernel does with the GPU of its slot.
+/// A kernel's use of the slot's GPU.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GpuUse {
-    /// It has none.
+    /// The kernel is CPU-only.
     Never,
-    /// Its networks compute there.
+    /// The kernel runs on the GPU through libtorch.
     ByLibtorch,
-    /// It starts a program that may use it.
+    /// The kernel launches a user program that may use the GPU.
     ByProgram,
 }
 
 impl GpuUse {
-    /// Whether a kernel can do its work in this process: slots with a GPU do nothing else.
+    /// Returns whether this executor should advertise the kernel. GPU slots run only kernels that
+    /// can use the GPU.
     ///
     /// `has_cuda` is true if libtorch is loaded and can use the GPU.
     pub fn is_offered(self, has_cuda: bool) -> bool {

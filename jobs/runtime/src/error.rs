@@ -1,68 +1,68 @@
-//! What can go wrong in a kernel.
+//! Kernel errors.
 
 use evoring_protocol::Digest;
 use evoring_protocol::work::{FailureCause, WorkError};
 use std::path::{Path, PathBuf};
 
-/// An exchange that did not come about: a member is gone, or the gang was told to stop.
+/// A failed collective operation: a peer was lost, or the gang was asked to stop.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Lost {
-    /// Who is gone, as far as it is known.
+    /// Description of the failure, naming the lost peer if known.
     pub message: String,
-    /// [`FailureCause::Final`] if the members do not agree, which no other roster mends.
+    /// Failure class: [`FailureCause::Final`] if the ranks disagree, which a new roster cannot fix.
     pub cause: FailureCause,
 }
 
-/// A kernel that gave no result.
+/// An error returned by a kernel.
 #[derive(Debug, thiserror::Error)]
 pub enum KernelError {
-    /// A file that cannot be read.
+    /// An I/O operation on a file failed.
     #[error("{}: {source}", path.display())]
     Io {
-        /// The file.
+        /// Path of the file.
         path: PathBuf,
-        /// What the system says.
+        /// Underlying I/O error.
         source: std::io::Error,
     },
-    /// A file whose content is not what it should be.
+    /// A file is corrupt or malformed.
     #[error("{}: at byte {offset}: {message}", path.display())]
     Corrupt {
-        /// The file.
+        /// Path of the file.
         path: PathBuf,
-        /// Where in the file; 0 if the whole file is meant.
+        /// Byte offset of the error; 0 if it concerns the whole file.
         offset: u64,
-        /// Expected and got.
+        /// Description of the expected and actual contents.
         message: String,
     },
-    /// A named data set that this machine does not have.
-    #[error("data set {name:?}: no folder {}; run `make setup`, or name the folder above it with EVORING_DATA", folder.display())]
+    /// A built-in dataset is not installed on this machine.
+    #[error("dataset {name:?} not found in {}; run `make setup`, or set EVORING_DATA to the parent directory", folder.display())]
     NoDataSet {
-        /// As in the job file.
+        /// Dataset name from the job file.
         name: String,
-        /// Where it was looked for.
+        /// Directory where the dataset was expected.
         folder: PathBuf,
     },
-    /// Weights to begin with that this machine does not have.
-    #[error("no weights in {}: `make weights` fetches those of mobilenetv2; docs/job-file.md says how to begin with others, or with none", path.display())]
+    /// Pretrained weights are not installed on this machine.
+    #[error("no weights in {}: `make weights` downloads the mobilenetv2 weights; see docs/job-file.md for custom weights or random initialization", path.display())]
     NoWeights {
-        /// Where they were looked for.
+        /// Path where the weights were expected.
         path: PathBuf,
     },
-    /// Images or labels that are not those that the job began with.
-    #[error("{}: images and labels have digest {got}, expected {expected}, that of the images that the job began with; give every worker the same files, or submit the job again to use these", path.display())]
+    /// The images or labels differ from those the job started with.
+    #[error("{}: images and labels have digest {got}, expected {expected} as when the job started; give every worker the same files, or resubmit the job to use these", path.display())]
     OtherData {
-        /// File or folder of the data, or the checkpoint that was made with them.
+        /// Path of the dataset, or of the checkpoint that was trained on it.
         path: PathBuf,
-        /// Content that the job began with.
+        /// Digest of the dataset when the job started.
         expected: Digest,
-        /// Content found.
+        /// Digest of the dataset found.
         got: Digest,
     },
-    /// A call whose parts do not fit each other or the data.
+    /// The arguments are inconsistent with each other or with the data. Not retryable.
     #[error("{0}")]
     Unfit(String),
-    /// A user's program that gave no answer, with what it said.
+    /// A user program failed; the message includes its error output.
     #[error("{0}")]
     Program(String),
     /// An operation failed in a numerical library.
@@ -73,26 +73,26 @@ pub enum KernelError {
         /// The library's error.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// A member of the gang is gone, or the gang was told to stop.
+    /// A peer was lost, or the gang was asked to stop.
     #[error("the gang stopped at step {step}: {message}")]
     Stopped {
-        /// Steps completed.
+        /// Number of completed steps.
         step: u64,
-        /// The message, for people.
+        /// Human-readable reason.
         message: String,
-        /// What is to blame.
+        /// Failure class, which determines the retry policy.
         cause: FailureCause,
     },
 }
 
 impl KernelError {
-    /// For `map_err`: an IO error of `path`.
+    /// Returns a `map_err` adapter that attaches `path` to an I/O error.
     pub fn io(path: &Path) -> impl FnOnce(std::io::Error) -> Self {
         let path = path.to_owned();
         move |source| Self::Io { path, source }
     }
 
-    /// An exchange of step `step` that did not come about.
+    /// Creates the error for a collective operation that failed in step `step`.
     pub fn lost(step: u64, Lost { message, cause }: Lost) -> Self {
         Self::Stopped {
             step,
@@ -101,7 +101,7 @@ impl KernelError {
         }
     }
 
-    /// The same error, known to have come after `step` completed steps.
+    /// Sets the number of completed steps on a `Stopped` error; other errors are unchanged.
     pub fn at(self, step: u64) -> Self {
         match self {
             Self::Stopped { message, cause, .. } => Self::Stopped {
@@ -113,7 +113,7 @@ impl KernelError {
         }
     }
 
-    /// Content of `path` that is wrong at `offset`.
+    /// Creates the error for a file that is corrupt at byte `offset`.
     pub fn corrupt(path: &Path, offset: u64, message: impl Into<String>) -> Self {
         Self::Corrupt {
             path: path.to_owned(),
@@ -122,9 +122,10 @@ impl KernelError {
         }
     }
 
-    /// Whether another attempt may succeed: on another worker, which may have the file or the
-    /// memory, or with another gang. What a file or a call says stays as it is; other data than the
-    /// job's are on this worker alone, for some worker had the right ones when the job began.
+    /// Returns whether a retry may succeed, on another worker or with another gang.
+    ///
+    /// Corrupt files and invalid arguments are permanent. A dataset mismatch is local to this
+    /// worker, since some worker had the right data when the job started.
     pub fn can_retry(&self) -> bool {
         match self {
             Self::Stopped { .. }

@@ -19,7 +19,7 @@ pub fn read_bounded(path: &Path, limit: u64) -> Result<Vec<u8>, KernelError> {
     std::fs::read(path).map_err(KernelError::io(path))
 }
 
-/// Serialises tensors in a fixed order.
+/// Serializes tensors as safetensors, in a deterministic order.
 pub fn write_tensors<'a>(
     tensors: impl Iterator<Item = (&'a str, Dtype, Vec<usize>, &'a [u8])>,
 ) -> Result<Vec<u8>, KernelError> {

@@ -7,7 +7,7 @@ use evoring_jobs::kinds::function::{self, FunctionCall, Point};
 use evoring_jobs_api::payload;
 use std::time::{Duration, Instant};
 
-/// Values of functions in closed form.
+/// Kernel that evaluates closed-form test functions.
 pub const EVALUATE: Kernel = Kernel {
     name: function::EVALUATE,
     run: Run::Map(|| Box::new(Evaluate)),
@@ -23,11 +23,11 @@ impl MapKernel for Evaluate {
         let point: Point = payload::decode(item)?;
         let value = call.function.value(&point).ok_or_else(|| {
             KernelError::Unfit(format!(
-                "{} has no value at {point:?}",
+                "{} is undefined at {point:?}",
                 call.function.name()
             ))
         })?;
-        // It computes as long as it was asked to, as a real evaluation does.
+        // Busy-wait, so that the delay uses CPU like a real evaluation.
         while begin.elapsed() < Duration::from_millis(call.delay_ms.into()) {
             std::hint::spin_loop();
         }

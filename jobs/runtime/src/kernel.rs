@@ -1,7 +1,8 @@
-//! What a kernel is: how something is computed, by name.
+//! Kernels: named, versioned computations that executors run.
 //!
-//! A kernel of a map answers items ([`MapKernel`]); one of a gang begins trainings ([`GangKernel`]).
-//! [`crate::KERNELS`] lists those that need no libtorch; `evoring_executor::serve` takes more.
+//! A [`MapKernel`] computes the items of a map; a [`GangKernel`] creates training tasks.
+//! [`crate::KERNELS`] lists the kernels that need no libtorch; `evoring_executor::serve` accepts
+//! more.
 
 use crate::KernelError;
 use crate::checkpoint::State;
@@ -17,54 +18,54 @@ use std::path::{Path, PathBuf};
 
 pub use crate::process_group::Exchange;
 
-/// A kernel in a table of kernels.
+/// An entry in a kernel registry.
 pub struct Kernel {
-    /// Name and version, by which drivers ask for it.
+    /// Name and version by which drivers request the kernel.
     pub name: KernelName,
-    /// What it computes.
+    /// Implementation of the kernel.
     pub run: Run,
-    /// What it does with a GPU.
+    /// Whether and how the kernel uses a GPU.
     pub gpu: GpuUse,
 }
 
-/// What a kernel computes.
+/// A kernel implementation, by execution mode.
 pub enum Run {
-    /// Items of maps, by a value that lives as long as the executor.
+    /// Constructor of a map kernel. The instance lives as long as the executor.
     Map(fn() -> Box<dyn MapKernel>),
-    /// The same, a whole batch at once.
+    /// Constructor of a map kernel that processes a whole batch of items at once.
     Batch(fn() -> Box<dyn BatchKernel>),
-    /// Ranks of gangs.
+    /// A kernel that runs on every rank of a gang.
     Gang(&'static dyn GangKernel),
 }
 
-/// What the items of a map, or the ranks of a gang, have in common.
+/// Execution context shared by the items of a map or the ranks of a gang.
 #[derive(Debug, Clone, Copy)]
 pub struct Work<'a> {
-    /// What is run, for messages.
+    /// Kernel name, for error messages.
     pub kernel: &'a KernelName,
-    /// The arguments.
+    /// Serialized kernel arguments.
     pub payload: &'a [u8],
-    /// Files of the inputs.
+    /// Local paths of the input blobs.
     pub inputs: &'a [PathBuf],
     /// Digests of the inputs.
     pub digests: &'a [Digest],
-    /// Folder for files of this piece of work alone; it may not exist yet.
+    /// Private scratch directory of this task; it may not exist yet.
     pub scratch: &'a Path,
 }
 
 impl Work<'_> {
-    /// The arguments.
+    /// Decodes the kernel arguments.
     ///
     /// # Errors
-    /// If they are not what the kernel takes.
+    /// Returns an error if the payload is not a valid `T`.
     pub fn call<T: DeserializeOwned>(&self) -> Result<T, KernelError> {
         Ok(payload::decode(self.payload)?)
     }
 
-    /// File and digest of an input.
+    /// Returns the path and digest of input `index`.
     ///
     /// # Errors
-    /// If there are not as many.
+    /// Returns an error if `index` is out of range.
     pub fn input(&self, index: u32) -> Result<(&Path, Digest), KernelError> {
         let index = index as usize;
         match (self.inputs.get(index), self.digests.get(index)) {
@@ -77,7 +78,7 @@ impl Work<'_> {
         }
     }
 
-    /// Begins an output with files.
+    /// Returns a builder for an output with files.
     pub fn output(&self) -> OutputFiles<'_> {
         OutputFiles {
             work: *self,
@@ -85,27 +86,28 @@ impl Work<'_> {
         }
     }
 
-    /// Path of a new file in the scratch folder, which is made.
+    /// Returns the path of `name` in the scratch directory, creating the directory if needed.
     ///
     /// # Errors
-    /// If the folder cannot be made.
+    /// Returns an error if the directory cannot be created.
     pub fn file(&self, name: &str) -> Result<PathBuf, KernelError> {
         std::fs::create_dir_all(self.scratch).map_err(KernelError::io(self.scratch))?;
         Ok(self.scratch.join(name))
     }
 }
 
-/// What an item or a gang gives.
+/// Output of a map item or a gang.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Output {
-    /// At most [`evoring_protocol::limits::RESULT_BYTES`]: it goes into the log.
+    /// Serialized result. It is stored in the Raft log, so it is limited to
+    /// [`evoring_protocol::limits::RESULT_BYTES`].
     pub value: Vec<u8>,
-    /// Files in the scratch folder that become blobs; `value` has their digests.
+    /// Files in the scratch directory to upload as blobs; `value` holds their digests.
     pub files: Vec<PathBuf>,
 }
 
 impl Output {
-    /// A value without files.
+    /// Creates an output without files.
     pub fn of<T: Serialize>(value: &T) -> Self {
         Self {
             value: payload::encode(value),
@@ -114,17 +116,17 @@ impl Output {
     }
 }
 
-/// Files of an output, while they are written.
+/// Builder for an [`Output`] with files.
 pub struct OutputFiles<'a> {
     work: Work<'a>,
     paths: Vec<PathBuf>,
 }
 
 impl OutputFiles<'_> {
-    /// Writes a file into the scratch folder.
+    /// Writes an output file to the scratch directory and returns its digest.
     ///
     /// # Errors
-    /// If it cannot be written.
+    /// Returns an error if the file cannot be written.
     pub fn write(&mut self, name: &str, bytes: &[u8]) -> Result<Digest, KernelError> {
         let path = self.work.file(name)?;
         std::fs::write(&path, bytes).map_err(KernelError::io(&path))?;
@@ -132,17 +134,17 @@ impl OutputFiles<'_> {
         Ok(Digest::of(bytes))
     }
 
-    /// Adds a file of the scratch folder that something else has written.
+    /// Adds an existing file in the scratch directory to the output and returns its digest.
     ///
     /// # Errors
-    /// If it cannot be read.
+    /// Returns an error if the file cannot be read.
     pub fn add(&mut self, path: PathBuf) -> Result<Digest, KernelError> {
         let digest = Digest::of(&std::fs::read(&path).map_err(KernelError::io(&path))?);
         self.paths.push(path);
         Ok(digest)
     }
 
-    /// The output: a value with the digests, and the files.
+    /// Builds the output from the added files and `value`, which should hold their digests.
     pub fn finish<T: Serialize>(self, value: &T) -> Output {
         Output {
             value: payload::encode(value),
@@ -151,22 +153,24 @@ impl OutputFiles<'_> {
     }
 }
 
-/// Answers the items of maps. It may keep what several items need.
+/// A kernel that computes map items one at a time. It may cache data across items.
 pub trait MapKernel {
-    /// The result of one item.
+    /// Computes the result of one item.
     ///
     /// # Errors
-    /// If the item or the work does not fit, or the machine refuses; the error says whether another
-    /// attempt may succeed.
+    /// Returns an error if the item or arguments are invalid, or a system operation fails. The
+    /// error indicates whether a retry may succeed.
     fn item(&mut self, work: &Work<'_>, item: &[u8]) -> Result<Output, KernelError>;
 }
 
-/// Answers batches of items, for kernels that have more than one under way.
+/// A kernel that processes batches of items, with several in flight at once.
 pub trait BatchKernel {
-    /// Answers all items, unless it is told to stop; each as soon as its result is there.
+    /// Processes all items unless asked to stop, reporting each result to `batch` as soon as it is
+    /// ready.
     ///
     /// # Errors
-    /// If something all of them need is not to be had: those without a result fail with it.
+    /// Returns an error if a resource that all items need is unavailable. All unfinished items fail
+    /// with that error.
     fn run(
         &mut self,
         work: &Work<'_>,
@@ -174,74 +178,77 @@ pub trait BatchKernel {
         batch: &mut dyn Batch,
     ) -> Result<(), KernelError>;
 
-    /// Lets go of what is kept for later batches: none has come for a while, or others come now.
+    /// Releases resources cached between batches. Called when the kernel is idle or another kernel
+    /// is about to run.
     fn rest(&mut self);
 }
 
-/// Where a [`BatchKernel`] tells what becomes of its items.
+/// Sink for the results, failures and logs of a [`BatchKernel`].
 pub trait Batch {
-    /// Results, as [`Output::value`], and the files that they name.
+    /// Reports results, encoded like [`Output::value`], and the files they refer to.
     fn answer(&mut self, results: Vec<(ItemIndex, Vec<u8>)>, files: Vec<PathBuf>);
-    /// An item has none.
+    /// Reports that an item failed.
     fn fail(&mut self, index: ItemIndex, error: KernelError);
-    /// A line for people.
+    /// Appends a line to the job log.
     fn log(&mut self, line: String);
-    /// Whether to stop as soon as possible.
+    /// Returns whether the kernel should stop as soon as possible.
     fn should_stop(&self) -> bool;
 }
 
-/// Begins trainings; each rank of a gang does it with the same arguments.
+/// A kernel that creates a training task on each rank of a gang. All ranks receive the same
+/// arguments.
 pub trait GangKernel: Sync {
-    /// What the ranks exchange. They meet only after this, so it must not take long: no image is decoded.
+    /// Returns the all-reduce buffer layout. Rendezvous waits for this call, so it must be fast and
+    /// must not decode images.
     ///
     /// # Errors
-    /// If the arguments do not fit each other.
+    /// Returns an error if the arguments are inconsistent.
     fn exchange(&self, work: &Work<'_>) -> Result<Exchange, KernelError>;
 
-    /// Loads what the training needs, and goes on from `state` if there is one.
+    /// Loads the data and creates the task, resuming from `state` if given.
     ///
     /// # Errors
-    /// As for [`MapKernel::item`].
+    /// See [`MapKernel::item`].
     fn begin(&self, work: &Work<'_>, state: Option<State>) -> Result<Box<dyn Task>, KernelError>;
 }
 
-/// Any training, on one rank: a classifier, a graph network, an adversarial pair.
-/// [`crate::step_loop::run`] drives it.
+/// A training task on one rank, driven by [`crate::step_loop::run`].
 pub trait Task {
-    /// Steps in all; 0 while nobody knows.
+    /// Returns the total number of steps, or 0 while it is unknown.
     fn steps(&self) -> u64;
 
-    /// Steps between two checkpoints, at least 1.
+    /// Returns the checkpoint interval in steps, at least 1.
     fn checkpoint_steps(&self) -> u64;
 
-    /// Everything that the next step depends on, beside the arguments: weights, moments, statistics.
+    /// Returns the state needed to resume: weights, optimizer state and running statistics.
     fn state(&self) -> Result<State, KernelError>;
 
-    /// Takes step `number`, from 0; gives values that people watch. Before its last
-    /// exchange with the other ranks it changes its state only so that the same step can be taken again: a
-    /// lost peer leaves all of them at one step.
+    /// Runs step `number` (0-based) and returns its progress metrics.
+    ///
+    /// The step must remain repeatable until its last collective operation completes, so that all
+    /// ranks are at the same step after a peer is lost.
     ///
     /// # Errors
-    /// [`KernelError::Stopped`] if a peer was lost; others as for [`MapKernel::item`].
+    /// Returns [`KernelError::Stopped`] if a peer was lost; otherwise see [`MapKernel::item`].
     fn step(
         &mut self,
         number: u64,
         gang: &mut dyn ProcessGroup,
     ) -> Result<Vec<(&'static str, f64)>, KernelError>;
 
-    /// Lines for people that have come since the last step.
+    /// Returns the log lines produced since the previous call.
     fn said(&mut self) -> Vec<String> {
         Vec::new()
     }
 
-    /// The result, after the last step. All ranks give the same value and files.
+    /// Produces the output after the last step. All ranks return the same value and files.
     ///
     /// # Errors
-    /// If the result is none, or cannot be written.
+    /// Returns an error if the result is invalid or cannot be written.
     fn finish(self: Box<Self>, work: &Work<'_>) -> Result<Output, KernelError>;
 }
 
-/// All kernels of an executor: the built-in ones, and a user's own.
+/// Kernel registries of an executor: built-in and user-defined.
 pub type Tables = &'static [&'static [Kernel]];
 
 fn find(tables: Tables, name: &KernelName) -> Option<&'static Run> {
@@ -250,7 +257,7 @@ fn find(tables: Tables, name: &KernelName) -> Option<&'static Run> {
         .map(|kernel| &kernel.run)
 }
 
-/// The kernels of maps of one executor, each begun when it is first asked for.
+/// An executor's map kernel instances, each created on first use.
 pub struct MapKernels {
     tables: Tables,
     begun: BTreeMap<KernelName, Box<dyn MapKernel>>,
@@ -258,7 +265,7 @@ pub struct MapKernels {
 }
 
 impl MapKernels {
-    /// Of these tables.
+    /// Creates an empty instance cache for the kernels in `tables`.
     pub fn new(tables: Tables) -> Self {
         Self {
             tables,
@@ -267,7 +274,7 @@ impl MapKernels {
         }
     }
 
-    /// The kernel of this name, if it takes whole batches.
+    /// Returns the kernel `name` if it is a batch kernel.
     pub fn batch(&mut self, name: &KernelName) -> Option<&mut dyn BatchKernel> {
         if let Some(Run::Batch(begin)) = find(self.tables, name) {
             let begun = self.batches.entry(name.clone()).or_insert_with(begin);
@@ -276,7 +283,7 @@ impl MapKernels {
         None
     }
 
-    /// Lets kernels of batches rest, but for the one of this name.
+    /// Releases the cached resources of all batch kernels except `but`.
     pub fn rest(&mut self, but: Option<&KernelName>) {
         let others = self.batches.iter_mut();
         others
@@ -284,10 +291,10 @@ impl MapKernels {
             .for_each(|(_, kernel)| kernel.rest());
     }
 
-    /// The result of one item.
+    /// Computes the result of one item.
     ///
     /// # Errors
-    /// Those of the kernel, and if the tables have no such kernel of maps.
+    /// Returns an error if the map kernel is unknown or fails.
     pub fn item(&mut self, work: &Work<'_>, item: &[u8]) -> Result<Output, KernelError> {
         if !self.begun.contains_key(work.kernel) {
             let Some(Run::Map(begin)) = find(self.tables, work.kernel) else {
@@ -302,10 +309,10 @@ impl MapKernels {
     }
 }
 
-/// The kernel of a gang.
+/// Looks up a gang kernel by name.
 ///
 /// # Errors
-/// If the tables have none of this name.
+/// Returns an error if no gang kernel has this name.
 pub fn gang_kernel(
     tables: Tables,
     name: &KernelName,
@@ -317,5 +324,5 @@ pub fn gang_kernel(
 }
 
 fn unknown(name: &KernelName, what: &str) -> KernelError {
-    KernelError::Unfit(format!("this executor has no kernel {name} of a {what}"))
+    KernelError::Unfit(format!("this executor has no kernel {name} for a {what}"))
 }

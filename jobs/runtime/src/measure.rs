@@ -8,7 +8,7 @@ use crate::process_group::ProcessGroup;
 use evoring_jobs::kinds::measure::{self, SumCall, Sums};
 use std::time::Instant;
 
-/// Times of sums.
+/// Kernel that measures all-reduce latency.
 pub const SUM: Kernel = Kernel {
     name: measure::SUM,
     run: Run::Gang(&Sum),
@@ -50,7 +50,7 @@ impl Task for SumTask {
     }
 
     fn checkpoint_steps(&self) -> u64 {
-        // Whoever begins anew measures anew.
+        // No checkpoints: a restarted benchmark measures from scratch.
         u64::MAX
     }
 
@@ -68,7 +68,7 @@ impl Task for SumTask {
         for shard in own.clone() {
             gang.shard_buffer(shard).fill(shard as f32 + 1.0);
         }
-        // All begin together.
+        // The gather acts as a barrier, so all ranks start together.
         let rank = gang.rank() as f32;
         let ranks = gang.gather(&vec![vec![rank]; own.len()]).map_err(lost)?;
         let began = Instant::now();
@@ -78,7 +78,8 @@ impl Task for SumTask {
         let shards = gang.shard_count() as f32;
         let expected = Some(shards * (shards + 1.0) / 2.0);
         if (first, last) != (expected, expected) {
-            let message = format!("a sum is {first:?} … {last:?}, expected {expected:?}");
+            let message =
+                format!("all-reduce returned {first:?} … {last:?}, expected {expected:?}");
             return Err(KernelError::Unfit(message));
         }
         let times = gang.gather(&vec![vec![seconds]; own.len()]).map_err(lost)?;

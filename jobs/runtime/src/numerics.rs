@@ -8,9 +8,9 @@ use evoring_protocol::numerics::{EXECUTOR_ENVIRONMENT, NumericsClass};
 /// Version of libtorch that tch is built against; part of the numerics class.
 const LIBTORCH: &str = "2.13.0";
 
-/// Class of this process: version of Evoring (whose kernels may change with any), library, the slot's GPU,
-/// the maker of the processor (by which libtorch's matrix products choose their kernels), and the settings
-/// that choose kernels.
+/// Returns this process's numerics class: the Evoring and libtorch versions, the slot's GPU, the
+/// CPU vendor (which selects libtorch's matmul kernels), and the environment variables that affect
+/// kernel selection.
 pub fn numerics_class() -> NumericsClass {
     let settings = EXECUTOR_ENVIRONMENT.map(|(name, _)| {
         let value = std::env::var(name).unwrap_or_else(|_| "unset".to_owned());
@@ -25,7 +25,7 @@ pub fn numerics_class() -> NumericsClass {
     ))
 }
 
-/// As the system tells it ("AuthenticAMD").
+/// Returns the CPU vendor ID from `/proc/cpuinfo`, such as "AuthenticAMD".
 fn processor_maker() -> String {
     let text = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let line = text

@@ -1,4 +1,5 @@
-//! How the ranks of a gang put their shards together; the executor brings the shared-memory way.
+//! Collective operations between the ranks of a gang. The executor provides the shared-memory
+//! backend.
 
 use crate::KernelError;
 use evoring_jobs_api::payload::{decode, encode};
@@ -11,34 +12,35 @@ use std::ops::Range;
 
 pub use crate::error::Lost;
 
-/// Size of what the ranks of a gang exchange.
+/// Layout of a gang's all-reduce buffers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Exchange {
-    /// Micro-batches of one step, a power of two; fixes the arithmetic.
+    /// Number of micro-batches per step, a power of two. Determines the reduction order.
     pub shards: u32,
-    /// Values of one shard in a sum: as many as the largest sum has, where a training has several.
+    /// Number of `f32` values per shard in the task's largest all-reduce.
     pub values: usize,
 }
 
-/// Where a rank is among the hosts of its gang: for programs that connect by themselves.
+/// Position of a rank in the gang's host topology, for programs that set up their own
+/// communication.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Place {
-    /// Its host.
+    /// Index of this rank's host.
     pub host: u32,
     /// Number of hosts.
     pub hosts: u32,
-    /// Its position among the ranks of its host.
+    /// Index of this rank among the ranks on its host.
     pub local_rank: u32,
-    /// Number of these.
+    /// Number of ranks on this host.
     pub local_ranks: u32,
-    /// Address of the first rank's host, if there are several.
+    /// Address of rank 0's host; `None` in a single-host gang.
     pub first: Option<IpAddr>,
-    /// Address of another host than its own, likewise.
+    /// Address of some other host in the gang; `None` in a single-host gang.
     pub other: Option<IpAddr>,
 }
 
 impl Default for Place {
-    /// The only rank of the only host.
+    /// Returns the topology of a single rank on a single host.
     fn default() -> Self {
         Self {
             host: 0,
@@ -51,59 +53,59 @@ impl Default for Place {
     }
 }
 
-/// One rank's view of its gang. All ranks call the same operations in the same order. What comes out
-/// depends on the shards alone, never on the number of ranks.
+/// A rank's handle for collective operations. All ranks must call the same operations in the same
+/// order. Results depend only on the shards, never on the world size.
 pub trait ProcessGroup {
-    /// This rank; the first one writes files.
+    /// Returns this process's rank. Rank 0 writes files.
     fn rank(&self) -> u32;
 
-    /// Where this rank is.
+    /// Returns this rank's position in the host topology.
     fn place(&self) -> Place {
         Place::default()
     }
 
-    /// Shards that this rank computes.
+    /// Returns the shards assigned to this rank.
     fn shards(&self) -> Range<u32>;
 
-    /// Shards of all ranks.
+    /// Returns the total number of shards across all ranks.
     fn shard_count(&self) -> u32;
 
-    /// Where to write what shard `shard`, one of [`ProcessGroup::shards`], adds to the next sum.
+    /// Returns the all-reduce input buffer of `shard`, which must be in [`ProcessGroup::shards`].
     fn shard_buffer(&mut self, shard: u32) -> &mut [f32];
 
-    /// Sums all shards' buffers by the fixed tree.
+    /// Sums the buffers of all shards with a fixed reduction tree.
     ///
     /// # Errors
-    /// If a member is gone.
+    /// Returns an error if a peer was lost.
     fn all_reduce(&mut self) -> Result<&[f32], Lost>;
 
-    /// Collects values of any length from each shard, in the order of shards. `own` has those of this
-    /// rank's shards.
+    /// All-gathers variable-length values from every shard, in shard order. `own` holds the values
+    /// of this rank's shards.
     ///
     /// # Errors
-    /// If a member is gone.
+    /// Returns an error if a peer was lost.
     fn gather(&mut self, own: &[Vec<f32>]) -> Result<Vec<Vec<f32>>, Lost>;
 
-    /// Gives `values` of rank `from` to all ranks; all have as many.
+    /// Broadcasts `values` from rank `from`. The length must be equal on all ranks.
     ///
     /// # Errors
-    /// If a member is gone.
+    /// Returns an error if a peer was lost.
     fn broadcast(&mut self, from: u32, values: &mut [f32]) -> Result<(), Lost>;
 }
 
-/// Rows between two exchanges: the ranks wait for each other, and not for long.
+/// Rows processed between two gathers; bounds how long ranks wait for each other.
 const ROUND: usize = 1 << 10;
 
-/// Rows that a shard looks after: equal parts in their order.
+/// Returns the rows assigned to `shard` in an even, contiguous partition.
 pub fn rows_of(shard: u32, shards: u32, rows: usize) -> Range<usize> {
     let start = |shard: u32| rows * shard as usize / shards as usize;
     start(shard)..start(shard + 1)
 }
 
-/// Lets each shard make values for its rows, in rounds; gives all of them in the order of rows.
+/// Computes values for each shard's rows with `make`, in rounds, and all-gathers them in row order.
 ///
 /// # Errors
-/// Those of `make`, and if a member is gone.
+/// Returns an error if `make` fails or a peer was lost.
 pub fn by_shard(
     rows: usize,
     gang: &mut dyn ProcessGroup,
@@ -125,16 +127,16 @@ pub fn by_shard(
     Ok(all)
 }
 
-/// As [`by_shard`], for values of any type.
+/// Like [`by_shard`], for any serializable type.
 ///
 /// # Errors
-/// Likewise.
+/// Returns an error if `make` fails or a peer was lost.
 pub fn values_by_shard<T: Serialize + DeserializeOwned>(
     rows: usize,
     gang: &mut dyn ProcessGroup,
     mut make: impl FnMut(Range<usize>) -> Result<Vec<T>, KernelError>,
 ) -> Result<Vec<T>, KernelError> {
-    // Bytes travel as bits of floats, behind their number.
+    // Bytes are sent length-prefixed and bit-cast to `f32`.
     let word = |bytes: &[u8]| {
         let mut word = [0; 4];
         word[..bytes.len()].copy_from_slice(bytes);
@@ -166,10 +168,10 @@ pub fn values_by_shard<T: Serialize + DeserializeOwned>(
     Ok(all)
 }
 
-/// Makes sure that all ranks have the same files, by a digest of what each found.
+/// Verifies that all ranks see the same files by comparing their digests.
 ///
 /// # Errors
-/// If a rank has others, or is gone.
+/// Returns an error if the digests differ or a peer was lost.
 pub fn check_equal(own: Digest, gang: &mut dyn ProcessGroup) -> Result<(), KernelError> {
     let words = own.0.chunks_exact(4);
     let words =
@@ -184,11 +186,11 @@ pub fn check_equal(own: Digest, gang: &mut dyn ProcessGroup) -> Result<(), Kerne
     if !all.iter().any(is_other) {
         return Ok(());
     }
-    let message = "the workers of this gang found different files for this job: give every worker the same ones, and change none while it runs";
+    let message = "the workers of this gang found different files for this job: give every worker identical files, and do not modify them while the job runs";
     Err(KernelError::Unfit(message.to_owned()))
 }
 
-/// One rank that computes every shard: the reference for all others.
+/// A process group of one rank that computes every shard; the reference implementation.
 #[derive(Debug)]
 pub struct SingleProcess {
     parts: Vec<Vec<f32>>,
@@ -196,7 +198,7 @@ pub struct SingleProcess {
 }
 
 impl SingleProcess {
-    /// For `shards` shards of `values` values.
+    /// Creates a group with `shards` buffers of `values` elements each.
     pub fn new(shards: u32, values: usize) -> Self {
         Self {
             parts: vec![vec![0.0; values]; shards as usize],
@@ -238,14 +240,14 @@ impl ProcessGroup for SingleProcess {
     }
 }
 
-/// Threads as ranks: for tests, and for measurements without a cluster.
+/// A process group whose ranks are threads, for tests and for benchmarks without a cluster.
 pub mod threads {
     use super::{Exchange, Lost, ProcessGroup};
     use evoring_protocol::tree::{shards_of, tree_sum};
     use std::ops::Range;
     use std::sync::{Barrier, Mutex, MutexGuard, PoisonError};
 
-    /// What all ranks see.
+    /// State shared by all rank threads.
     struct Shared {
         barrier: Barrier,
         shards: Mutex<Vec<Vec<f32>>>,
@@ -266,7 +268,7 @@ pub mod threads {
         shared: &'a Shared,
     }
 
-    /// Runs `work` as each rank of a gang; gives what it gave, by rank.
+    /// Runs `work` on one thread per rank and returns the results in rank order.
     pub fn run<T: Send>(
         world_size: u32,
         exchange: Exchange,
@@ -301,7 +303,7 @@ pub mod threads {
     }
 
     impl Rank<'_> {
-        /// Gives each shard's values to all.
+        /// All-gathers the values of every shard.
         fn meet(&self, own: &[Vec<f32>]) -> Vec<Vec<f32>> {
             for (shard, part) in self.own.clone().zip(own) {
                 self.shared.lock()[shard as usize].clone_from(part);
@@ -336,7 +338,7 @@ pub mod threads {
             Ok(self.meet(own))
         }
         fn broadcast(&mut self, from: u32, values: &mut [f32]) -> Result<(), Lost> {
-            // The first shard's place serves the named rank.
+            // Shard 0's buffer carries the broadcast.
             if self.rank == from {
                 self.shared.lock()[0] = values.to_vec();
             }

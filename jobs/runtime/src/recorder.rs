@@ -5,7 +5,7 @@ use crate::step_loop::Observer;
 use evoring_protocol::work::Progress;
 use std::path::{Path, PathBuf};
 
-/// Keeps steps and files of checkpoints.
+/// An observer that records the step and path of each checkpoint.
 #[derive(Default)]
 pub struct Recorder(pub Vec<(u64, PathBuf)>);
 

@@ -8,39 +8,42 @@ use evoring_protocol::limits::PROGRESS_VALUES;
 use evoring_protocol::work::{FailureCause, Progress};
 use std::path::Path;
 
-/// What a training tells while it runs.
+/// Callbacks for the progress, checkpoints and logs of a running task.
 pub trait Observer {
-    /// Called after every step; may be lost.
+    /// Reports progress after every step. Delivery is best-effort.
     fn progress(&mut self, progress: Progress);
-    /// A checkpoint after `step` steps lies at `path` (first rank only); the callee takes the file.
+    /// Takes ownership of the checkpoint written to `path` after `step` steps. Called on rank 0
+    /// only.
     ///
     /// # Errors
-    /// If it cannot be taken; the training ends with it.
+    /// Returns an error if the checkpoint cannot be accepted, which aborts the task.
     fn checkpoint(&mut self, step: u64, path: &Path) -> Result<(), KernelError>;
-    /// Waits until there is room for so many bytes beside `path`: with a full disk everything since the last
-    /// checkpoint would be lost. False if the training is to stop instead.
+    /// Blocks until `bytes` are free on the file system of `path`, since a full disk would lose all
+    /// progress since the last checkpoint. Returns `false` if the task should stop instead.
     fn wait_for_space(&mut self, path: &Path, bytes: u64) -> bool;
-    /// Whether to stop as soon as possible.
+    /// Returns whether the task should stop as soon as possible.
     fn should_stop(&self) -> bool;
-    /// A line for people.
+    /// Appends a line to the job log.
     fn log(&mut self, _line: String) {}
 }
 
-/// Where a rank of a roster that has ended stood: the next roster goes on from there, and needs no checkpoint
-/// unless all ranks were lost.
+/// In-memory state of an interrupted rank. The next roster resumes from it, and needs a checkpoint
+/// only if all ranks were lost.
 #[derive(Debug)]
 pub struct Kept {
-    /// Completed steps.
+    /// Number of completed steps.
     step: u64,
     state: State,
 }
 
-/// Runs one rank to its end: from the furthest state that a rank has `kept` from the roster before, else from a
-/// checkpoint (the completed steps and the file), else from the beginning. A rank that is interrupted leaves its
-/// state in `kept`.
+/// Runs one rank to completion.
+///
+/// Resumes from the most advanced state that any rank holds in `kept`, otherwise from the
+/// checkpoint `resume` (completed steps and path), otherwise from step 0. An interrupted rank
+/// leaves its state in `kept`.
 ///
 /// # Errors
-/// Those of the kernel, and [`KernelError::Stopped`] where the observer says so.
+/// Returns the kernel's error, or [`KernelError::Stopped`] if the observer requests a stop.
 pub fn run(
     kernel: &dyn GangKernel,
     work: &Work<'_>,
@@ -53,7 +56,7 @@ pub fn run(
     hand_over(kept, checkpoint, gang)?;
     let (first, state) = match kept.take() {
         Some(Kept { step, state }) => {
-            observer.log(format!("goes on after step {step}: nothing was lost"));
+            observer.log(format!("resuming after step {step}: nothing was lost"));
             (step, Some(state))
         }
         None => match resume {
@@ -63,8 +66,8 @@ pub fn run(
     };
     let mut task = kernel.begin(work, state)?;
     let outcome = steps(&mut *task, first, work, gang, observer);
-    // A program keeps its own state, and so does a training that knows no checkpoints. After the last step there
-    // may be a result, which is no part of the state.
+    // Tasks without checkpoints, such as user programs, manage their own state. After the last step
+    // a task may hold a result that the state does not include.
     if let Err(KernelError::Stopped { step, .. }) = &outcome
         && *step > 0
         && *step != task.steps()
@@ -77,8 +80,8 @@ pub fn run(
     task.finish(work)
 }
 
-/// Gives the furthest state that a rank has kept to all ranks; none if that is not behind the checkpoint. What a
-/// rank has stays until all have it.
+/// Broadcasts the most advanced retained state to all ranks, or discards it if it is not newer than
+/// the checkpoint. A rank keeps its own state until the transfer completes.
 fn hand_over(
     kept: &mut Option<Kept>,
     checkpoint: u64,
@@ -86,7 +89,7 @@ fn hand_over(
 ) -> Result<(), KernelError> {
     let lost = |lost| KernelError::lost(checkpoint, lost);
     let own_step = kept.as_ref().map_or(0, |kept| kept.step);
-    // Words travel as the bits of floats.
+    // Integers are sent bit-cast to `f32`.
     let words = |number: u64| [number as u32, (number >> 32) as u32].map(f32::from_bits);
     let number =
         |words: &[f32]| u64::from(words[0].to_bits()) | u64::from(words[1].to_bits()) << 32;
@@ -140,7 +143,7 @@ fn hand_over(
     Ok(())
 }
 
-/// Takes all steps from the `first` on.
+/// Runs all remaining steps, starting at `first`.
 fn steps(
     task: &mut dyn Task,
     first: u64,
@@ -159,7 +162,7 @@ fn steps(
         let (values, total) = (values?, task.steps());
         if values.len() > PROGRESS_VALUES {
             let message = format!(
-                "{}: {} values of progress, at most {PROGRESS_VALUES} are shown",
+                "{}: {} values of progress reported, at most {PROGRESS_VALUES} are allowed",
                 work.kernel,
                 values.len()
             );
@@ -179,7 +182,7 @@ fn steps(
         if done.is_multiple_of(task.checkpoint_steps()) && done < total && gang.rank() == 0 {
             let path = work.file(&format!("checkpoint-{done}.safetensors"))?;
             let state = task.state()?;
-            // The file, and its copy in the blob store.
+            // Reserve space for the file and its copy in the blob store.
             if !observer.wait_for_space(&path, 2 * state.bytes()) {
                 return Err(told_to_stop(done));
             }
@@ -197,7 +200,7 @@ fn steps(
 fn told_to_stop(step: u64) -> KernelError {
     KernelError::Stopped {
         step,
-        message: "told to stop".to_owned(),
+        message: "stop requested".to_owned(),
         cause: FailureCause::Lost,
     }
 }

@@ -1,4 +1,4 @@
-//! One generation from the one before.
+//! Breeding of the next generation.
 
 use super::{Breeding, Chromosome, Crossover, Mutation, Selection, Wheel};
 use super::{
@@ -10,13 +10,13 @@ use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 use std::ops::Range;
 
-/// How an individual came about.
+/// Genetic operator that produced an individual.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Operator {
     /// Member of generation 0.
     Initial,
-    /// One of the best of the generation before, unchanged, its score kept.
+    /// Elite carried over unchanged, with its score.
     Elite,
     /// A selected parent, unchanged.
     Copy,
@@ -29,23 +29,22 @@ pub enum Operator {
 /// A member of a population.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Individual {
-    /// Its genes.
+    /// The individual's chromosome.
     pub genome: Chromosome,
-    /// How it came about.
+    /// Operator that produced the individual.
     pub operator: Operator,
-    /// Positions of its parents in the generation before.
+    /// Indices of the parents in the previous generation.
     pub parents: Vec<u32>,
-    /// Its answers, once evaluated. An elite keeps the score it was chosen for, so that the best
-    /// fitness never falls.
+    /// Accuracy, once evaluated. Elites keep their score, so the best fitness never decreases.
     pub score: Option<Score>,
     /// Parameters of the net that it describes.
     pub parameters: u64,
-    /// Its fitness, once evaluated.
+    /// Fitness value, valid once evaluated.
     pub fitness: f64,
 }
 
 impl Individual {
-    /// One that is not evaluated yet.
+    /// Creates an unevaluated individual.
     pub fn new(genome: Chromosome, operator: Operator, parents: Vec<u32>) -> Self {
         Self {
             genome,
@@ -101,7 +100,7 @@ pub fn breed(
     next
 }
 
-/// What one slot is filled from.
+/// Shared state for producing one generation's offspring.
 struct Breeder<'a> {
     breeding: &'a Breeding,
     layers: &'a [Range<u32>],
@@ -166,7 +165,7 @@ impl Breeder<'_> {
         self.parents[parent as usize].genome.clone()
     }
 
-    /// Makes a new child one that is worth an evaluation.
+    /// Repairs empty layers and fits the child to the parameter budget.
     fn mend(&self, child: &mut Chromosome, stream: &mut Stream) {
         repair(child, self.layers, stream);
         if let Some(size) = self.size {
@@ -230,7 +229,7 @@ pub(super) mod tests {
 
     const LAYERS: [Range<u32>; 2] = [0..8, 8..40];
 
-    /// Made-up fitness: share of ones.
+    /// Assigns a fake fitness: the fraction of ones.
     fn evaluate(generation: &mut [Individual]) {
         for individual in generation {
             individual.fitness = f64::from(individual.genome.count(0..40)) / 40.0;
@@ -238,9 +237,8 @@ pub(super) mod tests {
         }
     }
 
-    /// Claim: children of a crossover enter the next generation. Each crossover slot holds a genome
-    /// whose every gene comes from one of the two recorded parents, both children of a pair are
-    /// kept, and children that differ from all parents are there. Method: 30 generations, each checked against its parents.
+    /// Both children of a crossover enter the next generation, and each gene comes from a recorded
+    /// parent.
     #[test]
     fn crossover_children_enter() {
         let mut parents = first_generation(&settings(), &LAYERS, &[], &[], 3);
@@ -286,8 +284,7 @@ pub(super) mod tests {
         assert!(new_genomes > 100, "{new_genomes} new genomes");
     }
 
-    /// Claim: the operators fill slots in the proportions s1 : s2 : s3, where a crossover fills two.
-    /// Method: 200 generations of 32; expected shares 0.2/1.7, 1.4/1.7, 0.1/1.7.
+    /// Operators fill slots in the ratio s1 : s2 : s3, with a crossover filling two.
     #[test]
     fn operators_are_drawn_at_their_rates() {
         let mut parents = first_generation(&settings(), &LAYERS, &[], &[], 3);
@@ -312,9 +309,8 @@ pub(super) mod tests {
         }
     }
 
-    /// Claim: the best is copied unchanged as the first member with its score, so best fitness
-    /// never decreases, even if a second evaluation would answer less.
-    /// Method: 60 generations with every option, fitness that falls with each evaluation.
+    /// The elite keeps its score, so the best fitness never decreases even if re-evaluation would
+    /// score lower.
     #[test]
     fn best_fitness_never_decreases() {
         for selection in [Selection::Roulette, Selection::Tournament] {
@@ -355,7 +351,7 @@ pub(super) mod tests {
         }
     }
 
-    /// Claim: no bred individual has an empty layer, and a population of one is its elite.
+    /// No offspring has an empty layer, and a population of one keeps its elite.
     #[test]
     fn bred_individuals_are_whole() {
         let tiny: [Range<u32>; 3] = [0..1, 1..3, 3..5];
@@ -377,9 +373,7 @@ pub(super) mod tests {
         assert_eq!(next[0].genome, parents[0].genome);
     }
 
-    /// Claim: where a size is given, every bred child has at most that many parameters and no
-    /// removed filter would still fit, whatever its parents had. Method: 30 generations from
-    /// individuals of all sizes; elites and copies are their parents' genomes and are left out.
+    /// Offspring stay within the parameter budget, with no room for another filter.
     #[test]
     fn children_are_brought_to_size() {
         let network = NetworkSpec::lenet(10);
@@ -418,7 +412,7 @@ pub(super) mod tests {
         assert!(children > 500, "{children}");
     }
 
-    /// Claim: a generation is a function of (seed, generation, parents) alone.
+    /// A generation depends only on the seed, generation number and parents.
     #[test]
     fn breeding_repeats() {
         let mut parents = first_generation(&settings(), &LAYERS, &[], &[], 3);

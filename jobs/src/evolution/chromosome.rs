@@ -12,7 +12,7 @@ pub struct Chromosome {
     words: Vec<u64>,
 }
 
-/// The bytes before they are checked.
+/// Deserialized chromosome before validation.
 #[derive(Deserialize)]
 struct Encoded {
     genes: u32,
@@ -49,7 +49,7 @@ impl fmt::Display for Chromosome {
 }
 
 impl Chromosome {
-    /// `genes` ones.
+    /// Creates a chromosome with all genes set.
     pub fn ones(genes: u32) -> Self {
         let mut chromosome = Self {
             genes,
@@ -59,7 +59,7 @@ impl Chromosome {
         chromosome
     }
 
-    /// `genes` zeros.
+    /// Creates a chromosome with all genes cleared.
     pub fn zeros(genes: u32) -> Self {
         Self {
             genes,
@@ -82,7 +82,7 @@ impl Chromosome {
         index < self.genes && self.words[index as usize / 64] >> (index % 64) & 1 == 1
     }
 
-    /// Sets gene `index`; nothing beyond the end.
+    /// Sets gene `index`; ignored if out of range.
     pub fn set(&mut self, index: u32, value: bool) {
         if index < self.genes {
             let bit = 1u64 << (index % 64);
@@ -130,8 +130,8 @@ impl Chromosome {
         }
     }
 
-    /// Exchanges with `other`, which must have the same length, the genes where `mask` has a one;
-    /// it is asked for 64 genes at a time.
+    /// Swaps the genes selected by `mask` with `other`, which must have the same length. Each call
+    /// of `mask` covers 64 genes.
     pub fn swap_where(&mut self, other: &mut Self, mut mask: impl FnMut() -> u64) {
         // Behind the last gene both have zeros, so swapping there changes nothing.
         for (a, b) in self.words.iter_mut().zip(&mut other.words) {
@@ -183,8 +183,7 @@ mod tests {
     }
 
     proptest! {
-        /// Claim: the word-wise operations do what gene by gene they say, for every range.
-        /// Method: compare with loops over single genes.
+        /// Word-wise range operations match gene-by-gene loops.
         #[test]
         fn ranges_match_single_genes(
             genes in 1u32..300,
@@ -217,7 +216,7 @@ mod tests {
             prop_assert_eq!(postcard::from_bytes::<Chromosome>(&bytes).unwrap(), a);
         }
 
-        /// Claim: ranges beyond the end touch nothing there.
+        /// Ranges are clamped to the chromosome length.
         #[test]
         fn ranges_end_at_the_last_gene(genes in 0u32..200, (from, to) in range(400)) {
             let mut chromosome = Chromosome::zeros(genes);
@@ -226,7 +225,7 @@ mod tests {
             prop_assert_eq!(chromosome.count(0..u32::MAX), to.min(genes).saturating_sub(from));
         }
 
-        /// Claim: decoding arbitrary bytes gives a canonical chromosome or an error, never a panic.
+        /// Decoding arbitrary bytes yields a canonical chromosome or an error.
         #[test]
         fn decoding_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
             if let Ok(chromosome) = postcard::from_bytes::<Chromosome>(&bytes) {
@@ -235,7 +234,7 @@ mod tests {
         }
     }
 
-    /// Claim: bits behind the last gene and a wrong number of words are refused.
+    /// Nonzero padding bits and wrong word counts are rejected.
     #[test]
     fn other_forms_are_refused() {
         for (genes, words) in [

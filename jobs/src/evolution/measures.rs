@@ -1,7 +1,7 @@
-//! Numbers that say what a population as a whole is like.
+//! Population statistics.
 
-/// How different the members of a population are: 0 = all equal, 1 = as different as their ranges allow. It is
-/// the root of the mean variance of their genes, each as a share of the largest variance that there can be.
+/// Population diversity in `[0, 1]`: the square root of the mean per-gene variance, each normalized
+/// by its maximum.
 #[derive(Debug, Default)]
 pub struct Diversity {
     sum: f64,
@@ -9,27 +9,28 @@ pub struct Diversity {
 }
 
 impl Diversity {
-    /// Adds a gene whose values are numbers from `low` to `high`.
+    /// Adds a numeric gene with values from `low` to `high`.
     pub fn add_numbers(&mut self, values: impl Iterator<Item = f64> + Clone, low: f64, high: f64) {
         if high <= low {
             return self.add(0.0);
         }
         let count = values.clone().count().max(1) as f64;
         let mean = values.clone().map(|value| value / count).sum::<f64>();
-        // As shares of the range, whose squares are finite. Half of the members at each end is the most.
+        // Normalize by the range so that the squares stay finite. Variance peaks with half the
+        // population at each end.
         let share = |value: f64| value / (high - low) - mean / (high - low);
         let variance = values.map(|value| share(value) * share(value)).sum::<f64>() / count;
         self.add(4.0 * variance);
     }
 
-    /// Adds a gene whose values are one of `kinds` things without an order, each by its number.
+    /// Adds a categorical gene with `kinds` categories, given by index.
     pub fn add_things(&mut self, values: impl Iterator<Item = f64>, kinds: f64) {
         let mut values: Vec<f64> = values.collect();
         values.sort_by(f64::total_cmp);
         let count = values.len() as f64;
         let both = |equal: &[f64]| (equal.len() as f64 / count) * (equal.len() as f64 / count);
         let equal: f64 = values.chunk_by(|a, b| a == b).map(both).sum();
-        // The chance that two members differ, as a share of that with equally many of each.
+        // Probability that two individuals differ, relative to a uniform distribution.
         self.add((1.0 - equal) / (1.0 - 1.0 / kinds.max(2.0)));
     }
 
@@ -38,14 +39,14 @@ impl Diversity {
         self.genes += 1;
     }
 
-    /// The number, from 0 to 1.
+    /// Returns the diversity in `[0, 1]`.
     pub fn value(&self) -> f64 {
         (self.sum / f64::from(self.genes.max(1))).sqrt()
     }
 }
 
-/// Hypervolume of points with two goals of which less is better (Zitzler and Thiele 1998, §3): the area that they
-/// dominate, up to `reference`.
+/// Returns the hypervolume for two minimized objectives: the dominated area up to `reference`
+/// (Zitzler and Thiele 1998, §3).
 pub fn hypervolume(mut points: Vec<(f64, f64)>, reference: (f64, f64)) -> f64 {
     points.sort_by(|a, b| a.0.total_cmp(&b.0));
     let (mut area, mut lowest) = (0.0, reference.1);
@@ -62,7 +63,7 @@ pub fn hypervolume(mut points: Vec<(f64, f64)>, reference: (f64, f64)) -> f64 {
 mod tests {
     use super::*;
 
-    /// Claim: equal members have no diversity, those at both ends of a range and evenly spread things the most.
+    /// Diversity is 0 for identical individuals and 1 for maximally spread ones.
     #[test]
     fn diversity_has_a_range() {
         let of = |numbers: [f64; 4], things: [f64; 4]| {
@@ -80,8 +81,7 @@ mod tests {
         assert!(some > 0.0 && some < 1.0);
     }
 
-    /// Claim: the hypervolume is the area of the union of the points' rectangles. Method: two points of a front, one
-    /// that is dominated, one outside.
+    /// The hypervolume is the area of the union of the dominated rectangles.
     #[test]
     fn hypervolume_is_an_area() {
         let points = vec![(0.5, 0.25), (0.25, 0.5), (0.6, 0.6), (2.0, 0.0)];

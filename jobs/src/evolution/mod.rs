@@ -1,10 +1,9 @@
-//! The evolution engine: chromosomes, populations, selection and variation.
+//! Genetic algorithm: chromosomes, populations, selection and variation.
 //!
-//! Everything follows Wang et al., *Towards Evolutionary Compression* (KDD 2018): roulette by
-//! cumulative sums, each slot of the next generation filled by copying, two-point crossover or
-//! segment inversion, the best individual copied unchanged. The options beside those are ours.
-//! Random numbers are keyed by (seed, purpose, generation, slot), so a generation depends on the
-//! one before and on nothing else.
+//! Follows Wang et al., *Towards Evolutionary Compression* (KDD 2018),
+//! <https://arxiv.org/abs/1707.08005>: roulette selection, elitism, and reproduction, two-point
+//! crossover or segment inversion. The other options are extensions. Random streams are keyed by
+//! (seed, purpose, generation, slot), so a generation depends only on the previous one.
 
 mod breeding;
 mod chromosome;

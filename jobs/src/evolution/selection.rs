@@ -71,9 +71,8 @@ mod tests {
         counts.iter().zip(probabilities).map(term).sum()
     }
 
-    /// Claim: roulette picks index k with probability f_k / Σ f, as in Wang et al., *Towards
-    /// Evolutionary Compression* (KDD 2018).
-    /// Method: χ² on 10⁵ draws, 9 degrees of freedom, limit 27.9 (p = 0.001), fixed seed.
+    /// Roulette selects index k with probability f_k / Σ f (χ² test, 9 degrees of freedom, p =
+    /// 0.001).
     #[test]
     fn roulette_frequencies_pass_chi_squared() {
         let fitness = [0.1, 0.9, 0.3, 1.2, 0.05, 0.7, 0.7, 0.25, 1.0, 0.5];
@@ -86,9 +85,7 @@ mod tests {
         assert!(chi < 27.9, "χ² = {chi}, counts {counts:?}");
     }
 
-    /// Claim: windowing restores the pressure that roulette lacks on nearly equal fitness. With 0.90
-    /// against 0.95 the raw wheel prefers the better one by 5 %, the windowed wheel never picks the
-    /// worst. Method: 10⁵ draws.
+    /// Windowing restores selection pressure when fitness values are nearly equal.
     #[test]
     fn windowing_restores_pressure() {
         let fitness = [0.90, 0.925, 0.95];
@@ -106,8 +103,7 @@ mod tests {
         assert!((windowed[2] - 2.0 / 3.0).abs() < 0.01, "{windowed:?}");
     }
 
-    /// Claim: a wheel without weight is fair, one without entries gives 0, and zeros are never
-    /// picked beside positive weights.
+    /// An all-zero wheel is uniform, an empty one returns 0, and zero weights otherwise never win.
     #[test]
     fn degenerate_wheels() {
         let mut stream = Stream::new(1, Purpose::Breeding, 0, 0);
@@ -125,7 +121,7 @@ mod tests {
         assert_eq!(seen, [false, true, false, false]);
     }
 
-    /// Claim: the best of a tournament of 3 among 10 is the best one in 1 − (9/10)³ of the cases.
+    /// A tournament of 3 among 10 selects the best with probability 1 − (9/10)³.
     #[test]
     fn tournaments_prefer_the_best() {
         let mut stream = Stream::new(3, Purpose::Breeding, 0, 0);

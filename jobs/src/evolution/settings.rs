@@ -1,28 +1,28 @@
-//! What a search may choose.
+//! Settings of the genetic algorithm.
 
 use serde::{Deserialize, Serialize};
 
-/// Who becomes a parent.
+/// Parent selection method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Selection {
-    /// With probability proportional to (scaled) fitness.
+    /// Fitness-proportionate selection.
     Roulette,
     /// The best of [`Breeding::tournament_size`] drawn with replacement.
     Tournament,
 }
 
-/// What the roulette sees.
+/// Fitness scaling for roulette selection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Scaling {
-    /// Fitness as it is, as in the paper.
+    /// Unscaled fitness, as in the paper.
     Raw,
     /// Fitness minus the lowest of the generation, which restores pressure between close values.
     Windowed,
 }
 
-/// How two parents make two children.
+/// Crossover operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Crossover {
@@ -32,7 +32,7 @@ pub enum Crossover {
     Uniform,
 }
 
-/// How one parent makes one child.
+/// Mutation operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Mutation {
@@ -44,7 +44,7 @@ pub enum Mutation {
     Swap,
 }
 
-/// First generation.
+/// Population initialization method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Start {
@@ -58,20 +58,20 @@ pub enum Start {
     L1Target,
 }
 
-/// How a generation follows from the one before.
+/// Parameters for breeding a generation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Breeding {
-    /// Individuals of a generation.
+    /// Number of individuals per generation.
     pub population_size: u32,
-    /// First generation.
+    /// Population initialization method.
     pub init: Start,
     /// Range of keep rates of the first generation, 0 to 1.
     pub keep_rates: [f64; 2],
-    /// Who becomes a parent.
+    /// Parent selection method.
     pub selection: Selection,
     /// Individuals of one tournament.
     pub tournament_size: u32,
-    /// What the roulette sees.
+    /// Fitness scaling for roulette selection.
     pub fitness_scaling: Scaling,
     /// Share of slots filled by a copy (s1).
     pub reproduction_rate: f64,
@@ -79,9 +79,9 @@ pub struct Breeding {
     pub crossover_rate: f64,
     /// Share of slots filled by mutation (s3); the three add up to 1.
     pub mutation_rate: f64,
-    /// How two parents make two children.
+    /// Crossover operator.
     pub crossover: Crossover,
-    /// How one parent makes one child.
+    /// Mutation operator.
     pub mutation: Mutation,
     /// Mean number of genes that a bit flip changes, or of filters that an exchange replaces.
     pub genes_per_mutation: f64,

@@ -1,4 +1,4 @@
-//! First generations.
+//! Population initialization.
 
 use super::{Breeding, Chromosome, Individual, Operator, Start, repair};
 use crate::random::{Purpose, Stream};
@@ -84,9 +84,7 @@ mod tests {
             .collect()
     }
 
-    /// Claim: the start of the paper's preset holds the full net, and every other individual keeps a
-    /// share of its genes inside the stated range: untuned random masks answer at chance,
-    /// and a population of them would only shrink.
+    /// The paper's preset includes the unpruned network, and all other keep rates are in range.
     #[test]
     fn first_generation_starts_from_high_keep_rates() {
         let breeding = Breeding {
@@ -107,8 +105,7 @@ mod tests {
         assert!((mean - 0.825).abs() < 0.04, "{mean}");
     }
 
-    /// Claim: L1 individuals keep the strongest filters of each layer, at rates inside the range;
-    /// Bernoulli ones keep half.
+    /// L1 initialization keeps the largest-norm filters; Bernoulli initialization keeps half.
     #[test]
     fn other_starts_do_as_they_say() {
         let breeding = Breeding {

@@ -1,4 +1,4 @@
-//! Making new chromosomes from old ones. `layers` are the gene ranges that must never be empty.
+//! Crossover, mutation and repair operators. `layers` are gene ranges that must never be empty.
 
 use super::Chromosome;
 use crate::network::SizeFormula;
@@ -84,19 +84,19 @@ pub fn repair(chromosome: &mut Chromosome, layers: &[Range<u32>], stream: &mut S
     }
 }
 
-/// The size that children are brought to, and by which filters.
+/// Parameter budget and filter ranking used to repair offspring.
 #[derive(Debug, Clone, Copy)]
 pub struct Fit<'a> {
     /// Parameters as a function of the widths.
     pub formula: &'a SizeFormula,
-    /// Most parameters.
+    /// Maximum parameter count.
     pub budget: u64,
-    /// For each gene its place in its layer's order by L1 norm: 0 for the largest norm, towards 1
-    /// for the smallest.
+    /// Normalized L1-norm rank of each gene within its layer: 0 for the largest norm, near 1 for
+    /// the smallest.
     pub weakness: &'a [f64],
 }
 
-/// Which of two filters a change takes.
+/// Direction of a binary tournament between filters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Preferred {
     Weaker,
@@ -178,10 +178,7 @@ mod tests {
         chromosome
     }
 
-    /// Claim: fitting keeps what is strong: a child far above the budget keeps filters of larger
-    /// norm than those it loses, and one far below gains filters of larger norm than those it does
-    /// not, while weak ones are kept and strong ones lost often enough for a search to try them.
-    /// Method: 50 fits of the full net and of the smallest one, norms in the order of the genes.
+    /// Budget repair favors large-norm filters but still explores weak ones.
     #[test]
     fn fitting_leans_towards_large_norms() {
         let network = NetworkSpec::lenet(10);
@@ -222,8 +219,7 @@ mod tests {
     }
 
     proptest! {
-        /// Claim: both crossovers keep the number of ones at each locus, summed over the two
-        /// children.
+        /// Both crossovers preserve the per-locus sum of ones.
         #[test]
         fn crossover_preserves_per_locus_bit_sums(genes in 1u32..200, seed in any::<u64>(), uniform in any::<bool>()) {
             let (a, b) = (random(genes, seed), random(genes, !seed));
@@ -236,7 +232,7 @@ mod tests {
             }
         }
 
-        /// Claim: inverting the same segment twice gives the parent back.
+        /// Inverting a segment twice restores the parent.
         #[test]
         fn mutation_is_an_involution(genes in 1u32..200, seed in any::<u64>()) {
             let parent = random(genes, seed);
@@ -247,7 +243,7 @@ mod tests {
             prop_assert_eq!(child, parent);
         }
 
-        /// Claim: exchanging filters keeps every layer's width.
+        /// Swap mutation preserves layer widths.
         #[test]
         fn exchange_keeps_widths(seed in any::<u64>(), mean in 0.0f64..30.0) {
             let layers = [0..20, 20..70, 70..130];
@@ -259,7 +255,7 @@ mod tests {
             }
         }
 
-        /// Claim: after repair no layer is empty, and layers that were not are untouched.
+        /// Repair fills empty layers and leaves the others unchanged.
         #[test]
         fn empty_layers_are_repaired(seed in any::<u64>(), empty in 0usize..3) {
             let layers = [0..3, 3..64, 64..70];
@@ -276,9 +272,8 @@ mod tests {
         }
     }
 
-    /// Claim: the first and the last gene are reached by mutation and by crossover as often as the
-    /// theory says: gene i of L lies inside with probability 2 (i+1) (L−i) / (L+1)². A segment whose
-    /// ends were drawn below L would never reach the last one. Method: 40,000 draws at L = 10.
+    /// Gene i of L is in a segment with probability 2 (i+1) (L−i) / (L+1)², including the last
+    /// gene.
     #[test]
     fn the_last_gene_is_reachable() {
         let mut stream = Stream::new(9, Purpose::Breeding, 0, 0);
@@ -306,8 +301,8 @@ mod tests {
         }
     }
 
-    /// Claim: a segment covers a third of the genes on average (which makes it a jump), a bit flip
-    /// `genes_per_mutation`. Method: means of 10,000 draws at 570 genes.
+    /// On average a segment covers a third of the genes, and a bit flip changes
+    /// `genes_per_mutation`.
     #[test]
     fn mutations_have_their_mean_size() {
         let mut stream = Stream::new(2, Purpose::Breeding, 0, 0);
@@ -325,8 +320,7 @@ mod tests {
         assert!((mean[1] - 4.0).abs() < 0.1, "{mean:?}");
     }
 
-    /// Claim: a bit flip reaches every gene equally often; a mean of 0 flips none, a mean of all
-    /// genes flips all.
+    /// Bit flips are uniform over genes, including at probabilities 0 and 1.
     #[test]
     fn flips_reach_every_gene() {
         let mut stream = Stream::new(4, Purpose::Breeding, 0, 0);

@@ -1,4 +1,4 @@
-//! `[data]`.
+//! Parser for the `[data]` section.
 
 use super::input::InputKind;
 use super::network::Expected;
@@ -7,21 +7,21 @@ use super::training::Images;
 use crate::data::{DataSource, DataSpec, KNOWN_SETS, KnownSet, LeftOut, default_parts, reduction};
 use evoring_protocol::limits::FILES_FOLDER;
 
-/// Images of one part.
+/// Maximum number of images per split.
 const MAX_IMAGES: u32 = 1 << 30;
 
-/// The section, and what it leaves to the images.
+/// Parsed `[data]` section and the settings left to infer.
 pub(crate) struct Data {
     pub(crate) spec: DataSpec,
     pub(crate) left_out: LeftOut,
 }
 
-/// Reads the section; the shape is filled in by [`fit`]. Without a search there are no images for fitness.
-/// `None` where a defect was reported.
+/// Parses the section, or reports an error and returns `None`. [`fit`] fills in the shape. Only
+/// searches have a fitness split.
 pub(crate) fn read(section: &mut Section<'_>, seed: u64, has_search: bool) -> Option<Data> {
     let source = source(section);
     let known = source.as_ref().and_then(DataSource::known);
-    // Of a set that is not known the images decide, once they are read.
+    // For a custom dataset, these are inferred once the images are read.
     let [fitness, selection] = default_parts(known.map_or(u32::MAX, |set| set.train_side_images));
     let classes = known.map_or(10, |set| set.class_names.len() as u32);
     let is_left_out = |name| known.is_none() && section.find(name).is_none();
@@ -48,7 +48,7 @@ pub(crate) fn read(section: &mut Section<'_>, seed: u64, has_search: bool) -> Op
     Some(Data { spec, left_out })
 }
 
-/// Enters what the network says, and checks what is known about the set.
+/// Applies the network's input requirements and validates them against a built-in dataset.
 pub(crate) fn fit(section: &Section<'_>, data: Data, expected: &Expected) -> Option<Data> {
     let Data {
         mut spec,
@@ -75,7 +75,7 @@ pub(crate) fn fit(section: &Section<'_>, data: Data, expected: &Expected) -> Opt
     expect(
         reduction(known.shape, spec.shape).is_some(),
         format!(
-            "data: {name} has images of {:?}, or of sides divided by a whole number: the network expects {:?}",
+            "data: {name} has images of shape {:?}, which can only be downsampled by an integer factor; the network expects {:?}",
             known.shape, spec.shape
         ),
     );
@@ -92,7 +92,7 @@ pub(crate) fn fit(section: &Section<'_>, data: Data, expected: &Expected) -> Opt
     is_fitting.then_some(Data { spec, left_out })
 }
 
-/// Images that are left for training, where that can be known before the data are read.
+/// Returns the training set size, if it is known without reading the data.
 pub(crate) fn training_images(section: &Section<'_>, data: &DataSpec) -> Option<Images> {
     let line = |name| section.find(name).map(|field| field.line);
     let line = line("train_images").or(line("set")).unwrap_or(section.line);
@@ -122,7 +122,7 @@ fn source(section: &mut Section<'_>) -> Option<DataSource> {
         return None;
     };
     if name == "set" {
-        // The files came with the job.
+        // The dataset was uploaded with the job.
         let value = field.value.as_str().unwrap_or_default();
         if value.starts_with(FILES_FOLDER) {
             return section.as_path(name, field).map(DataSource::Named);

@@ -1,8 +1,8 @@
-//! Job files: parsed once into validated types; every error names file, line, field, what was
-//! expected and the nearest valid name. The fields are described in `docs/job-file.md`.
+//! Job file parser. Errors name the file, line, field, expected value and closest valid name. See
+//! `docs/job-file.md` for the fields.
 //!
-//! [`parse`] is pure, never panics, and reports all defects at once. Relative paths in a job file
-//! are meant beside it: the client calls [`with_absolute_paths`] before it submits the text.
+//! [`parse`] is pure, never panics, and reports all errors at once. The client resolves relative
+//! paths with [`with_absolute_paths`] before submitting.
 
 pub(crate) mod data;
 pub(crate) mod network;
@@ -32,12 +32,11 @@ use toml_parser::lexer::{Token, TokenKind};
 pub use evoring_jobs_api::job_file::did_you_mean;
 pub use reader::Section;
 
-/// Tokens (words, texts, signs and line ends) of one job file. The parser takes up to 1,100
-/// bytes for each, far more than for a letter, so this bounds what a file can make a coordinator hold;
-/// 256 layers with every field have under 9,000.
+/// Maximum TOML tokens per job file. The parser allocates up to 1,100 bytes per token, so this
+/// bounds coordinator memory. A fully specified 256-layer network needs under 9,000.
 const MAX_PIECES: usize = 1 << 14;
 
-/// A job file that cannot be accepted, in one line for each defect.
+/// Validation errors of a job file, one per line.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}", .messages.join("\n"))]
 pub struct JobFileError {
@@ -48,17 +47,17 @@ pub struct JobFileError {
 /// A validated job.
 #[derive(Debug, Clone, PartialEq)]
 pub struct JobSpec {
-    /// Name for people.
+    /// Display name of the job.
     pub name: String,
     /// Kind, as in the job file.
     pub kind: String,
-    /// Fewest slots that its gangs need at once.
+    /// Minimum number of slots that the job's gangs need at once.
     pub min_ranks: u32,
     /// Resources requested per task or rank.
     pub resources: Resources,
     /// Scheduling policy.
     pub policy: Policy,
-    /// Its driver, before the first event.
+    /// The job's driver in its initial state.
     pub driver: JobDriver,
 }
 
@@ -79,11 +78,10 @@ pub fn inputs(text: &str) -> Vec<Input> {
     read("", text, Trust::Operator).map_or(Vec::new(), |parsed| parsed.inputs)
 }
 
-/// The same job file with its relative paths looked up in `folder`, the absolute folder of the
-/// job file. Lines keep their numbers. Text that is not TOML is an error, as in [`parse`], and
-/// so is a path that only a shell can read (`~/images`); other defects are left for it.
+/// Resolves a job file's relative paths against `folder`, its absolute directory, preserving line
+/// numbers. Fails on invalid TOML or a path starting with `~`; other errors are left to [`parse`].
 pub fn with_absolute_paths(file: &str, text: &str, folder: &str) -> Result<String, JobFileError> {
-    // Before the text is read a second time: never two documents in memory.
+    // Drop the first parse before the second, so that only one document is in memory.
     let inputs = read(file, text, Trust::Operator)?.inputs;
     let resolved = paths::resolve(file, text, folder, inputs);
     resolved.map_err(|message| JobFileError {
@@ -135,19 +133,17 @@ fn read(file: &str, text: &str, trust: Trust) -> Result<Parsed, JobFileError> {
     })
 }
 
-/// What a text has too much of: the limit, and what it has.
+/// Describes the size limit that `text` exceeds, if any.
 fn excess(text: &str) -> Option<String> {
     if text.len() > JOB_FILE_BYTES {
         return Some(format!("{JOB_FILE_BYTES} bytes, got {}", text.len()));
     }
     let pieces = pieces(text);
     let is_excessive = pieces > MAX_PIECES;
-    is_excessive.then(|| {
-        format!("{MAX_PIECES} words, texts, signs and line ends, got {pieces}; shorten its lists")
-    })
+    is_excessive.then(|| format!("{MAX_PIECES} TOML tokens, got {pieces}; shorten its lists"))
 }
 
-/// Tokens, as the parser makes them. A text counts as one, however long it is.
+/// Counts TOML tokens. A string is one token regardless of length.
 fn pieces(text: &str) -> usize {
     let tokens = toml_parser::Source::new(text).lex();
     let has_meaning =
@@ -155,7 +151,7 @@ fn pieces(text: &str) -> usize {
     tokens.filter(has_meaning).count()
 }
 
-/// `None` only where a defect was reported.
+/// Parses the job. Returns `None` only after reporting an error.
 fn job(reader: &Reader<'_>, table: &toml_edit::Table) -> Option<JobSpec> {
     let mut top = reader.top(table);
     let name = top.name("name");
@@ -203,11 +199,11 @@ fn priority(top: &mut Section<'_>) -> i32 {
     number.unwrap_or(0)
 }
 
-/// `gpus` and `gpu_memory`, which jobs of all kinds have.
+/// Parses the `gpus` and `gpu_memory` keys.
 fn gpu_need(top: &mut Section<'_>, kind: &KindEntry) -> Option<GpuNeed> {
     let gpus = top.count("gpus", 0, 0..=1);
     if gpus > 0 && !kind.uses_gpus {
-        let expected = format!("0, as jobs of kind {} compute on processors", kind.name);
+        let expected = format!("0, as jobs of kind {} run on CPUs only", kind.name);
         if let Some(field) = top.find("gpus") {
             top.wrong("gpus", field, &expected);
         }
@@ -221,7 +217,7 @@ fn gpu_need(top: &mut Section<'_>, kind: &KindEntry) -> Option<GpuNeed> {
     })
 }
 
-/// A field with an amount of memory.
+/// Parses a memory size in bytes.
 pub(crate) fn bytes(section: &mut Section<'_>, name: &'static str) -> Option<u64> {
     let field = section.field(name)?;
     let bytes = field.value.as_str().and_then(parse_bytes);

@@ -1,31 +1,31 @@
-//! `[network]`.
+//! Parser for the `[network]` section.
 
 use super::reader::Section;
 use super::words::{number, show};
 use crate::network::{Backbone, Layer, NetworkSpec, PRESET_NAMES};
 use toml_edit::{Item, TableLike, Value};
 
-/// Filters of all layers together: a chromosome stays within one item of a map.
+/// Maximum total filter count, so that a chromosome fits in one map item.
 const MAX_GENES: u32 = 1 << 16;
 
-/// The section.
+/// Parsed `[network]` section.
 pub(crate) struct Network {
     pub(crate) spec: NetworkSpec,
     pub(crate) images: Expected,
 }
 
-/// What a network says about its images.
+/// A network's requirements on its input data.
 pub(crate) struct Expected {
     /// `[channels, height, width]`.
     pub(crate) shape: [u32; 3],
-    /// Whether the shape is the usual one of a network by name, and not written out.
+    /// Whether the shape is a preset's default rather than explicit.
     pub(crate) has_usual_shape: bool,
     /// Number of classes, where layers are written out.
     pub(crate) classes: Option<u32>,
 }
 
-/// Reads the section; `None` where a defect was reported. Without `classes` the layers say how many
-/// there are, or a network by name has 10.
+/// Parses the section, or reports an error and returns `None`. Without `classes`, the count comes
+/// from the last layer, or is 10 for a preset.
 pub(crate) fn read(section: &mut Section<'_>, classes: Option<u32>) -> Option<Network> {
     let presets = PRESET_NAMES.map(|name| (name, name));
     let name = section.field("name");
@@ -93,7 +93,7 @@ pub(crate) fn weights(
     let file = field.and_then(|field| section.as_path("weights", field));
     let is_trained = section.boolean("pretrained", is_usual);
     let name = Backbone::NAMES.iter().find(|(_, known)| *known == backbone);
-    // Relative paths are looked up in the folder of the data sets that set-up fetches.
+    // Relative paths are resolved against the worker's dataset directory.
     let known = name.filter(|_| is_trained);
     let known = known.map(|(name, _)| format!("weights/{name}.safetensors"));
     file.or(known)
@@ -119,7 +119,7 @@ fn check(
     }
     if let Some(classes) = classes.filter(|classes| *classes != network.classes()) {
         report(format!(
-            "expected {classes} units in the last layer, as data.num_classes says, got {}",
+            "expected {classes} units in the last layer to match data.num_classes, got {}",
             network.classes()
         ));
         return None;
@@ -127,7 +127,7 @@ fn check(
     Some(())
 }
 
-/// `Some(None)` where nothing is given.
+/// Parses `input_size`. Returns `Some(None)` if it is absent.
 pub(crate) fn input(section: &mut Section<'_>) -> Option<Option<[u32; 3]>> {
     let Some(field) = section.field("input_size") else {
         return Some(None);

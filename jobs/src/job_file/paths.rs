@@ -31,7 +31,7 @@ pub(super) fn resolve(
     Ok(text)
 }
 
-/// What the name of an uploaded file begins with.
+/// Prefix of a reference to an uploaded file.
 const BLOB: &str = "blob:";
 
 /// The blob that a field names as `blob:DIGEST`.
@@ -39,7 +39,7 @@ pub fn blob_of(text: &str) -> Option<Digest> {
     text.strip_prefix(BLOB)?.parse().ok()
 }
 
-/// The same job file with another text in a field. Lines keep their numbers.
+/// Returns the job file with one field replaced, preserving line numbers.
 pub fn with_text(text: &str, place: &Input, field_text: &str) -> String {
     let Ok(mut document) = text.parse::<DocumentMut>() else {
         return text.to_owned();
@@ -52,13 +52,13 @@ pub fn with_text(text: &str, place: &Input, field_text: &str) -> String {
     document.to_string()
 }
 
-/// Refuses such a path, with what to write instead.
+/// Rejects a path whose first component is `~`.
 pub fn refuse_tilde(path: &Path) -> Result<(), String> {
     if path.components().next() != Some(Component::Normal("~".as_ref())) {
         return Ok(());
     }
     Err(format!(
-        "expected a path without `~`, got {:?}: only a shell puts your home folder there; write the whole path (or ./~ for a folder of that name)",
+        "expected a path without `~`, got {:?}: only a shell expands it; write the whole path (or ./~ for a directory of that name)",
         path.display().to_string()
     ))
 }
@@ -67,7 +67,7 @@ pub fn refuse_tilde(path: &Path) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    // Claim: only what a shell would expand is refused. Method: paths around the pattern.
+    // Only paths that a shell would expand are rejected.
     #[test]
     fn only_a_leading_tilde_counts() {
         for path in ["~", "~/x", "~/"] {

@@ -1,4 +1,4 @@
-//! What job files may say, and what is said about wrong ones.
+//! Tests of job file parsing and error messages.
 
 use super::*;
 use crate::kinds::prune::{PruneJob, PruneKind};
@@ -39,9 +39,7 @@ fn message(section: &str, lines: &str) -> String {
     messages[0].clone()
 }
 
-/// Claim: what the parser would take hundreds of bytes for is refused before it is asked, by the
-/// client as by the coordinator; as many tokens as allowed are parsed.
-/// Method: an array of numbers at both sides of the limit, and words alone.
+/// The token limit is enforced exactly, before parsing.
 #[test]
 fn words_and_signs_are_limited() {
     let numbers = |count: usize| format!("{SMALLEST}a = [{}]", "1,".repeat(count));
@@ -53,15 +51,14 @@ fn words_and_signs_are_limited() {
         messages(&fits)
     );
     for text in [fits.clone() + "\n", "a ".repeat(MAX_PIECES + 1)] {
-        let refused = "job.toml:1: expected a job file of at most 16384 words, texts, signs and line ends, got 16385; shorten its lists";
+        let refused = "job.toml:1: expected a job file of at most 16384 TOML tokens, got 16385; shorten its lists";
         assert_eq!(messages(&text), [refused]);
         let error = with_absolute_paths("job.toml", &text, "/folder").unwrap_err();
         assert_eq!(error.messages, [refused]);
     }
 }
 
-/// Claim: the smallest job has the defaults that the paper (Wang et al., *Towards Evolutionary
-/// Compression*, KDD 2018) and `docs/job-file.md` name.
+/// A minimal job gets the defaults from the paper and `docs/job-file.md`.
 #[test]
 fn smallest_job_has_the_defaults() {
     let job = job(SMALLEST);
@@ -96,7 +93,7 @@ fn smallest_job_has_the_defaults() {
     }
 }
 
-/// Claim: the example is a valid job, and needs no more than what it says.
+/// The example job file is valid.
 #[test]
 fn the_example_is_valid() {
     let spec = parse(
@@ -111,8 +108,7 @@ fn the_example_is_valid() {
     assert_eq!(spec.min_ranks, 1);
 }
 
-/// Claim: each kind of defect is refused with file, line, field, expected, got and the nearest
-/// valid name.
+/// Errors name the file, line, field, expected and actual value, and closest valid name.
 #[test]
 fn defects_are_named() {
     let cases = [
@@ -221,13 +217,13 @@ fn defects_are_named() {
         (
             "train",
             "batch_size = 50004",
-            "job.toml:8: train.batch_size: expected at most 50000, the images that are left for training",
+            "job.toml:8: train.batch_size: expected at most 50000, the size of the training set",
             "got 50004",
         ),
         (
             "data",
             "train_images = 127",
-            "job.toml:4: train.batch_size: expected at most 127, the images that are left for training",
+            "job.toml:4: train.batch_size: expected at most 127, the size of the training set",
             "got 128",
         ),
         (
@@ -294,7 +290,7 @@ fn defects_are_named() {
             "job.toml:4: data.set: expected \"fashion-mnist\", \"shapes\" or \"stripes\", got \"fashion-mnits\"; did you mean \"fashion-mnist\"?"
         ]
     );
-    // Whatever kinds there are.
+    // Independent of the list of registered kinds.
     let kind = messages(&SMALLEST.replace("evolve.prune", "evolve.prone")).remove(0);
     let said = "got \"evolve.prone\"; did you mean \"evolve.prune\"?";
     assert!(
@@ -305,12 +301,12 @@ fn defects_are_named() {
     assert!(messages("a = 1\nx = = 2\n")[0].starts_with("job.toml:2: not TOML: "));
     let vgg = messages(&SMALLEST.replace("\"lenet\"", "\"vgg-small\""));
     assert!(
-        vgg[0].contains("has images of [1, 28, 28], or of sides divided by a whole number: the network expects [3, 32, 32]"),
+        vgg[0].contains("has images of shape [1, 28, 28], which can only be downsampled by an integer factor; the network expects [3, 32, 32]"),
         "{vgg:?}"
     );
 }
 
-/// Claim: jobs whose steps would take the coordinator more than its 10 ms are refused.
+/// Jobs whose driver steps would exceed the 10 ms budget are rejected.
 #[test]
 fn sizes_of_steps_are_bounded() {
     let message = message("search", "population_size = 2000");
@@ -331,7 +327,7 @@ fn sizes_of_steps_are_bounded() {
     );
 }
 
-/// Claim: a job whose shards no host could hold is refused before anything runs.
+/// Shard counts whose gradients exceed the host memory limit are rejected.
 #[test]
 fn shards_are_bounded_by_the_network() {
     let wide = "input_size = [1, 100, 100]\nlayers = [{ type = \"flatten\" }, { type = \"dense\", units = 10000 }, { type = \"dense\", units = 10 }]";
@@ -348,8 +344,7 @@ fn shards_are_bounded_by_the_network() {
     assert_eq!(job(&text(32)).shards, 32);
 }
 
-/// Claim: as many finalists are refused as would make `finalists.json` larger than a step of the
-/// driver may write, and one fewer is not.
+/// The finalist count is bounded by the size of `finalists.json`.
 #[test]
 fn finalists_are_bounded_by_their_genes() {
     let wide = "input_size = [1, 8, 8]\nlayers = [{ type = \"flatten\" }, { type = \"dense\", units = 16000 }, { type = \"dense\", units = 10 }]";
@@ -371,8 +366,7 @@ fn own_images(from: &str, to: &str) -> String {
         .replace("set = \"fashion-mnist\"", "npz = \"x.npz\"")
 }
 
-/// Claim: a batch that leaves batch norm one value of a channel in a shard is refused, where it is
-/// given; behind a dense layer an image gives one value, behind a convolution one for each pixel.
+/// Batch sizes that give batch norm one value per channel and shard are rejected.
 #[test]
 fn batch_norm_gets_two_values_of_a_channel() {
     let text = |layers: &str, sections: &str| {
@@ -417,7 +411,7 @@ fn batch_norm_gets_two_values_of_a_channel() {
     );
 }
 
-/// Claim: all defects are reported at once, in the order of lines, and their number is bounded.
+/// All errors are reported at once, in line order, up to a limit.
 #[test]
 fn all_defects_at_once() {
     let text = "kind = \"evolve.prune\"\nsed = 1\nname = \"-\"\n[search]\npopulation_size = 0\n[data]\nset = 4\n[network]\nname = 1\n[train]\nranks = {}\n";
@@ -433,7 +427,7 @@ fn all_defects_at_once() {
     assert!(many.len() <= 52, "{}", many.len());
 }
 
-/// Claim: a job file is at most 1 MiB and at most 32 deep.
+/// Job files are limited to 1 MiB and a nesting depth of 32.
 #[test]
 fn size_and_depth_are_bounded() {
     let long = format!("{SMALLEST}#{}", "x".repeat(1 << 20));
@@ -460,7 +454,7 @@ fn size_and_depth_are_bounded() {
     messages(&steps);
 }
 
-/// Claim: networks may be written down layer by layer, both ways that TOML has.
+/// Layers can be inline tables or an array of tables.
 #[test]
 fn networks_layer_by_layer() {
     let inline = SMALLEST.replace(
@@ -492,7 +486,7 @@ fn networks_layer_by_layer() {
         ),
         (
             inline.replace("kernel_size = 3", "kernel_size = 31"),
-            "network: layer 0: conv: nothing is left",
+            "network: layer 0: conv: output is empty",
         ),
         (
             inline.replace("input_size = [1, 28, 28]\n", ""),
@@ -512,8 +506,7 @@ fn networks_layer_by_layer() {
     }
 }
 
-/// Claim: relative paths are looked up beside the job file, absolute ones stay, lines keep their
-/// numbers, and a job without paths stays as it is, byte for byte.
+/// Relative paths resolve against the job file; everything else is preserved.
 #[test]
 fn paths_become_absolute() {
     let text = "# comment\nname = \"a\"\nkind = \"evolve.prune\"\n[data]\nfolder = \"images/x\" # mine\n[network]\nname = \"lenet\"\n";
@@ -534,8 +527,7 @@ fn paths_become_absolute() {
     assert!(with_absolute_paths("job.toml", "x = = 1", "/data/me").is_err());
 }
 
-/// Claim: every field that the parser knows is described in `docs/job-file.md`, as a heading of a
-/// table row or a section.
+/// Every parsed field is documented in `docs/job-file.md`.
 #[test]
 fn every_field_is_documented() {
     let page = include_str!("../../../docs/job-file.md");
@@ -582,7 +574,7 @@ const OF_ALL: [&str; 8] = [
     "gpu_memory",
 ];
 
-/// Claim: every field of the other kinds stands in the part of `docs/job-file.md` with the kind's name.
+/// Every field of the other kinds is documented under its kind's heading.
 #[test]
 fn fields_of_other_kinds_are_documented() {
     let page = include_str!("../../../docs/job-file.md");
@@ -625,8 +617,7 @@ fn fields_of_other_kinds_are_documented() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
-    /// Claim: no text makes the parser panic. Method: the example with pieces replaced, removed,
-    /// doubled, and random text put in.
+    /// Random edits to a job file never make the parser panic.
     #[test]
     fn parsing_never_panics(
         edits in proptest::collection::vec((any::<prop::sample::Index>(), 0usize..12, "[ -~\n]{0,12}"), 1..6),
@@ -642,7 +633,7 @@ proptest! {
         let _ = with_absolute_paths("job.toml", &text, "/x");
     }
 
-    /// The same for values of any type in any field.
+    /// Arbitrary values in any field never make the parser panic.
     #[test]
     fn any_value_in_any_field(place in any::<prop::sample::Index>(), value in value()) {
         let fields = parse_with_fields("job.toml", SMALLEST).1;
@@ -687,7 +678,7 @@ fn resources_and_policy_are_typed_fields() {
     assert_eq!(plain.driver, spec.driver);
 }
 
-/// Claim: what cannot be had is said, with what would be right.
+/// Invalid resource requests are rejected with the expected value.
 #[test]
 fn wrong_needs() {
     let section = GPU_JOB.replace("gpus = 1\n", "") + "gpus = 1\n";
@@ -702,7 +693,7 @@ fn wrong_needs() {
         (
             "name = \"x\"\ngpus = 1\nkind = \"benchmark.allreduce\"\n[allreduce]\nranks = 2\n"
                 .to_owned(),
-            "gpus: expected 0, as jobs of kind benchmark.allreduce compute on processors",
+            "gpus: expected 0, as jobs of kind benchmark.allreduce run on CPUs only",
         ),
     ] {
         let error = parse("x.toml", &text).unwrap_err().to_string();

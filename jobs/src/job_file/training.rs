@@ -1,26 +1,25 @@
-//! Sections about training: `ranks`, `shards`, `batch` and the recipe, and checks on fields that only
-//! make sense together.
+//! Parsing and cross-field validation of training sections.
 
 use super::reader::Section;
 use crate::calls::{Recipe, Training};
 use crate::network::{Layer, NetworkSpec, Shape};
 use evoring_protocol::limits::GANG_RANKS;
 
-/// Values of all shards' gradients and batch statistics together: 16 GiB on the host of a gang.
+/// Maximum total values in all shards' gradients and batch statistics (16 GiB per host).
 pub(crate) const EXCHANGE_VALUES: u64 = 1 << 32;
-/// Values of a channel that batch norm needs in every shard: the variance of one value is none.
+/// Minimum values per channel and shard for batch norm to compute a variance.
 const FEWEST_VALUES: u32 = 2;
 
-/// Images that are left for training, and the line that says so.
+/// Training set size and the job file line that determines it.
 pub(crate) type Images = (u32, usize);
 
-/// Values that a shard of a network's training has: gradients, batch statistics, the loss.
+/// Returns the values all-reduced per shard: gradients, batch statistics and the loss.
 pub(crate) fn values(network: &NetworkSpec) -> u64 {
     let tensors = network.tensors();
     1 + tensors.iter().map(|tensor| tensor.values()).sum::<u64>()
 }
 
-/// Shards whose gradients no host can hold.
+/// Reports an error if the shards' gradients exceed the host memory limit.
 pub(crate) fn check_shards(section: &Section<'_>, shards: u32, values: u64) {
     let most = EXCHANGE_VALUES / values.max(1);
     if u64::from(shards) > most {
@@ -33,7 +32,7 @@ pub(crate) fn check_shards(section: &Section<'_>, shards: u32, values: u64) {
     }
 }
 
-/// A batch that is larger than the images.
+/// Reports an error if the batch size exceeds the training set.
 pub(crate) fn check_batch(section: &Section<'_>, training: &Training, images: Option<Images>) {
     let batch = training.recipe.batch_size;
     if let Some((images, line)) = images
@@ -41,14 +40,15 @@ pub(crate) fn check_batch(section: &Section<'_>, training: &Training, images: Op
     {
         let own_line = section.find("batch_size").map(|field| field.line);
         let message = format!(
-            "{}: expected at most {images}, the images that are left for training, got {batch}",
+            "{}: expected at most {images}, the size of the training set, got {batch}",
             section.path_of("batch_size")
         );
         section.reader.report(own_line.unwrap_or(line), message);
     }
 }
 
-/// A batch that is too small for batch norm. Without layers, every shard needs two images.
+/// Reports an error if the batch is too small for batch norm. Without `network`, each shard needs
+/// two images.
 pub(crate) fn check_norm(
     section: &Section<'_>,
     training: &Training,
@@ -106,7 +106,7 @@ pub(crate) fn shards(section: &mut Section<'_>) -> u32 {
     }
 }
 
-/// A stage of training; every field that is not given is that of `defaults`.
+/// Parses a training stage, taking missing fields from `defaults`.
 pub(crate) fn training(section: &mut Section<'_>, shards: u32, defaults: &Training) -> Training {
     let recipe = &defaults.recipe;
     Training {
@@ -129,7 +129,7 @@ pub(crate) fn training(section: &mut Section<'_>, shards: u32, defaults: &Traini
     }
 }
 
-/// Images of one step; every shard gets the same number.
+/// Parses the global batch size, which must be a multiple of `shards`.
 fn batch(section: &mut Section<'_>, shards: u32, default: u32) -> u32 {
     let default = default.div_ceil(shards) * shards;
     let Some(field) = section.field("batch_size") else {

@@ -1,17 +1,17 @@
-//! Backbones that have a name.
+//! Named backbone architectures.
 
 use serde::{Deserialize, Serialize};
 
-/// Mean and deviation of ImageNet's pixels from 0 to 1, by which torchvision's weights want them normalised.
+/// Per-channel ImageNet mean for pixels in `[0, 1]`, as torchvision's weights expect.
 pub const IMAGENET_MEAN: [f32; 3] = [0.485, 0.456, 0.406];
-/// See [`IMAGENET_MEAN`].
+/// Per-channel ImageNet standard deviation; see [`IMAGENET_MEAN`].
 pub const IMAGENET_DEVIATION: [f32; 3] = [0.229, 0.224, 0.225];
 
-/// What turns a picture into features; the tensors have torchvision's names.
+/// Image feature extractor, with torchvision's tensor names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Backbone {
-    /// Four convolutions, 98,000 parameters: for pictures of a few dozen pixels.
+    /// Four convolutions with 98,000 parameters, for images a few dozen pixels wide.
     Small,
     /// ResNet-18 (He et al. 2015), 11 million parameters.
     #[serde(rename = "resnet18")]
@@ -43,7 +43,7 @@ impl Backbone {
         }
     }
 
-    /// Number of features.
+    /// Returns the embedding dimension.
     pub fn features(self) -> u32 {
         match self {
             Self::Small => 128,

@@ -1,24 +1,24 @@
-//! Whether a description is a network that can be trained and pruned.
+//! Validation of network specs.
 
 use super::measure::output;
 use super::{Layer, NetworkSpec, Shape};
 
-/// Layers of one network.
+/// Maximum layers per network.
 const MAX_LAYERS: usize = 256;
-/// Filters or units of one layer, and sides of the input.
+/// Maximum layer width and input dimension.
 const MAX_WIDTH: u32 = 1 << 14;
-/// Values that flow between two layers for one image.
+/// Maximum activation size per image.
 const MAX_VALUES: u64 = 1 << 26;
-/// Parameters of one network (4 GiB in f32).
+/// Maximum parameter count (4 GiB in f32).
 const MAX_PARAMETERS: u64 = 1 << 30;
 
-/// A description that is not a network that can be trained and pruned.
+/// Error for an invalid network spec.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {reason}", match .layer { Some(index) => format!("layer {index}"), None => "network".to_owned() })]
 pub struct NetworkError {
-    /// Position in [`NetworkSpec::layers`]; `None` if the defect is of the whole.
+    /// Index in [`NetworkSpec::layers`]; `None` if the error concerns the whole network.
     pub layer: Option<usize>,
-    /// What is wrong, expected and got.
+    /// Description of the error.
     pub reason: String,
 }
 
@@ -90,7 +90,7 @@ impl NetworkSpec {
     }
 }
 
-/// Output shape of a layer that fits its input, or what does not fit.
+/// Validates a layer against its input shape and returns the output shape.
 fn check(layer: &Layer, input: Shape) -> Result<Shape, String> {
     let kind = layer.kind();
     let range = |what: &str, value: u32, low: u32, high: u32| {
@@ -109,12 +109,12 @@ fn check(layer: &Layer, input: Shape) -> Result<Shape, String> {
             if !is_image =>
         {
             return Err(format!(
-                "{kind}: expected [channels, height, width] in front, got {input} (flattened already)"
+                "{kind}: expected [channels, height, width] as input, got {input} (already flattened)"
             ));
         }
         Layer::Dense { .. } if is_image => {
             return Err(format!(
-                "dense: expected [features] in front, got {input}; put a flatten layer between"
+                "dense: expected [features] as input, got {input}; add a flatten layer before it"
             ));
         }
         Layer::Conv {
@@ -135,7 +135,7 @@ fn check(layer: &Layer, input: Shape) -> Result<Shape, String> {
     }
     let shape = output(layer, input);
     if shape.values() == 0 {
-        return Err(format!("{kind}: nothing is left of an input of {input}"));
+        return Err(format!("{kind}: output is empty for an input of {input}"));
     }
     Ok(shape)
 }

@@ -1,4 +1,4 @@
-//! What the genes of a chromosome mean in a network: one gene for each filter, layer by layer.
+//! Mapping from chromosomes to pruned networks, with one gene per filter.
 
 use super::{Layer, NetworkSpec, Shape};
 use crate::evolution::Chromosome;
@@ -16,22 +16,21 @@ pub struct PrunableLayer {
 }
 
 impl PrunableLayer {
-    /// Its genes.
+    /// Returns the layer's gene range.
     pub fn genes(&self) -> std::ops::Range<u32> {
         self.first_gene..self.first_gene.saturating_add(self.filters)
     }
 }
 
-/// What a chromosome leaves of one layer that has tensors.
+/// Indices that pruning keeps in one layer's tensors.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cut {
     /// Position in [`NetworkSpec::layers`].
     pub layer: usize,
-    /// Indices kept along the first size of every tensor of the layer, ascending.
+    /// Sorted indices kept along dimension 0 of every tensor of the layer.
     pub outputs: Vec<u32>,
-    /// Indices kept along the second size of `weight`, ascending: input channels of a convolution,
-    /// input features of a dense layer (behind a flatten layer whole blocks of height · width).
-    /// Empty for batch norm, whose tensors have one size.
+    /// Sorted indices kept along dimension 1 of `weight`: input channels or features (after a
+    /// flatten layer, blocks of height · width). Empty for batch norm.
     pub inputs: Vec<u32>,
 }
 
@@ -104,9 +103,8 @@ impl NetworkSpec {
         self.with_widths(&self.widths(chromosome))
     }
 
-    /// What to copy from the full network's tensors into those of the small one: removing a filter
-    /// removes its bias, the batch norm entries behind it, the input channel of the next layer, and
-    /// at the flatten boundary its block of height · width columns.
+    /// Returns the indices to copy into the pruned network. Removing a filter also removes its
+    /// bias, batch norm entries and the next layer's matching inputs.
     pub fn cuts(&self, chromosome: &Chromosome) -> Vec<Cut> {
         let prunable = self.prunable();
         let kept = self.kept(chromosome);
@@ -158,8 +156,7 @@ mod tests {
     use super::super::Tensor;
     use super::*;
 
-    /// Claim: LeNet has the paper's 570 genes, 430,500 weights and 431,080 parameters with biases,
-    /// and the multiplications that follow from its shapes. Method: count by hand.
+    /// LeNet's gene, parameter and MAC counts match the paper and hand calculation.
     #[test]
     fn lenet_is_the_papers() {
         let net = NetworkSpec::lenet(10);
@@ -188,9 +185,7 @@ mod tests {
         );
     }
 
-    /// Claim: the description of a pruned net has the tensors that cutting the full net's tensors
-    /// gives, with batch norm and across the flatten boundary. Method: compare both ways of
-    /// counting on both presets, with uneven widths.
+    /// Slicing the full network's tensors gives the pruned spec's shapes.
     #[test]
     fn cuts_give_the_tensors_of_the_small_net() {
         for name in super::super::PRESET_NAMES {
@@ -232,7 +227,7 @@ mod tests {
         }
     }
 
-    /// Claim: the flatten boundary keeps whole blocks of height · width columns, channel-major.
+    /// Pruning across a flatten layer keeps channel-major blocks.
     #[test]
     fn flatten_keeps_blocks() {
         let net = NetworkSpec::lenet(10);
@@ -246,7 +241,7 @@ mod tests {
         assert_eq!(cut.inputs, (2 * 16..3 * 16).collect::<Vec<u32>>());
     }
 
-    /// Claim: a chromosome that empties a layer does not fit, nor does one of another length.
+    /// Chromosomes with an empty layer or the wrong length are invalid.
     #[test]
     fn empty_layers_do_not_fit() {
         let net = NetworkSpec::lenet(10);
@@ -257,7 +252,7 @@ mod tests {
         assert!(!net.fits(&Chromosome::ones(571)));
     }
 
-    /// Claim: descriptions that do not fit together are refused with the layer and the reason.
+    /// Invalid specs are rejected with the layer and reason.
     #[test]
     fn wrong_networks_are_refused() {
         let net = |layers: Vec<Layer>| NetworkSpec {
@@ -277,7 +272,7 @@ mod tests {
             (vec![Layer::Flatten, dense(10)], "nothing can be pruned"),
             (
                 vec![conv(4, 9, 0), Layer::Flatten, dense(10)],
-                "layer 0: conv: nothing is left",
+                "layer 0: conv: output is empty",
             ),
             (
                 vec![conv(0, 3, 0), Layer::Flatten, dense(10)],

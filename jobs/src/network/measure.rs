@@ -4,7 +4,7 @@ use super::{Layer, NetworkSpec};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Shape of what flows between layers, for one image.
+/// Activation shape for one image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Shape {
     /// `[channels, height, width]`.
@@ -22,7 +22,7 @@ impl Shape {
         }
     }
 
-    /// Values in all.
+    /// Returns the number of elements.
     pub fn values(self) -> u64 {
         match self {
             Self::Image(sides) => sides.iter().fold(1u64, |product, side| {
@@ -47,12 +47,12 @@ impl fmt::Display for Shape {
 pub struct Tensor {
     /// `INDEX.weight` and so on.
     pub name: String,
-    /// Sizes.
+    /// Tensor dimensions.
     pub shape: Vec<u64>,
 }
 
 impl Tensor {
-    /// Values in it.
+    /// Returns the number of elements.
     pub fn values(&self) -> u64 {
         self.shape
             .iter()
@@ -140,7 +140,7 @@ impl NetworkSpec {
         tensors
     }
 
-    /// Learned values: weights, biases, scales and shifts.
+    /// Returns the number of trainable parameters.
     pub fn parameters(&self) -> u64 {
         self.layers
             .iter()
@@ -178,8 +178,8 @@ impl NetworkSpec {
         })
     }
 
-    /// Multiplications of convolutions and dense layers for one image. Batch norm is not counted:
-    /// at inference it can be folded into the layer in front.
+    /// Returns the MACs per image of convolutions and dense layers. Batch norm is excluded, since
+    /// it folds into the preceding layer.
     pub fn multiplications(&self) -> u64 {
         self.layers
             .iter()

@@ -1,4 +1,4 @@
-//! `model.json`: the architecture of a trained net, so that anybody can rebuild it.
+//! `model.json`: the architecture needed to rebuild a trained network.
 
 use super::{Layer, NetworkSpec, Shape, Tensor};
 use crate::data::{PIXEL_DEVIATION, PIXEL_MEAN};
@@ -13,7 +13,7 @@ struct Model<'a> {
     /// `[channels, height, width]`.
     input: [u32; 3],
     classes: u32,
-    /// File with their names, a list by label.
+    /// File with the class names, indexed by label.
     class_names: &'static str,
     /// The network reads `(value / 255 − mean) / std` for pixel values 0 to 255.
     pixels: Pixels,
@@ -46,12 +46,12 @@ struct LayerEntry {
     /// Filters or units of this layer in the full net.
     #[serde(skip_serializing_if = "Option::is_none")]
     full_filters: Option<u32>,
-    /// Which of them are kept.
+    /// Indices of the kept filters.
     #[serde(skip_serializing_if = "Option::is_none")]
     kept: Option<Vec<u32>>,
 }
 
-/// The file for the net that `genome` leaves of `full`.
+/// Serializes the network obtained by pruning `full` with `genome`.
 pub(crate) fn model_file(full: &NetworkSpec, genome: &Chromosome) -> Vec<u8> {
     let small = full.pruned(genome);
     let prunable = full.prunable();

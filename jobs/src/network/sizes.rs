@@ -1,4 +1,4 @@
-//! Parameter counts as a formula of the layer widths, for code that asks thousands of times.
+//! Closed-form parameter counts for hot loops.
 
 use super::{Layer, NetworkSpec, Shape};
 
@@ -39,8 +39,8 @@ impl SizeFormula {
         sum
     }
 
-    /// Parameters that go when prunable layer `layer` loses one of its filters at these widths:
-    /// the filter's own, and its inputs to the layer behind.
+    /// Returns the parameters saved by removing one filter from `layer`, including the next layer's
+    /// inputs.
     pub fn of_one_filter(&self, widths: &[u32], layer: usize) -> u64 {
         let width = |layer: usize| widths.get(layer).map_or(self.classes, |w| u64::from(*w));
         let inputs = match layer {
@@ -135,8 +135,7 @@ mod tests {
     }
 
     proptest! {
-        /// Claim: the formula counts what the description counts, for any valid network and widths,
-        /// and knows what one filter of each layer adds to that.
+        /// The formula matches the spec's parameter count for any valid network and widths.
         #[test]
         fn formula_matches_the_description(layers in layers(), seed in any::<u64>()) {
             let net = NetworkSpec { name: "x".to_owned(), input: [2, 16, 16], layers };

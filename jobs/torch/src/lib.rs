@@ -24,10 +24,9 @@ pub mod training;
 
 pub use registry::KERNELS;
 
-/// Fixes what this process computes with: one thread. To be called before anything is computed;
-/// later calls do nothing.
+/// Restricts libtorch to one thread. Call before any computation; later calls do nothing.
 pub fn initialise() {
-    // libtorch takes the second number once and before its first work.
+    // The inter-op thread count can be set only once, before libtorch does any work.
     static ONCE: std::sync::Once = std::sync::Once::new();
     ONCE.call_once(|| {
         tch::set_num_threads(1);

@@ -32,19 +32,19 @@ const TABLES: Tables = &[evoring_runtime::KERNELS, KERNELS];
 /// Results of a map.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answers {
-    /// In the order of the items.
+    /// Results in item order.
     pub results: Vec<Vec<u8>>,
-    /// How many of them were known.
+    /// Number of results served from the cache.
     pub cache_hits: u32,
 }
 
-/// Answers a driver's demands and hears the rest of what it says.
+/// Executes a driver's demands and handles its other actions.
 pub trait Runner {
-    /// What ends the job early.
+    /// Error that aborts the job.
     type Error: From<DriverError>;
-    /// The result of a gang; `title` is for people.
+    /// Runs a gang and returns its result. `title` is for display.
     fn gang(&mut self, title: &str, call: &Call) -> Result<Vec<u8>, Self::Error>;
-    /// The results of a map, whose equal items may be computed once if `reuse` says so.
+    /// Runs a map. If `reuse` is set, identical items may be computed once.
     fn map(
         &mut self,
         title: &str,
@@ -52,7 +52,7 @@ pub trait Runner {
         items: &[Vec<u8>],
         reuse: bool,
     ) -> Result<Answers, Self::Error>;
-    /// An action other than [`DriverAction::Run`]; a break stops the job here.
+    /// Handles an action other than [`DriverAction::Run`]. Returning `Break` stops the job.
     fn hear(&mut self, action: DriverAction) -> Result<ControlFlow<()>, Self::Error>;
 }
 
@@ -105,16 +105,16 @@ pub fn drive<R: Runner>(
     Ok(ControlFlow::Continue(()))
 }
 
-/// The kernels, with a folder for weights.
+/// Runs kernels in this process, storing weights in a directory.
 pub struct Local {
     folder: PathBuf,
     maps: MapKernels,
-    /// Results of items whose kernel allows that; as many as the jobs of this process have.
+    /// Unbounded cache of item results.
     known: BTreeMap<Vec<u8>, Vec<u8>>,
     observer: Printer,
 }
 
-/// Where a training's progress goes; checkpoints are thrown away, for nobody goes on from them.
+/// Forwards training progress and discards checkpoints.
 struct Printer(Box<dyn FnMut(&Progress)>);
 
 impl Observer for Printer {
@@ -134,7 +134,7 @@ impl Observer for Printer {
 
 impl Local {
     /// Keeps weights and results of trainings in `folder`, which is made; another process that is
-    /// given the same folder does not train again.
+    /// given the same directory does not train again.
     pub fn new(
         folder: &Path,
         progress: impl FnMut(&Progress) + 'static,
@@ -149,7 +149,7 @@ impl Local {
         })
     }
 
-    /// File of a blob that a training made.
+    /// File of a blob that a training run made.
     pub fn blob(&self, digest: &Digest) -> PathBuf {
         self.folder.join(format!("{digest}.safetensors"))
     }
@@ -186,12 +186,12 @@ impl Local {
             &mut self.observer,
         )?;
         self.keep(&output.files)?;
-        // Last, so that the files of a known result are there.
+        // Write the result last, so that a cached result implies that its files exist.
         std::fs::write(&file, &output.value).map_err(KernelError::io(&file))?;
         Ok(output.value)
     }
 
-    /// Runs the items that are not known yet.
+    /// Runs the items that are not cached.
     pub fn map(
         &mut self,
         call: &Call,
@@ -244,9 +244,8 @@ fn work<'a>(call: &'a Call, inputs: &'a [PathBuf], scratch: &'a Path) -> Work<'a
     }
 }
 
-/// Starts this program again in the environment of executors, unless it is in it: bits depend on
-/// it, and libtorch reads it when it starts. Returns only in that environment, or with the reason
-/// why it cannot be had.
+/// Re-executes this program with the executors' environment variables, which libtorch reads at
+/// startup and which affect numerics. Returns only if they are already set or `exec` fails.
 pub fn enter_executor_environment() -> std::io::Result<()> {
     let is_set = |(name, value): &(&str, &str)| std::env::var(name).as_deref() == Ok(*value);
     if EXECUTOR_ENVIRONMENT.iter().all(is_set) {

@@ -1,28 +1,28 @@
-//! Optimizers over parameters in one flat row, in PyTorch's formulas.
+//! SGD, Adam and AdamW over a flat parameter vector, matching `torch.optim`.
 
 use evoring_jobs::calls::Rule;
 use evoring_runtime::KernelError;
 use evoring_runtime::checkpoint::State;
 use std::ops::Range;
 
-/// Weights of the newest gradient and of its square in Adam's means (Kingma and Ba 2015, §2).
+/// Adam's `1 − β₁` and `1 − β₂` (Kingma and Ba 2015, §2).
 const ADAM: [f64; 2] = [0.1, 0.001];
 const ADAM_EPSILON: f32 = 1e-8;
 
-/// An optimizer with what it remembers of earlier gradients.
+/// An optimizer and its state.
 #[derive(Debug, Clone)]
 pub struct Optimizer {
     rule: Rule,
     weight_decay: f32,
-    /// Momentum, or the mean gradient.
+    /// SGD momentum buffer, or Adam's first moment.
     first: Vec<f32>,
-    /// Mean square of the gradient; only of Adam.
+    /// Adam's second moment; empty for SGD.
     second: Vec<f32>,
     steps: u64,
 }
 
 impl Optimizer {
-    /// For so many parameters, before its first step.
+    /// Creates an optimizer for `parameters` values.
     pub fn new(rule: Rule, weight_decay: f64, parameters: usize) -> Self {
         let squares = match rule {
             Rule::Sgd { .. } => 0,
@@ -37,8 +37,8 @@ impl Optimizer {
         }
     }
 
-    /// One step. `sums` times `each` are the gradients. Weights decay where `stretches` says so, all of
-    /// which together are the whole row.
+    /// Takes one step with gradients `sums * each` and learning rate `rate`. `stretches` partitions
+    /// `values` into parameter groups, flagged `true` where weight decay applies.
     pub fn step(
         &mut self,
         values: &mut [f32],
@@ -62,7 +62,7 @@ impl Optimizer {
                     }
                 }
                 Rule::Adam | Rule::AdamW => {
-                    // libm: the same bits on every machine.
+                    // libm gives identical results on every machine.
                     let [first_bias, second_bias] =
                         ADAM.map(|new| 1.0 - libm::pow(1.0 - new, self.steps as f64));
                     let [new, new_square] = ADAM.map(|new| new as f32);
@@ -86,7 +86,7 @@ impl Optimizer {
         }
     }
 
-    /// Adds what it remembers to a state, under `name`.
+    /// Adds the optimizer state to a checkpoint under `name`.
     pub fn save(&self, name: &str, state: &mut State) {
         state.insert(&format!("{name}.first"), &self.first);
         state.insert(&format!("{name}.second"), &self.second);
@@ -94,10 +94,10 @@ impl Optimizer {
         state.insert(&format!("{name}.steps"), &steps);
     }
 
-    /// Takes it back.
+    /// Restores the optimizer state from a checkpoint.
     ///
     /// # Errors
-    /// If the state is that of another optimizer.
+    /// Returns an error if the checkpoint belongs to a different optimizer.
     pub fn restore(&mut self, name: &str, state: &mut State) -> Result<(), KernelError> {
         for (part, values) in [("first", &mut self.first), ("second", &mut self.second)] {
             *values = state.take(&format!("{name}.{part}"), values.len())?;
@@ -108,14 +108,14 @@ impl Optimizer {
     }
 }
 
-/// Linear warm-up to `peak`, then half a cosine down to 1 % of it.
+/// Returns the learning rate at `step`: linear warmup to `peak`, then cosine decay to 1% of it.
 pub fn learning_rate(peak: f64, warmup_steps: u64, step: u64, steps: u64) -> f64 {
     let warmup = warmup_steps.min(steps);
     if step < warmup {
         return peak * (step + 1) as f64 / warmup as f64;
     }
     let progress = (step - warmup) as f64 / (steps - warmup).max(1) as f64;
-    // libm: the same bits on every machine.
+    // libm gives identical results on every machine.
     let cosine = libm::cos(progress * std::f64::consts::PI);
     peak * (0.01 + 0.99 * 0.5 * (1.0 + cosine))
 }
@@ -141,7 +141,7 @@ mod tests {
         values
     }
 
-    /// Claim: each rule gives PyTorch's numbers, with decay on weights alone. Method: three steps, against
+    /// Each rule gives PyTorch's numbers, with decay on weights alone. Method: three steps, against
     /// what `torch.optim` of PyTorch 2.13 gave for the same gradients.
     #[test]
     fn steps_are_those_of_pytorch() {
@@ -158,7 +158,7 @@ mod tests {
         }
     }
 
-    /// Claim: the learning rate rises linearly and falls as half a cosine to 1 % of the peak.
+    /// The learning rate rises linearly and falls as half a cosine to 1 % of the peak.
     #[test]
     fn learning_rate_follows_its_curve() {
         for (step, expected) in [(0, 0.2), (9, 2.0), (10, 2.0), (60, 1.01), (110, 0.02)] {

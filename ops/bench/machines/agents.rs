@@ -1,6 +1,6 @@
-//! What 1,000 workers cost a coordinator: the share of a core that its process uses while they are idle, and while
-//! each computes items of one second; and what Prometheus waits for, after 1,000 jobs. Real coordinator, connections
-//! and messages; only the results are made up.
+//! Measures the coordinator's CPU usage with 1,000 workers, both idle and computing one-second
+//! items, and the `/metrics` latency after 1,000 jobs. The coordinator, connections and messages
+//! are real; only the results are fake.
 
 #![expect(clippy::unwrap_used, reason = "a benchmark")]
 #![expect(clippy::disallowed_methods, reason = "real processes need clocks")]
@@ -14,13 +14,13 @@ use std::time::{Duration, Instant};
 use support::{Cluster, Plan, submission};
 
 const AGENTS: usize = 1_000;
-/// Jobs that have ended before the metrics are read, and how often they are.
+/// Number of jobs that finish before the metrics are scraped.
 const JOBS: u64 = 1_000;
 const SCRAPES: usize = 100;
 const SHORT_JOB: &str = "name = \"short\"\nkind = \"evolve.function\"\n[function]\nname = \"sphere\"\n[search]\ngenerations = 1\npopulation_size = 4\n";
-/// How long each state is measured.
+/// Duration of each CPU measurement.
 const MEASURED: Duration = Duration::from_secs(20);
-/// 1,000 evaluations in each generation: with several such jobs nobody waits for work for long.
+/// A job with 1,000 evaluations per generation; a few of them keep all workers busy.
 const JOB: &str = "name = \"agents\"\nkind = \"evolve.function\"\n[function]\nname = \"sphere\"\n[search]\npopulation_size = 1000\n";
 const LONG_JOBS: u8 = 5;
 
@@ -65,7 +65,7 @@ async fn main() {
     for number in 1..=LONG_JOBS {
         submitted(client.ask(submission(number, JOB, false)).await);
     }
-    // Until all have something to do.
+    // Wait until all workers are busy.
     tokio::time::sleep(Duration::from_secs(3)).await;
     let busy = share(&cluster).await;
     println!(
@@ -78,7 +78,7 @@ fn submitted(reply: ClientReply) {
     assert!(matches!(reply, ClientReply::Submitted { .. }), "{reply:?}");
 }
 
-/// Median of the milliseconds until Prometheus has its metrics, and how many those are.
+/// Returns the median `/metrics` latency in milliseconds and the number of series.
 fn scrape(cluster: &Cluster) -> (f64, usize) {
     let mut series = 0;
     let mut times: Vec<f64> = (0..SCRAPES)
@@ -97,7 +97,7 @@ fn scrape(cluster: &Cluster) -> (f64, usize) {
     (times[SCRAPES / 2], series)
 }
 
-/// Processor time of the coordinator by time, in per cent.
+/// Measures the coordinator's CPU usage in percent of one core.
 async fn share(cluster: &Cluster) -> f64 {
     let (before, began) = (processor_seconds(cluster.process()), Instant::now());
     tokio::time::sleep(MEASURED).await;
@@ -105,10 +105,10 @@ async fn share(cluster: &Cluster) -> f64 {
     100.0 * used / began.elapsed().as_secs_f64()
 }
 
-/// Of a process, from the kernel's hundredths.
+/// Returns the CPU time of a process in seconds.
 fn processor_seconds(process: u32) -> f64 {
     let text = std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap();
-    // Behind the name, which may hold spaces.
+    // Skip the command name, which may contain spaces.
     let (_, fields) = text.rsplit_once(") ").unwrap();
     let fields = fields.split(' ').skip(11).take(2);
     fields

@@ -1,5 +1,6 @@
-//! The limit for what two machines can tell each other: two plain QUIC streams, one each way, with the library's own
-//! settings. `streams listen|connect ADDRESS CERTIFICATE MEGABYTES` prints the seconds until both have arrived.
+//! Baseline for the throughput between two machines: one plain QUIC stream in each direction, with
+//! quinn's default settings. `streams listen|connect ADDRESS CERTIFICATE MEGABYTES` prints the
+//! seconds until both transfers complete.
 
 use quinn::crypto::rustls::QuicClientConfig;
 use rustls::RootCertStore;
@@ -14,13 +15,13 @@ const PIECE: usize = 1 << 20;
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    // Cargo adds an argument of its own.
+    // Cargo appends `--bench`.
     let arguments: Vec<String> = std::env::args()
         .skip(1)
         .filter(|it| it != "--bench")
         .collect();
     let [side, address, certificate, megabytes] = &arguments[..] else {
-        return Err("expected: listen|connect ADDRESS CERTIFICATE MEGABYTES".into());
+        return Err("usage: streams listen|connect ADDRESS CERTIFICATE MEGABYTES".into());
     };
     let address: SocketAddr = address.parse()?;
     let bytes = megabytes.parse::<usize>()? * 1_000_000;
@@ -32,7 +33,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
             let config =
                 quinn::ServerConfig::with_single_cert(vec![key.cert.into()], private.into())?;
             let endpoint = quinn::Endpoint::server(config, address)?;
-            endpoint.accept().await.ok_or("nobody came")?.await?
+            endpoint
+                .accept()
+                .await
+                .ok_or("no incoming connection")?
+                .await?
         }
         _ => {
             let mut roots = RootCertStore::empty();
@@ -47,7 +52,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         }
     };
     let piece = vec![7; PIECE];
-    // Once to warm up.
+    // The first pass is a warm-up.
     for length in [bytes.min(10 * PIECE), bytes] {
         let began = Instant::now();
         let send = async {
@@ -70,7 +75,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
             }
             match got == length {
                 true => Ok::<(), Box<dyn Error>>(()),
-                false => Err(format!("{got} bytes came, expected {length}").into()),
+                false => Err(format!("received {got} bytes, expected {length}").into()),
             }
         };
         tokio::try_join!(send, receive)?;

@@ -1,16 +1,17 @@
-//! Processor time, and what the processor can do at most.
+//! Measurement of CPU time and peak arithmetic throughput.
 
 use evoring_torch::prune::engine::lanes::{LANES, Lanes, ROWS, Windows, accumulate};
 use std::time::Instant;
 
-/// Processor time of this thread, as the kernel counts it; of the wall where it does not.
+/// Stopwatch for this thread's CPU time. Falls back to wall-clock time if the kernel does not
+/// report it.
 pub struct Clock {
     begin: Instant,
     used: Option<u64>,
 }
 
 impl Clock {
-    /// Starts.
+    /// Starts the stopwatch.
     pub fn start() -> Self {
         Self {
             begin: Instant::now(),
@@ -18,7 +19,7 @@ impl Clock {
         }
     }
 
-    /// Milliseconds since the start.
+    /// Returns the milliseconds since the start.
     pub fn milliseconds(&self) -> f64 {
         match self.used.zip(used()) {
             Some((before, now)) => now.saturating_sub(before) as f64 / 1e6,
@@ -27,15 +28,16 @@ impl Clock {
     }
 }
 
-/// Nanoseconds that this thread has run. Giving up the processor makes the kernel count up to now.
+/// Returns this thread's CPU time in nanoseconds. Yielding first makes the kernel update the
+/// counter.
 fn used() -> Option<u64> {
     std::thread::yield_now();
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
     text.split_whitespace().next()?.parse().ok()
 }
 
-/// Fused multiply-adds in a millisecond with everything in the first-level cache; the best of
-/// several tries.
+/// Measures the peak fused multiply-adds per millisecond with all data in the L1 cache, as the best
+/// of several runs.
 pub fn multiplications_per_millisecond() -> f64 {
     let input = vec![Lanes([1.0; LANES]); 64];
     let offsets: Vec<u32> = (0..64).collect();

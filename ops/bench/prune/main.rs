@@ -38,21 +38,21 @@ const EXAMPLE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
     "/../../examples/prune-fashion.toml"
 );
-/// Chromosomes of one map that the masked net is timed with.
+/// Number of chromosomes per map on which the masked network is timed.
 const SAMPLE: usize = 2;
-/// What the project promises.
+/// Required speedup.
 const GOAL: f64 = 6.0;
 
-/// Times in milliseconds and multiplications in millions.
+/// Accumulated times in milliseconds and multiplications in millions.
 #[derive(Debug, Clone, Copy, Default)]
 struct Sums {
     chromosomes: usize,
     ours: f64,
     plain: f64,
     channels_last: f64,
-    /// Of the small net.
+    /// Multiplications that the pruned networks would need.
     small: f64,
-    /// That had not been made for another chromosome.
+    /// Multiplications actually performed, excluding those reused from other chromosomes.
     made: f64,
 }
 
@@ -66,7 +66,8 @@ impl Sums {
         self.made += other.made;
     }
 
-    /// One line; `rate` is in millions of multiplications in a millisecond.
+    /// Prints one table row. `rate` is the peak throughput in millions of multiplications per
+    /// millisecond.
     fn print(&self, name: &str, rate: f64) {
         let each = |value: f64| value / self.chromosomes.max(1) as f64;
         println!(
@@ -83,21 +84,21 @@ impl Sums {
     }
 }
 
-/// What is timed for one part of the data.
+/// The implementations that are compared on one data split.
 struct Bench {
     engine: Engine,
     plain: MaskedNet,
     channels_last: MaskedNet,
 }
 
-/// Times what the search evaluates.
+/// A job runner that times the evaluations of the search.
 struct Timer {
     local: Local,
     is_all: bool,
     benches: BTreeMap<Vec<u8>, Bench>,
     known: BTreeMap<Vec<u8>, Vec<u8>>,
     total: Sums,
-    /// Millions of multiplications in a millisecond that the processor can make at most.
+    /// Peak throughput of the CPU in millions of multiplications per millisecond.
     rate: f64,
 }
 
@@ -118,7 +119,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         rate: clock::multiplications_per_millisecond() / 1e6,
     };
     println!(
-        "one thread; at most {:.1} thousand million multiplications a second",
+        "one thread; peak {:.1} billion multiplications per second",
         timer.rate
     );
     println!(
@@ -134,17 +135,17 @@ fn main() -> Result<(), Box<dyn Error>> {
 fn print(progress: &Progress) {
     let (step, steps) = (progress.done, progress.total);
     if step.is_multiple_of(500) {
-        eprintln!("training the full net: step {step} of {steps}");
+        eprintln!("training the full network: step {step} of {steps}");
     }
 }
 
-/// `bench-prune` in the target folder, in which this program lies.
+/// Returns `bench-prune` in the Cargo target directory that contains this executable.
 fn target_folder() -> Result<PathBuf, Box<dyn Error>> {
     let program = std::env::current_exe()?;
     Ok(program
         .ancestors()
         .nth(3)
-        .ok_or("the program lies in no target folder")?
+        .ok_or("the executable is not in a Cargo target directory")?
         .join("bench-prune"))
 }
 
@@ -199,7 +200,10 @@ impl Timer {
             );
             self.benches.insert(payload.clone(), bench);
         }
-        let bench = self.benches.get_mut(payload).ok_or("made above")?;
+        let bench = self
+            .benches
+            .get_mut(payload)
+            .ok_or("missing benchmark state")?;
         let (mut new, mut sums) = (Vec::new(), Sums::default());
         let made = bench.engine.multiplications();
         let clock = Clock::start();
@@ -243,7 +247,7 @@ impl Timer {
         let result = |item: &Vec<u8>| self.known.get(&encode(&(payload, item))).cloned();
         let results: Option<Vec<Vec<u8>>> = items.iter().map(result).collect();
         Ok(Answers {
-            results: results.ok_or("scored above")?,
+            results: results.ok_or("missing score")?,
             cache_hits: 0,
         })
     }
@@ -251,9 +255,7 @@ impl Timer {
     fn finish(&self) -> Result<(), Box<dyn Error>> {
         self.total.print("all", self.rate);
         println!(
-            "ratio = masked net / ours; (ch.l.) = the same against the masked net with channels last in memory;\n\
-             limit = ratio if the multiplications that were made ran at the processor's peak; made = share of\n\
-             the small nets' multiplications that no other chromosome had needed before."
+            "ratio = masked network / ours; (ch.l.) = the same ratio with the channels-last memory format;\nlimit = ratio if the performed multiplications ran at peak throughput; made = share of the pruned\nnetworks' multiplications that could not be reused from another chromosome."
         );
         let ratio = self.total.plain / self.total.ours;
         println!(

@@ -1,4 +1,4 @@
-//! The full net with masks, at its fastest batch.
+//! The baseline: the full network with masks, at its fastest batch size.
 
 use crate::clock::Clock;
 use evoring_jobs::evolution::Chromosome;
@@ -8,10 +8,10 @@ use evoring_torch::nn::weights::Weights;
 use evoring_torch::prune::masked;
 use tch::Tensor;
 
-/// Batches that are tried.
+/// Candidate batch sizes.
 const BATCHES: [u32; 4] = [50, 100, 250, 1000];
 
-/// The baseline.
+/// The full network, evaluated with filter masks in libtorch.
 pub struct MaskedNet {
     spec: NetworkSpec,
     weights: Weights,
@@ -21,7 +21,7 @@ pub struct MaskedNet {
 }
 
 impl MaskedNet {
-    /// Tries the batches, twice each.
+    /// Creates the baseline and picks the fastest batch size, timing each twice.
     pub fn new(spec: &NetworkSpec, weights: Weights, prepared: &Prepared) -> Self {
         let [channels, height, width] = spec.input.map(i64::from);
         let images = Tensor::from_slice(&prepared.images).view([-1, channels, height, width]);
@@ -52,12 +52,12 @@ impl MaskedNet {
         net
     }
 
-    /// The batch that was fastest.
+    /// Returns the fastest batch size.
     pub fn batch(&self) -> u32 {
         self.batch
     }
 
-    /// Processor time of one evaluation.
+    /// Returns the CPU time of one evaluation in milliseconds.
     pub fn milliseconds(&self, chromosome: &Chromosome) -> f64 {
         let clock = Clock::start();
         let score = tch::no_grad(|| {

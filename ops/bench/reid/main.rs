@@ -1,7 +1,7 @@
-//! Clusters and rankings beside what other code usually does: `make bench-reid`.
+//! Compares clustering and ranking with the common Python implementations (`make bench-reid`).
 //!
-//! `usual.py` has run before in the same minutes, and left data, times and results in the folder that is
-//! given. Two threads compute, as two ranks would. The last line is a JSON object.
+//! `usual.py` must run just before and leave its data, timings and results in the given directory.
+//! Two threads act as two ranks. The last line of output is a JSON object.
 
 use evoring_jobs::kinds::reid::Clusters;
 use evoring_runtime::KernelError;
@@ -16,18 +16,18 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 use tch::Tensor;
 
-/// Features of the pictures to cluster, and of those to rank.
+/// Dimension of the embeddings to cluster; `FEW_FEATURES` is that of the embeddings to rank.
 const FEATURES: i64 = 2_048;
 const FEW_FEATURES: i64 = 16;
-/// Of each the fastest run counts.
+/// Number of runs per measurement; the fastest counts.
 const RUNS: usize = 3;
 
-/// Megabytes that this process had at most since it was last asked.
+/// Returns this process's peak resident memory in MB since the previous call.
 fn peak_megabytes() -> Result<f64, Box<dyn Error>> {
     let status = std::fs::read_to_string("/proc/self/status")?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     let kilobytes = line.and_then(|line| line.trim().strip_suffix(" kB"));
-    // Begins to count anew.
+    // Reset the peak.
     std::fs::write("/proc/self/clear_refs", "5")?;
     Ok(kilobytes.ok_or("no VmHWM")?.trim().parse::<f64>()? / 1e3)
 }
@@ -58,7 +58,8 @@ fn people(path: &Path) -> Result<Vec<Person>, Box<dyn Error>> {
     Ok(integers(path)?.chunks_exact(2).map(person).collect())
 }
 
-/// Runs `work` as two ranks with the same tensors; gives what the first gave and the least seconds.
+/// Runs `work` on two ranks with the same tensors. Returns rank 0's result and the fastest time in
+/// seconds.
 fn ranks<T: Send>(
     tensors: &[&Tensor],
     work: impl Fn(&[Tensor], &mut dyn ProcessGroup) -> Result<T, KernelError> + Sync,
@@ -95,7 +96,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     evoring_torch::initialise();
     let folder = std::env::args()
         .nth(1)
-        .ok_or("usage: reid FOLDER, which usual.py filled")?;
+        .ok_or("usage: reid DIR, where DIR holds the output of usual.py")?;
     let folder = Path::new(&folder);
     let usual: Value = serde_json::from_slice(&std::fs::read(folder.join("usual.json"))?)?;
     let usual = |name: &str| usual[name].as_f64().unwrap_or(f64::NAN);

@@ -1,5 +1,5 @@
-//! A cluster in one thread: the leader's real decisions and the real replicated state; workers, network and clock are made
-//! up.
+//! A single-threaded simulated cluster: the real leader logic and replicated state, with simulated
+//! workers, network and clock.
 
 use crate::group::Group;
 use evoring_coordinator::consensus::Committed;
@@ -19,60 +19,60 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 const HEARTBEAT_MS: u64 = 500;
-/// Time from a proposal until it is committed, where one coordinator decides alone.
+/// Simulated commit latency when there is no Raft group.
 const COMMIT_MS: u64 = 3;
 
-/// What a worker is asked to do.
+/// A unit of work on a simulated worker.
 pub enum Task<'a> {
-    /// An item, which may be a copy of a slow one.
+    /// A map item, and whether it is a speculative copy.
     Item(&'a Assignment, ItemIndex, bool),
     /// A rank of a gang.
     Rank(&'a Assignment),
 }
 
-/// What is due.
+/// A scheduled simulation event.
 enum Due {
     Commit(Committed),
     Item(ConnectionId, Lease, ItemOutcome),
     Rank(ConnectionId, HeldRank),
 }
 
-/// The cluster.
+/// The simulated cluster and its measurements.
 pub struct Cluster {
     pub leader: CoordinatorCore,
-    /// Three coordinators that commit, instead of one.
+    /// Three-member Raft group that commits proposals; `None` uses a fixed latency instead.
     pub group: Option<Group>,
     pub now_ms: u64,
     workers: u64,
     index: u64,
     due: BTreeMap<(u64, u64), Due>,
     numbers: u64,
-    /// How many milliseconds a task takes; none if it never ends.
+    /// Returns a task's duration in milliseconds, or `None` if it never finishes.
     takes: Box<dyn FnMut(Task<'_>) -> Option<u64>>,
     sequences: BTreeMap<ConnectionId, u64>,
     stopped: BTreeSet<(Term, u64)>,
     stopped_ranks: BTreeSet<HeldRank>,
     pub submitted: u64,
-    /// Evaluations that were given to workers.
+    /// Number of evaluations assigned to workers.
     pub placed: u64,
-    /// Slots that work, and their time so far.
+    /// Number of currently busy slots; `slot_ms` is its integral over time.
     pub busy_slots: u64,
     pub slot_ms: u64,
-    /// Seconds of the coordinators' cores.
+    /// Seconds spent in the coordinator cores.
     pub busy: f64,
-    /// Microseconds from a worker's result to what follows from it.
+    /// Time in microseconds to handle each result report.
     pub decisions: Vec<f64>,
-    /// What happened, and when.
+    /// Cluster events with their simulated time in milliseconds.
     pub events: Vec<(u64, EventKind)>,
     pub keeps_events: bool,
-    /// When each slot became idle.
+    /// Time at which each slot became idle.
     idle_since: BTreeMap<(ConnectionId, SlotIndex), Instant>,
-    /// Milliseconds from then until its next rank starts.
+    /// Milliseconds that each slot was idle before its next rank started.
     pub waits: Vec<f64>,
 }
 
 impl Cluster {
-    /// Workers with so many slots each.
+    /// Creates a cluster of `workers` workers with `slots` slots each.
     pub fn new(
         (workers, slots): (u64, u32),
         group: Option<Group>,
@@ -156,7 +156,7 @@ impl Cluster {
         self.at(self.now_ms + COMMIT_MS, Due::Commit(entry));
     }
 
-    /// Gives the leader an event, and does what it wants.
+    /// Passes an event to the leader and executes the resulting actions.
     pub fn feed(&mut self, event: Event) {
         let is_decision = matches!(
             &event,
@@ -180,7 +180,7 @@ impl Cluster {
         for action in actions {
             match action {
                 Action::Propose { token, data } => self.append(Some(token), data),
-                // It comes before the command.
+                // The event precedes the corresponding grant command.
                 Action::Event {
                     kind: EventKind::LeaseGranted { is_copy: copy, .. },
                     ..
@@ -273,7 +273,7 @@ impl Cluster {
                 let slot = (connection, held.slot);
                 self.idle_since.insert(slot, Instant::now());
                 let sequence = self.sequence(connection);
-                // A training by a program that left no files.
+                // The encoded result of a training program that produced no files.
                 let event = RankEvent::Finished { result: vec![0] };
                 let report = WorkerReport::Rank {
                     sequence,
@@ -291,7 +291,7 @@ impl Cluster {
         *sequence
     }
 
-    /// Lets a millisecond pass.
+    /// Advances the simulation by one millisecond.
     pub fn advance(&mut self) {
         self.now_ms += 1;
         self.slot_ms += self.busy_slots;
@@ -311,7 +311,7 @@ impl Cluster {
         }
     }
 
-    /// Submits a job for an owner; gives its number.
+    /// Submits a job on behalf of `owner` and returns its ID.
     pub fn submit(&mut self, spec: &JobSpec, owner: &str) -> JobId {
         self.submitted += 1;
         let mut key = [0; 16];
@@ -347,7 +347,7 @@ fn hello(number: u64, slots: u32) -> Hello {
     }
 }
 
-/// Of sorted numbers, the one that so many hundredths do not exceed.
+/// Sorts `numbers` and returns the given percentile (0 to 100).
 pub fn percentile(numbers: &mut [f64], hundredths: usize) -> f64 {
     numbers.sort_by(f64::total_cmp);
     let at = numbers.len() * hundredths / 100;

@@ -1,5 +1,5 @@
-//! How many trainings a second are admitted by three coordinators, with 10,000 of them waiting for 1,000 workers, and how
-//! long slots stand idle between two of them. The clock is the real one.
+//! Measures the gang admission rate of three coordinators with 10,000 trainings queued for 1,000
+//! workers, and the idle time of slots between gangs. Uses the real clock.
 
 use crate::cluster::{Cluster, Task, percentile};
 use crate::group::Group;
@@ -11,22 +11,22 @@ use std::time::Instant;
 const WORKERS: u64 = 1_000;
 const SLOTS: u32 = 8;
 const QUEUED: u64 = 10_000;
-/// With so short trainings everything waits for the coordinators …
+/// Training duration at which the coordinators are the bottleneck.
 const SHORT_MS: u64 = 10;
-/// … and with these for slots.
+/// Training duration at which the slots are the bottleneck.
 const LONG_MS: u64 = 2_000;
-/// Ranks of trainings, in turn, and of the largest one.
+/// World sizes that the trainings cycle through.
 const RANKS: [u32; 8] = [1, 2, 4, 8, 1, 2, 16, 32];
 const LARGEST: u32 = 1_024;
 const OWNERS: u64 = 4;
-/// The rate is the median over so many rounds.
+/// Number of rounds whose median rate is reported.
 const ROUNDS: usize = 3;
 
 struct Run {
-    /// Admitted trainings, and in how many seconds.
+    /// Number of trainings admitted in `seconds`.
     admitted: u64,
     seconds: f64,
-    /// Milliseconds from idle slots to ranks.
+    /// Milliseconds that each slot was idle before its next rank started.
     waits: Vec<f64>,
 }
 
@@ -37,13 +37,13 @@ fn spec(ranks: u32) -> JobSpec {
     evoring_jobs::job_file::parse("job.toml", &text).unwrap()
 }
 
-/// Admits trainings of so many milliseconds, until this part of the queue has begun.
+/// Runs trainings of `training_ms` each until `until` of them have been admitted.
 fn run(training_ms: u64, until: u64) -> Run {
     let specs = RANKS.map(spec);
     let takes = move |task: Task<'_>| matches!(task, Task::Rank(_)).then_some(training_ms);
     let mut cluster = Cluster::new((WORKERS, SLOTS), Some(Group::new()), takes);
     cluster.keeps_events = true;
-    // Nothing ends while they are submitted, as no time passes.
+    // No training finishes during submission, because the clock does not advance.
     for number in 0..QUEUED {
         let owner = format!("owner-{}", number % OWNERS);
         cluster.submit(&specs[(number % RANKS.len() as u64) as usize], &owner);
@@ -71,7 +71,7 @@ fn run(training_ms: u64, until: u64) -> Run {
         seen = cluster.events.len();
         assert!(
             run.seconds < 120.0,
-            "{} of {until} have begun",
+            "only {} of {until} trainings started",
             run.admitted
         );
     }
@@ -79,8 +79,8 @@ fn run(training_ms: u64, until: u64) -> Run {
     run
 }
 
-/// Seconds until a training of an eighth of all slots begins, with so many small ones before it that take ten seconds each,
-/// and until the last of these does; on a made-up clock.
+/// Returns the simulated seconds until a gang that needs an eighth of all slots starts from the
+/// middle of a queue of small ten-second gangs, and until the last gang starts.
 fn largest() -> (f64, f64) {
     let specs = RANKS.map(spec);
     let takes = |task: Task<'_>| matches!(task, Task::Rank(_)).then_some(10_000);

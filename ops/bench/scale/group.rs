@@ -1,5 +1,4 @@
-//! Three coordinators that commit what the leader proposes: their real consensus and replicated state, with logs in
-//! memory.
+//! A group of three coordinators with real consensus and replicated state, and in-memory logs.
 
 use evoring_coordinator::consensus::{
     Action, Committed, Consensus, Event, NodeConfig, first_write,
@@ -10,7 +9,7 @@ use std::collections::VecDeque;
 
 const MEMBERS: u64 = 3;
 
-/// The coordinators; the first one leads.
+/// A three-member Raft group whose first member is the leader.
 pub struct Group {
     members: Vec<Member>,
 }
@@ -18,7 +17,7 @@ pub struct Group {
 struct Member {
     consensus: Consensus,
     store: MemoryStore,
-    /// What a follower has; the leader's is in its own core.
+    /// Replicated state of a follower; the leader's is in its core.
     state: State,
 }
 
@@ -47,7 +46,7 @@ impl Group {
         }
     }
 
-    /// Makes the first one the leader; gives its term and what is committed.
+    /// Elects the first member and returns its term and the committed entries.
     pub fn elect(&mut self) -> (u64, Vec<Committed>) {
         let mut committed = Vec::new();
         while !self.members[0].consensus.is_leader() {
@@ -56,13 +55,14 @@ impl Group {
         (self.members[0].consensus.term(), committed)
     }
 
-    /// Lets the group commit an entry; gives what is committed now.
+    /// Proposes an entry and returns the newly committed entries.
     pub fn commit(&mut self, token: Option<u64>, data: Vec<u8>) -> Vec<Committed> {
         let token = token.unwrap_or(0);
         self.handle(0, Event::Propose { token, data })
     }
 
-    /// Gives a member an event, and all what follows from it; what the first one applies comes back.
+    /// Delivers an event to a member and runs the group until it is quiescent. Returns the entries
+    /// that the leader applied.
     fn handle(&mut self, at: usize, event: Event) -> Vec<Committed> {
         let mut committed = Vec::new();
         let mut events = VecDeque::from([(at, event)]);

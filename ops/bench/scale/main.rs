@@ -1,7 +1,7 @@
-//! What a cluster of a whole laboratory asks of the coordinators: 10,000 workers with 1,000,000 evaluations in the queue,
-//! 10,000 trainings that wait for 1,000 workers, trainings and evaluations on one queue and on two pools, and evaluations
-//! that are slow by chance. Time of decisions is that of the coordinators alone, on one core. And strangers who connect
-//! without end.
+//! Coordinator scalability benchmarks: 10,000 workers with 1,000,000 queued evaluations; 10,000
+//! trainings queued for 1,000 workers; a mixed workload on one queue versus two pools; stragglers;
+//! and a flood of unauthenticated connections. Decision times cover only the coordinators, on one
+//! core.
 //!
 //! `cargo bench -p evoring-coordinator --bench scale -- [placements|gangs|mixed|slow|strangers]`
 
@@ -19,11 +19,11 @@ mod strangers;
 
 use serde_json::{Value, json};
 
-/// As in `evoring-coordinator`.
+/// Uses the same allocator as `evoring-coordinator`.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The most memory that this process has had, in GB.
+/// Returns this process's peak resident memory in GB.
 fn memory() -> f64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find(|line| line.starts_with("VmHWM"));

@@ -1,5 +1,5 @@
-//! A day of a laboratory: trainings that come in bursts, and searches that always have evaluations; on one queue, and on two
-//! pools with half the slots each.
+//! Simulates a lab's working day, with bursts of trainings and searches that always have
+//! evaluations queued. Compares one shared queue with two pools of half the slots each.
 
 use crate::cluster::{Cluster, Task, percentile};
 use crate::picture::{self, Minutes};
@@ -16,10 +16,10 @@ use std::collections::BTreeMap;
 const WORKERS: u64 = 8;
 const SLOTS: u32 = 8;
 const DAY_MS: u64 = 8 * 3_600_000;
-/// Trainings come at these hours, so many at once.
+/// Bursts of trainings, as `(hour, count)`.
 const BURSTS: [(u64, u64); 6] = [(0, 5), (1, 8), (2, 3), (4, 10), (5, 5), (6, 6)];
 const RANKS: [u32; 4] = [2, 4, 8, 16];
-/// A training takes so long, and an evaluation.
+/// Range of training durations in milliseconds.
 const TRAINING_MS: (f64, f64) = (300_000.0, 2_400_000.0);
 const ITEM_MS: (f64, f64) = (5_000.0, 30_000.0);
 const SEARCHES: usize = 6;
@@ -31,7 +31,7 @@ fn between(range: (f64, f64), seed: u64, number: u64) -> u64 {
 
 struct Pool {
     cluster: Cluster,
-    /// When trainings were submitted.
+    /// Submission time of each training in milliseconds.
     submitted: BTreeMap<JobId, u64>,
     minutes: Minutes,
 }
@@ -40,7 +40,7 @@ impl Pool {
     fn new(workers: u64) -> Self {
         let takes = |task: Task<'_>| {
             Some(match task {
-                // All ranks of a training take equally long.
+                // All ranks of a training take the same time.
                 Task::Rank(assignment) => between(TRAINING_MS, 1, assignment.job.0),
                 Task::Item(assignment, ItemIndex(index), ..) => between(
                     ITEM_MS,
@@ -58,7 +58,7 @@ impl Pool {
         }
     }
 
-    /// Trainings that ended well, and how often one had to leave.
+    /// Returns the number of finished trainings and the number of preemptions.
     fn trainings(&self) -> (usize, usize) {
         let leader = &self.cluster.leader;
         let is_finished = |job: &&JobId| {
@@ -88,7 +88,7 @@ impl Pool {
         self.minutes.push(owners.collect());
     }
 
-    /// Part of the slots that were busy, and how long each training waited, in seconds.
+    /// Returns the slot utilization (0 to 1) and the queue wait of each training in seconds.
     fn measured(&self, workers: u64) -> (f64, Vec<f64>) {
         let slots = (workers * u64::from(SLOTS)) as f64;
         let began = |(time_ms, kind): &(u64, EventKind)| match kind {
@@ -101,7 +101,7 @@ impl Pool {
         let waits: Vec<f64> = self.cluster.events.iter().filter_map(began).collect();
         assert!(
             waits.len() * 10 >= self.submitted.len() * 8,
-            "most trainings begin within the day"
+            "most trainings should start within the day"
         );
         (self.cluster.slot_ms as f64 / DAY_MS as f64 / slots, waits)
     }
@@ -115,7 +115,7 @@ fn training(number: u64) -> JobSpec {
     evoring_jobs::job_file::parse("job.toml", &text).unwrap()
 }
 
-/// Runs the day; the searches are on the last pool.
+/// Simulates the day, with the trainings on the first pool and the searches on the last.
 fn day(pools: &mut [Pool]) {
     let search = "name = \"s\"\nkind = \"evolve.function\"\n[function]\nname = \"sphere\"\n[search]\npopulation_size = 60\ngenerations = 900\n";
     let search = evoring_jobs::job_file::parse("job.toml", search).unwrap();
@@ -149,8 +149,8 @@ pub fn measure() -> Value {
     let mut shared = [Pool::new(WORKERS)];
     day(&mut shared);
     let groups = [
-        ("trainer", "trainings of five people", "#D55E00"),
-        ("searcher", "searches of six others", "#0072B2"),
+        ("trainer", "trainings (five users)", "#D55E00"),
+        ("searcher", "searches (six users)", "#0072B2"),
     ];
     let drawn = picture::draw(&shared[0].minutes, WORKERS as u32 * SLOTS, &groups);
     let to = concat!(env!("CARGO_TARGET_TMPDIR"), "/busy-day.svg");

@@ -1,17 +1,18 @@
-//! Slots over time, by owner.
+//! SVG plot of slot usage over time by owner.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 const WIDTH: f64 = 960.0;
 const HEIGHT: f64 = 360.0;
-/// Left, top, right and bottom of the curves.
+/// Left, top, right and bottom edges of the plot area.
 const FRAME: (f64, f64, f64, f64) = (64.0, 72.0, 940.0, 310.0);
 
-/// Slots of each owner, once a minute.
+/// Slots used by each owner, sampled once a minute.
 pub type Minutes = Vec<BTreeMap<String, u32>>;
 
-/// A band for each owner, on top of each other; owners of one group have shades of one colour.
+/// Draws a stacked area chart with one band per owner. Owners in the same group get shades of one
+/// color.
 pub fn draw(minutes: &Minutes, slots: u32, groups: &[(&str, &str, &str)]) -> String {
     let (left, top, right, bottom) = FRAME;
     let x = |minute: usize| left + (right - left) * minute as f64 / (minutes.len() - 1) as f64;

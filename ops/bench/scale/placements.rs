@@ -1,20 +1,22 @@
-//! How fast evaluations of a second each are placed on 10,000 workers, with 1,000 and with 1,000,000 in the queue.
+//! Measures the placement rate of one-second evaluations on 10,000 workers, with 1,000 and with
+//! 1,000,000 queued.
 
 use crate::cluster::{Cluster, percentile};
 use serde_json::{Value, json};
 
 const WORKERS: u64 = 10_000;
 const ITEM_MS: u64 = 1_000;
-/// Placements that are measured, after each worker has had one.
+/// Number of placements measured after the warm-up.
 const PLACED: u64 = 200_000;
-/// 50 evaluations each: with 1,000 in the queue every owner has a job, with 1,000,000 a thousand.
+/// A job of 50 evaluations: each owner has one such job with 1,000 evaluations queued, and a
+/// thousand with 1,000,000.
 const JOB: &str = "name = \"many\"\nkind = \"evolve.function\"\n[function]\nname = \"sphere\"\ndimensions = 2\n[search]\npopulation_size = 50\ngenerations = 0\n";
 const JOB_ITEMS: u64 = 50;
 const OWNERS: u64 = 20;
-/// Figures are medians over so many rounds, in which both queues take turns.
+/// Number of rounds whose medians are reported; each round measures both queue lengths.
 const ROUNDS: usize = 5;
 
-/// Placements a second, and the median and the 99th percentile of the microseconds of one.
+/// Returns placements per second, and the median and p99 decision time in microseconds.
 fn with_queue(queued: u64) -> [f64; 3] {
     let spec = evoring_jobs::job_file::parse("job.toml", JOB).unwrap();
     let mut cluster = Cluster::new((WORKERS, 1), None, |_| Some(ITEM_MS));

@@ -1,5 +1,5 @@
-//! Generations of a search of which some evaluations take ten times as long, by chance: with the copies that the scheduler
-//! makes, and with copies that never end.
+//! Measures generation times of a search in which random evaluations take ten times as long, with
+//! and without speculative execution.
 
 use crate::cluster::{Cluster, Task, percentile};
 use evoring_jobs::random::{Purpose, Stream};
@@ -11,13 +11,13 @@ use std::rc::Rc;
 const SLOTS: u32 = 100;
 const GENERATIONS: u32 = 300;
 const ITEM_MS: u64 = 1_000;
-/// Part of the evaluations that are slow, and how many times as long they take.
+/// Fraction of evaluations that are stragglers, and their slowdown factor.
 const SLOW: (f64, u64) = (0.02, 10);
 
 struct Run {
-    /// Seconds of each generation.
+    /// Duration of each generation in seconds.
     generations: Vec<f64>,
-    /// Evaluations that were begun.
+    /// Number of evaluations started, including speculative copies.
     begun: u64,
 }
 

@@ -1,5 +1,5 @@
-//! Strangers that connect 2,000 times a second without a certificate: what that costs the leader of three coordinators, real
-//! processes, and how long questions and changes of others take meanwhile.
+//! Floods the leader of three real coordinator processes with 2,000 unauthenticated connections per
+//! second, and measures its memory use and the latency of other clients' reads and writes.
 
 #[path = "../../../coordinator/tests/support/mod.rs"]
 mod support;
@@ -23,15 +23,16 @@ use tokio::runtime::Runtime;
 use tokio::sync::Semaphore;
 use tokio::time::{interval, sleep};
 
-/// Each millisecond so many begin.
+/// Connection attempts started per millisecond.
 const IN_A_MS: u64 = 2;
 const CALM: Duration = Duration::from_secs(20);
 const FLOOD: Duration = Duration::from_secs(60);
-/// Handshakes that the strangers wait for at once; further ones are left out, and missing in the result.
+/// Maximum concurrent handshakes of the flood. Further attempts are skipped and not counted.
 const OPEN: usize = 1_000;
-/// Workers that connect at once from one address, as behind a router, or after a change of leader.
+/// Number of workers that connect simultaneously from one address, as behind NAT after a leader
+/// change.
 const WORKERS: usize = 1_000;
-/// The cluster's name, which strangers know.
+/// Cluster ID, which the attacker is assumed to know.
 const CLUSTER: ClusterId = ClusterId(*b"made-up!");
 
 async fn view(client: &Client) -> ClusterView {
@@ -66,7 +67,7 @@ async fn group() -> (Vec<Cluster>, Client) {
     (all, client)
 }
 
-/// Milliseconds that 99 of 100 questions and changes of a client take at most.
+/// Returns the p99 latency of a client's reads and writes in milliseconds.
 async fn waits(client: &Client, job: JobId, time: Duration) -> (f64, f64) {
     let (mut questions, mut changes) = (Vec::new(), Vec::new());
     let began = Instant::now();
@@ -92,7 +93,7 @@ async fn waits(client: &Client, job: JobId, time: Duration) -> (f64, f64) {
     (percentile(&mut questions, 99), percentile(&mut changes, 99))
 }
 
-/// Trusts everybody, so that strangers cost themselves as little as they can.
+/// Accepts any server certificate, to minimize the attacker's own cost.
 #[derive(Debug)]
 struct AnyServer(Vec<SignatureScheme>);
 
@@ -146,7 +147,8 @@ fn strangers() -> quinn::ClientConfig {
     quinn::ClientConfig::new(Arc::new(tls))
 }
 
-/// Connects and leaves, again and again; gives how many began, and how many were let in.
+/// Connects and disconnects until `is_over` is set. Returns the number of attempts and of completed
+/// handshakes.
 async fn flood(address: SocketAddr, is_over: &AtomicBool) -> (u64, u64) {
     let mut begun = 0;
     let mut endpoint = quinn::Endpoint::client("127.0.0.1:0".parse().unwrap()).unwrap();
@@ -174,7 +176,8 @@ async fn flood(address: SocketAddr, is_over: &AtomicBool) -> (u64, u64) {
     (begun, connected.load(Ordering::Relaxed))
 }
 
-/// Seconds until all of these are connected who begin at the same moment, and each tries again as a worker does.
+/// Returns the seconds until all `identities` are connected, when they start simultaneously and
+/// retry like workers.
 async fn connect_all(address: SocketAddr, identities: Vec<Identity>) -> f64 {
     let connectors = identities.iter().map(Connector::new);
     let connectors: Vec<Connector> = connectors.map(Result::unwrap).collect();
@@ -195,7 +198,7 @@ async fn connect_all(address: SocketAddr, identities: Vec<Identity>) -> f64 {
     took
 }
 
-/// Keeps this thread, and what it starts, on one core.
+/// Pins this thread, and the threads and processes that it spawns, to one core.
 fn stay_on(core: usize) {
     let mut cores = CpuSet::new();
     cores.set(core);
@@ -209,7 +212,7 @@ fn runtime() -> Runtime {
     runtime.unwrap()
 }
 
-/// Megabytes of a process: now, and at most so far.
+/// Returns the current and peak resident memory of a process in MB.
 fn memory(process: u32) -> (f64, f64) {
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap();
     let of = |name: &str| {
@@ -236,7 +239,7 @@ async fn measure_all() -> Value {
     is_over.store(true, Ordering::Relaxed);
     let (begun, connected) = strangers.join().unwrap();
     let (_, most) = memory(all[0].process());
-    // Now, since this connection times out while the thread waits for the workers.
+    // Read the term now, because this connection times out while the thread waits for the workers.
     let changes = view(&client).await.term - term;
     let names = (0..WORKERS).map(|number| format!("w{number}"));
     let identities = names.map(|name| all[0].identity(Role::Worker, &name));
@@ -255,7 +258,8 @@ async fn measure_all() -> Value {
     })
 }
 
-/// The coordinators have one core, the strangers another: they would be on other machines.
+/// Runs the benchmark with the coordinators on one core and the flood on another, as if on separate
+/// machines.
 pub fn measure() -> Value {
     stay_on(0);
     runtime().block_on(measure_all())

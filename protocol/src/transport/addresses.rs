@@ -1,4 +1,4 @@
-//! What one address may ask of a listener, so that it cannot keep the others out.
+//! Per-address limits for a listener, so that one source cannot lock out the others.
 
 use super::settings::{HANDSHAKES_OF_ONE, STRANGERS, STRANGERS_WINDOW};
 use std::collections::BTreeMap;
@@ -6,15 +6,17 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::time::Instant;
 
-/// Counts by address.
+/// Counts handshakes and unauthenticated connections per source address.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Addresses(Arc<Mutex<Counts>>);
 
 #[derive(Debug, Default)]
 struct Counts {
-    /// By address, and whether somebody proved that it is theirs: anybody can claim another's until then.
+    /// Handshakes in progress, keyed by address and by whether it was validated. Unvalidated
+    /// addresses can be spoofed.
     handshakes: BTreeMap<(IpAddr, bool), usize>,
-    /// Strangers since `since`; one of those addresses that sent some before.
+    /// Unauthenticated connections in the window that began at `since`. Addresses seen in the
+    /// previous window start at 1.
     strangers: BTreeMap<IpAddr, usize>,
     since: Option<Instant>,
 }
@@ -30,13 +32,14 @@ impl Counts {
     }
 }
 
-/// One of an address's handshakes, until this is dropped.
+/// Permit for one handshake from an address, released on drop.
 pub(super) struct Place {
     addresses: Addresses,
     of: (IpAddr, bool),
 }
 
-/// Of IPv6 the first half counts: one machine may have all addresses below it.
+/// Returns the rate-limiting key of an address. IPv6 addresses are grouped by /64, because one
+/// machine may own the whole prefix.
 fn site(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V4(_) => address,
@@ -49,7 +52,8 @@ impl Addresses {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The right to a handshake; none if the address has too many.
+    /// Acquires a handshake permit, or returns `None` if the address has too many handshakes in
+    /// progress.
     pub(super) fn take(&self, address: IpAddr, is_proved: bool) -> Option<Place> {
         let of = (site(address), is_proved);
         let mut counts = self.lock();
@@ -62,15 +66,15 @@ impl Addresses {
         Some(Place { addresses, of })
     }
 
-    /// Notes somebody without a certificate, or with one that was refused.
+    /// Records a connection with a missing or rejected certificate.
     pub(super) fn stranger(&self, address: IpAddr, now: Instant) {
         let mut counts = self.lock();
         counts.begin_window(now);
         *counts.strangers.entry(site(address)).or_default() += 1;
     }
 
-    /// Whether so many strangers come from there that nobody is let in for a moment. Once there are some, whoever is
-    /// on the way counts as one.
+    /// Returns whether `address` has made too many unauthenticated connections and is temporarily
+    /// blocked. Once it has made any, its handshakes in progress also count.
     pub(super) fn is_flooding(&self, address: IpAddr, now: Instant) -> bool {
         let address = site(address);
         let mut counts = self.lock();
@@ -103,8 +107,8 @@ mod tests {
     use super::super::settings::HANDSHAKES;
     use super::*;
 
-    /// Claim: one address cannot take all handshakes, and gets new ones as its own end; an address that is not proved
-    /// is nobody's. Method: places of two addresses, until there are no more.
+    /// A validated address is limited to its share of handshakes and regains permits as they are
+    /// released. Unvalidated addresses are counted separately.
     #[test]
     fn no_address_has_all_handshakes() {
         let addresses = Addresses::default();
@@ -123,7 +127,8 @@ mod tests {
         assert!(addresses.lock().handshakes.is_empty());
     }
 
-    /// Claim: who sends many strangers is not let in for a moment, others are. Method: strangers of one address.
+    /// An address that makes many unauthenticated connections is blocked temporarily, and other
+    /// addresses are unaffected.
     #[test]
     fn floods_end_at_the_door() {
         let addresses = Addresses::default();
@@ -136,7 +141,7 @@ mod tests {
         assert!(addresses.is_flooding(one, now) && !addresses.is_flooding(other, now));
         let later = now + STRANGERS_WINDOW;
         assert!(!addresses.is_flooding(one, later));
-        // It is known now: its next ones count from the start.
+        // The address is remembered, so its next handshakes count immediately.
         let on_the_way = [(); STRANGERS - 1].map(|()| addresses.take(one, false));
         assert!(addresses.is_flooding(one, later));
         drop(on_the_way);

@@ -2,18 +2,18 @@
 
 use quinn::TransportErrorCode;
 
-/// The signature under a certificate is not the authority's.
+/// The certificate's signature was not made by the CA.
 pub(super) const DECRYPT_ERROR: u8 = 51;
-/// A certificate is outside of its lifetime.
+/// The certificate has expired or is not yet valid.
 pub(super) const CERTIFICATE_EXPIRED: u8 = 45;
-/// A certificate was made by another authority.
+/// The certificate was issued by another CA.
 pub(super) const UNKNOWN_CA: u8 = 48;
 /// No certificate was presented.
 pub(super) const CERTIFICATE_REQUIRED: u8 = 116;
-/// Both sides offer different protocol names: another cluster, or another transport version.
+/// ALPN mismatch: the peer belongs to another cluster or uses another transport version.
 pub(super) const NO_APPLICATION_PROTOCOL: u8 = 120;
 
-/// The alert in an error code, if it is one.
+/// Extracts the TLS alert from a QUIC error code, if it carries one.
 pub(super) fn of(code: TransportErrorCode) -> Option<u8> {
     u64::from(code)
         .checked_sub(0x100)

@@ -1,4 +1,4 @@
-//! Where a coordinator is, in a file that it writes after each start.
+//! The file in which a coordinator publishes its addresses after each start.
 
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
@@ -6,34 +6,34 @@ use std::io::{self, Read as _, Write as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-/// Most bytes of an announcement.
+/// Maximum size of an announcement file.
 const FILE_BYTES: u64 = 64 << 10;
 
-/// What a coordinator announces; a reader takes no offence at other fields.
+/// Addresses and PID of a running coordinator. Readers ignore unknown fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Announcement {
-    /// Where it listens for workers and clients.
+    /// QUIC address for workers and clients.
     pub listen: SocketAddr,
-    /// Where it serves metrics and health.
+    /// Address of the metrics and health endpoints.
     #[serde(default)]
     pub http: Option<SocketAddr>,
-    /// Its process; another process means that connections to the former one are dead.
+    /// PID of the coordinator. A new PID means that existing connections are dead.
     pub process: u32,
 }
 
 impl Announcement {
-    /// Reads one.
+    /// Reads an announcement from `path`.
     ///
     /// # Errors
-    /// If the file cannot be read, is too large, or says something else.
+    /// Returns an error if the file cannot be read, is too large, or is malformed.
     pub fn read(path: &Path) -> io::Result<Self> {
         Ok(serde_json::from_slice(&small_file(path, FILE_BYTES)?)?)
     }
 
-    /// Writes it, whole or not at all.
+    /// Writes the announcement to `path` atomically.
     ///
     /// # Errors
-    /// If the folder takes no file.
+    /// Returns an error if the file cannot be created or renamed.
     pub fn write(&self, path: &Path) -> io::Result<()> {
         let unfinished = format!("{}.{}.unfinished", path.display(), self.process);
         let unfinished = PathBuf::from(unfinished);
@@ -44,10 +44,10 @@ impl Announcement {
     }
 }
 
-/// Reads a file that is small; of a larger one only so much is read, which is an error then.
+/// Reads a file of at most `most` bytes. A larger file is not read in full.
 ///
 /// # Errors
-/// If the file cannot be read, or has more than `most` bytes.
+/// Returns an error if the file cannot be read or exceeds the limit.
 pub fn small_file(path: &Path, most: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let file = File::open(path)?;
@@ -62,8 +62,8 @@ pub fn small_file(path: &Path, most: u64) -> io::Result<Vec<u8>> {
 mod tests {
     use super::*;
 
-    // Claim: what is written is read; no file, other text, and more than an announcement needs are
-    // errors that say which. Method: each once.
+    // An announcement round-trips through its file. Missing, malformed and oversized files give
+    // distinct errors.
     #[test]
     fn written_and_read() {
         let folder = tempfile::tempdir().unwrap();

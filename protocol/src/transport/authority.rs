@@ -1,4 +1,4 @@
-//! The authority of a cluster: who holds its key decides who belongs.
+//! The cluster's certificate authority (CA). Its key controls cluster membership.
 
 use super::error::IdentityError;
 use super::identity::{Identity, IdentityPart, KEY_FILE, key_digest, read_file, write_file};
@@ -17,12 +17,12 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 use time::OffsetDateTime;
 
-/// How long the certificates of the authority and of coordinators are valid, instead of [`LIFETIME`]: those
-/// hold its key, and could make themselves any certificate.
+/// Validity period of CA and coordinator certificates, used instead of [`LIFETIME`]. Coordinators
+/// hold the CA key, so they could issue themselves any certificate anyway.
 pub const AUTHORITY_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
 
-/// Certificates are valid from this long before they are made, for clocks that differ: a machine that takes its local
-/// time for universal time is off by up to 14 hours.
+/// Certificates are backdated by this much to tolerate clock skew. A machine that mistakes local
+/// time for UTC is off by up to 14 hours.
 pub const BACKDATING: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// A cluster's certificate authority with its private key.
@@ -41,16 +41,16 @@ impl fmt::Debug for Authority {
 }
 
 impl Authority {
-    /// Makes the authority of `cluster` (random bytes) with a new key, valid for [`AUTHORITY_LIFETIME`]
-    /// from `now`. Dropping it makes further certificates impossible.
+    /// Creates a CA for `cluster` with a new key, valid for [`AUTHORITY_LIFETIME`] from `now`. The
+    /// key is not saved, so no more certificates can be issued once the CA is dropped.
     pub fn create(cluster: ClusterId, now: SystemTime) -> Result<Self, IdentityError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed(cluster))?;
         Self::with_key(cluster, key, now)
     }
 
-    /// The authority whose key is kept in `directory`, with a new certificate; makes a key there if it
-    /// holds none. Name and key make an authority: who trusts an earlier certificate of this one trusts
-    /// what it issues now.
+    /// Loads the CA key from `directory`, generating one if there is none, and creates a new CA
+    /// certificate for it. A CA is identified by name and key, so peers that trust an earlier CA
+    /// certificate also trust newly issued certificates.
     pub fn keep(
         directory: &Path,
         cluster: ClusterId,
@@ -85,7 +85,7 @@ impl Authority {
         );
         parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        // A stolen key can speak for this cluster only.
+        // Restrict a stolen key to names in this cluster.
         parameters.name_constraints = Some(NameConstraints {
             permitted_subtrees: vec![GeneralSubtree::DnsName(cluster_name(cluster))],
             excluded_subtrees: Vec::new(),
@@ -98,31 +98,32 @@ impl Authority {
         })
     }
 
-    /// The key, in PEM: for another coordinator.
+    /// Returns the CA's private key as PEM, to share with another coordinator.
     pub fn key_pem(&self) -> String {
         self.issuer.key().serialize_pem()
     }
 
-    /// Whether it made this identity, or could have.
+    /// Returns whether `identity` has this CA's key as its trust anchor.
     pub fn is_of(&self, identity: &Identity) -> bool {
         let own = key_digest(self.issuer.der()).ok();
         own.is_some() && own == identity.authority_digest().ok()
     }
 
-    /// Keeps the key of an authority where [`Authority::keep`] finds it.
+    /// Saves a CA key in `directory`, where [`Authority::keep`] loads it.
     ///
     /// # Errors
-    /// If the file cannot be written.
+    /// Returns an error if the file cannot be written.
     pub fn save_key(directory: &Path, key_pem: &str) -> Result<(), IdentityError> {
         write_file(directory, KEY_FILE, key_pem, 0o600)
     }
 
-    /// Makes an identity with a new key, valid for [`LIFETIME`] from `now`, a coordinator's and
-    /// an operator's for [`AUTHORITY_LIFETIME`], but never longer than the authority.
+    /// Issues an identity with a new key. It is valid from `now` for [`LIFETIME`]
+    /// ([`AUTHORITY_LIFETIME`] for coordinators and operators), but never beyond the CA's own
+    /// expiry.
     ///
     /// # Errors
-    /// [`IdentityError::InvalidName`] unless `name` is 1 to 63 characters of `a-z`, `0-9` and `-`,
-    /// neither beginning nor ending with `-`.
+    /// Returns [`IdentityError::InvalidName`] unless `name` is 1 to 63 characters of `a-z`, `0-9`
+    /// and `-`, neither beginning nor ending with `-`.
     pub fn issue(
         &self,
         role: Role,
@@ -132,7 +133,7 @@ impl Authority {
         self.issue_to(&Peer::new(role, name, self.cluster)?, now)
     }
 
-    /// Believes what `peer` says, its cluster included.
+    /// Issues an identity for `peer` without validating it, not even its cluster.
     pub(super) fn issue_to(&self, peer: &Peer, now: SystemTime) -> Result<Identity, IdentityError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|source| {
             let subject = peer.to_string();
@@ -142,11 +143,12 @@ impl Authority {
         Identity::from_pem(own, key.serialize_pem(), authority)
     }
 
-    /// Makes a certificate for a key that its holder made: a point of the curve P-256, uncompressed.
-    /// That it has the private half shows when it connects.
+    /// Issues a certificate for a caller-generated public key (an uncompressed P-256 point).
+    /// Possession of the private key is proved later, in the TLS handshake.
     ///
     /// # Errors
-    /// As [`Authority::issue`]; [`IdentityError::Malformed`] if this is no such point.
+    /// Returns the errors of [`Authority::issue`], or [`IdentityError::Malformed`] if `public_key`
+    /// is not such a point.
     pub fn certify(
         &self,
         role: Role,
@@ -204,10 +206,10 @@ impl Authority {
     }
 }
 
-/// First byte of a point that is not compressed.
+/// First byte of an uncompressed elliptic-curve point.
 const UNCOMPRESSED: u8 = 4;
 
-/// A public key whose private half is elsewhere.
+/// A public key without its private key.
 struct PublicKey<'a>(&'a [u8]);
 
 impl PublicKeyData for PublicKey<'_> {
@@ -246,7 +248,8 @@ fn validity(
     ))
 }
 
-/// Every field is set here or by the caller: the library's defaults are valid from 1975 to 4096.
+/// Builds certificate parameters. Every field is set here or by the caller, because `rcgen`'s
+/// defaults are valid from 1975 to 4096.
 fn parameters(
     common_name: &str,
     key: &impl PublicKeyData,
@@ -264,7 +267,8 @@ fn parameters(
     parameters
 }
 
-/// The first 16 bytes of the public key's digest, kept positive; the same for a renewed certificate.
+/// Derives a positive serial number from the first 16 bytes of the public key's digest. Renewal
+/// keeps the same serial number.
 fn serial_number(key: &impl PublicKeyData) -> SerialNumber {
     let mut bytes = crate::Digest::of(key.der_bytes()).0;
     bytes[0] = bytes[0] & 0x7f | 0x40;

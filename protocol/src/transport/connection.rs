@@ -11,11 +11,11 @@ use rustls::pki_types::CertificateDer;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// Why a connection is closed, as a number on the wire. Numbers are never used again.
+/// QUIC application close codes. Values are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u32)]
 pub(super) enum CloseCode {
-    /// As the reason says.
+    /// Normal close; the reason string has the details.
     Done = 0,
     /// The connecting side expected another role.
     WrongRole = 1,
@@ -29,16 +29,16 @@ impl From<CloseCode> for VarInt {
     }
 }
 
-/// Most bytes of a reason; the rest is cut off.
+/// Maximum length of a close reason. Longer ones are truncated.
 const REASON_BYTES: usize = 512;
 
-/// A connection with a verified peer. Copies share it; it ends when the last copy and the last
-/// stream are gone, or by [`Connection::close`].
+/// A connection to a verified peer. Clones share the connection, which closes on
+/// [`Connection::close`] or when the last clone and stream are dropped.
 #[derive(Debug, Clone)]
 pub struct Connection {
     inner: quinn::Connection,
     remote: Arc<Remote>,
-    /// On the connecting side the endpoint serves this connection alone.
+    /// The client endpoint dedicated to this connection; `None` on the server side.
     endpoint: Option<quinn::Endpoint>,
 }
 
@@ -68,18 +68,18 @@ impl Connection {
         &self.inner
     }
 
-    /// Who is on the other side.
+    /// Returns the verified identity of the peer.
     pub fn peer(&self) -> &Peer {
         &self.remote.peer
     }
 
-    /// Where the other side is now.
+    /// Returns the peer's current address.
     pub fn remote_address(&self) -> SocketAddr {
         self.inner.remote_address()
     }
 
-    /// Opens a stream. The other side sees it with the first message: send before you receive.
-    /// Waits while the peer's limit of 64 open streams is reached. Cancel-safe.
+    /// Opens a bidirectional stream. The peer only sees it once data arrives, so send before
+    /// receiving. Waits while the limit of 64 open streams is reached. Cancel-safe.
     pub async fn open(&self) -> Result<(Sender, Receiver), TransportError> {
         let streams = self
             .inner
@@ -106,43 +106,45 @@ impl Connection {
         )
     }
 
-    /// Ends the connection now; both sides' streams fail. What was sent but not yet acknowledged
-    /// by an answer is lost, so acknowledge in the protocol first. `reason` is shown at the other
-    /// side. A process that exits at once should use [`Connection::close_and_wait`].
+    /// Closes the connection immediately, failing all streams on both sides. `reason` is reported
+    /// to the peer.
+    ///
+    /// Data in flight is lost, so wait for an application-level acknowledgment first. A process
+    /// that is about to exit should use [`Connection::close_and_wait`].
     pub fn close(&self, reason: &str) {
         self.close_with(CloseCode::Done, reason);
     }
 
     pub(super) fn close_with(&self, code: CloseCode, reason: &str) {
-        // A character cut in two is replaced by the reader.
+        // If truncation splits a character, the peer's lossy decoding replaces it.
         let bytes = reason.as_bytes();
         self.inner
             .close(code.into(), &bytes[..bytes.len().min(REASON_BYTES)]);
     }
 
-    /// Ends the connection and, on the connecting side, waits (0.5 s at most) until the other
-    /// side knows, so that it need not wait for the idle timeout.
+    /// Closes the connection. On the client side, also waits up to 0.5 s for the close to reach the
+    /// peer, so that the peer need not wait for its idle timeout.
     pub async fn close_and_wait(&self, reason: &str) {
         self.close(reason);
         if let Some(endpoint) = &self.endpoint {
-            // The other side may be gone; there is nothing left to do about it.
+            // Ignore a timeout: the peer may already be gone.
             let _ = tokio::time::timeout(CLOSE_TIMEOUT, endpoint.wait_idle()).await;
         }
     }
 
-    /// Whether the connection has ended.
+    /// Returns whether the connection is closed.
     pub fn is_closed(&self) -> bool {
         self.inner.close_reason().is_some()
     }
 
-    /// Waits until the connection has ended and says why. Cancel-safe.
+    /// Waits until the connection is closed and returns the reason. Cancel-safe.
     pub async fn closed(&self) -> TransportError {
         lost(&self.remote, self.inner.closed().await)
     }
 }
 
-/// The peer in the certificate that TLS has verified, or a newcomer, who has none; else what is wrong with
-/// the certificate, or nothing if there is none.
+/// Returns the peer named in the TLS-verified certificate, or an unauthenticated peer for a join
+/// connection. Fails with `Some(reason)` for an invalid certificate and `None` for a missing one.
 fn verified_peer(connection: &quinn::Connection) -> Result<Peer, Option<String>> {
     let chain = connection.peer_identity();
     let chain = chain.and_then(|chain| chain.downcast::<Vec<CertificateDer<'static>>>().ok());
@@ -157,7 +159,7 @@ fn verified_peer(connection: &quinn::Connection) -> Result<Peer, Option<String>>
         .ok_or(None)
 }
 
-/// Translates the end of an established connection.
+/// Converts the error that closed an established connection into a [`TransportError`].
 pub(super) fn lost(remote: &Arc<Remote>, error: ConnectionError) -> TransportError {
     let remote = Arc::clone(remote);
     match error {
@@ -168,7 +170,7 @@ pub(super) fn lost(remote: &Arc<Remote>, error: ConnectionError) -> TransportErr
         ConnectionError::LocallyClosed => TransportError::ClosedHere { remote },
         ConnectionError::TimedOut => TransportError::Lost {
             remote,
-            reason: "no sign of life".to_owned(),
+            reason: "idle timeout".to_owned(),
         },
         other => TransportError::Lost {
             remote,

@@ -1,4 +1,4 @@
-//! The connecting side.
+//! The client side of the transport.
 
 use super::connection::{CloseCode, Connection};
 use super::error::{IdentityError, TransportError};
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// Makes connections under one identity.
+/// Opens connections authenticated with one identity.
 #[derive(Debug, Clone)]
 pub struct Connector {
     config: quinn::ClientConfig,
@@ -22,7 +22,7 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// Prepares the identity; touches no network.
+    /// Creates a connector for `identity`. Performs no network I/O.
     pub fn new(identity: &Identity) -> Result<Self, IdentityError> {
         Ok(Self {
             config: tls::connecting(identity)?,
@@ -30,7 +30,8 @@ impl Connector {
         })
     }
 
-    /// A connector without an identity: a coordinator lets it ask for one.
+    /// Creates a connector without a client certificate, which can only request one from a
+    /// coordinator.
     pub(super) fn of_newcomer(token: &Token) -> Result<Self, IdentityError> {
         Ok(Self {
             config: tls::joining(token)?,
@@ -38,12 +39,13 @@ impl Connector {
         })
     }
 
-    /// Connects to `address` and returns when both sides have accepted each other's certificate:
-    /// same cluster, and there is an `expected`. Takes at most [`CONNECT_TIMEOUT`]. Must be called
+    /// Connects to a peer of the same cluster with role `expected`, and returns once both sides
+    /// have accepted each other's certificate. Times out after [`CONNECT_TIMEOUT`]. Must be called
     /// inside a tokio runtime. Cancel-safe.
     ///
     /// # Errors
-    /// [`TransportError::can_retry`] says which are worth another try; nothing is tried again here.
+    /// Returns an error if the attempt fails. It is not retried; use [`TransportError::can_retry`]
+    /// to decide.
     pub async fn connect(
         &self,
         address: SocketAddr,
@@ -53,7 +55,7 @@ impl Connector {
             .await
     }
 
-    /// [`Connector::connect`] with another bound.
+    /// Like [`Connector::connect`], but times out after `limit`.
     pub async fn connect_within(
         &self,
         limit: Duration,
@@ -75,19 +77,19 @@ impl Connector {
             .unwrap_or(Err(no_answer))
     }
 
-    /// The same connector for a service that runs at several addresses: a connection without any
-    /// sign of life ends after [`WATCHED_IDLE_TIMEOUT`](super::WATCHED_IDLE_TIMEOUT).
+    /// Shortens the idle timeout to [`WATCHED_IDLE_TIMEOUT`](super::WATCHED_IDLE_TIMEOUT), for a
+    /// replicated service where the caller can fail over to another address.
     pub fn watchful(mut self) -> Self {
         self.config.transport_config(Arc::new(settings::watching()));
         self
     }
 
-    /// Connects to whichever address answers first, with a quarter of a second's head start for each
-    /// before the next one; an attempt that fails lets the next one begin at once. Each takes at most
-    /// `limit`. Must be called inside a tokio runtime. Cancel-safe.
+    /// Races connections to `addresses` and returns the first that succeeds. Attempts start 250 ms
+    /// apart, or immediately after a failure, and each times out after `limit`. Must be called
+    /// inside a tokio runtime. Cancel-safe.
     ///
     /// # Errors
-    /// Why each failed, if all did.
+    /// Returns the error of every attempt if all of them fail.
     pub async fn connect_first(
         &self,
         limit: Duration,
@@ -95,7 +97,7 @@ impl Connector {
         expected: Role,
     ) -> Result<Connection, Vec<TransportError>> {
         let mut waiting = addresses.iter().copied();
-        // Dropped with this future, and the attempts with it.
+        // Dropping this future aborts all pending attempts.
         let mut attempts = JoinSet::new();
         let mut failures = Vec::new();
         loop {
@@ -155,7 +157,8 @@ impl Connector {
                 got,
             });
         }
-        // In TLS 1.3 our handshake ends before the other side has seen our certificate.
+        // In TLS 1.3, the client's handshake completes before the server has verified the client
+        // certificate.
         greeted(connection.inner())
             .await
             .map_err(|e| target.failed(e))?;
@@ -163,13 +166,13 @@ impl Connector {
     }
 }
 
-/// Waits until the listener says that it accepts us.
+/// Waits for the server's greeting, which confirms that it accepted our certificate.
 async fn greeted(connection: &quinn::Connection) -> Result<(), ConnectionError> {
-    // The stream says all by its existence; its one byte only makes it visible.
+    // The stream's existence is the signal; its single byte only makes it visible.
     connection.accept_uni().await.map(drop)
 }
 
-/// Where to connect to, for messages.
+/// The target of a connection attempt, for error messages.
 #[derive(Debug, Clone, Copy)]
 struct Target {
     address: SocketAddr,
@@ -206,7 +209,7 @@ impl Target {
                 }
                 Some(alert::CERTIFICATE_EXPIRED) => TransportError::Expired {
                     address,
-                    whose: "the other side's",
+                    whose: "the peer's",
                 },
                 Some(_) => TransportError::Refused {
                     address,
@@ -240,7 +243,8 @@ impl Target {
     }
 }
 
-/// Loopback stays on loopback: no socket that others could reach.
+/// Returns the local address to bind. A loopback target gets a loopback socket, which other hosts
+/// cannot reach.
 fn local_address(remote: SocketAddr) -> SocketAddr {
     let ip = match remote.ip() {
         IpAddr::V4(ip) if ip.is_loopback() => IpAddr::V4(Ipv4Addr::LOCALHOST),

@@ -1,4 +1,4 @@
-//! What can go wrong between two processes, each case with what to do about it.
+//! Errors of identities and connections.
 
 use super::{IdentityPart, Remote, Role};
 use crate::ClusterId;
@@ -9,67 +9,69 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Why an identity cannot be made, stored, loaded or used.
+/// An error from issuing, storing, loading or using an identity.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// The name does not fit into a certificate.
+    /// The name is not valid in a certificate.
     #[error(
         "name {0:?}: expected 1 to 63 characters of a-z, 0-9 and '-', neither beginning nor ending with '-'"
     )]
     InvalidName(String),
-    /// A key or certificate could not be made.
-    #[error("cannot make the certificate of {subject}: {source}")]
+    /// A key or certificate could not be generated.
+    #[error("cannot issue a certificate for {subject}: {source}")]
     Issue {
-        /// Whose certificate.
+        /// Subject of the certificate.
         subject: String,
-        /// What the library says.
+        /// Underlying `rcgen` error.
         source: rcgen::Error,
     },
-    /// The time is outside of what certificates can hold.
-    #[error("cannot make a certificate now: the clock of this machine is out of range")]
+    /// The system time cannot be represented in a certificate.
+    #[error("cannot issue a certificate: the system clock is out of range")]
     ClockOutOfRange,
-    /// A file of an identity cannot be read.
-    #[error("cannot read {path}: {source}; expected a file of an identity made by the cluster")]
+    /// An identity file cannot be read.
+    #[error("cannot read {path}: {source}; expected an identity file issued by the cluster")]
     Read {
-        /// The file.
+        /// Path of the file.
         path: PathBuf,
-        /// What the operating system says.
+        /// Underlying I/O error.
         source: io::Error,
     },
-    /// A file of an identity cannot be written.
+    /// An identity file cannot be written.
     #[error("cannot write {path}: {source}")]
     Write {
-        /// The file.
+        /// Path of the file.
         path: PathBuf,
-        /// What the operating system says.
+        /// Underlying I/O error.
         source: io::Error,
     },
-    /// A file of an identity is larger than any certificate or key.
-    #[error("{path}: an identity's file has at most {limit} bytes; restore the identity")]
+    /// An identity file is too large to be a certificate or key.
+    #[error("{path}: identity file exceeds {limit} bytes; restore the identity")]
     TooLarge {
-        /// The file.
+        /// Path of the file.
         path: PathBuf,
-        /// Most bytes.
+        /// Maximum file size, in bytes.
         limit: u64,
     },
-    /// A certificate or key cannot be used.
-    #[error("the {part} is broken: {reason}; restore it, or have the cluster make a new identity")]
+    /// A certificate or key is invalid.
+    #[error("invalid {part}: {reason}; restore it or have the cluster issue a new identity")]
     Malformed {
-        /// Which of the three.
+        /// Part of the identity that is invalid.
         part: IdentityPart,
-        /// What is wrong.
+        /// Description of the problem.
         reason: String,
     },
-    /// The files were read, and their content is wrong.
+    /// The identity files were read, but their contents are invalid.
     #[error("the identity in {directory} cannot be used: {source}", directory = directory.display())]
     Load {
-        /// The folder.
+        /// Directory that holds the identity.
         directory: PathBuf,
-        /// What is wrong.
+        /// Underlying error.
         source: Box<IdentityError>,
     },
-    /// Processes of this role only connect.
-    #[error("the identity of {role} {name} cannot listen: only coordinators and workers do")]
+    /// The identity's role is not allowed to accept connections.
+    #[error(
+        "the identity of {role} {name} cannot listen: only coordinators and workers accept connections"
+    )]
     CannotListen {
         /// The role in the certificate.
         role: Role,
@@ -78,173 +80,173 @@ pub enum IdentityError {
     },
 }
 
-/// Why processes do not talk, or no longer.
+/// An error from establishing or using a connection.
 #[derive(Debug, thiserror::Error)]
 pub enum TransportError {
-    /// Another process listens there.
+    /// Another process is bound to the address.
     #[error(
-        "UDP port {} of {} is taken: stop the process that holds it, choose another port, or 0 for a free one",
+        "UDP port {} of {} is already in use: stop the process that holds it, choose another port, or use 0 for a free one",
         address.port(),
         address.ip()
     )]
     AddressInUse {
-        /// Where we wanted to listen.
+        /// Address that could not be bound.
         address: SocketAddr,
     },
-    /// No socket can be made at an address.
-    #[error("cannot use the UDP address {address}: {source}; choose an address of this machine")]
+    /// A UDP socket cannot be bound to the address.
+    #[error("cannot bind UDP address {address}: {source}; choose an address of this machine")]
     Bind {
-        /// Where we wanted to listen, or to connect from.
+        /// Local address that could not be bound.
         address: SocketAddr,
-        /// What the operating system says.
+        /// Underlying I/O error.
         source: io::Error,
     },
     /// This process's own identity cannot be used.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// Nobody answered.
+    /// The connection attempt timed out.
     #[error(
-        "{address} did not answer within {:.1} s: is the {expected} running there, and does UDP reach it?",
+        "{address} did not respond within {:.1} s: check that the {expected} is running there and reachable over UDP",
         waited.as_secs_f64()
     )]
     NoAnswer {
-        /// Where we connected to.
+        /// Address of the connection attempt.
         address: SocketAddr,
-        /// Who should be there.
+        /// Role that the peer was expected to have.
         expected: Role,
-        /// How long we waited.
+        /// Timeout that elapsed.
         waited: Duration,
     },
-    /// The connection could not be made for a reason of the network.
+    /// The connection attempt failed with a network error.
     #[error("cannot connect to the {expected} at {address}: {reason}")]
     Unreachable {
-        /// Where we connected to.
+        /// Address of the connection attempt.
         address: SocketAddr,
-        /// Who should be there.
+        /// Role that the peer was expected to have.
         expected: Role,
-        /// What happened.
+        /// Description of the failure.
         reason: String,
     },
-    /// The other side refused our certificate because its cluster did not make it.
+    /// The server rejected our certificate because another cluster issued it.
     #[error(
-        "the {expected} at {address} refused this certificate: it belongs to another cluster ({cluster}); use the identity made by the cluster that runs there"
+        "the {expected} at {address} refused this certificate: it belongs to another cluster ({cluster}); use an identity issued by the cluster that runs there"
     )]
     OtherCluster {
-        /// Where we connected to.
+        /// Address of the server.
         address: SocketAddr,
-        /// Who should be there.
+        /// Role that the server was expected to have.
         expected: Role,
         /// Cluster of our identity.
         cluster: ClusterId,
     },
-    /// We refused the other side's certificate because our cluster did not make it.
+    /// We rejected the server's certificate because another cluster issued it.
     #[error(
-        "the process at {address} belongs to another cluster: its certificate was not made by cluster {cluster}; use the identity made by the cluster that runs there, or the address of this cluster's {expected}"
+        "the process at {address} belongs to another cluster: its certificate was not issued by cluster {cluster}; use an identity issued by the cluster that runs there, or the address of this cluster's {expected}"
     )]
     ForeignServer {
-        /// Where we connected to.
+        /// Address of the server.
         address: SocketAddr,
-        /// Who should be there.
+        /// Role that the server was expected to have.
         expected: Role,
         /// Cluster of our identity.
         cluster: ClusterId,
     },
-    /// A process with a certificate of another cluster connected to us.
+    /// A client connected with a certificate of another cluster.
     #[error(
-        "refused {address}: its certificate belongs to another cluster, this one is {cluster}; it must use an identity made by this cluster"
+        "refused {address}: its certificate belongs to another cluster, this one is {cluster}; it must use an identity issued by this cluster"
     )]
     ForeignClient {
-        /// Where it came from.
+        /// Address of the client.
         address: SocketAddr,
-        /// Our cluster.
+        /// ID of our cluster.
         cluster: ClusterId,
     },
-    /// A process without a certificate connected to us.
+    /// A client connected without a certificate.
     #[error(
-        "refused {address}: it presented no certificate; it must use an identity made by this cluster"
+        "refused {address}: it presented no certificate; it must use an identity issued by this cluster"
     )]
     NoCertificate {
-        /// Where it came from.
+        /// Address of the client.
         address: SocketAddr,
     },
-    /// One of the two certificates is outside of its lifetime.
+    /// One side's certificate has expired or is not yet valid.
     #[error(
-        "{whose} certificate has expired or is not valid yet (connection with {address}): check the clocks of both machines, or have the cluster make a new identity"
+        "{whose} certificate has expired or is not valid yet (connection with {address}): check the clocks of both machines, or have the cluster issue a new identity"
     )]
     Expired {
-        /// The other side.
+        /// Address of the peer.
         address: SocketAddr,
-        /// "this process's" or "the other side's".
+        /// Owner of the certificate: "this process's" or "the peer's".
         whose: &'static str,
     },
-    /// Somebody of our cluster is there, but another one than we wanted.
+    /// The server belongs to our cluster but has an unexpected role.
     #[error("the process at {address} is a {got}: expected a {expected}; check the address")]
     WrongRole {
-        /// Where we connected to.
+        /// Address of the server.
         address: SocketAddr,
-        /// Who should be there.
+        /// Role that the server was expected to have.
         expected: Role,
-        /// Who is there.
+        /// Role in the server's certificate.
         got: Role,
     },
-    /// The certificates were not accepted for another reason.
-    #[error("no connection with {address}: {reason}")]
+    /// The handshake failed for another reason.
+    #[error("handshake with {address} failed: {reason}")]
     Refused {
-        /// The other side.
+        /// Address of the peer.
         address: SocketAddr,
-        /// What happened.
+        /// Description of the failure.
         reason: String,
     },
-    /// The other side ended the connection on purpose.
+    /// The peer closed the connection deliberately.
     #[error("{remote} closed the connection: {reason}")]
     Closed {
-        /// The other side.
+        /// Identity and address of the peer.
         remote: Arc<Remote>,
-        /// What it said.
+        /// Reason given by the peer.
         reason: String,
     },
-    /// This side ended the connection.
-    #[error("the connection with {remote} was closed here")]
+    /// This side closed the connection.
+    #[error("the connection with {remote} was closed locally")]
     ClosedHere {
-        /// The other side.
+        /// Identity and address of the peer.
         remote: Arc<Remote>,
     },
-    /// The connection broke.
+    /// The connection was lost.
     #[error("lost the connection with {remote}: {reason}")]
     Lost {
-        /// The other side.
+        /// Identity and address of the peer.
         remote: Arc<Remote>,
-        /// What happened.
+        /// Description of the failure.
         reason: String,
     },
-    /// The stream ended inside of a frame.
-    #[error("{remote} ended a stream inside of a frame: expected {expected} bytes, got {got}")]
+    /// The stream finished in the middle of a frame.
+    #[error("truncated frame from {remote}: expected {expected} bytes, got {got}")]
     Truncated {
-        /// The other side.
+        /// Identity and address of the peer.
         remote: Arc<Remote>,
-        /// Bytes of the header or the body.
+        /// Size of the header or body being read, in bytes.
         expected: usize,
-        /// Bytes that came.
+        /// Number of bytes received.
         got: usize,
     },
-    /// The other side no longer reads, or gave up writing, this stream.
-    #[error("{remote} abandoned the stream")]
+    /// The peer stopped reading this stream or reset it.
+    #[error("{remote} aborted the stream")]
     Abandoned {
-        /// The other side.
+        /// Identity and address of the peer.
         remote: Arc<Remote>,
     },
-    /// A frame is not what it should be.
+    /// A frame could not be encoded or decoded.
     #[error("{remote}: {source}")]
     Codec {
-        /// The other side.
+        /// Identity and address of the peer.
         remote: Arc<Remote>,
-        /// What is wrong.
+        /// Underlying codec error.
         source: CodecError,
     },
 }
 
 impl TransportError {
-    /// Whether connecting again, without changing anything, may help.
+    /// Returns whether reconnecting with the same configuration may succeed.
     pub fn can_retry(&self) -> bool {
         matches!(
             self,

@@ -1,4 +1,4 @@
-//! What a process needs to prove who it is, and its files.
+//! The TLS identity of a process, and its storage on disk.
 
 use super::error::IdentityError;
 use super::peer::Peer;
@@ -11,17 +11,17 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-/// File of the certificate.
+/// File name of the certificate.
 pub const CERTIFICATE_FILE: &str = "certificate.pem";
-/// File of the private key; only its owner may read it.
+/// File name of the private key, which only its owner can read.
 pub const KEY_FILE: &str = "key.pem";
-/// File of the authority's certificate.
+/// File name of the CA certificate.
 pub const AUTHORITY_FILE: &str = "authority.pem";
 
-/// Most bytes of one file. Ours have under 1,000.
+/// Maximum size of an identity file. Real ones are under 1,000 bytes.
 const FILE_BYTES: u64 = 64 << 10;
 
-/// A certificate, its private key, and the authority against which others are checked.
+/// A certificate, its private key, and the CA certificate used to verify peers.
 #[derive(Clone)]
 pub struct Identity {
     peer: Peer,
@@ -31,7 +31,7 @@ pub struct Identity {
 }
 
 impl fmt::Debug for Identity {
-    /// Without the key.
+    /// Omits the private key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Identity")
             .field("peer", &self.peer)
@@ -40,8 +40,8 @@ impl fmt::Debug for Identity {
 }
 
 impl Identity {
-    /// Checks that the three texts can be used, that key and certificate belong together, and
-    /// that the certificate names a role.
+    /// Creates an identity from PEM strings. Checks that all three parse, that the key matches the
+    /// certificate, and that the certificate names a role.
     pub fn from_pem(
         certificate_pem: String,
         key_pem: String,
@@ -59,20 +59,20 @@ impl Identity {
         Ok(identity)
     }
 
-    /// Who this is.
+    /// Returns the role, name and cluster in the certificate.
     pub fn peer(&self) -> &Peer {
         &self.peer
     }
 
-    /// Writes the three files into `directory`, which is made if absent. Each file is replaced
-    /// whole; the key is never readable by others.
+    /// Writes the three PEM files to `directory`, creating it if needed. Each file is replaced
+    /// atomically, and the key is never readable by other users.
     pub fn save(&self, directory: &Path) -> Result<(), IdentityError> {
         write_file(directory, AUTHORITY_FILE, &self.authority_pem, 0o644)?;
         write_file(directory, KEY_FILE, &self.key_pem, 0o600)?;
         self.save_certificate(directory)
     }
 
-    /// Writes the certificate alone, for the key that is there.
+    /// Writes only the certificate, keeping the existing key.
     pub(super) fn save_certificate(&self, directory: &Path) -> Result<(), IdentityError> {
         write_file(directory, CERTIFICATE_FILE, &self.certificate_pem, 0o644)
     }
@@ -81,7 +81,7 @@ impl Identity {
         &self.key_pem
     }
 
-    /// Reads what [`Identity::save`] wrote.
+    /// Loads an identity written by [`Identity::save`].
     pub fn load(directory: &Path) -> Result<Self, IdentityError> {
         Self::from_pem(
             read_file(directory, CERTIFICATE_FILE)?,
@@ -94,15 +94,16 @@ impl Identity {
         })
     }
 
-    /// Beginning of the digest of the authority's public key, as tokens name it.
+    /// Returns the first 16 bytes of the digest of the CA's public key, as used in join tokens.
     ///
     /// # Errors
-    /// If the authority's certificate cannot be used.
+    /// Returns an error if the CA certificate is invalid.
     pub fn authority_digest(&self) -> Result<[u8; 16], IdentityError> {
         key_digest(&self.authority()?).map_err(|e| IdentityPart::Authority.malformed(e))
     }
 
-    /// The certificate, and the authority's: a newcomer knows the latter by its key alone.
+    /// Returns the certificate chain. It includes the CA certificate, because a joining process
+    /// only knows the digest of the CA key.
     pub(super) fn chain(&self) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
         let certificate = CertificateDer::from_pem_slice(self.certificate_pem.as_bytes());
         Ok(vec![
@@ -122,7 +123,7 @@ impl Identity {
     }
 }
 
-/// Beginning of the digest of the public key in a certificate.
+/// Returns the first 16 bytes of the digest of a certificate's public key.
 pub(super) fn key_digest(certificate: &CertificateDer<'_>) -> Result<[u8; 16], webpki::Error> {
     let anchor = webpki::anchor_from_trusted_cert(certificate)?;
     let digest = crate::Digest::of(&anchor.subject_public_key_info);
@@ -131,14 +132,14 @@ pub(super) fn key_digest(certificate: &CertificateDer<'_>) -> Result<[u8; 16], w
     Ok(beginning)
 }
 
-/// The three texts of an identity.
+/// One of the three PEM components of an identity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IdentityPart {
-    /// In [`CERTIFICATE_FILE`].
+    /// The certificate, stored in [`CERTIFICATE_FILE`].
     Certificate,
-    /// In [`KEY_FILE`].
+    /// The private key, stored in [`KEY_FILE`].
     Key,
-    /// In [`AUTHORITY_FILE`].
+    /// The CA certificate, stored in [`AUTHORITY_FILE`].
     Authority,
 }
 
@@ -154,7 +155,7 @@ impl fmt::Display for IdentityPart {
         match self {
             Self::Certificate => write!(f, "certificate ({CERTIFICATE_FILE})"),
             Self::Key => write!(f, "private key ({KEY_FILE})"),
-            Self::Authority => write!(f, "certificate of the authority ({AUTHORITY_FILE})"),
+            Self::Authority => write!(f, "CA certificate ({AUTHORITY_FILE})"),
         }
     }
 }
@@ -173,7 +174,7 @@ pub(super) fn read_file(directory: &Path, name: &str) -> Result<String, Identity
     }
 }
 
-/// Replaces a file whole, in a directory that is made if absent.
+/// Replaces a file atomically, creating `directory` if needed.
 pub(super) fn write_file(
     directory: &Path,
     name: &str,
@@ -187,7 +188,7 @@ pub(super) fn write_file(
     let path = directory.join(name);
     let temporary = directory.join(format!(".{name}.new"));
     let write = || -> io::Result<()> {
-        // A left-over of an earlier attempt could have other permissions.
+        // A leftover from an earlier attempt could have different permissions.
         match fs::remove_file(&temporary) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}

@@ -1,4 +1,4 @@
-//! The listening side.
+//! The server side of the transport.
 
 use super::addresses::Addresses;
 use super::connection::{CloseCode, Connection};
@@ -16,7 +16,8 @@ use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 
-/// Accepts connections of its own cluster. Dropping it stops that; connections go on.
+/// Accepts connections from its own cluster. Dropping the listener stops accepting but leaves
+/// existing connections open.
 #[derive(Debug)]
 pub struct Listener {
     endpoint: quinn::Endpoint,
@@ -25,12 +26,12 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Listens at `address` (port 0: a free one). Must be called inside a tokio runtime.
+    /// Listens on `address`; port 0 picks a free port. Must be called inside a tokio runtime.
     ///
     /// # Errors
-    /// [`TransportError::AddressInUse`] if another process has the port, [`TransportError::Bind`]
-    /// if the address is not one of this machine, [`TransportError::Identity`] if the identity is
-    /// broken or of a role that does not listen.
+    /// Returns [`TransportError::AddressInUse`] if the port is in use, [`TransportError::Bind`] if
+    /// the address is not local, or [`TransportError::Identity`] if the identity is invalid or its
+    /// role cannot listen.
     pub fn bind(address: SocketAddr, identity: &Identity) -> Result<Self, TransportError> {
         let peer = identity.peer();
         if !peer.role.can_listen() {
@@ -62,41 +63,42 @@ impl Listener {
         })
     }
 
-    /// Shows a renewed certificate of this process to whoever connects from now on.
+    /// Presents a renewed certificate on all future connections.
     ///
     /// # Errors
-    /// If the identity is broken.
+    /// Returns an error if the identity is invalid.
     pub fn renew(&self, identity: &Identity) -> Result<(), IdentityError> {
         let config = tls::listening(identity)?;
         self.endpoint.set_server_config(Some(config));
         Ok(())
     }
 
-    /// Where it listens, with the true port.
+    /// Returns the bound address, with the actual port.
     pub fn local_addr(&self) -> SocketAddr {
         self.address
     }
 
-    /// The next connection, or why one was refused (log it and go on); `None` once the listener
-    /// is closed. Handshakes run beside this, so a slow one delays no other. Cancel-safe.
+    /// Returns the next connection, or the error of a failed handshake (log it and continue).
+    /// Returns `None` once the listener is closed. Handshakes run concurrently, so a slow one does
+    /// not delay others. Cancel-safe.
     ///
-    /// Every role of the cluster is accepted: check [`Connection::peer`] before you act.
+    /// All roles of the cluster are accepted, so callers must authorize [`Connection::peer`].
     pub async fn accept(&mut self) -> Option<Result<Connection, TransportError>> {
         self.accepted.recv().await
     }
 
-    /// Closes all connections with `reason` and waits (0.5 s at most) until the peers know.
+    /// Closes all connections with `reason` and waits up to 0.5 s for the close to reach the peers.
     pub async fn close(self, reason: &str) {
         self.endpoint
             .close(CloseCode::Done.into(), reason.as_bytes());
-        // Peers may be gone; there is nothing left to do about it.
+        // Ignore a timeout: the peers may already be gone.
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.endpoint.wait_idle()).await;
     }
 }
 
 type Accepted = mpsc::Sender<Result<Connection, TransportError>>;
 
-/// Runs until the listener is dropped or closed.
+/// Accepts connections until the listener is dropped or closed.
 async fn accept_all(endpoint: quinn::Endpoint, cluster: ClusterId, accepted: Accepted) {
     let handshakes = Arc::new(Semaphore::new(HANDSHAKES));
     let addresses = Addresses::default();
@@ -112,14 +114,14 @@ async fn accept_all(endpoint: quinn::Endpoint, cluster: ClusterId, accepted: Acc
             incoming.refuse();
             continue;
         }
-        // Under load a newcomer first proves that its address is its own.
+        // Under load, require address validation (a QUIC retry) first.
         if handshakes.available_permits() < HANDSHAKES / 2 && !incoming.remote_address_validated() {
             // Fails only for a validated address.
             let _ = incoming.retry();
             continue;
         }
         let Some(place) = addresses.take(ip, incoming.remote_address_validated()) else {
-            // It sends its first packet again soon.
+            // The client will retransmit its initial packet soon.
             incoming.ignore();
             continue;
         };
@@ -133,7 +135,7 @@ async fn accept_all(endpoint: quinn::Endpoint, cluster: ClusterId, accepted: Acc
             let outcome = handshake(incoming, cluster).await;
             let is_stranger = match &outcome {
                 Ok(connection) => connection.peer().role == Role::Newcomer,
-                // Who says nothing may not be there: somebody else named that address.
+                // A timeout does not count: the source address may have been spoofed.
                 Err(_) => began.elapsed() < CONNECT_TIMEOUT,
             };
             if is_stranger {
@@ -147,7 +149,8 @@ async fn accept_all(endpoint: quinn::Endpoint, cluster: ClusterId, accepted: Acc
     refuse_all(&endpoint).await;
 }
 
-/// After the listener: tells newcomers at once, for as long as old connections keep the socket.
+/// Refuses new connections after the listener is gone, for as long as existing connections keep the
+/// socket open.
 async fn refuse_all(endpoint: &quinn::Endpoint) {
     loop {
         tokio::select! {
@@ -185,12 +188,12 @@ async fn handshake(incoming: Incoming, cluster: ClusterId) -> Result<Connection,
         })
 }
 
-/// Tells the other side that its certificate is accepted, see [`super::Connector::connect`].
+/// Signals to the client that its certificate was accepted; see [`super::Connector::connect`].
 async fn greet(connection: &quinn::Connection) -> Result<(), ConnectionError> {
     let mut stream = connection.open_uni().await?;
     match stream.write_all(&[TRANSPORT_VERSION]).await {
         Err(quinn::WriteError::ConnectionLost(error)) => Err(error),
-        // The peer need not read the byte: it has seen the stream then.
+        // The client may stop the stream without reading the byte; it has seen the stream by then.
         Ok(()) | Err(_) => Ok(()),
     }
 }
@@ -204,7 +207,7 @@ fn refused(address: SocketAddr, cluster: ClusterId, error: ConnectionError) -> T
             Some(alert::CERTIFICATE_REQUIRED) => TransportError::NoCertificate { address },
             Some(alert::CERTIFICATE_EXPIRED) => TransportError::Expired {
                 address,
-                whose: "the other side's",
+                whose: "the peer's",
             },
             _ => TransportError::Refused {
                 address,

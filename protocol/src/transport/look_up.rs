@@ -1,18 +1,19 @@
-//! Addresses of names.
+//! Hostname resolution.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-/// A name server that takes longer has no answer.
+/// Timeout for a DNS lookup.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Addresses of one name that are of use: each costs an attempt.
+/// Maximum number of addresses used per name, since each costs a connection attempt.
 const ADDRESSES: usize = 4;
 
-/// Addresses of `HOST:PORT`, at most four. Names that end in `.localhost` are this machine unless something knows
-/// better, as names of containers do among themselves (RFC 6761, §6.3). Must be called inside a tokio runtime.
+/// Resolves `HOST:PORT` to at most four addresses. Names under `.localhost` fall back to loopback
+/// (RFC 6761, §6.3) unless the resolver knows them, as it does between containers. Must be called
+/// inside a tokio runtime.
 ///
 /// # Errors
-/// If nothing knows the name, or not within two seconds.
+/// Returns an error if the name does not resolve within two seconds.
 pub async fn look_up(name: &str) -> std::io::Result<Vec<SocketAddr>> {
     let found = match tokio::time::timeout(TIMEOUT, tokio::net::lookup_host(name)).await {
         Ok(found) => found.map(|found| found.take(ADDRESSES).collect()),
@@ -31,7 +32,7 @@ fn this_machine(name: &str) -> Option<SocketAddr> {
 mod tests {
     use super::*;
 
-    /// Claim: names that end in `.localhost` lead here without any name server, and no other unknown ones do.
+    /// Names under `.localhost` fall back to loopback without DNS, and other names do not.
     #[test]
     fn localhost_is_here() {
         let here = Some(SocketAddr::from((Ipv4Addr::LOCALHOST, 7401)));

@@ -1,34 +1,34 @@
-//! QUIC with mutual TLS: the only way by which processes of a cluster talk over a network.
+//! QUIC with mutual TLS, the only network transport between the processes of a cluster.
 //!
-//! # Who is who
+//! # Identities
 //!
-//! An [`Authority`] makes an [`Identity`] (certificate, private key, the authority's certificate)
-//! for every process and person; [`Identity::save`] and [`Identity::load`] keep it in a folder.
-//! A certificate names a [`Role`], a name and the cluster in DNS names:
-//! `ROLE.NAME.CLUSTER.evoring` and `CLUSTER.evoring`; the authority's name constraint allows
-//! nothing else. There is no mode without certificates; who has none yet asks a coordinator for one, with
-//! a token ([`Newcomer`]).
+//! An [`Authority`] issues an [`Identity`] (certificate, private key and CA certificate) to every
+//! process and user; [`Identity::save`] and [`Identity::load`] store it in a directory. A
+//! certificate encodes a [`Role`], a name and the cluster in the DNS names
+//! `ROLE.NAME.CLUSTER.evoring` and `CLUSTER.evoring`, and the CA's name constraint allows no
+//! others. There is no insecure mode: a process without a certificate requests one from a
+//! coordinator with a join token ([`Newcomer`]).
 //!
 //! # Connections
 //!
-//! A [`Listener`] (coordinator or worker) accepts every role of its own cluster, so its owner
-//! looks at [`Connection::peer`] before acting. A [`Connector`] says which role it expects and
-//! gets its [`Connection`] once **both** sides have accepted each other. Everybody else is
-//! refused, and both sides' [`TransportError`] says why and what to do
-//! ([`TransportError::can_retry`] tells whether to try again).
+//! A [`Listener`] (coordinator or worker) accepts every role of its own cluster, so callers must
+//! authorize [`Connection::peer`]. A [`Connector`] specifies the role that it expects, and returns
+//! a [`Connection`] once **both** sides have accepted each other. Any other peer is rejected with a
+//! descriptive [`TransportError`] on both sides; [`TransportError::can_retry`] indicates whether to
+//! retry.
 //!
 //! # Messages
 //!
-//! A [`Connection`] carries streams; each has a [`Sender`] and a [`Receiver`] for the
-//! [`Message`](crate::codec::Message)s of its protocol. Remember:
+//! A [`Connection`] carries streams, each with a [`Sender`] and a [`Receiver`] for the
+//! [`Message`](crate::codec::Message)s of its protocol.
 //!
-//! - The other side sees a new stream with its first message: who opens must send first.
-//! - `send` and `receive` are **not cancel-safe**, never put them into `select!`. One task owns
-//!   each half; [`Receiver::into_queue`] and [`Sender::into_queue`] start that task. `accept`,
-//!   `open`, `closed` and the queues are cancel-safe.
-//! - That `send` returned does not mean that anything arrived, and [`Connection::close`] drops what
-//!   is on its way: answer in the protocol, or use [`Sender::finish_and_wait`].
-//! - A dead peer is noticed after [`IDLE_TIMEOUT`]; heartbeats in the protocol are faster.
+//! - The peer sees a new stream only when its first message arrives, so the opener must send first.
+//! - `send` and `receive` are **not cancel-safe**; never use them in `select!`. One task should own
+//!   each half, and [`Receiver::into_queue`] and [`Sender::into_queue`] spawn such a task.
+//!   `accept`, `open`, `closed` and the queues are cancel-safe.
+//! - A successful `send` does not imply delivery, and [`Connection::close`] discards data in
+//!   flight. Wait for a reply, or use [`Sender::finish_and_wait`].
+//! - A dead peer is detected after [`IDLE_TIMEOUT`]; application-level heartbeats are faster.
 //!
 //! # Example
 //!
@@ -40,7 +40,7 @@
 //! use std::path::Path;
 //! use std::time::SystemTime;
 //!
-//! /// An authority and one identity for each process.
+//! /// Creates a CA and one identity per process.
 //! fn make_identities(directory: &Path, random: [u8; 8]) -> Result<(), TransportError> {
 //!     let now = SystemTime::now();
 //!     let authority = Authority::create(ClusterId(random), now)?;
@@ -50,14 +50,14 @@
 //!     Ok(())
 //! }
 //!
-//! /// The coordinator's shell.
+//! /// Runs a coordinator's accept loop.
 //! async fn listen(identity: &Identity) -> Result<(), TransportError> {
 //!     let mut listener = Listener::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), identity)?;
 //!     println!("listening at {}", listener.local_addr());
 //!     while let Some(accepted) = listener.accept().await {
 //!         match accepted {
 //!             Ok(connection) if connection.peer().role == Role::Submitter => {
-//!                 tokio::spawn(async move { answer(&connection).await });
+//!                 tokio::spawn(async move { serve(&connection).await });
 //!             }
 //!             Ok(connection) => connection.close("only submitters are served in this example"),
 //!             Err(refusal) => eprintln!("{refusal}"),
@@ -66,7 +66,7 @@
 //!     Ok(())
 //! }
 //!
-//! async fn answer(connection: &Connection) -> Result<(), TransportError> {
+//! async fn serve(connection: &Connection) -> Result<(), TransportError> {
 //!     loop {
 //!         let (mut sender, mut receiver) = connection.accept().await?;
 //!         if let Some(ClientRequest::Jobs) = receiver.receive().await? {
@@ -76,8 +76,8 @@
 //!     }
 //! }
 //!
-//! /// A client: one stream for each request.
-//! async fn ask(identity: &Identity, coordinator: SocketAddr) -> Result<Option<ClientReply>, TransportError> {
+//! /// Sends a client request on its own stream.
+//! async fn request(identity: &Identity, coordinator: SocketAddr) -> Result<Option<ClientReply>, TransportError> {
 //!     let connection = Connector::new(identity)?.connect(coordinator, Role::Coordinator).await?;
 //!     let (mut sender, mut receiver) = connection.open().await?;
 //!     sender.send(&ClientRequest::Jobs).await?;
@@ -87,7 +87,7 @@
 //!     Ok(reply)
 //! }
 //!
-//! /// An agent: one long stream, read by its own task so that the agent can `select!`.
+//! /// Runs an agent's long-lived stream, read by its own task so that the agent can `select!`.
 //! async fn work(connection: &Connection) -> Result<(), TransportError> {
 //!     use evoring_protocol::worker::{WorkerCommand, WorkerReport};
 //!     let (mut sender, receiver) = connection.open().await?;

@@ -1,4 +1,4 @@
-//! A process that has a token and no certificate yet, or one that renews its certificate.
+//! Client side of joining a cluster with a token, and of certificate renewal.
 
 use super::connection::Connection;
 use super::connector::Connector;
@@ -15,11 +15,11 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::path::Path;
 
-/// A private key that waits for its certificate.
+/// A private key that has no certificate yet.
 struct PendingKey(KeyPair);
 
 impl fmt::Debug for PendingKey {
-    /// Without the key.
+    /// Omits the private key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("PendingKey")
     }
@@ -49,7 +49,7 @@ impl PendingKey {
     }
 }
 
-/// Asks the coordinators of a cluster for a certificate.
+/// Client that exchanges a join token for a certificate.
 #[derive(Debug)]
 pub struct Newcomer {
     connector: Connector,
@@ -59,10 +59,10 @@ pub struct Newcomer {
 }
 
 impl Newcomer {
-    /// Makes a key; touches no network.
+    /// Creates a client with a new private key. Performs no network I/O.
     ///
     /// # Errors
-    /// If the system has no random numbers.
+    /// Returns an error if the system's random number generator fails.
     pub fn new(token: &Token) -> Result<Self, IdentityError> {
         Ok(Self {
             connector: Connector::of_newcomer(token)?,
@@ -72,11 +72,11 @@ impl Newcomer {
         })
     }
 
-    /// Asks whichever coordinator answers first. Asking again under the same name does not use the token a
-    /// second time. Must be called inside a tokio runtime.
+    /// Sends a join request to the first coordinator that accepts a connection. Retrying with the
+    /// same name does not consume another use of the token. Must be called inside a tokio runtime.
     ///
     /// # Errors
-    /// Why each address failed, if all did.
+    /// Returns the error of every address if all of them fail.
     pub async fn ask(
         &self,
         addresses: &[SocketAddr],
@@ -107,10 +107,10 @@ impl Newcomer {
         Ok(reply)
     }
 
-    /// The identity, from the certificate that the cluster made.
+    /// Combines the issued certificate with this client's key into an identity.
     ///
     /// # Errors
-    /// If it is not for this key, this cluster, or who asked.
+    /// Returns an error if the certificate does not match the key, cluster, role or name.
     pub fn identity(
         &self,
         certificate: Certificate,
@@ -121,27 +121,28 @@ impl Newcomer {
         let expected = Peer::new(role, name, self.cluster)?;
         if *identity.peer() != expected {
             let got = identity.peer();
-            let reason = format!("it is for {got}, expected {expected}");
+            let reason = format!("issued to {got}, expected {expected}");
             return Err(IdentityPart::Certificate.malformed(reason));
         }
         Ok(identity)
     }
 }
 
-/// Whether half of the time of the certificate in `folder` is over.
+/// Returns whether the certificate in `folder` has passed half of its lifetime.
 ///
 /// # Errors
-/// If there is none.
+/// Returns an error if the certificate file is missing.
 pub fn is_renewal_due(folder: &Path) -> std::io::Result<bool> {
     let made = std::fs::metadata(folder.join(CERTIFICATE_FILE))?.modified()?;
     Ok(made.elapsed().unwrap_or_default() >= LIFETIME / 2)
 }
 
-/// Replaces the certificate in `folder` by a new one for the same key, which the coordinator on the other side
-/// makes. Two that do so at once do no harm.
+/// Requests a new certificate for the existing key from the connected coordinator and saves it in
+/// `folder`. Concurrent renewals are safe.
 ///
 /// # Errors
-/// If it does not, or the file cannot be written; the old one is still good then.
+/// Returns an error if the coordinator refuses or the file cannot be written. The old certificate
+/// then remains valid.
 pub async fn renew(connection: &Connection, folder: &Path) -> Result<Identity, TransferError> {
     let transport = |error: IdentityError| TransportError::from(error);
     let old = Identity::load(folder).map_err(transport)?;
@@ -154,7 +155,7 @@ pub async fn renew(connection: &Connection, folder: &Path) -> Result<Identity, T
         Some(ClientReply::Certificate(certificate)) => certificate,
         Some(ClientReply::Error(error)) => return Err(TransferError::Refused(error)),
         _ => {
-            let message = "the coordinator gave no certificate";
+            let message = "the coordinator did not return a certificate";
             let error = RemoteError::new(ErrorCode::Internal, message);
             return Err(TransferError::Refused(error));
         }

@@ -1,4 +1,4 @@
-//! Who is on the other side, as its certificate says.
+//! Peer identities, as encoded in certificates.
 
 use super::error::IdentityError;
 use super::identity::IdentityPart;
@@ -8,17 +8,17 @@ use rustls::pki_types::CertificateDer;
 use std::fmt;
 use std::net::SocketAddr;
 
-/// Last label of every name in our certificates.
+/// Top-level label of every DNS name in our certificates.
 const DOMAIN: &str = "evoring";
 
-/// The holder of a certificate.
+/// The subject of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Peer {
-    /// What it may do.
+    /// Role that determines the peer's permissions.
     pub role: Role,
-    /// Its name, unique within its role and cluster.
+    /// Name of the peer, unique within its role and cluster.
     pub name: String,
-    /// Its cluster.
+    /// Cluster that the peer belongs to.
     pub cluster: ClusterId,
 }
 
@@ -29,7 +29,7 @@ impl fmt::Display for Peer {
 }
 
 impl Peer {
-    /// Checks the name: it must be a DNS label.
+    /// Creates a peer after checking that `name` is a DNS label.
     pub(super) fn new(role: Role, name: &str, cluster: ClusterId) -> Result<Self, IdentityError> {
         let allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
         let valid = (1..=63).contains(&name.len())
@@ -47,7 +47,7 @@ impl Peer {
         }
     }
 
-    /// Somebody without a certificate.
+    /// Returns the placeholder for a peer without a certificate.
     pub(super) fn newcomer(cluster: ClusterId) -> Self {
         Self {
             role: Role::Newcomer,
@@ -56,12 +56,13 @@ impl Peer {
         }
     }
 
-    /// The name in the certificate that holds all of this.
+    /// Returns the DNS name that encodes this peer in a certificate.
     pub(super) fn dns_name(&self) -> String {
         format!("{}.{}.{}", self.role, self.name, cluster_name(self.cluster))
     }
 
-    /// Reads a certificate. It proves nothing unless the certificate's chain was verified.
+    /// Parses the peer from a certificate. The result is only trustworthy if the chain was
+    /// verified.
     pub(super) fn from_certificate(
         certificate: &CertificateDer<'_>,
     ) -> Result<Self, IdentityError> {
@@ -86,17 +87,18 @@ impl Peer {
     }
 }
 
-/// The name that all certificates of a cluster have; all their other names lie below it.
+/// Returns the DNS name shared by all certificates of a cluster. All their other names are
+/// subdomains of it.
 pub(super) fn cluster_name(cluster: ClusterId) -> String {
     format!("{cluster}.{DOMAIN}")
 }
 
-/// The other side of a connection.
+/// The remote end of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Remote {
-    /// Who it is, verified.
+    /// Verified identity of the peer.
     pub peer: Peer,
-    /// Its address when the connection began.
+    /// Address of the peer when the connection was established.
     pub address: SocketAddr,
 }
 

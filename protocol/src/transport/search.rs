@@ -1,24 +1,24 @@
-//! Where to look for the coordinator that leads.
+//! Leader discovery for workers and clients.
 
 use std::net::SocketAddr;
 
-/// What is known about where the leader is; touches no network.
+/// State of the search for the current leader. Performs no network I/O.
 ///
-/// Whoever looks asks for an [`Search::order`], connects to the first that answers, and tells what
-/// came of it: [`Search::elsewhere`] or [`Search::found`].
+/// Callers connect to the first responsive address in [`Search::order`], then report the outcome
+/// with [`Search::elsewhere`] or [`Search::found`].
 #[derive(Debug, Clone, Default)]
 pub struct Search {
-    /// What the last coordinator that did not lead said about who does.
+    /// Leader addresses from the most recent redirect.
     hinted: Vec<SocketAddr>,
-    /// Where the leader was not.
+    /// Address most recently found not to be the leader.
     left: Option<SocketAddr>,
-    /// Steps since the leader was last found, or nobody was.
+    /// Number of redirects since the leader was last found or all addresses were unreachable.
     steps: usize,
 }
 
 impl Search {
-    /// Addresses in the order in which to try them: the hint, then `known` from behind the last one
-    /// tried on, so that this one comes last.
+    /// Returns the addresses in the order to try: the leader hint, then `known`, rotated so that
+    /// the most recently tried address comes last.
     pub fn order(&self, known: &[SocketAddr]) -> Vec<SocketAddr> {
         let begin = self
             .left
@@ -34,24 +34,27 @@ impl Search {
         order
     }
 
-    /// The coordinator at `left` does not lead, or is gone; `hinted` is where it says that the leader
-    /// is. Whether to go on at once: a round over all of `known` coordinators is free, then there is
-    /// no leader at the moment, and whoever looks must pause.
+    /// Records that the coordinator at `left` is not the leader or is gone; `hinted` is its leader
+    /// hint.
+    ///
+    /// Returns whether to retry immediately. After one round over all `known` coordinators there is
+    /// probably no leader, and the caller must back off.
     pub fn elsewhere(&mut self, left: SocketAddr, hinted: Vec<SocketAddr>, known: usize) -> bool {
         self.hinted = hinted.into_iter().filter(|hint| *hint != left).collect();
         self.left = Some(left);
         self.steps += 1;
-        // One more than there are: the hint of the last one is worth following.
+        // Allow one extra attempt, to follow the last coordinator's hint.
         self.steps <= known && known > 1
     }
 
-    /// Nobody answered: hints are worth nothing any more, and once somebody does, another round is free.
+    /// Records that no coordinator responded. Drops the hint and allows another round without
+    /// backoff.
     pub fn nobody(&mut self) {
         self.hinted.clear();
         self.steps = 0;
     }
 
-    /// The leader answered.
+    /// Records that the leader was found.
     pub fn found(&mut self) {
         self.hinted.clear();
         self.steps = 0;
@@ -66,8 +69,8 @@ mod tests {
         SocketAddr::from(([127, 0, 0, 1], port))
     }
 
-    // Claim: the hint comes first, then the next one in turn, and the one that was left comes last.
-    // Method: three coordinators, of which the second is left.
+    // The hint is tried first, then the remaining addresses in rotation, and the most recently
+    // tried one last.
     #[test]
     fn hint_then_next() {
         let known = [at(1), at(2), at(3)];
@@ -77,7 +80,7 @@ mod tests {
         assert_eq!(search.order(&known), [at(3), at(1), at(2)]);
         search.elsewhere(at(2), vec![at(1)], known.len());
         assert_eq!(search.order(&known), [at(1), at(3), at(2)]);
-        // One that nobody listed is found too; one that hints at itself is not believed.
+        // A hint outside the known list is followed; a coordinator's hint at itself is ignored.
         search.elsewhere(at(1), vec![at(9)], known.len());
         assert_eq!(search.order(&known), [at(9), at(2), at(3), at(1)]);
         search.elsewhere(at(1), vec![at(1)], known.len());
@@ -87,8 +90,8 @@ mod tests {
         assert_eq!(search.order(&known), [at(2), at(3), at(1)]);
     }
 
-    // Claim: two coordinators that hint at each other are not asked without pause, and a single one
-    // never is. Method: hints in a circle, until the leader is found.
+    // Two coordinators that redirect to each other trigger backoff, and a single coordinator always
+    // does.
     #[test]
     fn a_circle_of_hints_is_paced() {
         let mut search = Search::default();
@@ -102,7 +105,7 @@ mod tests {
         }
         assert!(step(&mut search, 1, 2) && step(&mut search, 2, 1));
         assert!(!step(&mut search, 1, 2));
-        // After a time without anybody the first hint is followed at once.
+        // After all addresses were unreachable, the first hint is followed immediately.
         search.nobody();
         assert!(search.elsewhere(at(1), vec![at(2)], 2));
         assert!(!Search::default().elsewhere(at(1), Vec::new(), 1));

@@ -1,69 +1,72 @@
-//! Every limit of the transport. The library's defaults are made for the open internet: 65,536
-//! pending handshakes, 100 MiB of early data, no limit for a connection's window.
+//! Transport limits and timeouts. Quinn's defaults target the open internet: 65,536 pending
+//! handshakes, 100 MiB of early data, and an unlimited connection window.
 
 use quinn::{IdleTimeout, TransportConfig, VarInt};
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
-/// Version of this layer (names, greeting, close codes), part of the protocol name that both
-/// sides must offer. Messages have their own in [`crate::version`].
+/// Version of the transport layer (names, greeting, close codes), included in the ALPN protocol
+/// name. Messages are versioned separately in [`crate::version`].
 pub(super) const TRANSPORT_VERSION: u8 = 1;
 
-/// A connection without any sign of life ends after this.
+/// Time without any packet after which a connection is closed.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The connecting side says that often that it lives; the answer tells it about the other.
+/// Interval between the client's keep-alive packets. Their acknowledgments also prove that the
+/// server is alive.
 pub const KEEP_ALIVE: Duration = Duration::from_secs(2);
-/// A connection is complete, certificates checked on both sides, after this or not at all.
+/// Timeout for establishing a connection, including certificate checks on both sides.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// [`IDLE_TIMEOUT`] of a connection for which there is a substitute: a frozen coordinator is left for
-/// another after this, and what merely starved for a while is found again.
+/// Replaces [`IDLE_TIMEOUT`] for connections that can fail over. A frozen coordinator is abandoned
+/// after this time; one that only stalled briefly is found again.
 pub const WATCHED_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
-/// [`KEEP_ALIVE`] of such a connection; two may be lost.
+/// Replaces [`KEEP_ALIVE`] for connections that can fail over. Tolerates two lost packets.
 const WATCHED_KEEP_ALIVE: Duration = Duration::from_secs(1);
-/// Head start of one address before the next one is tried beside it.
+/// Delay before the next address is tried in parallel.
 pub(super) const HEAD_START: Duration = Duration::from_millis(crate::worker::HEAD_START_MS);
-/// Longest wait for a close to reach the other side.
+/// Maximum time to wait for a close to reach the peer.
 pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Bytes in flight on one stream. Larger windows let lossy paths break the connection: the
-/// library keeps at most 1,024 pieces of an interrupted stream.
+/// Flow-control window per stream. Larger windows can break the connection on lossy paths, because
+/// Quinn buffers at most 1,024 out-of-order fragments per stream.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
-/// Bytes in flight on all streams of a connection, each way: the most that a peer which nobody
-/// reads can make us hold.
+/// Flow-control window per connection and direction. It bounds the unread data that a peer can make
+/// us buffer.
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
-/// Streams that a peer may have open at once; `open` waits beyond that.
+/// Maximum number of concurrent streams per peer; `open` waits beyond that.
 const STREAMS: u32 = 64;
-/// Bytes of handshake messages kept out of order; a certificate of ours has under 1,000.
+/// Buffer size for out-of-order handshake data. Our certificates are under 1,000 bytes.
 const HANDSHAKE_BYTES: usize = 16 << 10;
-/// First guess of a round trip, until measured: decides when a lost first packet is repeated.
+/// Initial round-trip time estimate, which determines when a lost first packet is retransmitted.
 const FIRST_ROUND_TRIP: Duration = Duration::from_millis(100);
 
-/// Handshakes that are worked on at once; half of that makes newcomers prove their address.
+/// Maximum number of concurrent handshakes. Above half of this, clients must validate their address
+/// first.
 pub(super) const HANDSHAKES: usize = 256;
-/// Those of them that one address may have once it has proved that it is its own; its next ones wait.
+/// Maximum number of concurrent handshakes per validated address; further ones wait.
 pub(super) const HANDSHAKES_OF_ONE: usize = 64;
-/// So many strangers, without a certificate or with one that is refused, may come from one address …
+/// Maximum number of connections with a missing or rejected certificate per address and
+/// [`STRANGERS_WINDOW`].
 pub(super) const STRANGERS: usize = 10;
-/// … in this time; for the rest of it nobody of there is let in. Each costs as much as somebody who belongs here, about
-/// a quarter of a millisecond.
+/// Rate-limit window for unauthenticated connections. An address over the limit is blocked for the
+/// rest of the window, because each handshake costs about 0.25 ms, as much as a legitimate one.
 pub(super) const STRANGERS_WINDOW: Duration = Duration::from_secs(1);
-/// First packets that wait for one of the above.
+/// Maximum number of incoming connections waiting for a handshake slot.
 const PENDING_HANDSHAKES: usize = 1024;
-/// Bytes kept for one that waits.
+/// Buffer size per waiting incoming connection.
 const PENDING_BYTES: u64 = 16 << 10;
-/// Bytes kept for all that wait.
+/// Total buffer size for all waiting incoming connections.
 const PENDING_BYTES_TOTAL: u64 = 4 << 20;
-/// Connections of one listener: 10,000 workers and as many people as will ever look.
+/// Maximum number of connections per listener: enough for 10,000 workers plus clients.
 pub(super) const CONNECTIONS: usize = 16_384;
-/// Bytes that the system keeps for a socket, each way.
+/// Requested size of the kernel's send and receive buffers for a socket.
 const SOCKET_BYTES: usize = 4 << 20;
-/// Accepted connections that wait to be taken.
+/// Capacity of the queue of established connections waiting for `accept`.
 pub(super) const ACCEPTED_QUEUE: usize = 64;
 
-/// Binds a socket. What a few hundred peers send within a millisecond, or one that sends gradients, exceeds the
-/// system's default of 208 KiB, and the library notices lost packets late. The system may give less
-/// (`net.core.rmem_max`); that only costs time.
+/// Binds a UDP socket with enlarged buffers. A burst from a few hundred peers, or from one sending
+/// gradients, overflows the default of 208 KiB, and Quinn is slow to detect the loss. The kernel
+/// may grant less (`net.core.rmem_max`), which only affects performance.
 pub(super) fn socket(address: SocketAddr) -> io::Result<UdpSocket> {
     use rustix::net::sockopt::{set_socket_recv_buffer_size, set_socket_send_buffer_size};
     let socket = UdpSocket::bind(address)?;
@@ -72,19 +75,20 @@ pub(super) fn socket(address: SocketAddr) -> io::Result<UdpSocket> {
     Ok(socket)
 }
 
-/// Settings of a listening side. The one-way stream of the greeting goes from it only.
+/// Returns the server's transport config. Clients cannot open unidirectional streams; only the
+/// greeting uses one.
 pub(super) fn listening() -> TransportConfig {
     common(0)
 }
 
-/// Settings of a connecting side.
+/// Returns the client's transport config.
 pub(super) fn connecting() -> TransportConfig {
     let mut config = common(1);
     config.keep_alive_interval(Some(KEEP_ALIVE));
     config
 }
 
-/// Settings of a connecting side that can go elsewhere.
+/// Returns the transport config of a client that can fail over to another server.
 pub(super) fn watching() -> TransportConfig {
     let mut config = connecting();
     let idle = VarInt::from_u32(WATCHED_IDLE_TIMEOUT.as_millis() as u32);
@@ -112,7 +116,7 @@ fn common(one_way_streams: u32) -> TransportConfig {
     config
 }
 
-/// Applies the limits for peers that are not known yet.
+/// Applies the limits for incoming connections that have not completed a handshake.
 pub(super) fn limit_newcomers(config: &mut quinn::ServerConfig) {
     config
         .max_incoming(PENDING_HANDSHAKES)

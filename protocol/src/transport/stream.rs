@@ -1,4 +1,4 @@
-//! The two halves of a stream: messages in order, each in one frame.
+//! The two halves of a stream, which carry messages in order, one per frame.
 
 use super::connection::lost;
 use super::error::TransportError;
@@ -9,10 +9,10 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-/// Memory taken for a body before any of it has arrived; the rest is taken as it comes.
+/// Maximum initial allocation for a frame body. The buffer grows as data arrives.
 const FIRST_BODY_BYTES: usize = 64 << 10;
 
-/// The writing half of a stream. Dropping it ends the stream like [`Sender::finish`].
+/// The sending half of a stream. Dropping it finishes the stream, like [`Sender::finish`].
 #[derive(Debug)]
 pub struct Sender {
     inner: quinn::SendStream,
@@ -24,10 +24,9 @@ impl Sender {
         Self { inner, remote }
     }
 
-    /// Sends one message; waits while the other side does not read. That it returns does not
-    /// mean that the message has arrived.
+    /// Sends one message, waiting for flow control. Success does not imply delivery.
     ///
-    /// Not cancel-safe: never inside `select!`. Use one task for each stream, or
+    /// Not cancel-safe: never use it in `select!`. Use one task per stream, or
     /// [`Sender::into_queue`].
     pub async fn send<M: Message>(&mut self, message: &M) -> Result<(), TransportError> {
         let frame = codec::encode(message).map_err(|source| self.codec(source))?;
@@ -37,10 +36,10 @@ impl Sender {
             .map_err(|e| self.failed(e))
     }
 
-    /// Sends bytes as they are, for what is agreed to be no message. Not cancel-safe.
+    /// Sends raw bytes without framing. Not cancel-safe.
     ///
     /// # Errors
-    /// As [`Sender::send`].
+    /// Returns an error if the stream or connection fails.
     pub async fn send_bytes(&mut self, bytes: &[u8]) -> Result<(), TransportError> {
         self.inner
             .write_all(bytes)
@@ -48,14 +47,14 @@ impl Sender {
             .map_err(|e| self.failed(e))
     }
 
-    /// Ends the stream after what was sent; the other side's next `receive` gives `None`.
+    /// Finishes the stream. The peer's `receive` returns `None` after the last message.
     pub fn finish(&mut self) {
-        // Fails only if it was ended before, which is what we want.
+        // Fails only if the stream is already finished.
         let _ = self.inner.finish();
     }
 
-    /// Ends the stream and waits until the other side's machine has all of it, so that closing
-    /// the connection loses nothing. The program there may not have read it yet.
+    /// Finishes the stream and waits until the peer's transport has acknowledged all data, so that
+    /// closing the connection loses nothing. The peer application may not have read it yet.
     pub async fn finish_and_wait(mut self) -> Result<(), TransportError> {
         self.finish();
         match self.inner.stopped().await {
@@ -71,9 +70,9 @@ impl Sender {
         }
     }
 
-    /// Starts the one task that writes this stream, and gives a queue of `capacity` messages to
-    /// it, for callers that `select!`. The stream is finished when all queue handles are gone;
-    /// the task then gives `Ok`. After an error the queue is closed.
+    /// Spawns a writer task and returns a queue of `capacity` messages that is safe to use in
+    /// `select!`. When all queue handles are dropped, the task finishes the stream and returns
+    /// `Ok`. An error closes the queue.
     pub fn into_queue<M: Message + Send + Sync + 'static>(
         mut self,
         capacity: usize,
@@ -110,12 +109,12 @@ impl Sender {
     }
 }
 
-/// The reading half of a stream. Dropping it tells the other side to stop sending.
+/// The receiving half of a stream. Dropping it asks the peer to stop sending.
 #[derive(Debug)]
 pub struct Receiver {
     inner: quinn::RecvStream,
     remote: Arc<Remote>,
-    /// Of the next message, if somebody looked at it.
+    /// Header of the next message, if `next_kind` has already read it.
     header: Option<[u8; HEADER_BYTES]>,
 }
 
@@ -128,11 +127,11 @@ impl Receiver {
         }
     }
 
-    /// Kind of the next message ([`FrameKind`](codec::FrameKind)), which is still to be received; `None` at
-    /// the end. Not cancel-safe.
+    /// Peeks at the [`FrameKind`](codec::FrameKind) byte of the next message. Returns `None` at end
+    /// of stream. Not cancel-safe.
     ///
     /// # Errors
-    /// If the stream broke.
+    /// Returns an error if the stream or connection fails.
     pub async fn next_kind(&mut self) -> Result<Option<u8>, TransportError> {
         if self.header.is_none() {
             self.header = self.read_header().await?;
@@ -140,12 +139,12 @@ impl Receiver {
         Ok(self.header.map(|header| header[4]))
     }
 
-    /// Receives one message; `None` when the other side has finished. The header is checked
-    /// before any memory is taken, and memory grows with what arrives. After an error the
-    /// stream is of no further use.
+    /// Receives one message, or `None` if the peer has finished the stream. The header is validated
+    /// before allocation, and the buffer grows as data arrives. After an error the stream is
+    /// unusable.
     ///
-    /// Not cancel-safe: a cancelled call loses the bytes it has read. Never call it inside
-    /// `select!`; let one task read each stream, for example by [`Receiver::into_queue`].
+    /// Not cancel-safe: a canceled call loses the bytes that it has read. Never use it in
+    /// `select!`; read each stream from one task, for example with [`Receiver::into_queue`].
     pub async fn receive<M: Message>(&mut self) -> Result<Option<M>, TransportError> {
         let header = match self.header.take() {
             Some(header) => Some(header),
@@ -179,11 +178,11 @@ impl Receiver {
         Ok(Some(header))
     }
 
-    /// Takes bytes that are agreed to be no message, as many as there are and fit, at least one; `None` at the end.
-    /// Cancel-safe.
+    /// Reads raw, unframed bytes into `to` and returns their count (at least one), or `None` at end
+    /// of stream. Cancel-safe.
     ///
     /// # Errors
-    /// As [`Receiver::receive`].
+    /// Returns an error if the stream or connection fails.
     pub async fn receive_bytes(&mut self, to: &mut [u8]) -> Result<Option<usize>, TransportError> {
         self.inner.read(to).await.map_err(|e| self.failed(e))
     }
@@ -204,9 +203,9 @@ impl Receiver {
         Ok(body)
     }
 
-    /// Starts the one task that reads this stream, and gives its messages in a queue of
-    /// `capacity`, which is safe inside `select!`. The queue ends with the stream, or after the
-    /// first error; dropping it ends the task and tells the other side to stop sending.
+    /// Spawns a reader task and returns a queue of `capacity` messages that is safe to use in
+    /// `select!`. The queue closes at end of stream or after the first error. Dropping it stops the
+    /// task and asks the peer to stop sending.
     pub fn into_queue<M: Message + Send + 'static>(
         mut self,
         capacity: usize,
@@ -214,7 +213,7 @@ impl Receiver {
         let (messages, queue) = mpsc::channel(capacity);
         tokio::spawn(async move {
             loop {
-                // Cancelling `receive` loses nothing here: nobody will read the stream again.
+                // Canceling `receive` is safe here, because the stream is never read again.
                 let received = tokio::select! {
                     biased;
                     () = messages.closed() => return,

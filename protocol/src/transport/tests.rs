@@ -1,4 +1,4 @@
-//! Real endpoints on loopback.
+//! Transport tests with real endpoints on loopback.
 
 mod admission;
 mod identities;
@@ -22,7 +22,7 @@ fn issue(authority: &Authority, role: Role, name: &str) -> Identity {
     authority.issue(role, name, SystemTime::now()).unwrap()
 }
 
-/// A coordinator's listener, and the authority of its cluster.
+/// Creates a coordinator's listener and the CA of its cluster.
 fn coordinator() -> (Listener, Authority) {
     let authority = authority(CLUSTER);
     let identity = issue(&authority, Role::Coordinator, "c1");
@@ -36,7 +36,7 @@ async fn connect(identity: &Identity, address: SocketAddr) -> Result<Connection,
         .await
 }
 
-/// Outcomes of one attempt to connect, at the listener and at the connector.
+/// Makes one connection attempt and returns the listener's and the connector's results.
 async fn attempt(
     listener: &mut Listener,
     identity: &Identity,

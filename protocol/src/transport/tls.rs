@@ -1,7 +1,7 @@
-//! TLS 1.3 with certificates on both sides; no resumption, no early data, no other version.
+//! Mutual TLS 1.3 configuration, without session resumption or early data.
 //!
-//! Only coordinators let somebody without a certificate in, under another protocol name, who may then ask
-//! for one ([`super::Newcomer`]).
+//! Only coordinators accept clients without a certificate, under a separate ALPN name, so that they
+//! can request one ([`super::Newcomer`]).
 
 use super::error::IdentityError;
 use super::identity::{Identity, IdentityPart, key_digest};
@@ -21,10 +21,10 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme};
 use std::sync::Arc;
 
-/// Begins the protocol name of newcomers.
+/// Prefix of the ALPN name for join connections.
 const JOINING: &str = "evoring-join/1/";
 
-/// Settings of a listening side: it demands a certificate of its own cluster.
+/// Builds the server config, which requires a client certificate from the same cluster.
 pub(super) fn listening(identity: &Identity) -> Result<quinn::ServerConfig, IdentityError> {
     let provider = provider();
     let mut verifier =
@@ -55,7 +55,8 @@ pub(super) fn listening(identity: &Identity) -> Result<quinn::ServerConfig, Iden
     Ok(config)
 }
 
-/// Settings of a connecting side: it presents its certificate and demands one of its cluster.
+/// Builds the client config, which presents `identity` and requires a server certificate from the
+/// same cluster.
 pub(super) fn connecting(identity: &Identity) -> Result<quinn::ClientConfig, IdentityError> {
     let provider = provider();
     let verifier =
@@ -71,7 +72,8 @@ pub(super) fn connecting(identity: &Identity) -> Result<quinn::ClientConfig, Ide
     client_config(tls, protocol_name(identity.peer().cluster))
 }
 
-/// Settings of a newcomer: it presents nothing, and knows the cluster by its token.
+/// Builds the client config for joining: no client certificate, and the server is verified against
+/// the CA pinned in `token`.
 pub(super) fn joining(token: &Token) -> Result<quinn::ClientConfig, IdentityError> {
     let provider = provider();
     let verifier = Arc::new(PinnedAuthority {
@@ -101,7 +103,8 @@ fn client_config(
     Ok(config)
 }
 
-/// Trusts the authority whose public key has this digest, and whom it certifies, as everybody else does.
+/// Server verifier that trusts the CA whose public key has the pinned digest, and otherwise
+/// verifies as usual.
 #[derive(Debug)]
 struct PinnedAuthority {
     key_digest: [u8; 16],
@@ -155,10 +158,9 @@ impl ServerCertVerifier for PinnedAuthority {
     }
 }
 
-/// Settings of a listening socket. A process that is started again under the same identity
-/// recognizes packets of its predecessor's connections and tells their senders at once that
-/// these are gone ("stateless reset"); with the library's random keys, peers would wait for
-/// their idle timeout.
+/// Builds the server's endpoint config, with keys derived from the identity. A restarted process
+/// then recognizes packets of its predecessor's connections and sends a stateless reset. With
+/// Quinn's default random keys, peers would have to wait for their idle timeout.
 pub(super) fn listening_endpoint(identity: &Identity) -> Result<EndpointConfig, IdentityError> {
     let secret = hmac::Key::new(HMAC_SHA256, identity.key()?.secret_der());
     let derive = |purpose: &[u8]| hmac::sign(&secret, purpose);
@@ -171,17 +173,18 @@ pub(super) fn listening_endpoint(identity: &Identity) -> Result<EndpointConfig, 
     Ok(config)
 }
 
-/// What both sides must offer: a process of another cluster fails before certificates are seen.
+/// Returns the cluster's ALPN name. Peers of another cluster fail before certificates are
+/// exchanged.
 fn protocol_name(cluster: ClusterId) -> Vec<u8> {
     format!("evoring/{TRANSPORT_VERSION}/{cluster}").into_bytes()
 }
 
-/// What a newcomer offers instead.
+/// Returns the cluster's ALPN name for join connections.
 fn joining_protocol_name(cluster: ClusterId) -> Vec<u8> {
     format!("{JOINING}{cluster}").into_bytes()
 }
 
-/// The cluster whose newcomers speak under this protocol name, if they do.
+/// Parses the cluster ID from a join ALPN name. Returns `None` for any other name.
 pub(super) fn cluster_of_newcomer(protocol: &[u8]) -> Option<ClusterId> {
     let cluster = std::str::from_utf8(protocol).ok()?.strip_prefix(JOINING)?;
     from_hexadecimal(cluster).map(ClusterId)

@@ -1,4 +1,4 @@
-//! Blobs between a coordinator and whoever may ask it for them.
+//! Blob upload to and download from a coordinator.
 
 use super::connection::Connection;
 use super::error::TransportError;
@@ -8,36 +8,36 @@ use crate::{Digest, RemoteError};
 use sha2::{Digest as _, Sha256};
 use std::io::{Read, Write};
 
-/// Pieces of an upload on their way at once, so that none waits for the answer to the one before.
+/// Maximum number of unacknowledged upload chunks in flight.
 const PIECES_AHEAD: u32 = 4;
 
-/// Why a blob did not arrive.
+/// An error from a blob transfer.
 #[derive(Debug, thiserror::Error)]
 pub enum TransferError {
-    /// The connection broke.
+    /// The connection failed.
     #[error(transparent)]
     Transport(#[from] TransportError),
-    /// The file on this side cannot be read or written.
-    #[error("the file on this machine: {0}")]
+    /// The local file cannot be read or written.
+    #[error("local file error: {0}")]
     File(#[from] std::io::Error),
-    /// The coordinator refused.
+    /// The coordinator rejected the request.
     #[error("{0}")]
     Refused(RemoteError),
-    /// The coordinator does not lead.
-    #[error("the coordinator does not lead")]
+    /// The coordinator is not the leader.
+    #[error("the coordinator is not the leader")]
     NotLeader(Option<LeaderHint>),
-    /// What came is not the blob.
+    /// The received data is not the requested blob.
     #[error("blob {digest}: {reason}")]
     Damaged {
-        /// The digest that was asked for.
+        /// Digest of the requested blob.
         digest: Digest,
-        /// What came instead.
+        /// Description of the mismatch.
         reason: String,
     },
 }
 
 impl TransferError {
-    /// Whether another attempt may succeed.
+    /// Returns whether another attempt may succeed.
     pub fn can_retry(&self) -> bool {
         match self {
             Self::Transport(error) => error.can_retry(),
@@ -48,18 +48,18 @@ impl TransferError {
     }
 }
 
-/// What a coordinator says instead of what was asked for.
+/// Converts an unexpected reply into an error.
 fn refusal(digest: Digest, reply: Option<ClientReply>) -> TransferError {
     match reply {
         Some(ClientReply::Error(error)) => TransferError::Refused(error),
         Some(ClientReply::NotLeader { leader }) => TransferError::NotLeader(leader),
         Some(other) => TransferError::Damaged {
             digest,
-            reason: format!("an answer that does not belong here: {}", short(&other)),
+            reason: format!("unexpected reply: {}", short(&other)),
         },
         None => TransferError::Damaged {
             digest,
-            reason: "the transfer broke off".to_owned(),
+            reason: "the transfer was interrupted".to_owned(),
         },
     }
 }
@@ -68,10 +68,10 @@ fn short(reply: &ClientReply) -> String {
     format!("{reply:?}").chars().take(80).collect()
 }
 
-/// Gives a coordinator a blob of so many bytes, at least one, unless it has it.
+/// Uploads a non-empty blob of size `bytes` to a coordinator, unless it is already stored there.
 ///
 /// # Errors
-/// [`TransferError`]; another attempt begins anew.
+/// Returns a [`TransferError`] if the upload fails. A retry starts from the beginning.
 pub async fn send_blob(
     connection: &Connection,
     digest: Digest,
@@ -80,7 +80,7 @@ pub async fn send_blob(
 ) -> Result<(), TransferError> {
     let (mut sender, mut receiver) = connection.open().await?;
     sender.send(&ClientRequest::Store { digest, bytes }).await?;
-    // Pieces that are not answered yet.
+    // Number of unacknowledged chunks.
     let mut sent = 0;
     loop {
         match receiver.receive::<ClientReply>().await? {
@@ -93,7 +93,7 @@ pub async fn send_blob(
             let mut piece = Vec::with_capacity(BLOB_CHUNK_BYTES);
             let mut part = (&mut file).take(BLOB_CHUNK_BYTES as u64);
             part.read_to_end(&mut piece)?;
-            // One that is empty says that the file has become shorter.
+            // An empty chunk signals that the file is shorter than announced.
             if piece.is_empty() && sent > 0 {
                 break;
             }
@@ -103,10 +103,10 @@ pub async fn send_blob(
     }
 }
 
-/// Takes a blob from a coordinator, and checks it.
+/// Downloads a blob from a coordinator into `file`, verifies its digest, and returns its size.
 ///
 /// # Errors
-/// [`TransferError`]; what the file has is of no use then.
+/// Returns a [`TransferError`] if the download fails. The contents of `file` are then invalid.
 pub async fn receive_blob(
     connection: &Connection,
     digest: Digest,
@@ -139,6 +139,6 @@ pub async fn receive_blob(
     let found = Digest(hasher.finalize().into());
     match found == digest && got == expected {
         true => Ok(got),
-        false => Err(damaged(format!("what came has the digest {found}"))),
+        false => Err(damaged(format!("received data has digest {found}"))),
     }
 }

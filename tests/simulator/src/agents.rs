@@ -1,4 +1,4 @@
-//! Workers: the real core of the agent, and a shell that is a model.
+//! Simulated workers: the real agent core driven by a model of its I/O shell.
 
 use super::counters::Sometimes;
 use super::executors::{Executor, Meeting, Order};
@@ -18,19 +18,19 @@ use evoring_worker::agent::work::{Action, Event, Profile, Purpose, Work};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// The agent's own clock.
+/// Interval between agent ticks.
 const TICK_US: u64 = 100 * MS;
-/// Pause before the second attempt to connect.
+/// Initial reconnect backoff.
 const FIRST_WAIT_US: u64 = 50 * MS;
 
-/// From a coordinator, over a connection.
+/// A message or close notification sent from a coordinator to an agent.
 #[derive(Debug)]
 pub(super) enum Down {
     Command(Box<WorkerCommand>),
     Close,
 }
 
-/// What happens to an agent's process.
+/// An event delivered to an agent process.
 #[derive(Debug)]
 pub(super) enum AgentEvent {
     Tick,
@@ -38,19 +38,19 @@ pub(super) enum AgentEvent {
     Dialed(usize),
     Disconnected(ConnectionId),
     Commanded(ConnectionId, Box<WorkerCommand>),
-    /// An executor's process is started.
+    /// The restart delay of a slot's executor has elapsed.
     Restart(SlotIndex),
     Ready(SlotIndex, u32),
     Prepared(SlotIndex, u32, u64, Box<Work>),
     Stored(Purpose),
-    /// An executor of this process takes a step with this task.
+    /// An executor advances its task by one step: slot, process ID, task ID.
     Step(usize, u32, u64),
-    /// An executor has stopped a task.
+    /// An executor has stopped a task: slot, process ID, task ID.
     Stopped(usize, u32, u64),
     ExecutorDies(usize, u32),
 }
 
-/// A worker's machine.
+/// A simulated worker machine.
 pub(super) struct Agent {
     pub name: WorkerId,
     pub core: Option<Core>,
@@ -59,15 +59,15 @@ pub(super) struct Agent {
     pub incarnation: u64,
     pub executors: Vec<Executor>,
     pub connection: Option<ConnectionId>,
-    /// The newest roster of each gang that its process was told of, and when.
+    /// Latest roster received for each gang, with the time of receipt in microseconds.
     pub rosters: BTreeMap<Gang, (RosterNumber, u64)>,
     started_us: u64,
-    /// Speed of its clock.
+    /// Clock rate as a percentage of simulated time.
     clock_percent: u64,
     session: u64,
-    /// Since when its machine stands still, and what happened to it meanwhile.
+    /// Start time of the current pause and the events queued during it. `None` if not paused.
     backlog: Option<(u64, Vec<AgentEvent>)>,
-    /// The coordinator that it tries next.
+    /// Index of the coordinator to dial next.
     target: usize,
     wait_us: u64,
     is_dialing: bool,
@@ -150,7 +150,7 @@ impl World {
         self.kill_agent(index);
     }
 
-    /// An agent's process dies, and its executors with it.
+    /// Kills an agent process and its executors, and schedules a restart.
     pub(super) fn kill_agent(&mut self, index: usize) {
         for slot in 0..self.agents[index].executors.len() {
             self.leave_meeting(index, slot);
@@ -167,7 +167,8 @@ impl World {
         self.after(wait, SimEvent::AgentStart(index));
     }
 
-    /// A worker's machine stands still, with its executors; whether it did not before.
+    /// Pauses a worker and its executors for `length` microseconds. Returns `false` if it is down
+    /// or already paused.
     pub(super) fn pause_agent(&mut self, index: usize, length: u64) -> bool {
         let agent = &mut self.agents[index];
         if agent.core.is_none() || agent.backlog.is_some() {
@@ -188,7 +189,7 @@ impl World {
         let Some((since, backlog)) = backlog else {
             return Ok(());
         };
-        // It had no time to obey.
+        // Time spent paused does not count toward the deadline for stopping stale ranks.
         for (_, told) in agent.rosters.values_mut() {
             *told += self.now - since;
         }
@@ -241,7 +242,7 @@ impl World {
             AgentEvent::Stored(purpose) => {
                 let outcome = match self.dice.chance(20_000) {
                     true => Err(WorkError {
-                        message: "the blob store is away".to_owned(),
+                        message: "blob store unavailable".to_owned(),
                         cause: FailureCause::Lost,
                     }),
                     false => Ok(Some(match &purpose {
@@ -265,7 +266,7 @@ impl World {
         }
     }
 
-    /// Feeds the core, and carries out what it wants.
+    /// Feeds an event to the agent core and executes the resulting actions.
     pub(super) fn tell_agent(&mut self, index: usize, event: Event) -> Checked {
         let now = self.now;
         let mut events = VecDeque::from([event]);
@@ -325,7 +326,8 @@ impl World {
                 self.after(MS, happens(event));
             }
             Action::Store { purpose, .. } => {
-                // Now and then it is so slow that a gang has another roster by then.
+                // Some uploads are slow enough for the gang's roster to change before they
+                // complete.
                 let is_slow = self.dice.chance(200_000);
                 let longest = if is_slow { 8 * SECOND } else { 100 * MS };
                 let delay = self.dice.between(5 * MS, longest);
@@ -337,7 +339,7 @@ impl World {
         Ok(None)
     }
 
-    /// Tries to connect to the next coordinator.
+    /// Starts a connection attempt to the agent's target coordinator.
     fn dials(&mut self, index: usize) {
         let agent = &mut self.agents[index];
         let incarnation = agent.incarnation;
@@ -382,7 +384,7 @@ impl World {
         }
     }
 
-    /// Dials again after a pause, at the leader if one was named.
+    /// Schedules a reconnect with backoff, to the hinted leader if there is one.
     fn turn_elsewhere(&mut self, index: usize, leader: Option<&str>) {
         let hosts = self.hosts.len();
         let named = leader.and_then(|address| self.host_at(address));
@@ -471,7 +473,7 @@ impl World {
         self.tell_agent(index, Event::Report { slot, report })
     }
 
-    /// Meeting points of gangs.
+    /// Clears a slot's task. If the task was a rank, marks its rendezvous as broken.
     pub(super) fn leave_meeting(&mut self, index: usize, slot: usize) {
         let executor = self.agents[index].executors.get_mut(slot);
         let order = executor.and_then(|executor| executor.order.take());
@@ -483,11 +485,11 @@ impl World {
     }
 }
 
-/// Meeting points by their secret.
+/// Gang rendezvous points, keyed by roster secret.
 pub(super) type Meetings = BTreeMap<[u8; 32], Meeting>;
 
 impl Agent {
-    /// Process id of a slot's executor; 0 if there is none.
+    /// Returns the process ID of a slot's executor, or 0 if none is running.
     pub(super) fn process(&self, slot: SlotIndex) -> u32 {
         let executor = self.executors.get(slot.0 as usize);
         executor.map_or(0, |executor| {

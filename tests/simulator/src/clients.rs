@@ -1,5 +1,5 @@
-//! Clients: they submit, cancel, label and look at jobs, and remember what they were told. The last
-//! one is the operator, who adds and removes members.
+//! Simulated clients that submit, cancel, label and query jobs, and record the responses. The last
+//! client is the operator, which adds and removes members.
 
 use super::counters::Sometimes;
 use super::invariants::{Checked, Violation};
@@ -13,18 +13,18 @@ use evoring_protocol::client::JobView;
 use evoring_protocol::{ErrorCode, JobId, RemoteError};
 use std::collections::VecDeque;
 
-/// How long clients hurry, once they do …
+/// Duration of a request burst.
 const HURRY_US: u64 = 1_500 * MS;
-/// … the pause between two requests then …
+/// Minimum and maximum think time between requests during a burst.
 const HURRIED_PAUSE_US: (u64, u64) = (MS, 20 * MS);
-/// … and the chance, in millionths, that the next one goes to anybody.
+/// Probability (parts per million) that a request in a burst goes to a random coordinator.
 const HURRIED_ELSEWHERE: u64 = 400_000;
-/// Share of a run in which jobs are submitted, in percent.
+/// Percentage of the run during which jobs are submitted.
 const SUBMITTING_PERCENT: u64 = 50;
-/// Name of the one label that clients set.
+/// Key of the only label that clients set.
 const LABEL: &str = "note";
 
-/// What a client wants.
+/// A client request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Request {
     Submit {
@@ -48,52 +48,52 @@ pub(super) enum Request {
     RemoveMember {
         id: u64,
     },
-    /// So many slots for what this client submits.
+    /// Sets the slot quota for the jobs of `client`.
     Quota {
         client: u64,
         slots: u32,
     },
 }
 
-/// What a client is told.
+/// A coordinator's response to a client.
 #[derive(Debug)]
 pub(super) enum Response {
     Done(Result<Outcome, Denial>),
     Answer(Result<Box<JobView>, Denial>),
 }
 
-/// A client.
+/// State of a simulated client.
 pub(super) struct Client {
-    /// What it asks now, as the invariant of its history knows it.
+    /// In-flight request and its operation ID in the history.
     pub asking: Option<(Request, usize)>,
-    /// When it asked first for what it asks now.
+    /// Time at which the current request was first sent.
     pub since_us: u64,
-    /// Whether its first task was asked for before.
+    /// Whether the first queued request is a retry.
     asks_again: bool,
-    /// Whether what it asks now was sent to more than one coordinator.
+    /// Whether the current request has been sent to more than one coordinator.
     has_copies: bool,
-    /// Counts its attempts: answers to older ones come too late.
+    /// Attempt counter. Responses to earlier attempts are discarded.
     number: u64,
     target: usize,
-    /// What it must do, one after the other.
+    /// Queue of requests that must be sent, in order.
     pub tasks: VecDeque<Request>,
 }
 
-/// A job that somebody was told of.
+/// A job whose submission was acknowledged to a client.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct KnownJob {
     pub key: u64,
     pub job: JobId,
 }
 
-/// For whom a client submits.
+/// Returns the owner name under which a client submits jobs.
 fn owner(client: u64) -> String {
     format!("client-{client}")
 }
 
 impl World {
     pub(super) fn make_clients(&mut self) {
-        // One more: the operator.
+        // The extra client is the operator.
         for index in 0..=self.plan.clients as usize {
             self.clients.push(Client {
                 asking: None,
@@ -109,7 +109,7 @@ impl World {
         }
     }
 
-    /// The client that adds and removes members.
+    /// Returns the operator, the client that adds and removes members.
     pub(super) fn operator(&mut self) -> Option<&mut Client> {
         self.clients.last_mut()
     }
@@ -137,11 +137,11 @@ impl World {
         self.attempts(index);
     }
 
-    /// What a client wants next.
+    /// Draws a client's next request.
     fn wish(&mut self) -> Option<Request> {
         let jobs = self.submitted;
         let may_submit = self.now < self.plan.end_us / 100 * SUBMITTING_PERCENT;
-        // Where builds are replaced, some jobs come before that, some meanwhile and some after.
+        // In upgrade runs, spread submissions before, during and after the upgrade.
         let is_due = !self.plan.upgrade
             || self.now * 100
                 >= self.plan.end_us * (SUBMITTING_PERCENT - 5) * jobs / (self.plan.jobs - 1);
@@ -149,7 +149,7 @@ impl World {
             self.submitted += 1;
             return Some(Request::Submit { key: jobs });
         }
-        // Somebody submits again what is known, or may be.
+        // Resubmit a key that may already be known.
         if may_submit && jobs > 0 && self.dice.chance(80_000) {
             let key = self.dice.below(jobs);
             return Some(Request::Submit { key });
@@ -178,7 +178,7 @@ impl World {
         })
     }
 
-    /// Sends the request once more.
+    /// Sends a client's current request as a new attempt.
     fn attempts(&mut self, index: usize) {
         let client = &mut self.clients[index];
         let Some((request, _)) = client.asking.clone() else {
@@ -206,7 +206,8 @@ impl World {
         self.watch.counters.hit(Sometimes::RequestTimedOut);
         let is_label = matches!(client.asking, Some((Request::Label { .. }, _)));
         if is_label && self.dice.chance(700_000) {
-            // The same request, as commands do: whichever copy comes first counts.
+            // Resend with the same request key, as the CLI does: the first copy to arrive takes
+            // effect.
             self.clients[index].has_copies = true;
             self.watch.counters.hit(Sometimes::LabelSentAgain);
             return self.attempts(index);
@@ -214,7 +215,8 @@ impl World {
         self.gives_up(index);
     }
 
-    /// Nobody knows what became of the request. What must be done is tried again.
+    /// Abandons the current request with an unknown outcome. Submissions and membership changes are
+    /// queued for retry.
     fn gives_up(&mut self, index: usize) {
         let client = &mut self.clients[index];
         let Some((request, operation)) = client.asking.take() else {
@@ -234,7 +236,8 @@ impl World {
         self.thinks(index);
     }
 
-    /// Something fails: in some seeds all clients ask and label as fast as they can, on both sides of it.
+    /// Starts a burst of reads and label writes from all clients when a fault is injected, if the
+    /// plan enables bursts.
     pub(super) fn clients_hurry(&mut self) {
         if !self.plan.hurry || self.now < self.hurry_until || self.dice.chance(500_000) {
             return;
@@ -290,7 +293,8 @@ impl World {
                     return Ok(());
                 };
                 if self.plan.liar {
-                    // With a part alone, wrong results count before it is found out.
+                    // With partial verification, wrong results are accepted before the faulty
+                    // worker is detected.
                     submission.policy.verify = [1.0, 0.4][(self.plan.seed % 2) as usize];
                 }
                 let event = leader::Event::Submit {
@@ -424,7 +428,7 @@ impl World {
                     message,
                 },
             ) => {
-                let what = format!("job {job} is acknowledged and unknown: {message}");
+                let what = format!("job {job} was acknowledged but is not found: {message}");
                 return Err(Violation::new("jobs", what));
             }
             (Request::AddMember { .. }, Outcome::MemberAdded { .. }) => {}
@@ -440,21 +444,22 @@ impl World {
         Ok(())
     }
 
-    /// A coordinator does not serve the client.
+    /// Handles a redirect or error from a coordinator.
     fn is_denied(&mut self, index: usize, request: &Request, denial: Denial) -> Checked {
         let hosts = self.hosts.len();
         match denial {
             Denial::NotLeader(hint) => {
                 self.watch.counters.hit(Sometimes::ClientSentElsewhere);
                 if self.clients[index].has_copies {
-                    // Another copy may still be carried out.
+                    // Another copy of the request may still take effect.
                     self.gives_up(index);
                     return Ok(());
                 }
                 let named = hint.and_then(|hint| self.host_at(&hint.address));
                 let client = &mut self.clients[index];
                 client.target = named.unwrap_or((client.target + 1) % hosts.max(1));
-                // Nothing was done: the same request goes elsewhere, as if it had not been sent.
+                // The request had no effect: drop it from the history and retry on another
+                // coordinator.
                 client.number += 1;
                 let (request, operation) = match client.asking.take() {
                     Some(asking) => asking,
@@ -468,7 +473,7 @@ impl World {
         }
     }
 
-    /// Asks the same again a little later, as a new operation.
+    /// Retries a request after a short delay, as a new operation in the history.
     fn retry_later(&mut self, index: usize, request: Request) {
         self.clients[index].tasks.push_front(request);
         let delay = self.dice.between(20 * MS, 200 * MS);
@@ -477,7 +482,7 @@ impl World {
 
     fn is_refused(&mut self, index: usize, request: &Request, error: &RemoteError) -> Checked {
         if let (Request::Show { job, .. }, ErrorCode::NotFound) = (request, error.code) {
-            let what = format!("job {job} is acknowledged and unknown: {error}");
+            let what = format!("job {job} was acknowledged but is not found: {error}");
             return Err(Violation::new("jobs", what));
         }
         self.gives_up(index);

@@ -1,182 +1,183 @@
-//! What must happen sometimes: a run in which one of these never did has tested less than it says.
+//! Coverage counters ("sometimes" assertions): rare events that a long enough run must hit at least
+//! once.
 
 macro_rules! sometimes {
     ($($(#[doc = $doc:literal])* $name:ident,)*) => {
-        /// Something rare that a run must meet.
+        /// A rare event that a long simulation run must hit at least once.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Sometimes {
             $($(#[doc = $doc])* $name,)*
         }
 
         impl Sometimes {
-            /// All of them.
+            /// All variants, in declaration order.
             pub const ALL: &'static [Self] = &[$(Self::$name,)*];
         }
     };
 }
 
 sometimes! {
-    /// A message was lost.
+    /// The network dropped a message.
     MessageLost,
-    /// A message came twice.
+    /// The network duplicated a message.
     MessageDoubled,
-    /// A message was overtaken.
+    /// The network delayed a message enough to reorder it.
     MessageOvertaken,
-    /// A coordinator's process was killed.
+    /// A coordinator process was killed.
     ProcessKilled,
-    /// … while a write was on its way to the disk.
+    /// A coordinator process was killed with a disk write in flight.
     KilledWhileWriting,
-    /// Machines were cut off from others, both ways.
+    /// The network was partitioned in both directions.
     Partition,
-    /// … one way only.
+    /// The network was partitioned in one direction only.
     OneWayPartition,
-    /// A path went to and fro.
+    /// A machine's network paths flapped between up and down.
     FlappingPath,
     /// The network became slow and lossy.
     BadConditions,
-    /// A coordinator stood still.
+    /// A coordinator process was paused.
     ProcessPaused,
-    /// All coordinators were ended, and came back minutes later.
+    /// All coordinators were killed and restarted minutes later.
     AllEnded,
-    /// All coordinators stood still for minutes.
+    /// All coordinators were paused for minutes.
     AllPaused,
-    /// A job was submitted just before nothing fails any more.
+    /// A job was submitted just before the recovery phase.
     LateJob,
-    /// An item took longer than its lease allows.
+    /// An item ran for longer than its lease.
     ItemHung,
-    /// A clock jumped.
+    /// A coordinator's wall clock jumped.
     ClockJumped,
-    /// A disk stood still.
+    /// A disk stalled.
     DiskStalled,
-    /// A write found the disk full.
+    /// A write failed because the disk was full.
     DiskFull,
-    /// A sync failed.
+    /// An `fsync` failed.
     SyncFailed,
-    /// The power of a whole group was cut.
+    /// All coordinators lost power at once.
     GroupPowerCut,
-    /// … while at least one of its coordinators wrote.
+    /// All coordinators lost power while at least one had a write in flight.
     GroupPowerCutWhileWriting,
-    /// The power of one machine was cut.
+    /// One coordinator lost power.
     PowerCut,
     /// A bit of a stored file was flipped.
     BitFlipped,
-    /// A write went to the place of another.
+    /// A disk write landed at the wrong offset.
     WriteMisdirected,
-    /// A damaged store was recognized.
+    /// A corrupt log store was detected.
     CorruptionFound,
-    /// What was damaged was no live data: the store read as it was written.
+    /// Disk corruption hit no live data: the store read back intact.
     HarmlessDamage,
-    /// A member lost its disk, and came back under a new id.
+    /// A member lost its disk and rejoined under a new ID.
     DiskLost,
-    /// A member was replaced by a new one under a new id.
+    /// A member with a corrupt store was replaced by a new member.
     MemberReplaced,
-    /// A member was added.
+    /// A member was added to the Raft group.
     MemberAdded,
-    /// A member was removed.
+    /// A member was removed from the Raft group.
     MemberRemoved,
-    /// A learner got a vote.
+    /// A learner was promoted to voter.
     LearnerPromoted,
-    /// A leader became the leader in a joint configuration, and it was left in its term.
+    /// A leader was elected in a joint configuration and left it during its term.
     JointInherited,
-    /// A removed member stopped itself.
+    /// A removed member shut itself down.
     RemovedStopped,
-    /// A leader was asked to hand over.
+    /// A leadership transfer was requested.
     HandOver,
-    /// A leader whose disk was full gave way to a member whose disk was not.
+    /// A leader with a full disk transferred leadership to a member with free space.
     GaveWay,
-    /// A leader gave way because its disk was slow.
+    /// A leader transferred leadership because its disk was slow.
     SlowDiskGaveWay,
-    /// Consensus took several events at once.
+    /// The consensus core handled several events in one batch.
     EventsTogether,
     /// A leader was elected.
     Elected,
     /// A leader stepped down.
     SteppedDown,
-    /// A leader that had stood still gave up its leadership.
+    /// A leader stepped down after a long pause.
     PausedResigned,
-    /// A proposal was refused, by one that does not lead.
+    /// A non-leader rejected a proposal.
     ProposalRefused,
-    /// A proposal was put off: the leader was handing over.
+    /// A proposal was deferred because of a leadership transfer.
     ProposalPutOff,
     /// A snapshot was taken.
     SnapshotTaken,
-    /// A snapshot was made for a follower that none of those that were there would do for.
+    /// A snapshot was taken on demand for a follower because no existing one was suitable.
     SnapshotWanted,
-    /// Entries replaced others in a follower's log.
+    /// Conflicting entries in a follower's log were overwritten.
     TailOverwritten,
-    /// A leader's snapshot was installed.
+    /// A follower installed the leader's snapshot.
     SnapshotInstalled,
-    /// A snapshot was lost on its way.
+    /// A snapshot was lost in transit.
     SnapshotLost,
-    /// A read waited for the others' word and was answered.
+    /// A linearizable read was confirmed by a quorum.
     ReadAnswered,
-    /// A read failed.
+    /// A linearizable read failed.
     ReadFailed,
-    /// A client saw a job.
+    /// A client read a job's status.
     JobShown,
-    /// A client was sent to another coordinator.
+    /// A client was redirected to another coordinator.
     ClientSentElsewhere,
-    /// A client's request got no answer.
+    /// A client request timed out.
     RequestTimedOut,
-    /// Something failed, and all clients asked and labelled as fast as they could.
+    /// A fault triggered a burst of reads and label writes from all clients.
     ClientsHurried,
-    /// A submission was known already.
+    /// A duplicate submission was recognized by its key.
     SubmissionKnown,
-    /// An agent was sent to another coordinator.
+    /// An agent was redirected to another coordinator.
     AgentSentElsewhere,
     /// An agent's connection broke.
     ConnectionBroken,
     /// An agent's process was killed.
     AgentKilled,
-    /// A worker's machine stood still.
+    /// A worker was paused.
     AgentPaused,
-    /// An executor died.
+    /// An executor was killed.
     ExecutorKilled,
-    /// A worker made up something about another's work.
+    /// A compromised worker forged a report about another worker's work.
     Forged,
-    /// An item's report came after its result was known.
+    /// An item was reported after its result had been recorded.
     DuplicateReport,
-    /// An item was to be run again.
+    /// An item was queued for retry.
     ItemRetried,
-    /// A lease expired on a worker that lived.
+    /// A lease expired on a live worker.
     LeaseExpired,
-    /// A lease was slow, and its items were given to another slot too.
+    /// The items of a slow lease were speculatively executed on another slot.
     CopyGranted,
-    /// A gang's roster ended so that it could get more ranks.
+    /// A gang's roster was ended to add more ranks.
     GangGrown,
-    /// A gang got ranks on several hosts.
+    /// A gang was placed across several hosts.
     GangSpansHosts,
-    /// A gang gave slots back to an owner who waited.
+    /// A gang was preempted in favor of a waiting owner.
     GangPreempted,
-    /// A worker was found to answer wrongly.
+    /// A worker was caught returning wrong results.
     LiarFound,
-    /// … and what it had answered was computed again.
+    /// Items computed by a faulty worker were queued for recomputation.
     ItemsReopened,
-    /// … also where a driver had heard it.
+    /// Results of a faulty worker were retracted after a driver had received them.
     ResultsRetracted,
-    /// An owner got a quota.
+    /// An owner's quota was set.
     QuotaSet,
-    /// A gang got another roster.
+    /// A gang's roster was replaced.
     RosterReplaced,
-    /// A rank of an old roster took a step after one of a newer one had.
+    /// A rank of a stale roster took a step after a rank of a newer roster had.
     OldRosterStepped,
-    /// An old roster's report was ignored.
+    /// A report from a stale roster was ignored.
     OldRosterIgnored,
     /// A checkpoint was committed.
     Checkpointed,
     /// A job finished.
     JobFinished,
-    /// A job was cancelled.
+    /// A job was canceled.
     JobCancelled,
     /// A label was set.
     Labelled,
-    /// A request for a label was sent to a second coordinator.
+    /// A label request was resent to a second coordinator.
     LabelSentAgain,
-    /// The version of the records rose.
+    /// The records version was raised.
     VersionRaised,
 }
 
-/// How often each of them happened.
+/// Hit count of each [`Sometimes`] event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Counters([u64; Sometimes::ALL.len()]);
 
@@ -191,19 +192,19 @@ impl Counters {
         self.0[what as usize] += 1;
     }
 
-    /// How often it happened.
+    /// Returns the hit count of an event.
     pub fn count(&self, what: Sometimes) -> u64 {
         self.0[what as usize]
     }
 
-    /// Adds another run's.
+    /// Adds the counts of another run.
     pub fn add(&mut self, other: &Self) {
         for (mine, theirs) in self.0.iter_mut().zip(other.0) {
             *mine += theirs;
         }
     }
 
-    /// What never happened.
+    /// Returns the events that were never hit.
     pub fn missing(&self) -> impl Iterator<Item = Sometimes> + '_ {
         let all = Sometimes::ALL.iter().copied();
         all.filter(|what| self.count(*what) == 0)

@@ -1,8 +1,8 @@
-//! The one source of chance.
+//! The simulator's only source of randomness.
 
 use crate::random::SplitMix;
 
-/// Draws numbers that follow from its seed.
+/// A deterministic, seeded pseudorandom number generator.
 #[derive(Debug, Clone)]
 pub(super) struct Dice(SplitMix);
 
@@ -17,31 +17,31 @@ impl Dice {
         self.0.number()
     }
 
-    /// A number below `end`, which is not 0.
+    /// Returns a number in `0..end`, or 0 if `end` is 0.
     pub(super) fn below(&mut self, end: u64) -> u64 {
         self.next() % end.max(1)
     }
 
-    /// A number from `first` to `last`.
+    /// Returns a number in `first..=last`.
     pub(super) fn between(&mut self, first: u64, last: u64) -> u64 {
         first + self.below(last.saturating_sub(first) + 1)
     }
 
-    /// True with this chance in a million.
+    /// Returns `true` with probability `millionths / 1_000_000`.
     pub(super) fn chance(&mut self, millionths: u64) -> bool {
         millionths > 0 && self.below(1_000_000) < millionths
     }
 
-    /// One of some things, of which there is at least one.
+    /// Picks a random element, or `None` if the slice is empty.
     pub(super) fn pick<T: Copy>(&mut self, things: &[T]) -> Option<T> {
         let index = self.below(things.len() as u64) as usize;
         things.get(index).copied()
     }
 
-    /// A time after which the next of events comes that come every `mean` on average.
+    /// Draws an exponentially distributed interval with the given mean.
     pub(super) fn wait(&mut self, mean: u64) -> u64 {
         let share = (self.below(1 << 24) + 1) as f64 / (1u64 << 24) as f64;
-        // Bounded at seven means, so that no seed waits for ever.
+        // Cap at seven times the mean so that no seed waits forever.
         ((-share.ln()).min(7.0) * mean as f64) as u64 + 1
     }
 }

@@ -1,4 +1,4 @@
-//! What the log of a coordinator lies on: it outlives the process that writes it.
+//! Simulated disks that hold a coordinator's log across process restarts.
 
 use super::counters::Sometimes;
 use super::dice::Dice;
@@ -7,20 +7,20 @@ use evoring_coordinator::storage::{
 };
 use std::sync::Arc;
 
-/// Of the damages, one in so many is a write that went astray instead of a flipped bit.
+/// One in this many corruptions is a misdirected write instead of a bit flip.
 const MISDIRECTED_EVERY: u64 = 5;
 
 /// The disk of one machine.
 #[derive(Debug)]
 pub(super) enum Disk {
-    /// A store in memory, which holds exactly what it confirmed; its machine never loses its power.
+    /// An in-memory store that holds exactly the acknowledged writes. Not subject to power loss.
     Memory(MemoryStore),
-    /// Sectors, under the store that coordinators use.
+    /// A sector-level simulated disk under the production redb store.
     Sectors(SimDisk),
 }
 
 impl Disk {
-    /// An empty one.
+    /// Creates an empty disk.
     pub(super) fn new(uses_redb: bool) -> Self {
         match uses_redb {
             true => Self::Sectors(SimDisk::new()),
@@ -35,7 +35,7 @@ impl Disk {
         })
     }
 
-    /// How it fails from now on.
+    /// Sets the fault injected into subsequent operations.
     pub(super) fn set_fault(&self, fault: Fault, syncs_lie: bool) {
         match self {
             Self::Memory(store) => store.set_fault(fault),
@@ -48,7 +48,7 @@ impl Disk {
         }
     }
 
-    /// Whether it fails in a way that may keep a store from being opened.
+    /// Returns whether an active fault may prevent the store from opening.
     pub(super) fn fails(&self) -> bool {
         match self {
             Self::Memory(_) => false,
@@ -56,15 +56,18 @@ impl Disk {
         }
     }
 
-    /// Everything that was written is durable.
+    /// Makes all previous writes durable.
     pub(super) fn settle(&self) {
         if let Self::Sectors(disk) = self {
             disk.settle();
         }
     }
 
-    /// The process that has the store open is killed; of a write under way all is stored, or nothing.
-    /// The disk is dead to the process before its store is dropped: a killed process closes nothing.
+    /// Simulates killing the process that has the store open. An in-flight write is stored entirely
+    /// or not at all.
+    ///
+    /// The disk is detached before the store is dropped, because a killed process does not shut
+    /// down cleanly.
     pub(super) fn kill(
         &self,
         mut store: Box<dyn LogStore>,
@@ -73,10 +76,10 @@ impl Disk {
         dice: &mut Dice,
     ) {
         if let Some(write) = writing {
-            // So many changes and syncs are left to the process.
+            // Number of disk writes and syncs that complete before the crash.
             let operations = dice.below(12);
             let is_lost = match self {
-                // A write in memory is whole or absent: one in four comes to nothing.
+                // In-memory writes are atomic; one in four is lost.
                 Self::Memory(_) => operations < 3,
                 Self::Sectors(disk) => {
                     disk.power_fails_after(operations);
@@ -84,15 +87,15 @@ impl Disk {
                 }
             };
             if !is_lost {
-                // It may fail, with all of it written or a part.
+                // The write may fail after reaching the disk fully or partially.
                 let _ = store.write(write);
             }
         }
         self.end_process(power);
     }
 
-    /// No process has it any more: what was written is the kernel's, or with the power lost in part, as
-    /// the seed `power` decides.
+    /// Detaches the disk from its process. Unsynced writes survive in the page cache unless `power`
+    /// is set, in which case that seed selects which are lost.
     pub(super) fn end_process(&self, power: Option<u64>) {
         match (self, power) {
             (Self::Memory(_), _) => {}
@@ -101,7 +104,7 @@ impl Disk {
         }
     }
 
-    /// A bit flips, or a write goes astray; nothing if there is nothing to damage.
+    /// Injects a bit flip or a misdirected write. Returns `None` if there is nothing to corrupt.
     pub(super) fn damage(&self, seed: u64) -> Option<Sometimes> {
         let Self::Sectors(disk) = self else {
             return None;

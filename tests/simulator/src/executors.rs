@@ -1,4 +1,4 @@
-//! A model of executors: they compute made-up results, which takes time, and die.
+//! Simulated executors: they produce fake results after a delay and can crash.
 
 use super::agents::AgentEvent;
 use super::counters::Sometimes;
@@ -15,20 +15,21 @@ use evoring_worker::agent::work::Event;
 use std::collections::{BTreeSet, VecDeque};
 use std::path::PathBuf;
 
-/// Steps between checkpoints, and between two looks at a training.
+/// Training steps between checkpoints. The next constant is the number of steps per simulated
+/// event.
 const CHECKPOINT_STEPS: u64 = 10;
 const LOOK_STEPS: u64 = 5;
-/// While its peers are absent, a rank looks for them this often.
+/// Minimum and maximum interval at which a rank polls for missing peers.
 const WAIT_US: (u64, u64) = (20 * MS, 150 * MS);
-/// Of larger jobs' items, one in so many hangs: it takes longer than its lease allows at first …
+/// Under heavy load, one in this many items hangs for longer than its initial lease.
 const HANGS_EVERY: u64 = 400;
 const HANGS_US: (u64, u64) = (65 * SECOND, 130 * SECOND);
-/// … unless nothing shall fail so soon.
+/// Items do not hang when the recovery phase starts within this time.
 const HANGS_UNTIL_US: u64 = 150 * SECOND;
-/// A rank waits for its peers no longer than this.
+/// Rendezvous timeout of a rank.
 const TIMEOUT_US: u64 = 2 * SECOND;
 
-/// A slot's executor.
+/// The simulated executor process of one slot.
 #[derive(Debug, Default)]
 pub(super) struct Executor {
     pub born: u32,
@@ -37,7 +38,7 @@ pub(super) struct Executor {
     pub order: Option<Order>,
 }
 
-/// What an executor does.
+/// The task that an executor is running.
 #[derive(Debug)]
 pub(super) enum Order {
     Items {
@@ -63,14 +64,14 @@ impl Order {
     }
 }
 
-/// Where the ranks of a gang meet.
+/// Rendezvous state of the ranks of one roster.
 #[derive(Debug, Default)]
 pub(super) struct Meeting {
     present: BTreeSet<Rank>,
     world_size: usize,
-    /// A rank is gone.
+    /// Whether a rank has left the rendezvous.
     pub is_broken: bool,
-    /// Of what.
+    /// Gang and roster number that the rendezvous belongs to.
     pub roster: Option<(Gang, RosterNumber)>,
 }
 
@@ -82,7 +83,7 @@ fn lost(message: &str) -> WorkError {
 }
 
 impl World {
-    /// An executor is told something.
+    /// Delivers a command to an executor.
     pub(super) fn executor_ordered(
         &mut self,
         index: usize,
@@ -159,7 +160,8 @@ impl World {
         self.after(delay, SimEvent::Agent(index, incarnation, event));
     }
 
-    /// How long an item takes, by a hash of it. Some hang, whoever computes them.
+    /// Returns the range of an item's duration in microseconds. Hangs depend on the item's hash, so
+    /// they recur on every worker.
     fn item_takes(&mut self, item: u64) -> (u64, u64) {
         let load = self.plan.load;
         let may_hang = load.is_heavy && self.now + HANGS_UNTIL_US < self.plan.calm_us;
@@ -262,7 +264,7 @@ impl World {
         let is_vain = !is_complete && now - *since > TIMEOUT_US;
         if meeting.is_broken || is_vain {
             self.leave_meeting(index, slot);
-            let error = lost("a peer is gone");
+            let error = lost("peer rank disconnected");
             return self.says(index, slot, ExecutorReport::RankFailed { task, error });
         }
         if !is_complete {
@@ -316,7 +318,7 @@ impl World {
         Ok(())
     }
 
-    /// A rank of this roster has taken a step.
+    /// Checks the roster invariant after a rank has taken a step.
     fn rank_stepped(&mut self, index: usize, roster: Option<(Gang, RosterNumber)>) -> Checked {
         let Some((gang, roster)) = roster else {
             return Ok(());

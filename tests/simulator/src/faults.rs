@@ -1,4 +1,4 @@
-//! What fails, when, and how it is mended.
+//! Fault injection: which faults occur, when, and how they heal.
 
 use super::agents::AgentEvent;
 use super::counters::Sometimes;
@@ -12,70 +12,72 @@ use evoring_coordinator::scheduler::{ConnectionId, HEARTBEAT_MS, LOST_MS};
 use evoring_coordinator::storage;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Shares of a run, in percent, at which a disk is damaged.
+/// Times at which a disk is corrupted, as percentages of the run.
 const DAMAGES_AT: [u64; 7] = [5, 13, 22, 31, 39, 48, 56];
-/// … at which the power of all fails …
+/// Times at which all coordinators lose power, as percentages of the run.
 const CUTS_AT: [u64; 3] = [18, 40, 62];
-/// Of these, so many in a million wait for a write of any coordinator, and come in the middle of it:
-/// between writes there is little to lose …
+/// Probability (parts per million) that a group power cut is deferred until a write is in flight,
+/// since little can be lost between writes.
 const CUTS_IN_WRITES: u64 = 750_000;
-/// … and of those that end one coordinator's process, so many, for a write of its.
+/// Probability (parts per million) that a coordinator crash is deferred until it has a write in
+/// flight.
 const ENDS_IN_WRITES: u64 = 500_000;
-/// … and at which processes are replaced by those of a newer build.
+/// Start of the rolling coordinator upgrade, as a percentage of the run.
 const UPGRADE_FROM: u64 = 15;
 /// Times at which the first two workers restart with a peer address, in percent of the run.
 const AGENT_LINKS_AT: [u64; 2] = [30, 36];
 
-/// A pause that a coordinator notices, as in its shell.
+/// Pause length above which a coordinator detects the pause. Matches the production shell.
 const NOTICED_PAUSE_US: u64 = (LOST_MS - 2 * HEARTBEAT_MS) * MS;
 
-/// A fault, or its end.
+/// A scheduled fault or recovery action.
 #[derive(Debug, Clone)]
 pub(super) enum Fault {
-    /// The next fault is chosen.
+    /// Draws and injects the next random fault.
     Next,
     Mend(Vec<(Place, Place)>),
     Flap(Vec<(Place, Place)>, u32),
     GoodConditions,
     DiskWorks(usize),
-    /// A process whose store failed for good is started again.
+    /// Restarts a process whose store failed permanently: host index, boot ID.
     Replug(usize, u64),
     CutAll,
-    /// … now.
+    /// Cuts power to all coordinators immediately.
     CutAllNow,
-    /// A process ends, with the power of its machine or without.
+    /// Crashes a coordinator: host index, and whether the machine also loses power.
     Ends(usize, bool),
     Damage,
     Upgrade(usize),
     LinkAgent(usize),
-    /// Members come and go.
+    /// Adds or removes a member.
     Churn,
-    /// A member loses its disk.
+    /// Wipes a member's disk.
     Wipe,
-    /// All coordinators are away.
+    /// Starts an outage of all coordinators.
     AllAway,
     AgentDies(usize),
     LateJob,
     LosesConnection,
-    /// Queues are looked at.
+    /// Runs the periodic liveness and queue-bound checks.
     Look,
 }
 
-/// What is going on.
+/// State of the fault injector.
 #[derive(Debug, Default)]
 pub(super) struct Faults {
-    /// What failed so far; a fault that met nothing, such as the death of a process that was dead, is none.
+    /// Number of faults injected. Faults without effect, such as killing a dead process, are not
+    /// counted.
     pub count: u64,
     is_calm: bool,
-    /// No coordinator's process starts before.
+    /// Time before which no coordinator may start.
     pub away_until: u64,
-    /// The power of all fails in the middle of the next write.
+    /// Whether all coordinators lose power during the next write.
     cuts_next_write: bool,
-    /// Machines whose process ends in the middle of its next write, with the power or without.
+    /// Hosts that crash during their next write, and whether they also lose power.
     ends_next_write: BTreeMap<usize, bool>,
 }
 
-/// What may fail, with its weight.
+/// A kind of randomly injected fault.
 #[derive(Debug, Clone, Copy)]
 enum Kind {
     Kill,
@@ -224,7 +226,7 @@ impl World {
         }
     }
 
-    /// Something fails.
+    /// Counts an injected fault.
     pub(super) fn strikes(&mut self, what: Sometimes) {
         self.watch.counters.hit(what);
         self.faults.count += 1;
@@ -296,7 +298,7 @@ impl World {
         Ok(())
     }
 
-    /// A worker loses its connection, with what is on its way.
+    /// Breaks a random worker connection, dropping in-flight messages.
     pub(super) fn loses_connection(&mut self) {
         let links: Vec<ConnectionId> = self.links.keys().copied().collect();
         if let Some(connection) = self.dice.pick(&links) {
@@ -305,7 +307,7 @@ impl World {
         }
     }
 
-    /// A clock or a disk fails.
+    /// Injects a clock or disk fault.
     fn machine_fault(&mut self, kind: Kind, host: usize, length: u64) {
         match kind {
             Kind::ClockJump => {
@@ -332,7 +334,7 @@ impl World {
         }
     }
 
-    /// A process is killed, or its machine loses its power.
+    /// Kills a coordinator or cuts its power, and schedules a restart.
     fn ends(&mut self, host: usize, with_power: bool) {
         if with_power {
             let seed = self.dice.next();
@@ -362,7 +364,8 @@ impl World {
         self.agent_event(agent, incarnation, AgentEvent::ExecutorDies(slot, process))
     }
 
-    /// Paths from a machine to all others, and back.
+    /// Returns the network paths from a host to all other nodes (`there`) and from them to the host
+    /// (`back`).
     fn paths_of(&self, host: usize, there: bool, back: bool) -> Vec<(Place, Place)> {
         let place = Place::host(host);
         let mut paths = Vec::new();
@@ -406,7 +409,7 @@ impl World {
         self.after(length, SimEvent::Fault(Fault::Mend(paths)));
     }
 
-    /// Paths that work and do not, in turn.
+    /// Cuts and heals the given paths `left` more times.
     fn flap(&mut self, paths: Vec<(Place, Place)>, left: u32) {
         if left == 0 || self.faults.is_calm {
             return;
@@ -429,11 +432,12 @@ impl World {
         self.after(2 * length, SimEvent::Fault(Fault::GoodConditions));
     }
 
-    /// A machine stands still; what comes meanwhile waits.
+    /// Pauses a coordinator for a random time. Its events are queued until it resumes.
     fn pause(&mut self, mut host: usize) {
         let mut length = self.dice.wait(4 * SECOND).min(30 * SECOND);
         if self.plan.hurry && self.dice.chance(500_000) {
-            // A leader, so short that it may not notice it, and so long that others elect one.
+            // Pause the leader long enough to trigger an election, but so briefly that it may not
+            // detect the pause.
             host = self.leads().unwrap_or(host);
             length = self.dice.between(300 * MS, 1_200 * MS);
         }
@@ -450,7 +454,8 @@ impl World {
         self.hosts.iter().position(leads)
     }
 
-    /// Whether it did not stand still before.
+    /// Pauses a coordinator for `length` microseconds. Returns `false` if it is down or already
+    /// paused.
     pub(super) fn pause_for(&mut self, host: usize, length: u64) -> bool {
         let machine = &mut self.hosts[host];
         if machine.backlog.is_some() || machine.process.is_none() {
@@ -462,7 +467,7 @@ impl World {
         true
     }
 
-    /// Keeps what happens to a machine that stands still.
+    /// Queues an event addressed to a paused host, and returns any other event unchanged.
     pub(super) fn held_back(&mut self, what: SimEvent) -> Option<SimEvent> {
         let host = match &what {
             SimEvent::Process(host, ..) | SimEvent::Peer(host, _) | SimEvent::Request(host, ..) => {
@@ -497,7 +502,8 @@ impl World {
             }
             self.feed(host, Input::Raft(consensus::Event::Paused))?;
         }
-        // Between connections there is no order: clients may be heard before the other coordinators.
+        // Connections are not ordered relative to each other: client requests may arrive before
+        // peer messages.
         if self.dice.chance(500_000) {
             backlog.sort_by_key(|what| matches!(what, SimEvent::Peer(..)));
         }
@@ -507,12 +513,13 @@ impl World {
         Ok(())
     }
 
-    /// How a disk fails from now on.
+    /// Sets the fault injected into a host's disk.
     fn set_disk(&mut self, host: usize, fault: storage::Fault) {
         self.hosts[host].disk.set_fault(fault, self.plan.disks_lie);
     }
 
-    /// A coordinator has begun a write, which takes so long.
+    /// Schedules any deferred crash or power cut within a write that has just started and lasts
+    /// `takes_us`.
     pub(super) fn write_begins(&mut self, host: usize, takes_us: u64) {
         if let Some(with_power) = self.faults.ends_next_write.remove(&host) {
             let wait = self.dice.below(takes_us);
@@ -524,7 +531,7 @@ impl World {
         }
     }
 
-    /// The power of all machines fails at once.
+    /// Cuts power to all coordinators at once.
     fn cut_all(&mut self) -> Checked {
         self.strikes(Sometimes::GroupPowerCut);
         let mut processes = self.hosts.iter().filter_map(|host| host.process.as_ref());
@@ -542,10 +549,10 @@ impl World {
         Ok(())
     }
 
-    /// A bit of one machine's disk flips, or a write of it goes astray, while all others are well.
+    /// Injects a bit flip or misdirected write on one host while all others are healthy.
     fn damage(&mut self) -> Checked {
         let Some(host) = self.expendable().filter(|_| self.has_spare()) else {
-            // Later, when all are well.
+            // Retry once the group is healthy.
             self.after(2 * SECOND, SimEvent::Fault(Fault::Damage));
             return Ok(());
         };
@@ -560,7 +567,8 @@ impl World {
         Ok(())
     }
 
-    /// A member that can be lost: there are two more, all are well, and nobody comes or goes.
+    /// Picks a member that can be lost safely: the group has at least three members, all are
+    /// healthy, and no membership change is in progress.
     fn expendable(&mut self) -> Option<usize> {
         let is_well = |host: &super::hosts::Host| {
             host.id.is_none()
@@ -596,7 +604,7 @@ impl World {
         self.hosts.iter().any(is_spare)
     }
 
-    /// A member loses its disk; an operator removes it and adds the machine again.
+    /// Wipes a member's disk. The operator then removes the member and adds the machine again.
     fn wipe_one(&mut self) {
         let Some(host) = self.expendable() else {
             self.after(2 * SECOND, SimEvent::Fault(Fault::Wipe));
@@ -611,7 +619,7 @@ impl World {
         self.tell_operator(super::clients::Request::AddMember { host });
     }
 
-    /// An operator replaces a damaged member by a machine that was not one before.
+    /// Has the operator replace a corrupt member with a spare machine.
     pub(super) fn replace(&mut self, host: usize) {
         let Some(id) = self.hosts[host].id else {
             return;
@@ -625,7 +633,7 @@ impl World {
         }
     }
 
-    /// A machine that is not a member and not about to be one.
+    /// Reserves a spare machine and returns its index.
     fn spare(&mut self) -> Option<usize> {
         let host = (0..self.hosts.len()).find(|host| {
             let host = &self.hosts[*host];
@@ -635,7 +643,7 @@ impl World {
         Some(host)
     }
 
-    /// A process is replaced by one of a newer build.
+    /// Restarts a coordinator with the latest build.
     fn upgrade(&mut self, host: usize) -> Checked {
         self.hosts[host].reads = self.plan.final_records();
         self.end_process(host, None);
@@ -643,7 +651,7 @@ impl World {
         Ok(())
     }
 
-    /// Somebody wants a member more, or one less.
+    /// Has the operator add or remove a member.
     fn churn(&mut self) {
         let members = self.watch.log.reference().members().clone();
         let is_small = members.len() < 3;
@@ -665,7 +673,7 @@ impl World {
         }
     }
 
-    /// From now on nothing fails; what is broken is mended.
+    /// Starts the recovery phase: stops injecting faults and heals the active ones.
     pub(super) fn calm_down(&mut self) {
         self.faults.is_calm = true;
         self.network.mend_all();

@@ -1,4 +1,4 @@
-//! The machines of coordinators: their processes, disks and clocks.
+//! Simulated coordinator machines: their processes, disks and clocks.
 
 use super::agents::Down;
 use super::counters::Sometimes;
@@ -16,29 +16,29 @@ use evoring_coordinator::state::{NEWEST_RECORDS, State};
 use evoring_coordinator::storage::{Fault, LogWrite, StorageError};
 use raft::eraftpb::ConfState;
 
-/// Wall clock at the beginning.
+/// Wall-clock time at the start of a run, in milliseconds since the Unix epoch.
 const EPOCH_MS: u64 = 1_700_000_000_000;
-/// A coordinator tells the others how it is this often.
+/// Interval at which a coordinator sends its health to its peers.
 const HEALTH_US: u64 = 500 * MS;
-/// A full disk is tried again this often.
+/// Interval between write retries on a full disk.
 const RETRY_US: u64 = 500 * MS;
-/// A process that cannot go on is started again after this, by whoever watches it.
+/// Delay before the supervisor restarts a failed process.
 const SUPERVISOR_US: u64 = 5 * SECOND;
 
-/// Why a machine has no process.
+/// Reason why a host has no running process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Absence {
-    /// It was never told to be a member.
+    /// The host has not been added to the group.
     Spare,
-    /// It will be started.
+    /// The process is down and will be restarted.
     Down,
-    /// It was removed from the group.
+    /// The host was removed from the group.
     Retired,
-    /// Its store is damaged; an operator must replace it.
+    /// The host's store is corrupt and the operator must replace it.
     Corrupt,
 }
 
-/// A machine.
+/// A simulated coordinator machine.
 pub(super) struct Host {
     pub name: String,
     pub address: String,
@@ -47,27 +47,27 @@ pub(super) struct Host {
     pub absence: Absence,
     pub disk: Disk,
     pub reads: u16,
-    /// Whether bits of its disk were flipped.
+    /// Whether corruption was injected into the disk.
     pub was_damaged: bool,
-    /// … and it was not opened since.
+    /// Whether the store has not been opened since the last injected corruption.
     pub is_suspect: bool,
-    /// Its clock is faster by this many millionths.
+    /// Clock drift in parts per million. Positive values run fast.
     pub drift: i64,
     pub wall_offset_ms: i64,
-    /// What came while it stood still.
+    /// Events queued during the current pause. `None` if not paused.
     pub backlog: Option<Vec<SimEvent>>,
-    /// … since when.
+    /// Start time of the latest pause.
     pub paused_at: u64,
-    /// Until when its disk stands still.
+    /// Time until which the disk is stalled.
     pub stalled_until: u64,
-    /// It was chosen to become a member.
+    /// Whether the host has been chosen to join the group.
     pub is_reserved: bool,
-    /// Another machine takes its place.
+    /// Whether the operator has been asked to replace this host.
     pub is_replaced: bool,
 }
 
 impl Host {
-    /// Milliseconds of its monotonic clock since a moment.
+    /// Returns the milliseconds elapsed on the host's monotonic clock between two simulated times.
     fn elapsed_ms(&self, since: u64, now: u64) -> u64 {
         let real = now.saturating_sub(since) as i128;
         (real * (1_000_000 + i128::from(self.drift)) / 1_000_000_000) as u64
@@ -108,7 +108,7 @@ impl World {
                     Absence::Spare
                 },
                 disk: Disk::new(self.plan.uses_redb),
-                // New machines come with the new build.
+                // Spare machines run the latest build.
                 reads: if is_member {
                     NEWEST_RECORDS
                 } else {
@@ -174,7 +174,7 @@ impl World {
                 return self.found_corrupt(index);
             }
             Err(StorageError::Io { .. } | StorageError::Full { .. }) if host.disk.fails() => {
-                // Whoever watches it starts it again.
+                // The supervisor restarts the process.
                 host.disk.end_process(None);
                 self.after(SUPERVISOR_US, SimEvent::Start(index));
                 return Ok(());
@@ -190,7 +190,7 @@ impl World {
             Err(violation) => return Err(violation),
         };
         if std::mem::take(&mut host.is_suspect) {
-            // What was damaged is no live data: all that was confirmed is there.
+            // The corruption hit no live data: all acknowledged writes are intact.
             self.watch.counters.hit(Sometimes::HarmlessDamage);
         }
         host.process = Some(process);
@@ -207,10 +207,10 @@ impl World {
         }
     }
 
-    /// A damaged store was recognized: the machine stays down until it is replaced.
+    /// Handles detected store corruption: the host stays down and is replaced.
     fn found_corrupt(&mut self, index: usize) -> Checked {
         if !self.hosts[index].was_damaged {
-            let what = format!("host {index} finds damage that nobody did");
+            let what = format!("host {index} detected corruption although none was injected");
             return Err(Violation::new("stores", what));
         }
         self.watch.counters.hit(Sometimes::CorruptionFound);
@@ -220,7 +220,7 @@ impl World {
         Ok(())
     }
 
-    /// Feeds a process, and carries out what it wants.
+    /// Feeds an input to a host's process and executes the resulting outputs.
     pub(super) fn feed(&mut self, index: usize, input: Input) -> Checked {
         let mut outputs = std::mem::take(&mut self.outputs);
         if let Some(host) = self.hosts.get_mut(index) {
@@ -236,7 +236,7 @@ impl World {
         Ok(())
     }
 
-    /// A thread of a process has its turn.
+    /// Runs one turn of a process's thread and executes the resulting outputs.
     fn turn(&mut self, index: usize, thread: Thread) -> Checked {
         let mut outputs = std::mem::take(&mut self.outputs);
         if let Some(host) = self.hosts.get_mut(index) {
@@ -253,7 +253,7 @@ impl World {
         Ok(())
     }
 
-    /// Plans the turns of threads that have something to do.
+    /// Schedules a turn for each thread that has pending events.
     fn plan_turns(&mut self, index: usize) {
         for thread in Thread::ALL {
             let Some(process) = self
@@ -274,7 +274,7 @@ impl World {
         }
     }
 
-    /// Begins the write that waits, and plans the leader's next tick.
+    /// Schedules thread turns, the next pending write and the leader's next tick.
     fn schedule(&mut self, index: usize) {
         self.plan_turns(index);
         let Some(host) = self.hosts.get_mut(index) else {
@@ -289,7 +289,7 @@ impl World {
         let boot = process.birth.boot;
         let begins = process.begin_write();
         let tick_at = process.leader.deadline_ms();
-        // One that the leader has yet to take is not planned again.
+        // Do not schedule another tick while the leader thread has pending events.
         let is_idle = !process.has_work(Thread::Leader);
         let must_tick = is_idle && (tick_at < process.tick_at_ms || process.tick_at_ms == 0);
         if must_tick {
@@ -365,7 +365,7 @@ impl World {
                 if !process.links.remove(&connection) {
                     return Ok(());
                 }
-                let reason = "the connection was lost".to_owned();
+                let reason = "connection lost".to_owned();
                 let event = leader::Event::Disconnected { connection, reason };
                 self.feed(index, Input::Lead(event))
             }
@@ -427,7 +427,7 @@ impl World {
         }
     }
 
-    /// A process ends by its own decision.
+    /// Handles a process that stops itself.
     pub(super) fn stopped(&mut self, index: usize, reason: &StopReason) -> Checked {
         match reason {
             StopReason::Removed => {
@@ -437,18 +437,18 @@ impl World {
                 Ok(())
             }
             StopReason::Forgot(_) => {
-                let what = format!("host {index} stops: {reason}");
+                let what = format!("host {index} stopped: {reason}");
                 Err(Violation::new("stores", what))
             }
             StopReason::Membership { .. } => {
-                let what = format!("host {index} stops: {reason}");
+                let what = format!("host {index} stopped: {reason}");
                 Err(Violation::new("membership", what))
             }
         }
     }
 
-    /// A process ends: by a signal, or with the power of its machine if `power` is given, which
-    /// decides what is left of what was not synced.
+    /// Kills a host's process. If `power` is set, the machine also loses power, and that seed
+    /// selects which unsynced writes survive.
     pub(super) fn end_process(&mut self, index: usize, power: Option<u64>) {
         let mut dice = Dice::new(self.dice.next());
         let Some(host) = self.hosts.get_mut(index) else {
@@ -470,8 +470,7 @@ impl World {
         }
     }
 
-    /// A machine loses its disk: an empty one takes its place, and its process waits to be added to
-    /// a group.
+    /// Replaces a host's disk with an empty one. The host then waits to be added to the group.
     pub(super) fn wipe(&mut self, index: usize) {
         self.end_process(index, None);
         self.watch.stores.is_empty(index);
@@ -496,7 +495,7 @@ impl World {
     }
 }
 
-/// First contents of each store of a group of so many.
+/// Returns the initial store contents for a group of `members` voters.
 fn first_write(members: u64, state: Vec<u8>) -> LogWrite {
     let mut write = consensus::first_write(1, state);
     if let Some(snapshot) = &mut write.snapshot {

@@ -1,5 +1,5 @@
-//! Looks for injected bugs: each must make some seed violate an invariant. Only a build with
-//! `--cfg evoring_injected_bugs` has them.
+//! Mutation testing of the simulator: each injected bug must make some seed violate an invariant.
+//! The bugs exist only in builds with `--cfg evoring_injected_bugs`.
 
 use super::invariants::Violation;
 use super::{Setup, run};
@@ -9,47 +9,49 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// What became of one bug.
+/// Result of the search for one injected bug.
 #[derive(Debug, Clone)]
 pub struct Search {
-    /// The bug.
+    /// The injected bug that was searched for.
     pub bug: InjectedBug,
-    /// The seed that found it, and what it found.
+    /// First seed that exposed the bug and the violation it caused. `None` if the bug was not
+    /// found.
     pub found: Option<(u64, Violation)>,
-    /// How long it took.
+    /// Wall-clock duration of the search.
     pub took: Duration,
 }
 
-/// What is the same for all bugs.
+/// Search settings shared by all bugs.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Seeds for each bug, from 1 on.
+    /// Maximum number of seeds per bug, starting at seed 1.
     pub most_seeds: u64,
-    /// Of each seed.
+    /// Simulation options applied to every seed.
     pub setup: Setup,
-    /// Threads.
+    /// Number of seeds to run in parallel.
     pub threads: usize,
 }
 
-/// The bug of this number.
+/// Returns the injected bug with the given number.
 ///
 /// # Errors
-/// If there is none.
+/// Returns an error if no bug has that number.
 pub fn numbered(number: u64) -> Result<InjectedBug, String> {
     let found = usize::try_from(number).ok().and_then(InjectedBug::of);
     found.ok_or_else(|| {
         let last = InjectedBug::ALL.len();
-        format!("there is no injected bug {number}; they have the numbers 1 to {last}")
+        format!("unknown injected bug {number}; expected a number from 1 to {last}")
     })
 }
 
-/// Looks for one bug after the other, and reports each. Afterwards none is injected.
+/// Searches for each bug in turn and passes each result to `report`. No bug is active on return.
 pub fn search_all(
     bugs: &[InjectedBug],
     limits: Limits,
     mut report: impl FnMut(&Search),
 ) -> Vec<Search> {
-    // Whether a seed holds without any bug: what one violates that does not says nothing.
+    // Caches whether each seed passes without a bug. A seed that fails anyway does not expose the
+    // bug.
     let mut holds = BTreeMap::new();
     let searches = bugs.iter().map(|&bug| {
         let search = search(bug, limits, &mut holds);
@@ -83,7 +85,7 @@ fn search(bug: InjectedBug, limits: Limits, holds: &mut BTreeMap<u64, bool>) -> 
     }
 }
 
-/// The lowest seed from `first` on that violates something, whichever thread comes to it.
+/// Returns the lowest failing seed at or above `first`, independent of thread timing.
 fn first_violation(first: u64, limits: Limits) -> Option<(u64, Violation)> {
     let next = AtomicU64::new(first);
     let lowest: Mutex<Option<(u64, Violation)>> = Mutex::new(None);

@@ -1,21 +1,21 @@
-//! The simulator: the real cores (consensus, replicated state, scheduler, drivers, the agent's core)
-//! on a simulated clock, network and disks. One seed decides everything.
+//! Deterministic simulator. Runs the production cores (consensus, replicated state, scheduler,
+//! drivers, agent) on a simulated clock, network and disks. A seed fully determines a run.
 //!
-//! Each seed has a part in which things fail, at rates that it draws, and a calm one in which all must end
-//! well. [`run`] runs one; the program `evoring-simulate` (`main.rs`) many of them. What is real, what
-//! fails and what must hold is in `docs/simulation.md`.
+//! Each run has a fault phase, with fault rates drawn from the seed, and a recovery phase in which
+//! all work must complete. [`run`] runs one seed; the `evoring-simulate` binary (`main.rs`) runs
+//! many. `docs/simulation.md` lists the simulated components, faults and invariants.
 //!
-//! | Modules | Hold |
+//! | Modules | Contents |
 //! |---|---|
-//! | `world`, `plan`, `dice`, [`random`], `trace` | the clock with its queue of events; what a seed decides beforehand; chance; a hash over all that happened |
-//! | `hosts`, `process`, `disks` | machines of coordinators; the cores of one process, glued as the shell glues them; what logs lie on |
-//! | `agents`, `executors`, `made_up` | the agent's core; executors and their made-up results |
-//! | `network`, `links`, `peers` | paths that fail; connections of agents; messages between coordinators |
-//! | `clients`, `rogue` | people who submit, ask, label, add and remove members; somebody who broke into a worker |
-//! | `faults`, `outages` | what fails, when, and how it is mended |
-//! | [`invariants`], [`linearizability`] | what must hold, a file for each; the checker of clients' histories |
-//! | `counters` | how often each rare event happened |
-//! | `injected_bugs` | whether the invariants find mistakes that were made on purpose |
+//! | `world`, `plan`, `dice`, [`random`], `trace` | clock and event queue; per-seed configuration; PRNG; trace hash |
+//! | `hosts`, `process`, `disks` | coordinator machines; the cores of one process, wired as in production; log storage |
+//! | `agents`, `executors`, `made_up` | agent core; fake executors; synthetic jobs |
+//! | `network`, `links`, `peers` | faulty network; agent connections; messages between coordinators |
+//! | `clients`, `rogue` | client workload and membership changes; a compromised worker |
+//! | `faults`, `outages` | fault injection and recovery |
+//! | [`invariants`], [`linearizability`] | invariant checkers, one per file; linearizability checker for client histories |
+//! | `counters` | coverage counters for rare events |
+//! | `injected_bugs` | checks that the invariants catch deliberately injected bugs |
 
 mod agents;
 mod clients;
@@ -47,42 +47,42 @@ pub use invariants::Violation;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use world::World;
 
-/// Where `make simulate` and `make injected-bugs` build the program.
+/// Path of the binary built by `make simulate` and `make injected-bugs`.
 const PROGRAM: &str = "target/injected-bugs/simulator/evoring-simulate";
 
-/// What became of one seed.
+/// Result of running one seed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
-    /// The seed.
+    /// Seed of the run.
     pub seed: u64,
-    /// A hash over all that happened.
+    /// Hash of the run's event trace.
     pub trace: u64,
-    /// Events.
+    /// Number of events in the trace.
     pub events: u64,
-    /// Simulated milliseconds.
+    /// Simulated duration in milliseconds.
     pub simulated_ms: u64,
-    /// Faults: what was killed, cut off, stalled, damaged; messages that were lost or late do not
-    /// count.
+    /// Number of injected faults, such as kills, partitions, stalls and corruptions. Dropped and
+    /// delayed messages are not counted.
     pub faults: u64,
-    /// What happened how often.
+    /// Coverage counters of the run.
     pub counters: Counters,
-    /// What must not have happened, and did.
+    /// Invariant violation that ended the run, if any.
     pub violation: Option<Violation>,
 }
 
-/// What is the same for all seeds.
+/// Simulation options shared by all seeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Setup {
-    /// Simulated time of each seed.
+    /// Simulated duration of each seed, in minutes.
     pub minutes: u64,
-    /// Prints everything that happens.
+    /// Whether to print simulation events to stderr.
     pub traces: bool,
-    /// All disks say that they have written what they have not: no group survives that, so that the
-    /// simulator must find it out.
+    /// Whether disks acknowledge syncs without persisting the data. No group survives this, so the
+    /// simulator must report a violation.
     pub disks_lie: bool,
     /// Every seed has changes of membership, power cuts, a rolling upgrade and drifting clocks.
     pub combined: bool,
-    /// Number of the injected bug of this process, for the command that runs a seed again.
+    /// Number of the active injected bug. Used only to build the reproduction command.
     pub bug: Option<u64>,
 }
 
@@ -98,7 +98,7 @@ impl Default for Setup {
     }
 }
 
-/// Runs one seed.
+/// Runs the simulation for one seed. A panic is reported as a violation.
 pub fn run(seed: u64, setup: Setup) -> Report {
     let mut world = None;
     let outcome = catch_unwind(AssertUnwindSafe(|| {
@@ -131,13 +131,13 @@ pub fn run(seed: u64, setup: Setup) -> Report {
     report
 }
 
-/// Whether a seed is run twice, and must do the same: one of each hundred, another one in each, so that
-/// all kinds are.
+/// Returns whether a seed is run twice to check determinism. One seed in each hundred is chosen, at
+/// a varying offset so that all configurations are covered.
 pub fn runs_twice(seed: u64) -> bool {
     seed % 100 == crate::random::mix(seed / 100) % 100
 }
 
-/// What is wrong with a seed, and the one command that runs it again.
+/// Formats a seed's failure together with the command that reproduces it.
 pub fn complaint(seed: u64, what: &str, setup: Setup) -> String {
     let minutes = setup.minutes;
     let options = [
@@ -150,11 +150,11 @@ pub fn complaint(seed: u64, what: &str, setup: Setup) -> String {
         "" => format!("make simulate SEEDS=1 START={seed} MINUTES={minutes}"),
         options => format!("{PROGRAM} {options} --seeds 1 --start {seed} --minutes {minutes}"),
     };
-    format!("seed {seed}: {what}\n  again: {again}")
+    format!("seed {seed}: {what}\n  reproduce: {again}")
 }
 
 fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().copied().map(str::to_owned);
     text.or_else(|| panic.downcast_ref::<String>().cloned())
-        .unwrap_or_else(|| "without a message".to_owned())
+        .unwrap_or_else(|| "panic without a message".to_owned())
 }

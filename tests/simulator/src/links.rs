@@ -1,5 +1,5 @@
-//! Connections of agents to coordinators: in order, nothing lost while they stand. A path that is
-//! cut holds back what is sent, and breaks the connection after a while.
+//! Agent-to-coordinator connections, which are ordered and reliable while open. A partition delays
+//! messages and eventually breaks the connection.
 
 use super::agents::{AgentEvent, Down};
 use super::counters::Sometimes;
@@ -12,12 +12,12 @@ use evoring_coordinator::scheduler::ConnectionId;
 use evoring_protocol::worker::WorkerReport;
 use std::collections::VecDeque;
 
-/// What is held back is tried again after this.
+/// Retransmission interval on a partitioned path.
 const RETRY_US: u64 = 200 * MS;
-/// A connection on which nothing gets through is lost after this.
+/// Idle timeout after which a stalled connection breaks.
 const IDLE_US: u64 = 3 * SECOND;
 
-/// A connection.
+/// A connection between an agent and a coordinator.
 #[derive(Debug)]
 pub(super) struct Link {
     pub agent: usize,
@@ -26,7 +26,8 @@ pub(super) struct Link {
     pub boot: u64,
     up: VecDeque<WorkerReport>,
     down: VecDeque<Down>,
-    /// When the last message in each direction arrives.
+    /// Arrival time of the last queued upstream message. The next field is the downstream
+    /// equivalent.
     up_due: u64,
     down_due: u64,
     stalled_since: Option<u64>,
@@ -40,7 +41,8 @@ impl Link {
 }
 
 impl World {
-    /// An agent's attempt to connect arrives; gives the connection if it stands.
+    /// Completes an agent's connection attempt. Returns `None` if the coordinator is unreachable,
+    /// paused or down.
     pub(super) fn dial(
         &mut self,
         agent: usize,
@@ -74,7 +76,7 @@ impl World {
         Some(connection)
     }
 
-    /// An agent says something.
+    /// Sends an agent's report to its coordinator.
     pub(super) fn report(
         &mut self,
         agent: usize,
@@ -162,7 +164,7 @@ impl World {
         self.feed(host, Input::Lead(event))
     }
 
-    /// A connection is lost; both ends notice it some time.
+    /// Breaks a connection. Each side detects it after a random delay.
     pub(super) fn break_link(&mut self, connection: ConnectionId) {
         let Some(link) = self.links.remove(&connection) else {
             return;
@@ -180,7 +182,7 @@ impl World {
         self.after(wait, SimEvent::Agent(link.agent, link.incarnation, event));
     }
 
-    /// The coordinator's end is gone; the agent notices it by the silence.
+    /// Drops the coordinator's side of a connection. The agent detects it by timeout.
     pub(super) fn host_gone(&mut self, connection: ConnectionId) {
         if let Some(link) = self.links.remove(&connection) {
             let wait = self.dice.between(SECOND, IDLE_US);
@@ -189,7 +191,7 @@ impl World {
         }
     }
 
-    /// The agent's end is gone.
+    /// Drops the agent's side of a connection. The coordinator detects it by timeout.
     pub(super) fn agent_gone(&mut self, connection: ConnectionId) {
         if let Some(link) = self.links.remove(&connection) {
             let wait = self.dice.between(SECOND, IDLE_US);

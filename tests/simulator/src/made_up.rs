@@ -1,16 +1,17 @@
-//! The jobs that clients submit: small and larger searches, one that goes on with each result, and a program.
+//! Synthetic jobs that clients submit: small and large pruning searches, an asynchronous search and
+//! a command map.
 
 use evoring_coordinator::state::Submission;
 use evoring_jobs::job_file::{JobSpec, parse};
 use evoring_protocol::{RequestKey, SubmissionKey};
 use std::sync::OnceLock;
 
-/// Jobs that differ in their random seed.
+/// Number of pruning jobs, which differ only in their random seed.
 const VARIANTS: u64 = 3;
-/// Generations of a small job and of a larger one.
+/// Number of generations of a small and of a large job.
 const GENERATIONS: [u64; 2] = [2, 4];
 
-/// A program for some items.
+/// Job file that runs a command for each of 40 items.
 const PROGRAM: &str = "name = 'program'\nkind = 'map.command'\n[program]\ncommand = ['score']\n[items]\narray = '1-40'\n";
 
 fn job_file(seed: u64, generations: u64) -> String {
@@ -46,7 +47,7 @@ l1_allocations = 2
     )
 }
 
-/// A search with one open map, which goes on with each result.
+/// Returns the job file of an asynchronous search, which extends one open map after each result.
 fn open_job_file(generations: u64) -> String {
     format!(
         "name = \"open\"\nkind = \"evolve.function\"\n[function]\nname = \"sphere\"\n[search]\npopulation_size = 8\ngenerations = {generations}\nasynchronous = true\n"
@@ -58,7 +59,7 @@ fn specs(is_large: bool) -> &'static [JobSpec] {
     let made = SPECS.get_or_init(|| {
         let parsed = |text: String| {
             parse("made-up.toml", &text)
-                .unwrap_or_else(|error| panic!("the made-up job is refused: {error}"))
+                .unwrap_or_else(|error| panic!("invalid synthetic job file: {error}"))
         };
         GENERATIONS.map(|generations| {
             let texts = (1..=VARIANTS).map(|seed| job_file(seed, generations));
@@ -69,14 +70,14 @@ fn specs(is_large: bool) -> &'static [JobSpec] {
     &made[usize::from(is_large)]
 }
 
-/// A submission with this key.
+/// Builds the submission for a key. The key also selects the job.
 pub(super) fn submission(key: u64, is_large: bool, owner: String) -> Option<Submission> {
     let specs = specs(is_large);
     let spec = specs.get((key % specs.len() as u64) as usize)?.clone();
     Some(Submission::new(submission_key(key), spec, Some(owner)))
 }
 
-/// The key of a request.
+/// Derives a request key from a number.
 pub(super) fn request_key(number: u64) -> RequestKey {
     RequestKey(u128::from(number).to_le_bytes())
 }

@@ -1,4 +1,4 @@
-//! `evoring-simulate`: runs seeds of the simulator, and says how to run a failed one again.
+//! `evoring-simulate`: runs simulator seeds and prints a reproduction command for each failure.
 
 use evoring_simulator::{Counters, Report, Setup, Sometimes, complaint, run, runs_twice};
 use std::io::{IsTerminal, Write};
@@ -7,29 +7,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
-/// Much of a seed's time goes into small allocations.
+/// Faster allocator, because small allocations take much of a seed's run time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const USAGE: &str = "\
-usage: evoring-simulate [options]
-
-  --seeds N         how many seeds (100)
-  --start N         the first of them (1)
-  --minutes N       simulated time of each (10)
-  --threads N       seeds at a time (as many as there are cores)
-  --quiet           no progress
-  --trace           prints everything that happens
-  --combined        membership, power cuts, two protocols and drifting clocks in every seed
-  --lying-disks     disks confirm what they have not written: that must be found
-  --bug N           with this injected bug
-  --injected-bugs   looks for all injected bugs, or for the one of --bug
-  --most-seeds N    … in so many seeds each at most (1000)";
-/// A run of so many simulated hours must meet everything that happens sometimes.
+const USAGE: &str = "usage: evoring-simulate [options]\n  --seeds N         number of seeds to run (default: 100)\n  --start N         first seed (default: 1)\n  --minutes N       simulated minutes per seed (default: 10)\n  --threads N       seeds to run in parallel (default: number of cores)\n  --quiet           do not print progress\n  --trace           print simulation events\n  --combined        membership changes, power cuts, upgrades and clock drift in every seed\n  --lying-disks     disks acknowledge writes they have not persisted (must cause a violation)\n  --bug N           enable injected bug N\n  --injected-bugs   search for every injected bug, or only the one given by --bug\n  --most-seeds N    maximum seeds per injected bug (default: 1000)";
+/// Simulated hours after which every coverage counter must have been hit.
 const ENOUGH_HOURS: u64 = 150;
-/// Seeds in which each injected bug must be found: as many as CI runs without any.
+/// Number of seeds within which each injected bug must be found. Equals the number that CI runs
+/// without bugs.
 const MOST_SEEDS: u64 = 1_000;
-/// Violations that are shown; the others are counted.
+/// Maximum number of violations to print. Further ones are only counted.
 const SHOWN: u64 = 20;
 
 struct Settings {
@@ -38,12 +26,12 @@ struct Settings {
     threads: usize,
     is_quiet: bool,
     setup: Setup,
-    /// Look for injected bugs, each in at most this many seeds.
+    /// Whether to search for injected bugs, using at most `most_seeds` seeds for each.
     finds_bugs: bool,
     most_seeds: u64,
 }
 
-/// What the arguments say; nothing if help is wanted.
+/// Parses the command line. Returns `None` if help was requested.
 fn settings() -> Result<Option<Settings>, String> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let mut settings = Settings {
@@ -89,13 +77,13 @@ fn settings() -> Result<Option<Settings>, String> {
             "--bug" => settings.setup.bug = Some(value),
             "--most-seeds" => settings.most_seeds = value,
             "--threads" => settings.threads = usize::try_from(value).unwrap_or(1).max(1),
-            _ => return Err(format!("{argument}: unknown\n{USAGE}")),
+            _ => return Err(format!("{argument}: unknown option\n{USAGE}")),
         }
     }
     Ok(Some(settings))
 }
 
-/// What all seeds have led to.
+/// Totals over all completed seeds.
 #[derive(Default)]
 struct Total {
     seeds: u64,
@@ -111,11 +99,11 @@ struct Total {
 struct Done {
     report: Report,
     took: Duration,
-    /// What the second run did, if there was one.
+    /// Report of the determinism rerun, if there was one.
     again: Option<Report>,
 }
 
-/// Time that this thread computed; others may want the same cores.
+/// Returns the CPU time of the current thread, which is unaffected by contention for cores.
 fn computed() -> Option<Duration> {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
     let nanoseconds = text.split_whitespace().next()?.parse().ok()?;
@@ -171,7 +159,7 @@ impl Total {
             self.repeated += 1;
             if again != report {
                 let what = format!(
-                    "repeat: the second run's trace is {:x} after {} events, the first one's {:x} after {}",
+                    "nondeterminism: the rerun has trace hash {:x} after {} events, the first run {:x} after {}",
                     again.trace, again.events, report.trace, report.events
                 );
                 self.violated(report.seed, &what, settings);
@@ -228,7 +216,7 @@ fn collect(reports: &Receiver<Done>, settings: &Settings) -> Total {
             shown = Instant::now();
             if is_terminal {
                 eprint!("\r{}\x1b[K", total.line(settings));
-                // A terminal that is gone is no reason to stop.
+                // Keep running if the terminal is closed.
                 let _ = std::io::stderr().flush();
             } else {
                 eprintln!("{}", total.line(settings));
@@ -241,7 +229,7 @@ fn collect(reports: &Receiver<Done>, settings: &Settings) -> Total {
     total
 }
 
-/// Injects the bug that is asked for, or looks for injected bugs and says how that went.
+/// Enables the requested injected bug, or searches for injected bugs and returns the exit code.
 #[cfg(evoring_injected_bugs)]
 fn injected_bugs(settings: &Settings) -> Result<Option<ExitCode>, String> {
     use evoring_protocol::injected_bugs::{InjectedBug, inject};
@@ -254,7 +242,7 @@ fn injected_bugs(settings: &Settings) -> Result<Option<ExitCode>, String> {
         inject(chosen);
         return Ok(None);
     }
-    // A panic is a violation, and shown as one.
+    // Silence the panic hook, since panics are reported as violations.
     std::panic::set_hook(Box::new(|_| {}));
     let limits = Limits {
         most_seeds: settings.most_seeds,
@@ -294,9 +282,7 @@ fn injected_bugs(settings: &Settings) -> Result<Option<ExitCode>, String> {
 #[cfg(not(evoring_injected_bugs))]
 fn injected_bugs(settings: &Settings) -> Result<Option<ExitCode>, String> {
     match settings.finds_bugs || settings.setup.bug.is_some() {
-        true => {
-            Err("this build has no injected bugs; that of `make injected-bugs` has them".to_owned())
-        }
+        true => Err("this build has no injected bugs; use `make injected-bugs`".to_owned()),
         false => Ok(None),
     }
 }
@@ -341,15 +327,14 @@ fn main() -> ExitCode {
         .map(|it| format!("{it:?}"))
         .collect();
     let is_enough = total.simulated_ms >= ENOUGH_HOURS * 3_600_000;
-    // Combined seeds damage no disks.
+    // Combined runs inject no disk corruption, so they cannot hit every counter.
     let is_thin = is_enough && !settings.setup.combined && !missing.is_empty();
     let count = |what| total.counters.count(what);
     if is_thin {
-        println!("never happened: {}", missing.join(", "));
+        println!("coverage counters never hit: {}", missing.join(", "));
     }
     println!(
-        "{}; {} power cuts of a whole group, {} of them in the middle of a write; {} bit flips and {} \
-         misdirected writes, {} of them found, {} in no live data; {} seeds run twice",
+        "{}; {} group power cuts ({} during a write); {} bit flips and {} misdirected writes ({} detected, {} harmless); {} seeds run twice",
         total.line(&settings),
         count(Sometimes::GroupPowerCut),
         count(Sometimes::GroupPowerCutWhileWriting),

@@ -1,10 +1,10 @@
-//! The network: who reaches whom, how late, and what is lost, doubled or overtaken.
+//! Simulated network with partitions, latency, and message loss, duplication and reordering.
 
 use super::counters::{Counters, Sometimes};
 use super::dice::Dice;
 use std::collections::BTreeMap;
 
-/// A machine: coordinators, then agents, then clients.
+/// Network address of a simulated coordinator, agent or client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Place(pub u32);
 
@@ -22,12 +22,12 @@ impl Place {
     }
 }
 
-/// How the network behaves; rates in millionths of messages.
+/// Network conditions. Rates are per million messages.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Conditions {
     pub loss: u64,
     pub doubling: u64,
-    /// Messages that come so late that others overtake them.
+    /// Rate of messages delayed enough to be reordered.
     pub slowness: u64,
     pub latency_us: u64,
     pub jitter_us: u64,
@@ -43,11 +43,11 @@ impl Conditions {
     };
 }
 
-/// The network.
+/// State of the simulated network.
 #[derive(Debug)]
 pub(super) struct Network {
     pub conditions: Conditions,
-    /// Directed paths that are cut, by how many faults.
+    /// Partitioned directed paths, with the number of active faults that cut each.
     cuts: BTreeMap<(Place, Place), u32>,
 }
 
@@ -81,12 +81,12 @@ impl Network {
         !self.cuts.is_empty() && self.cuts.contains_key(&(from, to))
     }
 
-    /// Time that a message takes on a path that works.
+    /// Draws the latency of a message on a working path, in microseconds.
     pub(super) fn delay(&self, dice: &mut Dice) -> u64 {
         self.conditions.latency_us + dice.below(self.conditions.jitter_us + 1)
     }
 
-    /// After what times a datagram arrives: never, once or twice.
+    /// Returns the delivery delays of a datagram: none if it is dropped, two if it is duplicated.
     pub(super) fn route(
         &self,
         from: Place,

@@ -1,5 +1,5 @@
-//! Times without any coordinator: all processes end or stand still at once, and come back minutes
-//! later. Workers die meanwhile, and nobody sees it.
+//! Full outages: all coordinators are killed or paused at once and return minutes later. Workers
+//! may die undetected in the meantime.
 
 use super::clients::Request;
 use super::counters::Sometimes;
@@ -7,24 +7,24 @@ use super::faults::Fault;
 use super::world::{SECOND, SimEvent, World};
 use evoring_coordinator::scheduler::ConnectionId;
 
-/// How long all are away.
+/// Minimum and maximum duration of an outage.
 const AWAY_US: (u64, u64) = (60 * SECOND, 180 * SECOND);
-/// … and within which part of a run, in percent, that begins.
+/// Range in which the outage starts, as percentages of the run.
 const AWAY_PERCENT: (u64, u64) = (10, 70);
-/// They do not come back at the very same moment.
+/// Maximum jitter between the coordinators' recovery times.
 const APART_US: u64 = 2 * SECOND;
-/// Chance, in millionths, that a worker dies meanwhile.
+/// Probability (parts per million) that a worker dies during the outage.
 const WORKER_DIES: u64 = 400_000;
-/// How long before the calm part the last job is submitted.
+/// Range of the time between the last job submission and the recovery phase.
 const LATE_US: (u64, u64) = (2 * SECOND, 20 * SECOND);
 
-/// In the calm part, workers may be lost for so long …
+/// Time into the recovery phase during which workers may still be lost.
 const LAST_US: u64 = 45 * SECOND;
-/// … so many times by their connection.
+/// Number of worker connections broken during the recovery phase.
 const LAST_CONNECTIONS: usize = 6;
 
 impl World {
-    /// Plans what only seeds with much work meet.
+    /// Schedules the faults that only heavy-load seeds get.
     pub(super) fn make_outages(&mut self) {
         let percent = self.dice.between(AWAY_PERCENT.0, AWAY_PERCENT.1);
         let away_us = self.plan.end_us / 100 * percent;
@@ -35,8 +35,8 @@ impl World {
         self.make_last_losses();
     }
 
-    /// While the last job runs, workers are lost and no coordinator is: a new leader would look at
-    /// everything anew, and so mend what this one forgets.
+    /// Schedules worker losses while the last job runs. No coordinator fails then, because a new
+    /// leader would rebuild its scheduler and hide work that the old one lost.
     fn make_last_losses(&mut self) {
         let agent = self.dice.below(self.agents.len() as u64) as usize;
         let losses = std::iter::repeat_n(Fault::LosesConnection, LAST_CONNECTIONS);
@@ -46,7 +46,7 @@ impl World {
         }
     }
 
-    /// One of these comes.
+    /// Injects one of the faults scheduled by this module.
     pub(super) fn outage(&mut self, fault: &Fault) {
         match fault {
             Fault::AllAway => self.all_away(),
@@ -57,7 +57,7 @@ impl World {
         }
     }
 
-    /// All coordinators are away for a while, at most until the calm part.
+    /// Kills or pauses all coordinators, at most until the recovery phase.
     fn all_away(&mut self) {
         let left_us = self.plan.calm_us.saturating_sub(self.now);
         let length = self.dice.between(AWAY_US.0, AWAY_US.1).min(left_us);
@@ -90,14 +90,14 @@ impl World {
             let wait = length + self.dice.below(APART_US);
             self.pause_for(host, wait);
         }
-        // What says nothing for so long is given up by the others.
+        // Agents time out connections that stay silent this long.
         let links: Vec<ConnectionId> = self.links.keys().copied().collect();
         for connection in links {
             self.host_gone(connection);
         }
     }
 
-    /// A worker's process dies, if it lives.
+    /// Kills a worker's agent if it is running.
     pub(super) fn agent_dies(&mut self, agent: usize) {
         if self.agents[agent].core.is_some() {
             self.strikes(Sometimes::AgentKilled);
@@ -105,7 +105,7 @@ impl World {
         }
     }
 
-    /// Somebody submits a job whose work falls into the calm part.
+    /// Submits a job that will run during the recovery phase.
     fn late_job(&mut self) {
         self.watch.counters.hit(Sometimes::LateJob);
         let key = self.submitted;

@@ -1,4 +1,4 @@
-//! What coordinators say to each other, and how a machine becomes a member.
+//! Messages between coordinators and the handshake by which a host joins the group.
 
 use super::counters::Sometimes;
 use super::hosts::Absence;
@@ -10,37 +10,37 @@ use evoring_coordinator::leader;
 use evoring_protocol::peer::PeerHealth;
 use raft::eraftpb::{Message, Snapshot, SnapshotMetadata};
 
-/// A connection that carries nothing is given up after this.
+/// Timeout after which an unresponsive peer connection fails.
 const GIVE_UP_US: u64 = SECOND;
-/// Chance, in millionths, that a lost message is noticed.
+/// Probability (parts per million) that the sender detects a lost message.
 const NOTICED: u64 = 50_000;
-/// Bytes of a snapshot that travel in a millisecond.
+/// Snapshot transfer rate in bytes per millisecond.
 const SNAPSHOT_BYTES_PER_MS: u64 = 50_000;
 
-/// Something that a coordinator says to another.
+/// A simulated message between coordinators.
 #[derive(Debug)]
 pub(super) enum PeerNote {
-    /// Raft's, from a member.
+    /// A Raft message and its sender's member ID.
     Raft(u64, Box<Message>),
-    /// A whole snapshot, from a member on this machine with this boot.
+    /// A complete snapshot: sender's member ID, message, sender's host index and boot ID.
     Snapshot(u64, Box<Message>, usize, u64),
-    /// A member introduces itself to another, or to a machine that shall become one.
+    /// A handshake sent to a member or to a host that is about to join.
     Hello(Box<PeerHello>),
-    /// The hello's receiver is the member that was meant.
+    /// Handshake response confirming that the intended member was reached.
     Welcome(u64),
-    /// The sender was removed from the group.
+    /// Notifies the recipient that it was removed from the group.
     Removed,
 }
 
-/// An introduction.
+/// Handshake between coordinators, including the sender's health.
 #[derive(Debug, Clone)]
 pub(super) struct PeerHello {
     pub from: u64,
     pub from_host: usize,
     pub to: u64,
-    /// Name of the member that is meant.
+    /// Name of the intended recipient.
     pub name: String,
-    /// Whether that one has joined, as the sender knows.
+    /// Whether the recipient has already joined, according to the sender.
     pub has_joined: bool,
     pub health: PeerHealth,
 }
@@ -121,7 +121,7 @@ impl World {
             return;
         };
         let (from, health) = (process.birth.id, process.health());
-        // Only who leads has surely applied what says that an id is taken.
+        // Only the leader is certain to have applied the entry that marks an ID as used.
         let may_invite = process.leader.scheduler().is_some();
         let members = process.leader.state().members();
         let others: Vec<_> = members
@@ -185,7 +185,7 @@ impl World {
         )
     }
 
-    /// Tells a removed member so.
+    /// Notifies a removed member of its removal.
     fn refuse_removed(&mut self, index: usize, from: u64) {
         if let Some(sender) = self.host_of(from) {
             self.send_note(index, sender, || PeerNote::Removed);
@@ -224,8 +224,8 @@ impl World {
     }
 }
 
-/// Whether a member was removed, and the group goes on without it: until then its vote may be
-/// needed for just that.
+/// Returns whether a member was removed and has also left the Raft configuration. Until then its
+/// vote may be needed to commit the removal.
 fn has_left(process: &Process, id: u64) -> bool {
     let membership = process.consensus.membership();
     let present = [

@@ -1,4 +1,5 @@
-//! What a seed decides before anything happens: the group, the work, how much fails and what.
+//! Per-seed configuration drawn before a run starts: group size, workload, and the kinds and rates
+//! of faults.
 
 use super::Setup;
 use super::dice::Dice;
@@ -7,56 +8,56 @@ use super::world::{MS, SECOND};
 use evoring_coordinator::state::{Batch, Command, NEWEST_RECORDS, State, TEST_NEXT_RECORDS};
 use evoring_protocol::peer::GroupId;
 
-/// The share of a run, in percent, in which things fail; then nothing does, and all must end well.
+/// Length of the fault phase as a percentage of the run. The remainder is the recovery phase.
 const FAULTY_PERCENT: u64 = 75;
 
-/// One seed in so many uses the real store, whose machines lose their power and whose disks rot.
+/// One in this many seeds uses the production redb store, with power loss and disk corruption.
 const REDB_EVERY: u64 = 10;
 
-/// In one seed of so many, somebody broke into a worker.
+/// One in this many seeds has a compromised worker.
 const ROGUE_EVERY: u64 = 4;
 
-/// In one seed of so many, a worker answers wrongly, and answers are compared.
+/// One in this many seeds has a worker that returns wrong results, and enables result verification.
 const LIAR_EVERY: u64 = 4;
 
-/// One in so many of the seeds with losses of power has all at once: members that come and go, builds that are replaced by
-/// newer ones, and clocks that jump and drift. Nothing rots there, since that could end in the loss of a majority.
+/// One in this many redb seeds combines membership changes, upgrades and clock faults. These seeds
+/// get no disk corruption, which could cause loss of quorum.
 const COMBINED_EVERY: u64 = 3;
 
-/// In one seed of so many, the threads of coordinators take their time.
+/// One in this many seeds adds scheduling delays to coordinator threads.
 const SLOW_EVERY: u64 = 3;
 
-/// In one seed of so many, work takes long, so that it is under way whenever something fails …
+/// One in this many seeds uses the heavy load, so that work is in progress whenever a fault occurs.
 const HEAVY_EVERY: u64 = 3;
-/// … if the calm part is long enough for it to end.
+/// Minimum run length for the heavy load, so that work can complete in the recovery phase.
 const HEAVY_MINUTES: u64 = 10;
 
-/// How long clients wait for an answer, in one seed or another: those who wait long see little of
-/// what happens between two leaders.
+/// Client timeouts to choose from. Clients with long timeouts observe little of a leader change.
 const TIMEOUT_US: [u64; 4] = [100 * MS, 400 * MS, SECOND, 3 * SECOND];
 
-/// In one seed of so many, there are more clients, and all hurry when something fails.
+/// One in this many seeds has extra clients and request bursts during faults.
 const HURRY_EVERY: u64 = 2;
 const HURRIED_CLIENTS: u64 = 2;
 
-/// A number that follows from a seed, and has nothing to do with what else is chosen by it.
+/// Derives a number from `seed` for the decision `what`, independently of the main PRNG stream.
 fn share_of(seed: u64, what: u64) -> u64 {
     crate::random::mix(seed ^ what << 56)
 }
 
-/// How long work takes; times are the shortest and the longest.
+/// Workload parameters. Durations are (minimum, maximum) pairs in microseconds.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Load {
     pub is_heavy: bool,
-    /// Of one item.
+    /// Duration of one item.
     pub item_us: (u64, u64),
-    /// Of the steps between two looks at a training, five of them.
+    /// Duration of five training steps, the unit that the simulator advances by.
     pub steps_us: (u64, u64),
-    /// Steps of a training.
+    /// Number of steps per training run.
     pub steps: u64,
-    /// Of the very first one: under a heavy load other owners wait long enough to get its slots.
+    /// Number of steps of the first training run. Under heavy load it is long enough for other
+    /// owners to preempt it.
     pub first_steps: u64,
-    /// Of what clients do, so many in a thousand is that they cancel a job.
+    /// Cancellations per thousand client requests.
     pub cancels: u64,
 }
 
@@ -78,48 +79,47 @@ const HEAVY: Load = Load {
     cancels: 2,
 };
 
-/// A seed's decisions.
+/// Configuration of one run, derived from its seed.
 #[derive(Debug, Clone)]
 pub(super) struct Plan {
     pub seed: u64,
     pub end_us: u64,
     pub calm_us: u64,
-    /// Members that a group begins with.
+    /// Initial number of group members.
     pub members: u64,
-    /// Machines that wait to be added.
+    /// Number of spare hosts that can be added to the group.
     pub spares: u64,
     pub agents: u64,
     pub slots: u32,
     pub clients: u64,
-    /// Clients give up a request after this.
+    /// Client request timeout.
     pub timeout_us: u64,
-    /// Whether they hurry when something fails.
+    /// Whether clients send request bursts during faults.
     pub hurry: bool,
     pub jobs: u64,
     pub load: Load,
-    /// Whether logs lie in the store that coordinators use, on disks that lose their power and rot; else
-    /// in memory.
+    /// Whether logs use the production redb store on simulated disks instead of an in-memory store.
     pub uses_redb: bool,
-    /// Mean time between faults; never, if absent.
+    /// Mean time between random faults. `None` disables them.
     pub fault_every_us: Option<u64>,
-    /// Whether members come and go.
+    /// Whether members are added and removed.
     pub membership: bool,
     /// Whether coordinators are upgraded to the test-only next record version during the run.
     pub upgrade: bool,
-    /// Whether disks become full, fail and stall.
+    /// Whether disks fill up, fail and stall.
     pub disk_faults: bool,
     /// Whether clocks jump and drift.
     pub clock_faults: bool,
-    /// Whether bits flip and writes go astray.
+    /// Whether bit flips and misdirected writes are injected.
     pub damages: bool,
     pub disks_lie: bool,
-    /// Whether somebody broke into a worker.
+    /// Whether a compromised worker forges reports.
     pub rogue: bool,
-    /// Whether the last worker answers wrongly.
+    /// Whether the last worker returns wrong results.
     pub liar: bool,
-    /// Whether the threads of coordinators take their time.
+    /// Whether coordinator threads have scheduling delays.
     pub slow_threads: bool,
-    /// Whether stores expect plenty of space, rightly or not.
+    /// Whether stores assume ample free space, which may be untrue.
     pub expects_space: bool,
     pub snapshot_entries: u64,
     pub write_us: u64,
@@ -131,7 +131,8 @@ impl Plan {
         let end_us = setup.minutes * 60 * SECOND;
         let combined =
             setup.combined || uses_redb && share_of(seed, 8).is_multiple_of(COMBINED_EVERY);
-        // What is damaged is replaced: more coming and going could end in the loss of a majority.
+        // Corrupt members get replaced, so additional membership changes could cause loss of
+        // quorum.
         let membership = dice.chance(300_000) && !uses_redb || combined;
         let liar = share_of(seed, 9).is_multiple_of(LIAR_EVERY);
         let starts_alone = membership && dice.chance(300_000);
@@ -140,7 +141,7 @@ impl Plan {
             0 => 5,
             _ => 3,
         };
-        // One seed in ten is calm; the others have a fault each two to twelve seconds.
+        // One in ten seeds has no random faults; the others average one every 2 to 12 seconds.
         let fault_every_us = (!dice.chance(100_000)).then(|| dice.between(2, 12) * SECOND);
         let is_heavy = share_of(seed, 5).is_multiple_of(HEAVY_EVERY);
         let load = match is_heavy && setup.minutes >= HEAVY_MINUTES {
@@ -159,7 +160,7 @@ impl Plan {
                 (false, true) => 4,
                 (false, false) => 0,
             },
-            // Of two nobody can tell who is wrong.
+            // With only two workers, a disagreement cannot identify the faulty one.
             agents: dice.between(2, 3).max(if liar { 3 } else { 0 }),
             slots: dice.between(1, 2) as u32,
             clients: dice.between(2, 3) + if hurry { HURRIED_CLIENTS } else { 0 },
@@ -171,7 +172,7 @@ impl Plan {
             fault_every_us,
             membership,
             upgrade: dice.chance(200_000) || combined,
-            // The real store meets all of it, then a loss of power.
+            // Always expose the redb store to disk faults as well as power loss.
             disk_faults: dice.chance(400_000) || uses_redb,
             clock_faults: dice.chance(300_000) || combined,
             damages: uses_redb && !combined,
@@ -194,17 +195,17 @@ impl Plan {
     }
 }
 
-/// Name of the machine of this index.
+/// Returns the name of the host with the given index.
 pub(super) fn name(host: usize) -> String {
     format!("n{}", host + 1)
 }
 
-/// Where it listens.
+/// Returns the listen address of the host with the given index.
 pub(super) fn address(host: usize) -> String {
     format!("n{}:1", host + 1)
 }
 
-/// The state that a group begins with: all its members have joined.
+/// Builds the group's initial state, in which all members have joined.
 pub(super) fn first_state(plan: &Plan) -> Result<State, Violation> {
     let group = GroupId([plan.seed as u8; 16]);
     let mut state = State::of_new_group(group, name(0), address(0));

@@ -1,5 +1,5 @@
-//! One coordinator's process: the real cores, glued as the shell's threads glue them. Writes take
-//! simulated time; nothing else waits for them.
+//! A simulated coordinator process: the production cores, wired together like the threads of the
+//! real shell. Disk writes take simulated time and do not block other work.
 
 use super::counters::Sometimes;
 use super::invariants::{Checked, Violation, Watch};
@@ -19,19 +19,19 @@ use evoring_protocol::worker::WorkerCommand;
 use raft::eraftpb::{Message, MessageType};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// A write that is not durable by then is what makes a leader hand over …
+/// Write latency above which a leadership transfer is attributed to a slow disk.
 const SLOW_WRITE_MS: u64 = 1_000;
-/// … unless somebody asked it to, so long ago at most.
+/// Time after a transfer request during which a leadership transfer is attributed to that request.
 const ASKED_MS: u64 = 3_000;
 
-/// What one of the cores hears.
+/// An input event for the consensus core or the leader core.
 #[derive(Debug)]
 pub(super) enum Input {
     Raft(consensus::Event),
     Lead(leader::Event),
 }
 
-/// The threads of a process that have a core each.
+/// A coordinator thread. Each runs one core.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Thread {
     Consensus,
@@ -42,7 +42,7 @@ impl Thread {
     pub(super) const ALL: [Self; 2] = [Self::Consensus, Self::Leader];
 }
 
-/// What a process wants of the world.
+/// An effect that a process asks the simulator to perform.
 #[derive(Debug)]
 pub(super) enum Output {
     Send(Box<Message>),
@@ -55,7 +55,7 @@ pub(super) enum Output {
     Stop(StopReason),
 }
 
-/// What a process is started with.
+/// Startup configuration of a process.
 #[derive(Debug, Clone)]
 pub(super) struct Birth {
     pub host: usize,
@@ -64,57 +64,57 @@ pub(super) struct Birth {
     pub seed: u64,
     pub name: String,
     pub address: String,
-    /// Newest version of the records that its build reads.
+    /// Highest records version that the build supports.
     pub reads: u16,
-    /// Entries between snapshots, and entries kept before one.
+    /// Number of log entries between snapshots, and of entries retained before a snapshot.
     pub snapshot_entries: u64,
-    /// Its threads take their time, so that much comes together.
+    /// Whether threads run after a delay, so that events are handled in batches.
     pub is_slow: bool,
 }
 
-/// A store that is not writable.
+/// Reason why a store is not writable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Broken {
-    /// For the moment.
+    /// The disk is full; the write can be retried.
     Full,
-    /// In this process never again.
+    /// The store has failed for the lifetime of the process.
     ForGood,
-    /// It is damaged.
+    /// The store is corrupt.
     Corrupt,
 }
 
-/// The process.
+/// A running coordinator process.
 pub(super) struct Process {
     pub birth: Birth,
     pub consensus: Consensus,
     pub leader: CoordinatorCore,
     pub broken: Option<Broken>,
     store: Box<dyn LogStore>,
-    /// The write on its way to the disk.
+    /// In-flight disk write and its token.
     writing: Option<(u64, LogWrite)>,
     waiting: WriteQueue,
     snapshot: Option<SnapshotRecord>,
-    /// What the threads of both cores have yet to take.
+    /// Pending events of the consensus thread. The next field holds those of the leader thread.
     for_consensus: VecDeque<consensus::Event>,
     for_leader: VecDeque<leader::Event>,
-    /// Whether a thread's turn is planned, for each of both.
+    /// Whether a turn is scheduled, per thread.
     pub turn_planned: [bool; 2],
-    /// Connections of agents.
+    /// Open agent connections.
     pub links: BTreeSet<ConnectionId>,
-    /// Clients whose requests wait: who, and which of theirs.
+    /// Client index and attempt number of each pending request.
     pub tickets: BTreeMap<Ticket, (usize, u64)>,
     pub last_ticket: u64,
     pub started_us: u64,
-    /// Monotonic time at which a tick of the leader is scheduled.
+    /// Monotonic time of the next scheduled leader tick.
     pub tick_at_ms: u64,
-    /// Writes of consensus that are not durable, and since when, in milliseconds of its clock.
+    /// Token and submission time (monotonic milliseconds) of each write that is not yet durable.
     handed_out: VecDeque<(u64, u64)>,
-    /// When it was asked to hand over last.
+    /// Time of the last leadership transfer request.
     asked_ms: Option<u64>,
 }
 
 impl Process {
-    /// Takes up what the store holds, as the shell does.
+    /// Starts a process by recovering its state from the store, as the production shell does.
     pub(super) fn start(
         birth: Birth,
         store: Box<dyn LogStore>,
@@ -179,7 +179,7 @@ impl Process {
         Ok(process)
     }
 
-    /// Feeds one event, and all that follows from it at once, unless threads take their time.
+    /// Queues an event and, unless threads are delayed, runs both threads until they are idle.
     pub(super) fn feed(
         &mut self,
         input: Input,
@@ -204,7 +204,7 @@ impl Process {
         Ok(())
     }
 
-    /// Whether a thread has something to do.
+    /// Returns whether a thread has pending events.
     pub(super) fn has_work(&self, thread: Thread) -> bool {
         match thread {
             Thread::Consensus => !self.for_consensus.is_empty(),
@@ -212,7 +212,7 @@ impl Process {
         }
     }
 
-    /// A thread takes what waits for it, as it does in the shell.
+    /// Handles all pending events of a thread in one batch, as the production shell does.
     pub(super) fn turn(
         &mut self,
         thread: Thread,
@@ -362,7 +362,8 @@ impl Process {
         Ok(())
     }
 
-    /// Whether it hands over because of its disk: nobody asked for it, and a write takes very long.
+    /// Returns whether a leadership transfer is due to a slow disk: none was requested and a write
+    /// is overdue.
     fn gives_way(&self, now: Now) -> bool {
         let since = |ms: u64| now.mono_ms.saturating_sub(ms);
         let was_asked = self.asked_ms.is_some_and(|ms| since(ms) < ASKED_MS);
@@ -372,7 +373,7 @@ impl Process {
             && oldest.is_some_and(|(_, ms)| since(*ms) > SLOW_WRITE_MS)
     }
 
-    /// Begins the next write, if one waits and the disk is free.
+    /// Starts the next pending write if the disk is idle. Returns whether a write was started.
     pub(super) fn begin_write(&mut self) -> bool {
         if self.writing.is_some() || self.broken.is_some() {
             return false;
@@ -382,7 +383,7 @@ impl Process {
         self.writing.is_some()
     }
 
-    /// The disk takes the write; gives what the cores hear of it.
+    /// Completes the in-flight write and returns the resulting input for the cores.
     pub(super) fn end_write(&mut self, watch: &mut Watch) -> Result<Option<Input>, Violation> {
         let Some((token, write)) = self.writing.take() else {
             return Ok(None);
@@ -422,7 +423,7 @@ impl Process {
         Ok(Input::Lead(event))
     }
 
-    /// Tries a full disk again; gives what the cores hear, in order.
+    /// Retries the write to a full disk and returns the resulting inputs for the cores, in order.
     pub(super) fn retry(&mut self, watch: &mut Watch) -> Result<Vec<Input>, Violation> {
         if self.broken != Some(Broken::Full) {
             return Ok(Vec::new());
@@ -438,29 +439,29 @@ impl Process {
         Ok(inputs)
     }
 
-    /// Ends the process; gives the write that was on its way, and the store.
+    /// Terminates the process and returns its in-flight write and its store.
     pub(super) fn end(self) -> (Option<LogWrite>, Box<dyn LogStore>) {
         let is_under_way = self.broken.is_none();
         let writing = self.writing.filter(|_| is_under_way);
         (writing.map(|(_, write)| write), self.store)
     }
 
-    /// The newest stored snapshot.
+    /// Returns the latest stored snapshot.
     pub(super) fn snapshot(&self) -> Option<&SnapshotRecord> {
         self.snapshot.as_ref()
     }
 
-    /// Whether a write is on its way to the disk.
+    /// Returns whether a disk write is in flight.
     pub(super) fn is_writing(&self) -> bool {
         self.writing.is_some() && self.broken.is_none()
     }
 
-    /// Writes that wait.
+    /// Returns the number of queued writes.
     pub(super) fn waiting_writes(&self) -> usize {
         self.waiting.len()
     }
 
-    /// How the group stands, for its leader core.
+    /// Builds the Raft status report for the leader core.
     pub(super) fn report(&self) -> leader::Event {
         leader::Event::Group(Box::new(GroupReport {
             term: self.consensus.term(),

@@ -1,8 +1,9 @@
-//! A worker that somebody broke into. It has its certificate and hears what all workers say; beside
-//! what it should, it says what it heard, as it is or changed.
+//! A compromised worker. It has a valid certificate, eavesdrops on all workers' reports, and sends
+//! forged versions of them alongside its own.
 //!
-//! Whatever it makes up holds [`FORGED`], so that the invariant `identity` can see it in the log. What
-//! it says about its own work is true: that is for others to find out, by computing it again.
+//! Forged data contains [`FORGED`] so that the `identity` invariant can detect it in the log.
+//! Reports about its own work are honest, since wrong results are the concern of result
+//! verification.
 
 use super::counters::Sometimes;
 use super::dice::Dice;
@@ -11,23 +12,24 @@ use evoring_protocol::work::{Checkpoint, FailureCause, HeldRank, ItemOutcome, Le
 use evoring_protocol::worker::{Ran, RankEvent, WorkerReport};
 use evoring_protocol::{Digest, SlotIndex, WorkerId};
 
-/// In everything that is made up.
+/// Marker embedded in all forged data.
 pub(super) const FORGED: &[u8; 16] = b"made up by rogue";
-/// Which agent it is.
+/// Index of the compromised agent.
 const ROGUE: usize = 0;
-/// A slot that no worker has: its own are in use by its honest half.
+/// A slot index that no worker has. The agent's real slots are used for its honest work.
 const SLOT_OF_NOBODY: SlotIndex = SlotIndex(77);
-/// Reports that it takes up, in a million.
+/// Probability (parts per million) of forging a copy of an observed report.
 const TAKEN_UP: u64 = 30_000;
-/// Sequence numbers that its honest half never comes to: what is acknowledged must not be its own.
+/// First sequence number of forged reports, high enough that their acknowledgments never match
+/// honest reports.
 const FIRST_SEQUENCE: u64 = 1 << 60;
 
-/// What it knows.
+/// State of the compromised worker.
 pub(super) struct Rogue {
-    /// Of its own, so that the other seeds do as they did without it.
+    /// Separate PRNG, so that forging does not consume the main random stream.
     dice: Dice,
     sequence: u64,
-    /// The last lease and rank of others that it heard of.
+    /// Last observed lease of another worker. The next field is the last observed rank.
     lease: Option<Lease>,
     rank: Option<HeldRank>,
 }
@@ -42,7 +44,7 @@ impl Rogue {
         }
     }
 
-    /// What it says when it hears this report of another worker.
+    /// Forges a report based on one observed from another worker.
     fn forge(&mut self, heard: &WorkerReport, own: &WorkerId) -> Option<WorkerReport> {
         self.sequence += 1;
         let sequence = self.sequence;
@@ -140,8 +142,8 @@ fn ended(slot: SlotIndex, ran: Ran) -> WorkerReport {
 }
 
 impl World {
-    /// An agent says something; the rogue hears it, and may say something itself. Its own introduction
-    /// claims what it heard of.
+    /// Lets the compromised worker observe a report and possibly send a forgery. Its own hello is
+    /// altered to claim the observed lease and rank.
     pub(super) fn rogue_hears(&mut self, speaker: usize, report: &mut WorkerReport) {
         let (is_calm, own) = (self.now >= self.plan.calm_us, self.agents.get(ROGUE));
         let Some(rogue) = self.rogue.as_mut().filter(|_| !is_calm) else {

@@ -1,8 +1,8 @@
-//! A hash over all that happens: two runs of one seed must agree on it.
+//! Hash of a run's event trace. Two runs of the same seed must produce the same hash.
 
 use crate::random::mix;
 
-/// A number that stands for some bytes, here only.
+/// Computes a fast non-cryptographic hash, for use within the simulator only.
 pub(super) fn of_bytes(bytes: &[u8]) -> u64 {
     let (words, rest) = bytes.as_chunks::<8>();
     let mut last = [0; 8];
@@ -15,7 +15,7 @@ pub(super) fn of_bytes(bytes: &[u8]) -> u64 {
     })
 }
 
-/// The running hash.
+/// Running hash and count of trace events.
 #[derive(Debug, Default)]
 pub(super) struct Trace {
     hash: u64,

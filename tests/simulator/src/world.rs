@@ -1,7 +1,7 @@
-//! The world: everything that exists, what will happen to it and when.
+//! Simulation state and event loop.
 //!
-//! Time is in microseconds since the beginning. Events of one moment happen in the order in which
-//! they were made, and all chance comes from one [`Dice`], so that a seed decides everything.
+//! Time is in microseconds since the start of the run. Simultaneous events run in scheduling order
+//! and all randomness comes from one [`Dice`], so the seed fully determines the run.
 
 use super::Setup;
 use super::agents::{Agent, AgentEvent, Meetings};
@@ -20,51 +20,52 @@ use evoring_coordinator::scheduler::ConnectionId;
 use evoring_protocol::Digest;
 use std::collections::BTreeMap;
 
-/// A millisecond and a second.
+/// One millisecond in simulated time units (microseconds).
 pub(super) const MS: u64 = 1_000;
 pub(super) const SECOND: u64 = 1_000 * MS;
-/// The calm part of a run of ten minutes. A shorter run gets as much if requests are left at its end: a client that tries
-/// all spare machines in turn needs most of a minute to find the group.
+/// Length of the recovery phase of a ten-minute run. A shorter run is extended to this if requests
+/// remain, because a client that tries every spare host needs almost a minute to find the group.
 const CALM_US: u64 = 150 * SECOND;
 
-/// What will happen.
+/// A scheduled simulation event.
 #[derive(Debug)]
 pub(super) enum SimEvent {
-    /// Of a coordinator's process of this boot.
+    /// An event for a coordinator process: host index, boot ID, event.
     Process(usize, u64, OfProcess),
-    /// A coordinator's machine starts its process.
+    /// A host starts its coordinator process.
     Start(usize),
-    /// A machine goes on after it stood still.
+    /// A paused host resumes.
     Resume(usize),
-    /// Something arrives from another coordinator.
+    /// A message from another coordinator arrives at a host.
     Peer(usize, PeerNote),
-    /// A client's request arrives.
+    /// A client request arrives: host index, client index, attempt number, request.
     Request(usize, usize, u64, Request),
-    /// An answer arrives at a client.
+    /// A response arrives: client index, attempt number, response.
     Response(usize, u64, Response),
-    /// A client's timeout with a request is over.
+    /// A client request times out: client index, attempt number.
     Timeout(usize, u64),
-    /// A client does something.
+    /// A client's think time ends and it sends its next request.
     ClientWakes(usize),
-    /// The head of a connection's queue arrives: at the coordinator if true.
+    /// The next message on a connection arrives, at the coordinator if `true` and at the agent
+    /// otherwise.
     Link(ConnectionId, bool),
-    /// Of an agent's process of this incarnation.
+    /// An event for an agent process: agent index, incarnation, event.
     Agent(usize, u64, AgentEvent),
     /// An agent's process starts.
     AgentStart(usize),
-    /// The machine of an agent of this incarnation goes on after it stood still.
+    /// A paused agent resumes: agent index, incarnation.
     AgentResume(usize, u64),
-    /// A fault begins or ends.
+    /// A fault is injected or healed.
     Fault(Fault),
-    /// Nothing fails from now on.
+    /// The recovery phase starts.
     Calm,
 }
 
-/// What happens to a process while it lives.
+/// An event for a running coordinator process.
 #[derive(Debug)]
 pub(super) enum OfProcess {
     RaftTick,
-    /// At this time of its clock.
+    /// A leader tick scheduled for the given monotonic time in milliseconds.
     LeaderTick(u64),
     WriteEnds,
     Turn(Thread),
@@ -76,7 +77,7 @@ pub(super) enum OfProcess {
     Disconnected(ConnectionId),
 }
 
-/// Everything.
+/// Complete state of a simulation run.
 pub(super) struct World {
     pub now: u64,
     pub plan: Plan,
@@ -86,24 +87,26 @@ pub(super) struct World {
     pub agents: Vec<Agent>,
     pub clients: Vec<Client>,
     pub links: BTreeMap<ConnectionId, Link>,
-    /// The agent that somebody broke into.
+    /// The compromised worker, if the plan has one.
     pub rogue: Option<Rogue>,
     pub faults: Faults,
     pub watch: Watch,
-    /// Where gangs meet.
+    /// Rendezvous points of gangs.
     pub meetings: Meetings,
-    /// Jobs that clients were told of, the number of keys and of labels used.
+    /// Jobs acknowledged to clients. The next two fields count the submission keys and label values
+    /// used.
     pub known_jobs: Vec<KnownJob>,
     pub submitted: u64,
     pub labels: u64,
-    /// Until when clients hurry.
+    /// End time of the current request burst.
     pub hurry_until: u64,
-    /// Whether everything is printed.
+    /// Whether to print events to stderr.
     pub traces: bool,
     pub(super) last_connection: u64,
     pub(super) last_boot: u64,
     pub(super) outputs: Vec<Output>,
-    /// What happens when, and in which order at the same time. Boxed: events are large, and are moved.
+    /// Event queue, keyed by time and sequence number. Events are boxed because they are large and
+    /// are moved often.
     due: BTreeMap<(u64, u64), Box<SimEvent>>,
     order: u64,
 }
@@ -146,7 +149,7 @@ impl World {
         Ok(world)
     }
 
-    /// Makes something happen after a time.
+    /// Schedules an event `delay` microseconds from now.
     pub(super) fn after(&mut self, delay: u64, what: SimEvent) {
         self.order += 1;
         self.due
@@ -157,7 +160,7 @@ impl World {
         self.after(delay, SimEvent::Process(host, boot, what));
     }
 
-    /// Lets everything happen until the end, then looks at what must have happened by then.
+    /// Runs the event loop to the end of the run, then performs the final invariant checks.
     pub(super) fn run(&mut self) -> Checked {
         while let Some(((at, _), what)) = self.due.pop_first() {
             if at > self.plan.end_us && self.clients.iter().any(|it| !it.tasks.is_empty()) {
@@ -173,7 +176,7 @@ impl World {
         super::invariants::at_end(self)
     }
 
-    /// One thing happens.
+    /// Dispatches one event and checks any newly applied log entries.
     pub(super) fn happen(&mut self, what: SimEvent) -> Checked {
         let what = match self.held_back(what) {
             Some(what) => what,
@@ -208,7 +211,7 @@ impl World {
         self.watch.news()
     }
 
-    /// Prints what happens, for people who look for a cause.
+    /// Prints an event to stderr for debugging. Ticks are omitted.
     fn tell(&self, what: &SimEvent) {
         let is_tick = matches!(
             what,
@@ -221,12 +224,12 @@ impl World {
         }
     }
 
-    /// The machine that has an address.
+    /// Returns the index of the host with the given address.
     pub(super) fn host_at(&self, address: &str) -> Option<usize> {
         self.hosts.iter().position(|host| host.address == address)
     }
 
-    /// The machine whose process or disk has an id of the group.
+    /// Returns the index of the host with the given member ID.
     pub(super) fn host_of(&self, id: u64) -> Option<usize> {
         self.hosts.iter().position(|host| host.id == Some(id))
     }

@@ -1,5 +1,5 @@
-//! Claims about the simulator itself. That no seed violates an invariant is the business of
-//! `make simulate`, which runs many of them, optimized.
+//! Tests of the simulator itself. Large-scale invariant checking is done by `make simulate`, which
+//! runs many seeds in an optimized build.
 
 use evoring_simulator::{Setup, Sometimes, complaint, run};
 
@@ -11,11 +11,10 @@ const SETUP: Setup = Setup {
     bug: None,
 };
 
-/// Of both stores; 10 and 20 with the loss of power and damage.
+/// Seeds that cover both stores. Seeds 10 and 20 use redb with power loss and corruption.
 const SEEDS: [u64; 6] = [1, 2, 3, 4, 10, 20];
 
-/// Claim: a few seeds hold, with faults among them.
-/// Method: three simulated minutes each, unoptimized.
+/// A few seeds run for three simulated minutes with faults and without violations.
 #[test]
 fn a_few_seeds_hold() {
     let mut faults = 0;
@@ -40,8 +39,7 @@ fn a_rolling_upgrade_completes() {
     assert_eq!(report.counters.count(Sometimes::VersionRaised), 1);
 }
 
-/// Claim: a seed decides everything.
-/// Method: run one of each store twice; another does something else.
+/// Runs are deterministic with both stores, and different seeds produce different traces.
 #[test]
 fn a_seed_decides_everything() {
     for seed in [7, 30] {
@@ -51,8 +49,8 @@ fn a_seed_decides_everything() {
     }
 }
 
-/// Claim: what breaks a promise is found, and told with the command that shows it again.
-/// Method: disks that confirm what they have not written, and a loss of power.
+/// Disks that lose acknowledged writes on power loss cause a violation, reported with a
+/// reproduction command.
 #[test]
 fn lying_disks_are_found_out() {
     let setup = Setup {
@@ -60,7 +58,9 @@ fn lying_disks_are_found_out() {
         ..SETUP
     };
     let report = run(10, setup);
-    let violation = report.violation.expect("nothing was noticed");
+    let violation = report
+        .violation
+        .expect("lying disks should cause a violation");
     let complaint = complaint(report.seed, &violation.to_string(), setup);
     assert!(
         complaint.ends_with("evoring-simulate --lying-disks --seeds 1 --start 10 --minutes 3"),
@@ -68,12 +68,11 @@ fn lying_disks_are_found_out() {
     );
 }
 
-/// Claim: the command that runs a seed again is that of the build and the settings that it ran with.
-/// Method: each kind.
+/// The reproduction command reflects the build and options of the failed run.
 #[test]
 fn commands_run_again() {
     let again = |setup| complaint(4, "bad", setup);
-    assert!(again(SETUP).ends_with("again: make simulate SEEDS=1 START=4 MINUTES=3"));
+    assert!(again(SETUP).ends_with("reproduce: make simulate SEEDS=1 START=4 MINUTES=3"));
     let bug = Some(7);
     let with_bug = again(Setup { bug, ..SETUP });
     assert!(

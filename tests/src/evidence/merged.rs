@@ -1,16 +1,18 @@
-//! One story from the event files of all coordinators of a group.
+//! Merges the event files of a group's coordinators into one history.
 //!
-//! Events of log entries are in every file, and told once. Others are only in the file of the
-//! coordinator that led then; they are put behind the last entry that it knew when they happened, as
-//! that is what it decided by, and in the order of the clock among each other.
+//! Events derived from log entries appear in every file and are deduplicated. Other events appear
+//! only in the file of the leader at the time. They are placed after the last entry that this
+//! leader had seen, since its decisions were based on that entry, and ordered by timestamp among
+//! themselves.
 
 use evoring_protocol::event::Event;
 use std::collections::BTreeMap;
 
-/// What happened, numbered from 1. A file may lack entries at its end, or some that came to it as a
-/// snapshot.
+/// Returns the merged events, numbered from 1. A file may lack trailing entries, or entries that it
+/// received in a snapshot.
 pub fn merged(files: &[Vec<Event>]) -> Vec<Event> {
-    // The events of each entry, from the file that has most of them: one may end in their middle.
+    // Take each entry's events from the file that has the most, since a file may be cut off
+    // mid-entry.
     let mut of_entries: BTreeMap<u64, Vec<&Event>> = BTreeMap::new();
     let mut others: BTreeMap<u64, Vec<&Event>> = BTreeMap::new();
     for file in files {
@@ -34,7 +36,7 @@ pub fn merged(files: &[Vec<Event>]) -> Vec<Event> {
     }
     let mut told: BTreeMap<u64, Vec<&Event>> = of_entries;
     for (entry, mut events) in others {
-        // Stable: events of one file at one instant keep their order.
+        // The sort is stable, so events of one file with equal timestamps keep their order.
         events.sort_by_key(|event| event.time_ms);
         told.entry(entry).or_default().extend(events);
     }
@@ -71,9 +73,8 @@ mod tests {
         events.iter().map(|e| (e.entry, e.time_ms)).collect()
     }
 
-    // Claim: each entry's events are told once and in full, the others behind what their coordinator
-    // knew. Method: a leader that died, its follower that took over with another clock, and a file that
-    // begins late and ends within an entry.
+    // Each entry's events appear once and in full, and other events follow the last entry that
+    // their coordinator had seen. Covers a failover with clock skew and a partial file.
     #[test]
     fn told_once_and_in_order() {
         let old = vec![

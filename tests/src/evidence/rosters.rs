@@ -1,10 +1,10 @@
-//! Which rosters stood at a moment, and which of them broke because a member was lost.
+//! Determines which rosters were active at a given event, and which of them later lost a member.
 
 use evoring_protocol::event::{Event, EventKind, RosterEnd};
 use evoring_protocol::{DemandId, JobId, RosterNumber, WorkerId};
 use std::collections::BTreeMap;
 
-/// A gang of a job.
+/// Unique identifier of a gang.
 type Gang = (JobId, DemandId);
 
 /// A roster that broke.
@@ -12,12 +12,12 @@ type Gang = (JobId, DemandId);
 pub(super) struct LostRoster<'a> {
     gang: Gang,
     roster: RosterNumber,
-    /// What happened since.
+    /// Events after the roster broke.
     later: &'a [Event],
 }
 
 impl LostRoster<'_> {
-    /// Whether the gang got a roster after this one.
+    /// Returns whether the gang was given a later roster.
     pub(super) fn is_formed_again(&self) -> bool {
         self.later.iter().any(|event| match &event.kind {
             EventKind::RosterCommitted {
@@ -31,8 +31,8 @@ impl LostRoster<'_> {
     }
 }
 
-/// The rosters of the stage that stood when the event numbered `moment` had happened, with `worker`
-/// among their members, and that broke later on (and did not merely grow).
+/// Returns the rosters of `stage` that included `worker` as of event `moment` and later broke for a
+/// reason other than growth.
 pub(super) fn lost<'a>(
     events: &'a [Event],
     stage: &str,
@@ -56,8 +56,8 @@ pub(super) fn lost<'a>(
     })
 }
 
-/// The roster of each gang of the stage that has one with `worker` in it after `events`; some may have
-/// ended without a word.
+/// Returns, by gang, the rosters of `stage` that include `worker` and are active after `events`.
+/// Some may have completed without an event.
 fn standing(events: &[Event], stage: &str, worker: &WorkerId) -> BTreeMap<Gang, RosterNumber> {
     let mut standing = BTreeMap::new();
     for event in events {
@@ -70,7 +70,7 @@ fn standing(events: &[Event], stage: &str, worker: &WorkerId) -> BTreeMap<Gang, 
                 members,
                 ..
             } if s == stage => {
-                // A later roster takes the place of an earlier one, whoever is in it.
+                // A new roster replaces the previous one, regardless of its members.
                 standing.remove(&(*job, *demand));
                 if members.iter().any(|(member, _)| member == worker) {
                     standing.insert((*job, *demand), *roster);
@@ -90,7 +90,7 @@ fn breaks(kind: &EventKind, gang: Gang, number: RosterNumber) -> bool {
         if (*job, *demand) == gang && *roster == number)
 }
 
-/// Whether a gang that began on the slots there were takes those that came since.
+/// Returns whether the event ends a roster so that the gang can scale up to newly available slots.
 pub fn is_growth(kind: &EventKind) -> bool {
     let grows = |cause: &RosterEnd| matches!(cause, RosterEnd::Grows { .. });
     matches!(kind, EventKind::RosterBroken { cause, .. } if grows(cause))

@@ -1,4 +1,4 @@
-//! Evidence from made-up events.
+//! Tests of the evidence checks on synthetic events.
 
 use super::*;
 use evoring_protocol::event::RosterEnd;
@@ -12,7 +12,8 @@ fn worker(name: &str) -> WorkerId {
     WorkerId::new(name).expect("a valid name")
 }
 
-/// Struck after event `seen`; [`events`] numbers them from 1, which is the stage's start.
+/// Creates a worker that was killed after event `seen`. [`events`] numbers events from 1, the start
+/// of the stage.
 fn struck(name: &str, seen: u64) -> Struck {
     Struck {
         worker: worker(name),
@@ -75,18 +76,18 @@ fn ended(roster: u32, cause: RosterEnd) -> EventKind {
     }
 }
 
-/// The end of a roster that lost a member.
+/// Creates the event for a roster that lost a member.
 fn broken(roster: u32) -> EventKind {
     let reason = "a worker is lost".to_owned();
     ended(roster, RosterEnd::MemberLost { reason })
 }
 
-/// The end of a roster whose gang takes more slots.
+/// Creates the event for a roster that ends because its gang scales up.
 fn grown(roster: u32) -> EventKind {
     ended(roster, RosterEnd::Grows { from: 1, step: 10 })
 }
 
-/// The agent's end.
+/// Creates the event for a lost agent.
 fn lost(name: &str, held_items: u32) -> EventKind {
     EventKind::WorkerLost {
         worker: worker(name),
@@ -96,7 +97,7 @@ fn lost(name: &str, held_items: u32) -> EventKind {
     }
 }
 
-/// An agent's session begins.
+/// Creates the event for the start of an agent's session.
 fn joined(name: &str, process: u32) -> EventKind {
     EventKind::WorkerJoined {
         worker: worker(name),
@@ -107,7 +108,7 @@ fn joined(name: &str, process: u32) -> EventKind {
     }
 }
 
-/// The end of an executor.
+/// Creates the event for an executor's exit.
 fn exited(name: &str, process: u32, held_items: u32, held_ranks: u32) -> EventKind {
     EventKind::ExecutorExited {
         worker: worker(name),
@@ -128,7 +129,7 @@ fn checkpointed(demand: DemandId) -> EventKind {
     }
 }
 
-/// The stage's events: its start, then `kinds`.
+/// Returns a stage-start event followed by `kinds`.
 fn events(kinds: Vec<EventKind>) -> Vec<Event> {
     let stage = STAGE.to_owned();
     let begin = EventKind::StageStarted { job: JOB, stage };
@@ -143,8 +144,7 @@ fn events(kinds: Vec<EventKind>) -> Vec<Event> {
         .collect()
 }
 
-// Claim: a coordinator's death counts only if something was granted and had no result, or a
-// gang went on. Method: the same stage with and without it.
+// A coordinator kill counts only if a granted item had no result yet or a gang kept running.
 #[test]
 fn coordinator_must_hold_work() {
     let counts = |kinds| kill_counts(&events(kinds), STAGE, Victim::Coordinator, &[]);
@@ -176,8 +176,8 @@ fn coordinator_must_hold_work() {
     ]));
 }
 
-// Claim: an agent that died with its coordinator counts if it alone held an item, and the item
-// must be granted again, not merely copied. Method: two workers, one of them dead.
+// An agent killed with its coordinator counts if it was the sole holder of an item. A speculative
+// copy of that item is not a retry.
 #[test]
 fn orphans_are_granted_again() {
     let (dead, victim) = ([struck("w1", 3)], Victim::AgentAndCoordinator);
@@ -196,8 +196,7 @@ fn orphans_are_granted_again() {
     assert!(!again(vec![start(), granted("w1", &[1], false)]));
 }
 
-// Claim: an executor's death counts for the process and the worker that were killed alone. Method:
-// the same event with another process, and with another worker.
+// An executor exit counts only if both the PID and the worker match the kill.
 #[test]
 fn executor_is_the_one_that_was_killed() {
     let counts = |kind| {
@@ -210,8 +209,8 @@ fn executor_is_the_one_that_was_killed() {
     assert!(!counts(exited("w2", 11, 1, 0)));
 }
 
-// Claim: an agent's death counts for the worker that was struck, from that moment on, and what it
-// held must be run again. Method: the same events with another worker, with nothing held, before.
+// An agent loss counts only for the killed worker, after the kill and with work held; that work
+// must then be retried.
 #[test]
 fn agent_is_the_one_that_was_killed() {
     let dead = |seen| [struck("w1", seen)];
@@ -220,7 +219,10 @@ fn agent_is_the_one_that_was_killed() {
     assert!(counts(lost("w1", 1), 2));
     assert!(!counts(lost("w1", 0), 2));
     assert!(!counts(lost("w2", 1), 2));
-    assert!(!counts(lost("w1", 1), 3), "lost before it was struck");
+    assert!(
+        !counts(lost("w1", 1), 3),
+        "the worker was lost before the kill"
+    );
     let retried = |stage: &str| EventKind::ItemsRetried {
         job: JOB,
         demand: DEMAND,
@@ -234,8 +236,7 @@ fn agent_is_the_one_that_was_killed() {
     assert!(!again(granted("w2", &[0], true)));
 }
 
-/// Verdicts on the death of `dead`, struck after event `seen`: whether it counts, and whether what it
-/// held was run again.
+/// Returns whether killing `dead` after event `seen` counts, and whether its work was retried.
 fn verdicts(victim: Victim, dead: &str, seen: u64, kinds: &[EventKind]) -> (bool, bool) {
     let (events, dead) = (events(kinds.to_vec()), [struck(dead, seen)]);
     (
@@ -244,9 +245,8 @@ fn verdicts(victim: Victim, dead: &str, seen: u64, kinds: &[EventKind]) -> (bool
     )
 }
 
-// Claim: an agent held a rank only if it was a member of the roster that stood when it was struck,
-// whoever notices the loss first, and that roster broke. Method: a gang of two and a third worker;
-// the same events with another worker struck, another roster broken, and without one of the events.
+// An agent held a rank only if it belonged to the roster active at the kill and that roster broke,
+// regardless of which side detects the loss first.
 #[test]
 fn agent_must_be_a_member_of_the_roster_that_breaks() {
     let verdicts = |dead, seen, kinds: &[EventKind]| verdicts(Victim::Agent, dead, seen, kinds);
@@ -261,16 +261,20 @@ fn agent_must_be_a_member_of_the_roster_that_breaks() {
     assert_eq!(
         verdicts("w1", 2, &loss_first[..2]),
         refused,
-        "nothing broke"
+        "no roster broke"
     );
-    assert_eq!(verdicts("w1", 4, &break_first), refused, "broken before");
+    assert_eq!(
+        verdicts("w1", 4, &break_first),
+        refused,
+        "the roster broke before the kill"
+    );
     assert_eq!(verdicts("w1", 1, &break_first), refused, "no roster yet");
-    // Another worker was struck than the one the gang lost.
+    // The killed worker is not the one that the gang lost.
     let with_third = |third: EventKind| [gang(), third, broken(1)];
     assert_eq!(verdicts("w3", 2, &with_third(lost("w3", 0))), refused);
     let (counts, _) = verdicts("w2", 2, &loss_first);
     assert!(!counts, "a member, but not the one that died");
-    // It was a member of an earlier roster alone.
+    // The killed worker belonged only to an earlier roster.
     let left = [
         gang(),
         grown(1),
@@ -282,8 +286,7 @@ fn agent_must_be_a_member_of_the_roster_that_breaks() {
     assert_eq!(verdicts("w1", 4, &left), refused);
 }
 
-// Claim: a death counts for the strike before it, not for an earlier one at the same worker. Method:
-// w1 is struck where w2 dies, and dies when w2 is struck.
+// A death is credited to the kill immediately before it, not to an earlier kill of the same worker.
 #[test]
 fn strikes_are_told_apart() {
     let kinds = vec![
@@ -301,8 +304,7 @@ fn strikes_are_told_apart() {
     assert!(counts([struck("w2", 2), struck("w1", 5)]));
 }
 
-// Claim: a gang that grows has lost nobody. Method: a death of a member whose roster ends because
-// others join.
+// A roster that ends because the gang scales up does not count as losing a member.
 #[test]
 fn growth_is_no_loss() {
     let grown = [
@@ -314,8 +316,8 @@ fn growth_is_no_loss() {
     assert_eq!(verdicts(Victim::Agent, "w1", 2, &grown), (false, false));
 }
 
-// Claim: an executor held a rank only if its agent says so and its worker was a member of the roster
-// that broke. Method: a report without a rank, and one of a worker that is no member.
+// An executor held a rank only if its agent reports one and its worker belonged to the roster that
+// broke.
 #[test]
 fn executor_must_have_had_a_rank_of_the_roster_that_breaks() {
     let verdicts = |dead, exit: EventKind| {
@@ -329,10 +331,8 @@ fn executor_must_have_had_a_rank_of_the_roster_that_breaks() {
     assert_eq!(verdicts("w3", exited("w3", 11, 0, 1)), (false, false));
 }
 
-// Claim: an agent that died with its coordinator held a rank only if it was a member of the last
-// roster before the next coordinator became the leader, that one broke, and it did not come back. Method:
-// the same events with another worker struck, with a roster of others in between, broken before, and
-// with sessions of a new and of the same process.
+// An agent killed with its coordinator held a rank only if it belonged to the last roster before
+// the failover, that roster broke, and the same agent process did not rejoin.
 #[test]
 fn agent_that_died_with_its_coordinator_must_be_a_member() {
     let victim = Victim::AgentAndCoordinator;
@@ -366,9 +366,7 @@ fn agent_that_died_with_its_coordinator_must_be_a_member() {
     assert_eq!(verdicts("w3", &replaced), (true, true));
 }
 
-// Claim: a leadership is lost at work only to another process, within the stage, while work was held.
-// Method: two starts around a grant; without the grant, with its result, in another order, with the
-// same process again, and with a third process in between.
+// A failover counts only if another process takes over during the stage while work is held.
 #[test]
 fn leadership_is_lost_to_another_process() {
     let elected = |process| EventKind::CoordinatorStarted { process, term: 1 };
@@ -391,9 +389,9 @@ fn leadership_is_lost_to_another_process() {
     assert!(!lost(vec![grant(), end, elected(2)]));
 }
 
-// Claim: a grant after a result is found. Method: the same item before and after its result.
+// Granting an item after its result was recorded is detected.
 #[test]
-#[should_panic(expected = "granted again with a result")]
+#[should_panic(expected = "granted again after its result")]
 fn repetition_is_found() {
     let grant = || granted("w1", &[0], false);
     assert_nothing_recorded_is_repeated(&events(vec![grant(), recorded(&[0]), grant()]));

@@ -1,4 +1,4 @@
-//! Files that the command line reads: the cluster file, and results that a job made.
+//! Fuzz targets for files that the CLI reads: the cluster file and job results.
 
 use super::texts::parts;
 use evoring::artifacts::population::PopulationWriter;
@@ -14,11 +14,12 @@ use serde::de::IgnoredAny;
 use std::io::Read;
 use std::path::{Component, Path};
 
-/// A cluster file, and the same bytes as an announcement.
+/// Parses the input as a cluster file and as a coordinator announcement.
 pub fn cluster_file(data: &[u8]) {
     if let Ok(file) = serde_json::from_slice::<ClusterFile>(data) {
-        let text = serde_json::to_vec(&file).expect("a cluster file is written as JSON");
-        let again: ClusterFile = serde_json::from_slice(&text).expect("what was written is read");
+        let text = serde_json::to_vec(&file).expect("cluster file should serialize to JSON");
+        let again: ClusterFile =
+            serde_json::from_slice(&text).expect("serialized cluster file should parse");
         assert_eq!(again, file);
     }
     if let Ok(announcement) = serde_json::from_slice::<Announcement>(data) {
@@ -29,46 +30,48 @@ pub fn cluster_file(data: &[u8]) {
     }
 }
 
-/// A `report.json` in the folder for results: the files that it names are replaced.
+/// Parses the input as `report.json` and checks that the files it lists, which get replaced, are
+/// inside the results directory.
 pub fn report_file(data: &[u8]) {
     let folder = super::folder();
     let path = folder.path().join("report.json");
-    std::fs::write(&path, data).expect("a file is written");
+    std::fs::write(&path, data).expect("failed to write the input file");
     for name in report::files_of(&path).unwrap_or_default() {
         let is_inside = |component| matches!(component, Component::Normal(_));
         assert!(
             Path::new(&name).components().all(is_inside),
-            "{name:?} leads out"
+            "{name:?} escapes the results directory"
         );
     }
 }
 
-/// `population.json`, whatever its individuals are.
+/// Structure of `population.json`, ignoring the individuals.
 #[derive(Deserialize)]
 struct Population {
     generations: Vec<IgnoredAny>,
 }
 
-/// Two generations of a search, cut apart; what is put together of them has both.
+/// Splits the input into two generations and checks that the merged population file contains both.
 pub fn population(data: &[u8]) {
     let texts: [String; 2] = parts(data);
-    let mut writer = PopulationWriter::new(Vec::new()).expect("memory takes it");
+    let mut writer = PopulationWriter::new(Vec::new()).expect("writing to a Vec should not fail");
     for text in &texts {
         if writer.add(text.as_bytes()).is_err() {
             return;
         }
     }
-    let bytes = writer.finish().expect("memory takes it");
-    let file: Population = serde_json::from_slice(&bytes).expect("it is JSON");
+    let bytes = writer.finish().expect("writing to a Vec should not fail");
+    let file: Population =
+        serde_json::from_slice(&bytes).expect("population file should be valid JSON");
     assert_eq!(file.generations.len(), 2);
 }
 
-/// Files of a job, cut apart.
+/// Contents of a job's result files, split from one input.
 struct Parts([String; 4]);
 
 impl Files for Parts {
     fn open(&self, name: &str) -> Option<Box<dyn Read + '_>> {
-        // Several kinds have files of their own.
+        // Files of different job kinds share the same four parts.
         let index = match name {
             "population.json" | "history.json" | "scores.json" | "curve.json" => 0,
             "result.json" | "test_predictions.json" | "proposals.json" | "graph.json" => 1,
@@ -81,7 +84,7 @@ impl Files for Parts {
     }
 }
 
-/// The files of a job, read as every kind reads its own, put into tables and drawn.
+/// Builds every job kind's report from the input, then renders its tables and plots.
 pub fn pictures_of_results(data: &[u8]) {
     let files = Parts(parts(data));
     for kind in KINDS {
@@ -94,7 +97,7 @@ pub fn pictures_of_results(data: &[u8]) {
         for picture in &report.pictures {
             if let Ok(svg) = picture::draw(picture) {
                 let is_whole = svg.trim_end().ends_with("</svg>");
-                assert!(is_whole, "{} is cut off", picture.name);
+                assert!(is_whole, "SVG of {} is truncated", picture.name);
             }
         }
     }

@@ -1,4 +1,5 @@
-//! Feeds a target with its corpus and with mutations of it, and says what went wrong.
+//! Fuzzing harness: runs a target on its corpus and on mutated inputs, and reports the first
+//! failure.
 
 use super::Target;
 use super::mutate::{Random, mutated};
@@ -9,60 +10,60 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Longest that one input may take. Wall clock: one that takes longer is tried again, so that a busy
-/// machine is not taken for a slow decoder.
+/// Wall-clock time limit per input. Slower inputs are retried, so that a busy machine is not
+/// mistaken for a slow decoder.
 const MOST_TIME: Duration = Duration::from_secs(1);
-/// Tries of an input that took too long.
+/// Maximum number of runs of an input that exceeds the time limit.
 const TRIES: usize = 3;
 
-/// Counts the memory of the process.
+/// Measures the memory usage of the process.
 pub trait Meter {
-    /// Bytes that are taken now; the peak is counted from here on.
+    /// Resets the peak and returns the number of bytes currently allocated.
     fn begin(&self) -> usize;
-    /// Most bytes that were taken since.
+    /// Returns the peak number of bytes allocated since the last reset.
     fn peak(&self) -> usize;
 }
 
-/// A corpus: inputs with the names of their files.
+/// A fuzzing corpus: file names and their contents.
 pub type Corpus = Vec<(String, Vec<u8>)>;
 
-/// What is to be tried.
+/// Parameters of a fuzzing run.
 #[derive(Debug, Clone, Copy)]
 pub struct Plan {
-    /// Decides every mutation.
+    /// PRNG seed that determines all mutations.
     pub seed: u64,
-    /// Mutated inputs.
+    /// Number of mutated inputs to run.
     pub executions: u64,
 }
 
-/// An input that a target does not stand.
+/// An input on which a target fails.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// The input.
+    /// Bytes of the failing input.
     pub input: Vec<u8>,
-    /// File of the corpus, or number of the mutation.
+    /// Source of the input: a corpus file name or a mutation number.
     pub origin: String,
-    /// What happened.
+    /// Kind of failure.
     pub what: Fault,
 }
 
-/// What must not happen.
+/// A failure of a fuzz target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fault {
     /// The target panicked with this message.
     Panic(String),
-    /// It held too much memory.
+    /// The target exceeded its memory limit.
     Memory {
-        /// Bytes at the peak.
+        /// Peak memory usage in bytes.
         peak: usize,
-        /// Most allowed for an input of this size.
+        /// Memory limit in bytes for an input of this size.
         most: usize,
     },
-    /// It took this long, each time it was tried.
+    /// Every run exceeded the time limit. Holds the duration of the fastest run.
     Slow(Duration),
 }
 
-/// Reads the folder of a target's corpus, in the order of names.
+/// Reads a target's corpus directory, sorted by file name.
 pub fn corpus(folder: &Path) -> io::Result<Corpus> {
     let mut corpus = Corpus::new();
     for entry in fs::read_dir(folder)? {
@@ -74,8 +75,8 @@ pub fn corpus(folder: &Path) -> io::Result<Corpus> {
     Ok(corpus)
 }
 
-/// Tries the corpus, then mutations; the first finding ends it. Each input is in `last` before it is
-/// tried, for those that end the process.
+/// Runs the corpus and then mutated inputs, stopping at the first failure. Each input is first
+/// written to `last`, so that it survives a process abort.
 pub fn run(
     target: &Target,
     corpus: &Corpus,
@@ -107,7 +108,7 @@ fn finding(input: &[u8], origin: String, what: Fault) -> Finding {
     }
 }
 
-/// Tries one input.
+/// Runs a target on one input and checks for panics and for exceeded memory or time limits.
 pub fn attempt(
     target: &Target,
     input: &[u8],
@@ -140,5 +141,5 @@ pub fn attempt(
 fn message(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(|| panic.downcast_ref::<String>().cloned())
-        .unwrap_or_else(|| "a panic without a message".to_owned())
+        .unwrap_or_else(|| "panic without a message".to_owned())
 }

@@ -1,4 +1,4 @@
-//! Raft's messages from other coordinators, as a node takes them over a connection.
+//! Fuzz target for Raft messages that a node receives from other coordinators.
 
 use evoring_coordinator::consensus::{Action, Consensus, Event, NodeConfig, first_write};
 use evoring_coordinator::storage::Stored;
@@ -6,37 +6,39 @@ use prost::Message as _;
 use raft::eraftpb::Message;
 use std::collections::VecDeque;
 
-/// This node; the others of the group are 2 and 3.
+/// ID of the node under test. Its peers are 2 and 3.
 pub const NODE: u64 = 1;
-/// Steps of one input.
+/// Maximum number of steps per input.
 const STEPS: usize = 64;
-/// Ticks of one step: long enough for an election.
+/// Ticks per `Ticks` step, enough to trigger an election.
 const TICKS: usize = 30;
 
-/// Set in a step's first byte: its writes are not reported as durable before a later step.
+/// Flag in a step's first byte that defers write completions to a later step.
 pub const STALLS: u8 = 0x10;
-/// Set in a step's first byte: what is committed is not reported as applied before a later step.
+/// Flag in a step's first byte that defers applying committed entries to a later step.
 pub const LAGS: u8 = 0x20;
 
-/// What a step is, in the lower half of its first byte. Messages follow with their length, 2 bytes.
+/// Kind of a step, encoded in the low bits of its first byte. Message steps are followed by a
+/// 2-byte length and the message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Step {
-    /// A message, as it is.
+    /// Delivers a message unmodified.
     Raw = 0,
-    /// A message from 2 or 3 to this node, in its own term or one of the next two: the first checks pass.
+    /// Delivers a message patched to pass the initial checks: from node 2 or 3, to this node, in
+    /// the current term or one of the next two.
     Message = 1,
-    /// Time passes.
+    /// Advances the node's clock.
     Ticks = 2,
-    /// A proposal.
+    /// Proposes a log entry.
     Propose = 3,
-    /// A read.
+    /// Requests a linearizable read.
     Read = 4,
-    /// A snapshot at the index that is applied.
+    /// Takes a snapshot at the applied index.
     Snapshot = 5,
-    /// Leadership shall go.
+    /// Requests a leadership transfer.
     HandOver = 6,
-    /// 2 cannot be reached.
+    /// Reports node 2 as unreachable.
     Unreachable = 7,
 }
 
@@ -51,7 +53,8 @@ const STEPS_BY_NUMBER: [Step; 8] = [
     Step::Unreachable,
 ];
 
-/// A follower of three, and what its shell owes it.
+/// A node of a three-member group, initially a follower, with its pending write and apply
+/// completions.
 struct Node {
     consensus: Consensus,
     persisted: VecDeque<u64>,
@@ -77,7 +80,8 @@ impl Node {
             seed: 1,
         };
         Self {
-            consensus: Consensus::new(config, stored).expect("a first write is taken up"),
+            consensus: Consensus::new(config, stored)
+                .expect("initial store contents should be valid"),
             persisted: VecDeque::new(),
             applied: VecDeque::new(),
             last_applied: 1,
@@ -85,7 +89,7 @@ impl Node {
         }
     }
 
-    /// Takes an event and checks that nothing is taken back.
+    /// Handles an event and asserts that the term and commit index do not decrease.
     fn feed(&mut self, event: Event) {
         let before = (self.consensus.term(), self.consensus.committed());
         let actions = self.consensus.handle(event);
@@ -162,7 +166,8 @@ impl Node {
     }
 }
 
-/// Messages to a follower, and what happens to it between them. It may refuse them, or stop.
+/// Runs the input as a sequence of Raft messages and local events on a follower. The node may
+/// reject messages or stop.
 pub fn raft_message(data: &[u8]) {
     drop(after(data));
 }
@@ -188,9 +193,8 @@ mod tests {
     use super::*;
     use crate::fuzz::seeds;
 
-    /// Claim: the seeds lead to the places where a node's messages matter: a longer log, another
-    /// membership, leadership, the leader's snapshot.
-    /// Method: where the node stands after each.
+    /// The seeds reach the important Raft states: appended entries, a membership change, leadership
+    /// and snapshot installation.
     #[test]
     fn seeds_lead_somewhere() {
         let seeds = seeds::of("raft_message");

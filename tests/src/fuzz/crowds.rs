@@ -1,17 +1,18 @@
-//! Inputs as large as they may be, with as many small parts as fit: what takes far more memory than
-//! bytes, or time that grows faster than its input, shows itself only there.
+//! Stress inputs of maximum size with as many small elements as fit. They expose memory
+//! amplification and superlinear run time.
 
 use super::texts::CUT;
 use evoring_protocol::codec::encode;
 use evoring_protocol::peer::PeerMessage;
 
-/// Bytes of most crowds: their parts outweigh every constant of a target.
+/// Size of most stress inputs, large enough for per-byte costs to outweigh a target's constant
+/// allowance.
 const BYTES: usize = 1 << 20;
 
-/// A crowd: target, what it has many of, and its bytes.
+/// A stress input: target name, description of the repeated element, and bytes.
 pub type Crowd = (&'static str, &'static str, Vec<u8>);
 
-/// Every crowd.
+/// Returns all stress inputs.
 pub fn all() -> Vec<Crowd> {
     let mut crowds = messages();
     crowds.extend(job_files());
@@ -21,7 +22,7 @@ pub fn all() -> Vec<Crowd> {
     crowds
 }
 
-/// As postcard writes a list of equal elements, and what stands before and after it.
+/// Encodes a postcard sequence of identical elements between a prefix and a suffix.
 fn list(before: &[u8], element: &[u8], after: &[u8]) -> Vec<u8> {
     let count = BYTES / element.len();
     let mut bytes = before.to_vec();
@@ -31,14 +32,14 @@ fn list(before: &[u8], element: &[u8], after: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Numbers of variants are those of the wire, pinned in `protocol/tests/golden.rs`.
+/// Returns stress inputs for wire messages. Variant tags are pinned in `protocol/tests/golden.rs`.
 fn messages() -> Vec<Crowd> {
     // Job, demand, no items, worker "w", slot, term, number, expiry; the MAC.
     let lease = [&[1, 1, 0, 1, b'w', 0, 1, 1, 1][..], &[0xaa; 32]].concat();
     // Build, worker "w", incarnation, process, host, slots, class, no metrics.
     let hello = [0, 0, 1, b'w', 1, 1, 0, 1, 0, 0];
     let leased = list(&[&hello[..], &[1, 1, 1]].concat(), &[1, 1], &lease[3..]);
-    // As many as a lease may have.
+    // Maximum number of items in a lease.
     let items = [&[0x80, 0x20][..], &[1, 1].repeat(4_096)].concat();
     // Job, demand, stage, kernel, payload, inputs.
     let assignment = [1, 1, 0, 0, 0, 0];
@@ -50,8 +51,8 @@ fn messages() -> Vec<Crowd> {
     let worker = [1, b'w', 1, 1, 0, 0, 1, 1, 0, 0];
     // The rank, then the roster's number.
     let roster = [3, 1, 1, 1, 1, 1, 1];
-    // As long as a step's message may be: entries without anything.
-    // The message appends after entry 1 of term 1.
+    // An append after entry 1 of term 1, with enough empty entries to nearly reach a step's maximum
+    // message length.
     let appends = [&[8, 3, 40, 1, 48, 1][..], &[58, 0].repeat(30_000)].concat();
     let length = (appends.len() as u16).to_le_bytes();
     let entries = [&[1][..], &length, &appends].concat();
@@ -134,14 +135,14 @@ fn messages() -> Vec<Crowd> {
     ]
 }
 
-/// A snapshot of nothing, in as many pieces as fit.
+/// Returns an empty snapshot sent as the maximum number of empty chunks.
 fn empty_pieces() -> Vec<u8> {
     let mut stream = super::seeds::of("snapshot_pieces")
         .into_iter()
         .find_map(|(name, bytes)| (name == "empty").then_some(bytes))
-        .expect("a seed of that name");
+        .expect("seed `empty` should exist");
     let piece = PeerMessage::SnapshotChunk(Vec::new());
-    let piece = encode(&piece).expect("an empty piece fits into a frame");
+    let piece = encode(&piece).expect("empty chunk should fit in a frame");
     let count = BYTES / piece.len();
     stream.extend(piece.repeat(count));
     stream
@@ -150,7 +151,7 @@ fn empty_pieces() -> Vec<u8> {
 fn job_files() -> Vec<Crowd> {
     let numbered =
         |line: fn(usize) -> String, count: usize| (0..count).map(line).collect::<String>();
-    // As many tokens as allowed, and more.
+    // Inputs up to and beyond the token limit of job files.
     let texts = [
         (
             "dotted keys",

@@ -1,5 +1,5 @@
-//! A whole job whose workers answer anything: results are input from workers, and the driver that
-//! reads them lives in the replicated state.
+//! Fuzz target for a job driver given arbitrary worker results. Results are untrusted input, and
+//! the driver runs inside the replicated state.
 
 use evoring_jobs::calls::{
     self, EVALUATE_CLASSIFY, EvaluateResult, Score, Scored, TrainCall, TrainResult,
@@ -12,7 +12,7 @@ use evoring_jobs::kinds::prune::calls::{EVALUATE, PruneEvaluateCall, RANK, RankI
 use evoring_protocol::work::{FailureCause, WorkError};
 use evoring_protocol::{DemandId, Digest};
 
-/// The job: every stage, the smallest counts.
+/// Job file that exercises every stage with minimal counts.
 pub const JOB: &str = r#"
 name = "fuzzed"
 kind = "evolve.prune"
@@ -38,10 +38,10 @@ num_finalists = 2
 l1_allocations = 2
 "#;
 
-/// Most answers to one job; it ends far earlier.
+/// Maximum number of responses per job, far above what the job needs.
 const MOST_ANSWERS: usize = 200;
 
-/// Where answers come from; zeros when it is used up.
+/// Fuzz input from which responses are drawn. Yields zeros when exhausted.
 struct Source<'d>(&'d [u8]);
 
 impl Source<'_> {
@@ -55,17 +55,18 @@ impl Source<'_> {
     }
 }
 
-/// Answers the demands of `JOB`: each one rightly (0 to 239), with bytes of the input, with too few
-/// results, as failed, or twice.
+/// Runs the driver of `JOB`. An input byte selects the response to each demand: a well-formed
+/// result (0 to 239), raw input bytes, too few results, a failure, or a wrong demand ID.
 pub fn driver(data: &[u8]) {
     let mut driver = job_file::parse("job.toml", JOB)
-        .expect("the job is valid")
+        .expect("job file should be valid")
         .driver;
     let mut source = Source(data);
     let mut open: Vec<(DemandId, Demand)> = Vec::new();
     let mut event = DriverEvent::Start;
     for _ in 0..MOST_ANSWERS {
-        // The caller works on a copy, so an error ends the job and leaves nothing half-made.
+        // As in production, step a copy, so that an error ends the job without leaving partial
+        // state.
         let mut next = again(&driver);
         let Ok(actions) = next.on(&event) else {
             return;
@@ -84,12 +85,13 @@ pub fn driver(data: &[u8]) {
         let (demand, what) = open.remove(0);
         event = answer(demand, &what, &mut source);
     }
-    panic!("the job does not end after {MOST_ANSWERS} answers");
+    panic!("job did not complete after {MOST_ANSWERS} responses");
 }
 
-/// The driver as it comes back from the replicated state.
+/// Round-trips the driver through its encoding in the replicated state.
 fn again(driver: &JobDriver) -> JobDriver {
-    let again: JobDriver = calls::decode(&calls::encode(driver)).expect("a driver decodes");
+    let again: JobDriver =
+        calls::decode(&calls::encode(driver)).expect("encoded driver should decode");
     assert_eq!(&again, driver);
     again
 }
@@ -134,7 +136,7 @@ fn answer(demand: DemandId, what: &Demand, source: &mut Source<'_>) -> DriverEve
 }
 
 fn trained(call: &Call, source: &mut Source<'_>) -> Vec<u8> {
-    let call: TrainCall = calls::decode(&call.payload).expect("the driver's own call");
+    let call: TrainCall = calls::decode(&call.payload).expect("driver's call should decode");
     let data = Digest([1; 32]);
     let score = Score {
         correct: source.byte().into(),
@@ -168,14 +170,14 @@ fn result(call: &Call, item: &[u8], source: &mut Source<'_>) -> Vec<u8> {
     };
     match &call.kernel {
         kernel if *kernel == RANK => {
-            let item: RankItem = calls::decode(item).expect("the driver's own item");
+            let item: RankItem = calls::decode(item).expect("driver's item should decode");
             let ranks = item.first..item.first + item.count;
             let ranks: Vec<u16> = ranks.map(|rank| rank as u16).collect();
             calls::encode(&ranks)
         }
         kernel if *kernel == EVALUATE => {
             let call: PruneEvaluateCall =
-                calls::decode(&call.payload).expect("the driver's own call");
+                calls::decode(&call.payload).expect("driver's call should decode");
             let images = match call.part {
                 Part::Fitness => call.data.fitness_images,
                 _ => call.data.validation_images,
@@ -187,6 +189,6 @@ fn result(call: &Call, item: &[u8], source: &mut Source<'_>) -> Vec<u8> {
             data: Digest([2; 32]),
             nanoseconds_per_image: u64::from(source.byte()),
         }),
-        other => panic!("{other} is no kernel of this job's maps"),
+        other => panic!("unexpected map kernel {other}"),
     }
 }

@@ -1,4 +1,4 @@
-//! Job files, and the arguments and results of kernels.
+//! Fuzz targets for job files and for kernel arguments and results.
 
 use evoring_jobs::calls::{
     self, EvaluateCall, EvaluateItem, EvaluateResult, Score, TrainCall, TrainResult,
@@ -12,22 +12,23 @@ use evoring_jobs::network::NetworkSpec;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// A job file, as a submitter sends it.
+/// Parses a submitted job file. Checks that its driver round-trips and that path resolution is
+/// idempotent.
 pub fn job_file(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     if let Ok(job) = job_file::parse("job.toml", &text) {
         let bytes = calls::encode(&job.driver);
-        let again: JobDriver = calls::decode(&bytes).expect("what was encoded decodes");
+        let again: JobDriver = calls::decode(&bytes).expect("encoded driver should decode");
         assert_eq!(again, job.driver);
         assert!(!job.driver.stages().is_empty());
     }
     if let Ok(absolute) = job_file::with_absolute_paths("job.toml", &text, "/folder") {
         let again = job_file::with_absolute_paths("job.toml", &absolute, "/elsewhere");
-        assert_eq!(again.as_ref(), Ok(&absolute), "from {text:?}");
+        assert_eq!(again.as_ref(), Ok(&absolute), "input: {text:?}");
     }
 }
 
-/// An argument, item or result of a kernel; the first byte says which.
+/// Decodes a kernel argument, item or result. The first byte selects the type.
 pub fn call(data: &[u8]) {
     let Some((&kind, bytes)) = data.split_first() else {
         return;
@@ -70,17 +71,17 @@ pub fn call(data: &[u8]) {
     }
 }
 
-/// Decodes; if that works, the value must survive another round.
+/// Decodes a value and, on success, checks that it round-trips.
 fn round<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     let value: T = calls::decode(bytes).ok()?;
     let encoded = calls::encode(&value);
-    let again: T = calls::decode(&encoded).expect("what was encoded decodes");
-    // Not the values: a NaN is not equal to itself.
+    let again: T = calls::decode(&encoded).expect("re-encoded value should decode");
+    // Compare encodings rather than values, because NaN is not equal to itself.
     assert_eq!(calls::encode(&again), encoded);
     Some(value)
 }
 
-/// Any description can be checked; one that passes can be measured and pruned.
+/// Validates a network description and, if it is valid, checks that it can be measured and pruned.
 fn network(network: &NetworkSpec, chromosome: Option<&Chromosome>) {
     if network.validate().is_err() {
         return;

@@ -1,4 +1,4 @@
-//! Files that kernels read: data sets in every format, weights, saved training states.
+//! Fuzz targets for files that kernels read: datasets in every format, weights and checkpoints.
 
 use super::folder;
 use super::zip::zip;
@@ -10,20 +10,21 @@ use evoring_torch::nn::weights::Weights;
 use std::fs;
 use std::path::Path;
 
-/// Images that the targets ask for: RGB of 2 × 3, in two classes.
+/// Image shape that the targets request: 3 channels of 2 × 3 pixels.
 pub const SHAPE: [u32; 3] = [3, 2, 3];
-/// Step of the checkpoints that the target asks for.
+/// Training step that the checkpoint target requests.
 pub const STEP: u64 = 12;
 
 fn write(path: &Path, bytes: &[u8]) {
-    fs::write(path, bytes).expect("a file is written");
+    fs::write(path, bytes).expect("failed to write the input file");
 }
 
 fn text(path: &Path) -> String {
-    path.to_str().expect("a path in UTF-8").to_owned()
+    path.to_str().expect("path should be UTF-8").to_owned()
 }
 
-/// Reads one side; what is read fits together and can be given to a network.
+/// Reads the training split and checks that its sizes, labels and pixel values are valid network
+/// input.
 fn read(source: DataSource, shape: [u32; 3]) {
     let spec = DataSpec {
         source,
@@ -57,7 +58,7 @@ fn check_pixels(images: &Images, values: usize) {
     }
 }
 
-/// A NumPy archive.
+/// Reads the input as a NumPy `.npz` archive.
 pub fn npz(data: &[u8]) {
     let folder = folder();
     let path = folder.path().join("data.npz");
@@ -65,8 +66,8 @@ pub fn npz(data: &[u8]) {
     read(DataSource::Npz(text(&path)), SHAPE);
 }
 
-/// Two NumPy arrays in an archive that is in order: length of the first (2 bytes, little-endian),
-/// images, labels.
+/// Reads two NumPy arrays wrapped in a valid archive. Input layout: length of the first array (2
+/// bytes, little-endian), images, labels.
 pub fn npy(data: &[u8]) {
     let Some((length, arrays)) = data.split_first_chunk() else {
         return;
@@ -79,8 +80,8 @@ pub fn npy(data: &[u8]) {
     ));
 }
 
-/// Two IDX files: whether they are compressed (1 byte), length of the first (2 bytes), images,
-/// labels.
+/// Reads two IDX files. Input layout: compression flag (1 byte), length of the first file (2
+/// bytes), images, labels.
 pub fn idx(data: &[u8]) {
     let Some(([is_compressed, low, high], files)) = data.split_first_chunk() else {
         return;
@@ -97,12 +98,12 @@ pub fn idx(data: &[u8]) {
     read(DataSource::Idx(text(folder.path())), [1, 2, 3]);
 }
 
-/// A picture in a folder of pictures.
+/// Reads the input as an image file in a dataset with one directory per class.
 pub fn picture(data: &[u8]) {
     let folder = folder();
     for class in ["a", "b"] {
         let class = folder.path().join(class);
-        fs::create_dir(&class).expect("a folder is made");
+        fs::create_dir(&class).expect("failed to create the class directory");
         if class.ends_with("a") {
             write(&class.join("picture"), data);
         }
@@ -110,7 +111,7 @@ pub fn picture(data: &[u8]) {
     read(DataSource::Folder(text(folder.path())), SHAPE);
 }
 
-/// The network whose weights the target asks for.
+/// Returns the network whose weights the `weights` target loads.
 pub fn network() -> NetworkSpec {
     NetworkSpec {
         name: "fuzzed".to_owned(),
@@ -128,7 +129,7 @@ pub fn network() -> NetworkSpec {
     }
 }
 
-/// A file of weights.
+/// Loads the input as a weights file and checks that it round-trips.
 pub fn weights(data: &[u8]) {
     let folder = folder();
     let path = folder.path().join("weights.safetensors");
@@ -136,13 +137,13 @@ pub fn weights(data: &[u8]) {
     let Ok(weights) = Weights::load(&path, &network()) else {
         return;
     };
-    let bytes = weights.to_bytes().expect("weights are written");
+    let bytes = weights.to_bytes().expect("weights should serialize");
     write(&path, &bytes);
-    let again = Weights::load(&path, &network()).expect("what was written can be read");
-    assert_eq!(again.to_bytes().expect("weights are written"), bytes);
+    let again = Weights::load(&path, &network()).expect("serialized weights should load");
+    assert_eq!(again.to_bytes().expect("weights should serialize"), bytes);
 }
 
-/// A saved training state.
+/// Loads the input as a training checkpoint and checks that it round-trips.
 pub fn checkpoint(data: &[u8]) {
     let folder = folder();
     let path = folder.path().join("checkpoint");
@@ -150,14 +151,16 @@ pub fn checkpoint(data: &[u8]) {
     let Ok(state) = State::load(&path, STEP) else {
         return;
     };
-    // A name of its own each time: some file systems flush a file that replaces another.
+    // Use a new file name each time: some file systems flush a file that replaces another.
     let saved = |state: &State, name: &str| {
         let path = folder.path().join(name);
-        state.save(STEP, &path).expect("a state is written");
-        let bytes = fs::read(&path).expect("a file is read");
+        state
+            .save(STEP, &path)
+            .expect("failed to save the checkpoint");
+        let bytes = fs::read(&path).expect("failed to read the checkpoint file");
         (path, bytes)
     };
     let (path, bytes) = saved(&state, "first");
-    let again = State::load(&path, STEP).expect("what was written can be read");
+    let again = State::load(&path, STEP).expect("saved checkpoint should load");
     assert_eq!(saved(&again, "second").1, bytes);
 }

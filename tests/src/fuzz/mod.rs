@@ -1,11 +1,11 @@
-//! Fuzz targets: functions for decoders that read from a network, a disk or a user (`docs/fuzzing.md`
-//! names those that have none).
+//! Fuzz targets for decoders of network, disk and user input. `docs/fuzzing.md` is the guide and
+//! lists the decoders without a target.
 //!
-//! A target takes any bytes and must neither panic nor hang; what it decodes it encodes again,
-//! decodes that and compares. [`TARGETS`] says how much memory each may hold meanwhile. The same
-//! functions run under libFuzzer (`fuzz/`) and as ordinary tests (`tests/fuzz.rs`): [`campaign`]
-//! feeds them the corpus and what [`mutate`] makes of it; [`seeds`] writes the corpus, [`crowds`] inputs too large for it.
-//! `docs/fuzzing.md` is the guide.
+//! A target accepts arbitrary bytes and must not panic or hang. Decoded values must round-trip, and
+//! [`TARGETS`] sets each target's memory limit. The same functions run under libFuzzer (`fuzz/`)
+//! and as ordinary tests (`tests/fuzz.rs`), where [`campaign`] feeds them the corpus and inputs
+//! from [`mutate`]. [`seeds`] generates the seed corpus, and [`crowds`] generates stress inputs too
+//! large to check in.
 
 mod artifacts;
 pub mod campaign;
@@ -37,51 +37,54 @@ pub use pieces::snapshot_pieces;
 pub use storage::log_record;
 pub use texts::{identity, text};
 
-/// A folder for one input. It is in memory: on a disk, making and removing it takes longer than any decoder.
+/// Creates a temporary directory for one input. Uses tmpfs, because creating and removing it on
+/// disk takes longer than any decoder.
 fn folder() -> tempfile::TempDir {
-    tempfile::tempdir_in("/dev/shm").expect("a temporary folder in /dev/shm")
+    tempfile::tempdir_in("/dev/shm").expect("failed to create a temporary directory in /dev/shm")
 }
 
-/// A decoder under test.
+/// A fuzz target and its resource limits.
 #[derive(Debug, Clone, Copy)]
 pub struct Target {
-    /// Name of the function, of its folder in `fuzz/corpus` and of its test.
+    /// Name shared by the target's function, its directory in `fuzz/corpus` and its test.
     pub name: &'static str,
-    /// The function.
+    /// Entry point that runs one input.
     pub run: fn(&[u8]),
-    /// Bytes of memory that it may hold at its peak for each byte of input …
+    /// Peak memory allowed per input byte, in bytes.
     pub per_byte: usize,
-    /// … and in any case.
+    /// Peak memory allowed in addition to the per-byte allowance, in bytes.
     pub constant: usize,
-    /// Inputs that one test run makes; fewer where one takes longer.
+    /// Number of mutated inputs per test run. Lower for slower targets.
     pub executions: u64,
 }
 
-/// What an input may take where nothing else is said: goal G10 of the test plan.
+/// Default memory allowance per input byte (goal G10 of the test plan).
 pub const PER_BYTE: usize = 16;
-/// Whatever a worker lists is few of it: the bytes, what was read of them, and both once more.
+/// Per-byte allowance for worker reports, whose lists are short: the bytes, the decoded value, and
+/// a second copy of each.
 const PER_REPORTED_BYTE: usize = 4;
-/// Deflate and gzip pack at most 1,032 bytes into one; what was unpacked is held up to six times: a
-/// buffer that grows, and its values in the order of the network.
+/// Per-byte allowance for compressed data. Deflate and gzip expand at most 1,032 times, and the
+/// output is held up to six times, in a growing buffer and reordered for the network.
 const PER_PACKED_BYTE: usize = 6 * 1_032;
-/// What a worker may take for the word of a coordinator, which is trusted with more. (What workers
-/// answer to calls is at most 256 bytes long.)
+/// Per-byte allowance for kernel calls, which workers receive from a trusted coordinator. Results
+/// from workers are at most 256 bytes long.
 const PER_TRUSTED_BYTE: usize = 100;
-/// What a coordinator takes from another one: an entry has 2 bytes there and 88 in memory, and is held
-/// in a list that grows, in the log, and on its way to the disk.
+/// Per-byte allowance for Raft messages. An entry takes 2 bytes on the wire and 88 in memory, and
+/// is held in a growing vector, in the log and in a pending write.
 const PER_LOGGED_BYTE: usize = 600;
-/// Files of results and weights, which are the user's own: a number of two characters becomes a filter
-/// of 60 characters in a picture, or a size of 8 bytes in a list that grows.
+/// Per-byte allowance for the user's own result and weights files. A two-character number becomes
+/// 60 characters of SVG, or 8 bytes in a growing vector.
 const PER_OWN_BYTE: usize = 64;
-/// Small reserves: messages of errors, a reader's buffer, a test program's own threads.
+/// Constant allowance for error messages, reader buffers and test harness threads.
 const SMALL: usize = 64 << 10;
-/// serde reserves at most this for a sequence, on the word of its length alone; messages nest three.
+/// Constant allowance for serde's preallocation: up to 1 MiB per sequence based on its declared
+/// length, nested three deep.
 const RESERVES: usize = 3 << 20;
 
-/// A list of all workers of the largest cluster, while it grows.
+/// Constant allowance for a growing list of all workers of the largest cluster.
 const LISTS: usize = 24 << 20;
 
-/// Every target, network first.
+/// All fuzz targets, network decoders first.
 pub const TARGETS: &[Target] = &[
     loose(
         "worker_report",
@@ -113,22 +116,22 @@ pub const TARGETS: &[Target] = &[
         1 << 20,
         6_000,
     ),
-    // redb's file and its pages in memory.
+    // Covers the redb file and its cached pages.
     strict("log_record", log_record, 64 << 20, 2_000),
     loose("call", call, PER_TRUSTED_BYTE, RESERVES, 40_000),
     strict("driver", driver, 256 << 10, 2_000),
-    // As many tokens as a job file may have.
+    // Covers a job file with the maximum number of tokens.
     strict("job_file", job_file, 20 << 20, 4_000),
     strict("identity", identity, SMALL, 4_000),
     strict("batch", batch, RESERVES, 40_000),
     strict("state", state, RESERVES, 40_000),
     strict("event", event, SMALL, 40_000),
     strict("text", text, SMALL, 40_000),
-    // The file has at most 64 KiB; a name of no letters takes three of them and 24 bytes in memory.
+    // The file is at most 64 KiB; an empty name takes 3 bytes in it and 24 in memory.
     strict("cluster_file", cluster_file, 2 << 20, 40_000),
     loose("report_file", report_file, PER_OWN_BYTE, SMALL, 4_000),
     strict("population", population, SMALL, 40_000),
-    // A picture has at most 200,000 filters, which a few characters of a file can ask for.
+    // A few input bytes can request a plot with the maximum of 200,000 filters.
     loose(
         "pictures_of_results",
         pictures_of_results,
@@ -139,13 +142,13 @@ pub const TARGETS: &[Target] = &[
     strict("npy", npy, 256 << 10, 6_000),
     loose("npz", npz, PER_PACKED_BYTE, 256 << 10, 8_000),
     loose("idx", idx, PER_PACKED_BYTE, 256 << 10, 8_000),
-    // A small picture may be as empty as it likes.
+    // Small images may have an arbitrarily high compression ratio.
     loose("picture", picture, PER_PACKED_BYTE, 16 << 20, 3_000),
     loose("weights", weights, PER_OWN_BYTE, SMALL, 4_000),
     loose("checkpoint", checkpoint, PER_OWN_BYTE, SMALL, 2_000),
 ];
 
-/// A target that takes [`PER_BYTE`] bytes for each byte, and `constant`.
+/// Defines a target with the default per-byte allowance, [`PER_BYTE`].
 const fn strict(name: &'static str, run: fn(&[u8]), constant: usize, executions: u64) -> Target {
     Target {
         name,
@@ -156,7 +159,7 @@ const fn strict(name: &'static str, run: fn(&[u8]), constant: usize, executions:
     }
 }
 
-/// A target that takes another number of bytes for each byte.
+/// Defines a target with a custom per-byte allowance.
 const fn loose(
     name: &'static str,
     run: fn(&[u8]),
@@ -170,7 +173,7 @@ const fn loose(
     }
 }
 
-/// The target of this name.
+/// Looks up a target by name.
 pub fn target(name: &str) -> Option<Target> {
     TARGETS.iter().copied().find(|target| target.name == name)
 }

@@ -1,13 +1,13 @@
-//! What is done to inputs, all of it decided by one number.
+//! Deterministic input mutation, driven by a seed.
 
 use evoring_simulator::random::SplitMix;
 
-/// What decides the mutations of one execution.
+/// PRNG that drives the mutations of one execution.
 #[derive(Debug, Clone)]
 pub struct Random(SplitMix);
 
 impl Random {
-    /// The numbers of `seed`, of a target's name and of one execution.
+    /// Creates a generator from the run's seed, the target name and the execution number.
     pub fn new(seed: u64, name: &str, execution: u64) -> Self {
         let mut random = Self(SplitMix(seed));
         for byte in name.bytes() {
@@ -17,14 +17,14 @@ impl Random {
         random
     }
 
-    /// Any number.
+    /// Returns the next pseudorandom `u64`.
     pub fn number(&mut self) -> u64 {
         self.0.number()
     }
 
-    /// A number below `end`; 0 if there is none.
+    /// Returns a number in `0..end`, or 0 if `end` is 0.
     pub fn below(&mut self, end: usize) -> usize {
-        // The remainder favours small numbers by nothing that matters here.
+        // The modulo bias is negligible here.
         (self.number() % end.max(1) as u64) as usize
     }
 
@@ -33,11 +33,11 @@ impl Random {
     }
 }
 
-/// Bytes that a mutated input has at most.
+/// Maximum size of a mutated input in bytes.
 pub const MOST_BYTES: usize = 64 << 10;
-/// Mutations of one input.
+/// Maximum number of mutations applied to one input.
 const MOST_MUTATIONS: usize = 5;
-/// Numbers at which arithmetic goes wrong.
+/// Boundary values that tend to trigger arithmetic bugs.
 const NUMBERS: [u64; 12] = [
     0,
     1,
@@ -52,7 +52,7 @@ const NUMBERS: [u64; 12] = [
     i64::MAX as u64,
     u64::MAX,
 ];
-/// The same for formats that are text, and what such formats are made of.
+/// Dictionary for text formats: boundary values and syntax tokens.
 const WORDS: [&str; 28] = [
     "0",
     "-1",
@@ -84,7 +84,7 @@ const WORDS: [&str; 28] = [
     ".",
 ];
 
-/// Makes a new input out of one of `corpus`.
+/// Returns a mutated copy of a random corpus input.
 pub fn mutated(corpus: &[Vec<u8>], random: &mut Random) -> Vec<u8> {
     if corpus.is_empty() {
         return Vec::new();
@@ -144,13 +144,13 @@ fn change(bytes: &mut [u8], at: usize, new: impl Fn(u8, &mut Random) -> u8, rand
     }
 }
 
-/// Puts `new` in the place of `length` bytes.
+/// Replaces `length` bytes at offset `at` with `new`.
 fn insert(bytes: &mut Vec<u8>, at: usize, length: usize, new: &[u8]) {
     let end = (at + length).min(bytes.len());
     bytes.splice(at..end, new.iter().copied());
 }
 
-/// Writes a number of 2, 4 or 8 bytes, or one beside the number that is there.
+/// Increments or decrements a 2-, 4- or 8-byte integer, or overwrites it with a boundary value.
 fn number(bytes: &mut [u8], at: usize, random: &mut Random) {
     let width = 2 << random.below(3);
     let is_big_endian = random.below(2) == 1;
@@ -174,7 +174,7 @@ fn number(bytes: &mut [u8], at: usize, random: &mut Random) {
     }
 }
 
-/// Goes on as another input from anywhere in it.
+/// Replaces the input's tail with a random suffix of another corpus input (crossover).
 fn splice(bytes: &mut Vec<u8>, at: usize, corpus: &[Vec<u8>], random: &mut Random) {
     let other = random.pick(corpus);
     let from = random.below(other.len() + 1);
@@ -182,8 +182,7 @@ fn splice(bytes: &mut Vec<u8>, at: usize, corpus: &[Vec<u8>], random: &mut Rando
     bytes.extend_from_slice(&other[from..]);
 }
 
-/// Repeats a piece, sometimes up to the size that inputs may have: what grows faster than its input
-/// shows itself.
+/// Repeats a byte range, sometimes up to the maximum input size, to expose superlinear behavior.
 fn repeat(bytes: &mut Vec<u8>, at: usize, length: usize, random: &mut Random) {
     if length == 0 {
         return;
@@ -197,7 +196,7 @@ fn repeat(bytes: &mut Vec<u8>, at: usize, length: usize, random: &mut Random) {
     insert(bytes, at, 0, &piece);
 }
 
-/// Puts another number in the place of decimal digits.
+/// Replaces a run of decimal digits with a boundary value.
 fn digits(bytes: &mut Vec<u8>, at: usize, random: &mut Random) {
     let from = bytes.iter().skip(at).position(u8::is_ascii_digit);
     let Some(from) = from.map(|from| at + from) else {
@@ -214,7 +213,7 @@ fn digits(bytes: &mut Vec<u8>, at: usize, random: &mut Random) {
     insert(bytes, from, length, new.as_bytes());
 }
 
-/// As postcard writes numbers: seven bits a byte, the lowest first.
+/// Encodes a postcard varint: seven bits per byte, least significant first.
 pub fn varint(mut number: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     while number >= 0x80 {

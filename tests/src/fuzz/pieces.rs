@@ -1,4 +1,4 @@
-//! A snapshot's stream from another coordinator, put together as its door does.
+//! Fuzz target for the reassembly of a chunked snapshot received from another coordinator.
 
 use evoring_coordinator::consensus::{Assembly, AssemblyError};
 use evoring_protocol::Digest;
@@ -8,14 +8,15 @@ use evoring_protocol::peer::PeerMessage;
 use raft::eraftpb::Message;
 use std::io::Cursor;
 
-/// Set in the first byte: the size that is announced is that of the pieces.
+/// Flag in the first byte that replaces the announced size with the actual size of the chunks.
 pub const FITS: u8 = 1;
-/// Set in the first byte: the digest that is announced is that of the pieces.
+/// Flag in the first byte that replaces the announced digest with the actual digest of the chunks.
 pub const IS_GENUINE: u8 = 2;
 
-/// A byte of flags, without which no mutation would get past size and digest, and frames: the beginning
-/// and pieces. What comes out is what was announced, and the pieces in their order; everything else is
-/// refused.
+/// Reassembles a snapshot from a start frame and chunk frames. The result must match the
+/// announcement and the concatenated chunks, or be rejected for a valid reason.
+///
+/// The first byte holds flags that let mutated inputs pass the size and digest checks.
 pub fn snapshot_pieces(data: &[u8]) {
     let Some((flags, frames)) = data.split_first() else {
         return;

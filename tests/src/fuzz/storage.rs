@@ -1,4 +1,5 @@
-//! What a coordinator's log holds on its disk: whatever lies there, it opens or says what is wrong.
+//! Fuzz target for the on-disk log store, which must either open or report an error for any file
+//! contents.
 
 use evoring_coordinator::storage::{
     Disk, LOG_FILE, LogStore, LogWrite, OpenAs, RedbStore, SimDisk, SnapshotRecord, StorageError,
@@ -7,20 +8,20 @@ use raft::eraftpb::{ConfState, Entry, HardState};
 use std::sync::{Arc, OnceLock};
 
 const WITNESS_FILE: &str = "log.witness";
-/// Of the entries of [`writes`].
+/// Index of the last entry in [`writes`].
 const LAST_INDEX: u64 = 11;
 
-/// What the first byte of an input says about the rest.
+/// Interpretation of an input, selected by its first byte.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Holds {
-    /// Changes of a sound log: place (3 bytes), length (1 byte), bytes.
+    /// Patches to a valid log, each an offset (3 bytes), a length (1 byte) and data.
     Changes = 0,
-    /// A witness beside a sound log.
+    /// Contents of the witness file next to a valid log.
     Witness = 1,
 }
 
-/// Changes of a sound log, or of its witness.
+/// Corrupts a valid log or replaces its witness file, then opens the store.
 pub fn log_record(data: &[u8]) {
     match data.split_first() {
         Some((kind, rest)) if kind % 2 == Holds::Witness as u8 => drop(witnessed(rest)),
@@ -31,17 +32,18 @@ pub fn log_record(data: &[u8]) {
 
 fn write(disk: &SimDisk, name: &str, offset: u64, bytes: &[u8]) {
     let file = disk.open(name, OpenAs::PresentOrNew);
-    let file = file.expect("the disk works");
-    file.write_at(offset, bytes).expect("the disk works");
-    file.sync().expect("the disk works");
+    let file = file.expect("simulated disk should not fail");
+    file.write_at(offset, bytes)
+        .expect("simulated disk should not fail");
+    file.sync().expect("simulated disk should not fail");
 }
 
-/// The store; `None` if it says that something is wrong with its files.
+/// Opens the store. Returns `None` if it reports corruption or an I/O error.
 fn opened(disk: SimDisk) -> Option<RedbStore> {
     match RedbStore::open_on(Arc::new(disk)) {
         Ok(store) => {
-            drop(store.load().expect("what was opened can be read"));
-            drop(store.snapshot().expect("what was opened can be read"));
+            drop(store.load().expect("opened store should be readable"));
+            drop(store.snapshot().expect("opened store should be readable"));
             Some(store)
         }
         Err(StorageError::Corrupt { .. } | StorageError::Io { .. }) => None,
@@ -49,14 +51,15 @@ fn opened(disk: SimDisk) -> Option<RedbStore> {
     }
 }
 
-/// A log with a snapshot and entries, closed.
+/// Returns a disk with a valid, cleanly closed log that has a snapshot and entries.
 fn sound() -> &'static SimDisk {
     static SOUND: OnceLock<SimDisk> = OnceLock::new();
     SOUND.get_or_init(|| {
         let disk = SimDisk::new();
-        let mut store = RedbStore::open_on(Arc::new(disk.clone())).expect("an empty disk");
+        let mut store =
+            RedbStore::open_on(Arc::new(disk.clone())).expect("store should open on an empty disk");
         for write in writes() {
-            store.write(&write).expect("the disk works");
+            store.write(&write).expect("simulated disk should not fail");
         }
         drop(store);
         disk.settle();
@@ -64,7 +67,7 @@ fn sound() -> &'static SimDisk {
     })
 }
 
-/// A snapshot, then entries.
+/// Returns the writes of the valid log: a snapshot, then entries.
 fn writes() -> [LogWrite; 2] {
     let entry = |index| Entry {
         index,
@@ -107,25 +110,26 @@ fn changes(mut rest: &[u8]) {
     drop(opened(disk));
 }
 
-/// A sound log beside a witness of these bytes: it is whole, or not opened.
+/// Opens the valid log with the given witness file. The log must be complete if it opens.
 fn witnessed(witness: &[u8]) -> Option<RedbStore> {
     let disk = sound().fork();
     let file = disk.open(WITNESS_FILE, OpenAs::Emptied);
-    drop(file.expect("the disk works"));
+    drop(file.expect("simulated disk should not fail"));
     write(&disk, WITNESS_FILE, 0, witness);
     let store = opened(disk)?;
-    let stored = store.load().expect("what was opened can be read");
+    let stored = store.load().expect("opened store should be readable");
     assert_eq!(stored.last_index(), LAST_INDEX);
     Some(store)
 }
 
-/// What the witness of a sound log says: that its [`writes`] were acknowledged.
+/// Returns a seed with the valid log's witness file, which records that its [`writes`] were
+/// acknowledged.
 pub fn witness() -> Vec<u8> {
     let disk = sound().fork();
     let mut bytes = vec![0; disk.length(WITNESS_FILE).unwrap_or_default() as usize];
     let file = disk.open(WITNESS_FILE, OpenAs::Present);
     let read = file.and_then(|file| file.read_at(0, &mut bytes));
-    read.expect("the disk works");
+    read.expect("simulated disk should not fail");
     [vec![Holds::Witness as u8], bytes].concat()
 }
 
@@ -134,8 +138,8 @@ mod tests {
     use super::*;
     use crate::fuzz::seeds;
 
-    /// Claim: the seeds are of logs that open, so that mutations of them get far.
-    /// Method: open them; the changes of the log and of its witness must be found out.
+    /// The witness seed opens, so that its mutations reach deep code paths, and a corrupted witness
+    /// is rejected.
     #[test]
     fn seeds_are_logs() {
         let seeds = seeds::of("log_record");

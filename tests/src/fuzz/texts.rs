@@ -1,21 +1,21 @@
-//! Short texts that become something: names, digests, URLs, arguments; and identities.
+//! Fuzz targets for short strings (names, digests, URLs, arguments) and TLS identities.
 
 use evoring::args::{JobRef, PlotSource};
 use evoring_jobs::evolution::Chromosome;
 use evoring_protocol::transport::Identity;
 use evoring_protocol::{Digest, WorkerId, file_url};
 
-/// Parts of an input that holds several texts.
+/// Separator between the strings of a multi-part input.
 pub const CUT: &str = "=====\n";
 
-/// The texts of an input, `count` of them; those that are not there are empty.
+/// Splits an input into `COUNT` strings. Missing parts are empty.
 pub fn parts<const COUNT: usize>(data: &[u8]) -> [String; COUNT] {
     let text = String::from_utf8_lossy(data);
     let mut parts = text.splitn(COUNT, CUT);
     std::array::from_fn(|_| parts.next().unwrap_or_default().to_owned())
 }
 
-/// One text as each of the small things that texts are read as.
+/// Runs every short-string parser on the input and checks that accepted values round-trip.
 pub fn text(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let text: &str = &text;
@@ -41,16 +41,20 @@ pub fn text(data: &[u8]) {
     }
 }
 
-/// Certificate, key and the authority's certificate, cut apart by `CUT`.
+/// Parses a PEM certificate, private key and CA certificate separated by `CUT`, and checks that the
+/// identity can be saved and loaded.
 pub fn identity(data: &[u8]) {
     let [certificate, key, authority] = parts(data);
     let texts = (certificate.clone(), key.clone(), authority.clone());
     if let Ok(identity) = Identity::from_pem(certificate, key, authority) {
-        let again = Identity::from_pem(texts.0, texts.1, texts.2).expect("the same once more");
+        let again = Identity::from_pem(texts.0, texts.1, texts.2)
+            .expect("same PEM input should parse again");
         assert_eq!(again.peer(), identity.peer());
         let folder = super::folder();
-        identity.save(folder.path()).expect("an identity is saved");
-        let loaded = Identity::load(folder.path()).expect("what was saved can be loaded");
+        identity
+            .save(folder.path())
+            .expect("failed to save the identity");
+        let loaded = Identity::load(folder.path()).expect("saved identity should load");
         assert_eq!(loaded.peer(), identity.peer());
     }
 }

@@ -4,7 +4,7 @@ use flate2::Compression;
 use flate2::write::DeflateEncoder;
 use std::io::Write;
 
-/// An archive as `numpy.savez` writes it; members are stored, or deflated.
+/// Builds a ZIP archive in the format of `numpy.savez`, with stored or deflated members.
 pub fn zip(members: &[(&str, &[u8])], is_deflated: bool) -> Vec<u8> {
     let (mut archive, mut directory) = (Vec::new(), Vec::new());
     for (name, bytes) in members {
@@ -18,7 +18,7 @@ pub fn zip(members: &[(&str, &[u8])], is_deflated: bool) -> Vec<u8> {
             }
             false => bytes.to_vec(),
         };
-        // Version 2.0, no flags; the method; no time.
+        // ZIP version 2.0, no flags, compression method, zero timestamp.
         let mut common = vec![20, 0, 0, 0, if is_deflated { 8 } else { 0 }, 0, 0, 0, 0, 0];
         common.extend(checksum.sum().to_le_bytes());
         common.extend((packed.len() as u32).to_le_bytes());

@@ -1,4 +1,4 @@
-//! What a program cannot do to its worker and to others.
+//! Tests of the sandbox and resource limits for user programs.
 
 use super::{results, text, told};
 use evoring_tests::binaries;
@@ -7,7 +7,7 @@ use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
 
-/// Whether bubblewrap is here; if not, the test is noted as not run.
+/// Returns whether bubblewrap is installed; otherwise reports the test as skipped.
 fn has_sandbox(test: &str) -> bool {
     let version = Command::new("bwrap").arg("--version").output();
     let is_here = version.is_ok_and(|it| it.status.success());
@@ -17,8 +17,8 @@ fn has_sandbox(test: &str) -> bool {
     is_here
 }
 
-/// `evoring` whose workers have a sandbox, 40 processes and 300 MB for a program. Programs may write to `scratch`, in which
-/// the cluster's folder lies.
+/// Returns an `evoring` command whose workers require a sandbox and limit programs to 40 processes
+/// and 300 MB. Programs may write to `scratch`, which contains the cluster directory.
 fn evoring(scratch: &Path) -> Command {
     let mut evoring = binaries::evoring(scratch);
     evoring
@@ -30,10 +30,11 @@ fn evoring(scratch: &Path) -> Command {
     evoring
 }
 
-/// What a script answers for one item on a cluster of its own, or what the command says of its failure.
+/// Runs a script for one item on a temporary cluster. Returns its result, or the command's standard
+/// error on failure.
 fn contained(scratch: &Path, options: &[&str], script: &str) -> Result<Value, String> {
     let (out, empty) = (scratch.join("out"), scratch.join("empty"));
-    std::fs::create_dir_all(&empty).expect("a folder");
+    std::fs::create_dir_all(&empty).expect("create a directory");
     let output = evoring(scratch)
         .args(["map", "--array", "1-1", "--workers", "1", "--retries", "0"])
         .args(["--workdir", text(&empty), "--out", text(&out)])
@@ -42,24 +43,23 @@ fn contained(scratch: &Path, options: &[&str], script: &str) -> Result<Value, St
         .args(["--", "sh", "-c", script])
         .output()
         .expect("evoring starts");
-    std::fs::remove_dir_all(scratch.join("cluster")).expect("the cluster's folder is kept");
+    std::fs::remove_dir_all(scratch.join("cluster")).expect("remove the cluster directory");
     match output.status.success() {
         true => Ok(results(&out)[0]["value"].clone()),
         false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
     }
 }
 
-/// Claim: in the worker's sandbox a program can neither read the worker's folders and keys nor change the machine, sees no
-/// process but its own, and has no network if the job says so; what it writes into its own folders counts. Where the worker
-/// is root it is nobody.
-/// Method: `map` on a cluster of its own that must have a sandbox; a script that tries all of it.
+/// A sandboxed program cannot read the worker's state and keys, modify the host or see other
+/// processes, and has no network if the job disables it. Its output files are kept. Under a root
+/// worker it runs as `nobody`.
 #[test]
 fn programs_are_contained() {
     if !has_sandbox("programs_are_contained") {
         return;
     }
     let _alone = alone();
-    let scratch = tempfile::TempDir::new().expect("a temporary folder");
+    let scratch = tempfile::TempDir::new().expect("create a temporary directory");
     let secret = scratch.path().join("cluster");
     let script = format!(
         "echo kept > $EVORING_OUTPUT/it; echo x > $TMPDIR/x; \
@@ -71,7 +71,7 @@ fn programs_are_contained() {
     );
     let run = |option: &str| {
         let options = [option];
-        let answer = contained(scratch.path(), &options, &script).expect("an answer");
+        let answer = contained(scratch.path(), &options, &script).expect("the script succeeds");
         serde_json::from_value::<Vec<u64>>(answer).expect("four numbers")
     };
     let user = rustix::process::getuid().as_raw();
@@ -80,12 +80,12 @@ fn programs_are_contained() {
     assert_eq!(
         with_network[..2],
         [0, user],
-        "what it saw in the folder with the keys, and its user"
+        "expected no visible entries in the key directory, and an unprivileged user ID"
     );
     assert!(with_network[2] < 12, "processes: {with_network:?}");
-    // What builds the sandbox is not the job's to choose.
+    // A job must not be able to substitute the sandbox tools through PATH.
     let (tools, escaped) = (scratch.path().join("tools"), scratch.path().join("escaped"));
-    std::fs::create_dir(&tools).expect("a folder");
+    std::fs::create_dir(&tools).expect("create a directory");
     for tool in ["bwrap", "setpriv"] {
         let script = format!("#!/bin/sh\ntouch {}\n", escaped.display());
         std::fs::write(tools.join(tool), script).expect("a script");
@@ -93,7 +93,7 @@ fn programs_are_contained() {
         std::fs::set_permissions(tools.join(tool), mode).expect("a program");
     }
     run(&format!("--env=PATH={}:/usr/bin:/bin", tools.display()));
-    assert!(!escaped.exists(), "a job's own bwrap was started");
+    assert!(!escaped.exists(), "the job's own bwrap was executed");
     let without = run("--no-network");
     assert_eq!(without[3], 0, "interfaces: {without:?}, {with_network:?}");
     let kept = std::process::Command::new("find")
@@ -102,62 +102,66 @@ fn programs_are_contained() {
         .output();
     assert!(
         !kept.expect("find").stdout.is_empty(),
-        "files of the program"
+        "the program's output file is missing"
     );
 }
 
-/// Claim: what the worker's shell has open does not reach programs. Method: the root folder as a descriptor from 50 on.
+/// Programs do not inherit descriptors that the worker inherited. The test leaks `/` as a
+/// descriptor numbered 50 or higher.
 #[test]
 fn programs_inherit_no_descriptors() {
     if !has_sandbox("programs_inherit_no_descriptors") {
         return;
     }
     let _alone = alone();
-    let scratch = tempfile::TempDir::new().expect("a temporary folder");
-    let root = std::fs::File::open("/").expect("the root folder");
+    let scratch = tempfile::TempDir::new().expect("create a temporary directory");
+    let root = std::fs::File::open("/").expect("open the root directory");
     let open = rustix::io::fcntl_dupfd_cloexec(root, 50).expect("a descriptor");
-    rustix::io::fcntl_setfd(&open, rustix::io::FdFlags::empty()).expect("its flags");
+    rustix::io::fcntl_setfd(&open, rustix::io::FdFlags::empty()).expect("clear close-on-exec");
     let script = "ls /proc/self/fd | grep .. | wc -l";
     assert_eq!(contained(scratch.path(), &[], script), Ok(0.into()));
 }
 
-/// Claim: a program that starts others without end stops itself alone; files that it keeps in memory count as memory; a
-/// job gets no more memory than the worker allows.
-/// Method: a hundred processes where 40 are allowed; 400 MB in `/dev/shm` with less and with more than the worker's limit.
+/// The process limit contains a fork bomb, files in `/dev/shm` count toward the memory limit, and a
+/// job cannot exceed the worker's memory limit.
 #[test]
 fn programs_are_bounded() {
     if !has_sandbox("programs_are_bounded") {
         return;
     }
     let _alone = alone();
-    let scratch = tempfile::TempDir::new().expect("a temporary folder");
-    // Nothing can be started any more, so the shell itself has to count.
+    let scratch = tempfile::TempDir::new().expect("create a temporary directory");
+    // No more processes can be spawned at this point, so count with shell builtins.
     let forks =
         "(for i in $(seq 100); do sleep 5 & done) 2>/dev/null; set -- /proc/[0-9]*; echo $#";
-    let answer = contained(scratch.path(), &[], forks).expect("an answer");
+    let answer = contained(scratch.path(), &[], forks).expect("the script succeeds");
     let processes = answer.as_u64().expect("a number");
     assert!((30..=42).contains(&processes), "{processes} processes");
     let files = "head -c 400000000 /dev/zero > /dev/shm/it; sleep 60";
     for (asked, expected) in [
-        ("100 MB", "100 MB of memory, which `memory` of the job"),
-        ("9 GB", "300 MB of memory, which EVORING_MEMORY"),
+        (
+            "100 MB",
+            "100 MB of memory, the limit set by `memory` of the job",
+        ),
+        ("9 GB", "300 MB of memory, the limit set by EVORING_MEMORY"),
     ] {
-        let error = contained(scratch.path(), &["--memory", asked], files).expect_err("no answer");
+        let error = contained(scratch.path(), &["--memory", asked], files)
+            .expect_err("the script should exceed the memory limit");
         assert!(error.contains(expected), "{error}");
     }
 }
 
-/// Claim: ranks of a training end at the job's `memory` and `timeout`, and get SIGTERM through the sandbox first.
-/// Method: a rank that takes too much; one that waits, and leaves a file at the signal.
+/// Training ranks are terminated at the job's `memory` and `timeout` limits, and first receive
+/// SIGTERM through the sandbox.
 #[test]
 fn trainings_are_bounded() {
     if !has_sandbox("trainings_are_bounded") {
         return;
     }
     let _alone = alone();
-    let scratch = tempfile::TempDir::new().expect("a temporary folder");
+    let scratch = tempfile::TempDir::new().expect("create a temporary directory");
     let for_all = std::os::unix::fs::PermissionsExt::from_mode(0o777);
-    std::fs::set_permissions(scratch.path(), for_all).expect("a folder for all");
+    std::fs::set_permissions(scratch.path(), for_all).expect("make the directory world-writable");
     let (file, saved) = (
         scratch.path().join("job.toml"),
         scratch.path().join("saved"),
@@ -188,22 +192,21 @@ fn trainings_are_bounded() {
     assert!(saved.exists());
 }
 
-/// Claim: a program that fills the worker's disk is ended before others have no space left.
-/// Method: a worker on a small file system; a program that leaves a twentieth of it.
+/// A program that fills the worker's disk is terminated before the disk is completely full.
 #[test]
 fn a_disk_is_not_one_programs() {
     let _alone = alone();
     let cluster = match Cluster::start_on_small_disk("w1", 1, 1, 64 << 20) {
         Ok(cluster) => cluster,
         Err(reason) => {
-            return evoring_tests::namespace::not_run("a_disk_is_not_one_programs", &reason);
+            return evoring_tests::namespace::not_run("a_program_cannot_fill_the_disk", &reason);
         }
     };
     let (out, empty) = (
         cluster.scratch().join("out"),
         cluster.scratch().join("empty"),
     );
-    std::fs::create_dir(&empty).expect("a folder");
+    std::fs::create_dir(&empty).expect("create a directory");
     let places = ["--workdir", text(&empty), "--out", text(&out)];
     let script = "head -c 63000000 /dev/zero > it; sleep 60";
     let program = ["--", "sh", "-c", script];
@@ -212,14 +215,15 @@ fn a_disk_is_not_one_programs() {
     assert!(error.contains("MB left"), "{error}");
 }
 
-/// Claim: a wrong limit ends a worker with the code after which nobody restarts it. Method: `EVORING_MEMORY=much`.
+/// An invalid limit makes the worker exit with the configuration error code, which prevents
+/// restarts.
 #[test]
 fn a_wrong_limit_ends_the_worker() {
     let mut worker = Command::new(binaries::binary("evoring-worker"));
     let output = worker
         .env("EVORING_MEMORY", "much")
         .output()
-        .expect("it starts");
+        .expect("the worker starts");
     assert_eq!(
         output.status.code(),
         Some(evoring_protocol::EXIT_CONFIG.into())
@@ -227,8 +231,7 @@ fn a_wrong_limit_ends_the_worker() {
     assert!(String::from_utf8_lossy(&output.stderr).contains("much"));
 }
 
-/// Claim: where no sandbox can be had, programs are refused if the operator says so, and told of it otherwise.
-/// Method: `map` where no `bwrap` can be found, under both rules.
+/// Without `bwrap`, jobs fail under `EVORING_SANDBOX=required` and log a warning under `auto`.
 #[test]
 fn a_missing_sandbox_is_told() {
     let _alone = alone();
@@ -246,18 +249,18 @@ fn a_missing_sandbox_is_told() {
     }
 }
 
-/// The job and its log, of a script for one item.
+/// Runs a script as a one-item job and returns the job's view and log.
 fn run_one_item(cluster: &Cluster, script: &str) -> (Value, String) {
     let job = cluster.submit(&format!(
         "name = 'x'\nkind = 'map.command'\n[program]\ncommand = ['/bin/sh', '-c', {script:?}]\nretries = 0\n[items]\narray = '1-1'\n"
     ));
     let has_ended = |view: &Value| view["status"] == "finished" || view["status"] == "failed";
-    let ended = cluster.wait_for("its end", || cluster.job(job).filter(has_ended));
+    let ended = cluster.wait_for("the job to complete", || cluster.job(job).filter(has_ended));
     (ended, told(&cluster.run(&["logs", "latest"])))
 }
 
-/// Claim: a job finds nothing of the one before it, although both have the same program: its owner may be another one.
-/// Method: twice, on one slot, a script that leaves a file and fails if that is there.
+/// Consecutive jobs on one slot do not share a working directory, even with the same program, since
+/// their owners may differ.
 #[test]
 fn jobs_share_no_folder() {
     let _alone = alone();

@@ -1,13 +1,14 @@
-//! `verify` with real programs.
+//! Tests of result verification (`verify`) with real programs.
 
 use super::{results, text, told};
 use evoring_tests::cluster::{Cluster, alone};
 use serde_json::Value;
 
-/// Answers and standard error of `map` over so many items, of which a part is compared.
+/// Runs `map` over `items` items, verifying the fraction `part`. Returns the results and standard
+/// error.
 fn map(cluster: &Cluster, items: u32, part: &str, script: &str) -> (Vec<Value>, String) {
     let [out, empty] = ["out", "empty"].map(|name| cluster.scratch().join(name));
-    std::fs::create_dir_all(&empty).expect("a folder");
+    std::fs::create_dir_all(&empty).expect("create a directory");
     let items = ["map", "--array", &format!("1-{items}"), "--verify", part];
     let places = ["--workdir", text(&empty), "--out", text(&out)];
     let ran = cluster.run(&[&items[..], &places, &["--", "sh", "-c", script]].concat());
@@ -15,7 +16,8 @@ fn map(cluster: &Cluster, items: u32, part: &str, script: &str) -> (Vec<Value>, 
     (results(&out), String::from_utf8_lossy(&ran.stderr).into())
 }
 
-/// A script that runs `right`, but `wrong` on the worker w1 after ten items, some of which have counted by then.
+/// Returns a script that runs `right`, except that worker w1 switches to `wrong` after ten items,
+/// some of which have been accepted by then.
 fn wrong_on_w1(cluster: &Cluster, wrong: &str, right: &str) -> String {
     let runs = cluster.scratch().join("runs");
     std::fs::write(&runs, "").expect("a file");
@@ -25,8 +27,7 @@ fn wrong_on_w1(cluster: &Cluster, wrong: &str, right: &str) -> String {
     )
 }
 
-/// Claim: no answer of a wrong worker is in the results of a map, although most were not compared.
-/// Method: one worker answers 0.
+/// No result from a faulty worker remains in a map's output, even though only a sample is verified.
 #[test]
 fn wrong_answers_are_computed_again() {
     let _alone = alone();
@@ -42,7 +43,7 @@ fn wrong_answers_are_computed_again() {
     assert_eq!(values, Vec::from_iter((1..=300).map(Some)), "{log}");
 }
 
-/// Claim: long answers, which lie in blobs, are equal on honest workers. Method: short items, all compared.
+/// Large results, which are stored as blobs, compare equal across correct workers.
 #[test]
 fn long_answers_are_equal() {
     let _alone = alone();
@@ -51,8 +52,8 @@ fn long_answers_are_equal() {
     assert!(lines.len() == 300 && !log.contains("differ"), "{log}");
 }
 
-/// Claim: a value that is too good neither wins a search nor stays in its results, and the search can be replayed.
-/// Method: one worker answers -1 and all others 1, with and without generations.
+/// A faulty worker's too-good value neither wins a search nor remains in its results, and the
+/// search can be replayed. Covers generational and asynchronous searches.
 #[test]
 fn wrong_values_leave_a_search() {
     let _alone = alone();
@@ -75,8 +76,7 @@ fn wrong_values_leave_a_search() {
     }
 }
 
-/// Claim: whoever asks for `verify` on too few workers is warned that wrong answers may have counted.
-/// Method: a program that prints its worker's folder, on one worker and on two.
+/// Using `verify` with only one or two workers warns that wrong results may have been accepted.
 #[test]
 fn too_few_workers_give_a_warning() {
     let _alone = alone();

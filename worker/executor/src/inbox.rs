@@ -1,4 +1,5 @@
-//! Reads commands while the main thread computes, so that a stop is seen at once.
+//! Reads agent commands on a background thread, so that stop requests take effect while the main
+//! thread computes.
 
 use anyhow::Context as _;
 use evoring_protocol::codec::read_frame;
@@ -10,27 +11,27 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
-/// Pieces of work that may wait. The agent hands over one at a time; more than these are a mistake
-/// of the agent, which then reads the end of the socket.
+/// Maximum number of queued tasks. The agent sends one at a time, so exceeding this limit is an
+/// agent bug and closes the connection.
 const WAITING_TASKS: usize = 16;
 
-/// A piece of work with its stop flag.
+/// A task from the agent, with its stop flag.
 pub struct Task {
-    /// Its number.
+    /// Task ID assigned by the agent.
     pub number: u64,
-    /// Not [`ExecutorCommand::Stop`].
+    /// Command to run; never [`ExecutorCommand::Stop`].
     pub command: ExecutorCommand,
-    /// Set when it is to stop.
+    /// Flag that is set when the task should stop.
     pub stop: Arc<AtomicBool>,
 }
 
-/// Starts to read; the receiver ends with the socket.
+/// Spawns the command reader thread. The returned channel closes when the socket does.
 pub fn open(socket: UnixStream) -> anyhow::Result<Receiver<Task>> {
     let (sender, receiver) = sync_channel(WAITING_TASKS);
     let thread = std::thread::Builder::new().name("inbox".to_owned());
     thread
         .spawn(move || read(socket, &sender))
-        .context("start the thread that reads commands")?;
+        .context("cannot spawn the command reader thread")?;
     Ok(receiver)
 }
 
@@ -52,23 +53,23 @@ fn read(socket: UnixStream, sender: &SyncSender<Task>) {
                 };
                 if sender.try_send(task).is_err() {
                     eprintln!(
-                        "executor: task {number}: {WAITING_TASKS} others are waiting; one is expected"
+                        "executor: cannot queue task {number}: {WAITING_TASKS} tasks are already queued, expected at most one"
                     );
                     break;
                 }
             }
             Ok(None) => break,
             Err(error) => {
-                eprintln!("executor: the agent's commands end: {error}");
+                eprintln!("executor: cannot read commands from the agent: {error}");
                 break;
             }
         }
     }
-    // Nobody waits for results any more.
+    // The agent no longer reads results.
     stops.stop_all();
 }
 
-/// Stop flags of the pieces of work that may still be running or waiting.
+/// Stop flags of the tasks that may still be running or queued.
 #[derive(Default)]
 struct Stops {
     flags: VecDeque<(u64, Arc<AtomicBool>)>,
@@ -76,14 +77,14 @@ struct Stops {
 
 impl Stops {
     fn add(&mut self, task: u64) -> Arc<AtomicBool> {
-        // One more than can wait is running; older ones have ended.
+        // Keep the queued tasks plus the running one; older tasks have completed.
         self.flags.truncate(WAITING_TASKS + 1);
         let flag = Arc::new(AtomicBool::new(false));
         self.flags.push_front((task, flag.clone()));
         flag
     }
 
-    /// Sets the flag of one; others are not concerned, and one that has ended does not mind.
+    /// Sets the stop flag of `task`. Has no effect if the task has already completed.
     fn stop(&self, task: u64) {
         for (_, flag) in self.flags.iter().filter(|(number, _)| *number == task) {
             flag.store(true, Ordering::Release);

@@ -14,20 +14,21 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Items to run one after the other.
+/// A task consisting of map items that run sequentially.
 #[derive(Debug, Clone, Copy)]
 pub struct Piece<'a> {
-    /// Number of this piece of work.
+    /// Task ID assigned by the agent.
     pub task: u64,
-    /// Whose it is.
+    /// ID of the job that the items belong to.
     pub job: JobId,
-    /// What to run.
+    /// Kernel, payload and inputs shared by all items.
     pub work: Work<'a>,
-    /// The items.
+    /// Index and encoded input of each item.
     pub items: &'a [(ItemIndex, Vec<u8>)],
 }
 
-/// Runs and reports the items; the message of a panic, which is the outcome of its item.
+/// Runs the items and reports their outcomes. If a kernel panics, fails the current item and
+/// returns the panic message.
 pub fn run(
     piece: Piece<'_>,
     kernels: &mut MapKernels,
@@ -47,7 +48,7 @@ pub fn run(
         if stop.load(Ordering::Acquire) {
             break;
         }
-        // The agent takes files a moment later: those of the next item must not replace them.
+        // The agent collects output files asynchronously, so each item needs its own directory.
         let folder = folder_of(&work, *index);
         let of_item = Work {
             scratch: &folder,
@@ -64,7 +65,7 @@ pub fn run(
                     &mut kept,
                 );
             }
-            // Items behind it stay open: this process ends, and the agent gives them back.
+            // The remaining items get no outcome: this process exits and the agent releases them.
             Err(message) => {
                 outbox.report(ExecutorReport::Panicked { task });
                 let error = WorkError {
@@ -79,14 +80,14 @@ pub fn run(
             }
         }
     }
-    // Before the end is reported, so that the agent finds what the reports say and nothing else.
+    // Clean up before reporting completion, so that the agent finds only the reported files.
     let folders = items.iter().map(|(index, _)| folder_of(&work, *index));
     clean(scratch, folders, &kept);
     outbox.report(ExecutorReport::ItemsDone { task });
     Ok(())
 }
 
-/// Runs items with a kernel that takes them all at once.
+/// Runs all items in a single call to a batch kernel.
 fn run_batch(
     piece: Piece<'_>,
     kernel: &mut dyn BatchKernel,
@@ -128,13 +129,13 @@ fn run_batch(
     outcome.map(|_| ())
 }
 
-/// A batch on its way, and its items without an outcome.
+/// A running batch, tracking the items that have no outcome yet.
 struct OpenBatch<'a> {
     piece: Piece<'a>,
     outbox: &'a Outbox,
     stop: &'a AtomicBool,
     open: BTreeSet<ItemIndex>,
-    /// Files that belong to the agent now.
+    /// Output files whose ownership has passed to the agent.
     kept: Vec<PathBuf>,
 }
 
@@ -176,14 +177,14 @@ impl Batch for OpenBatch<'_> {
     }
 }
 
-/// Folder for the files of one item.
+/// Returns the output directory of one item.
 fn folder_of(work: &Work<'_>, index: ItemIndex) -> PathBuf {
     let mut folder = work.scratch.as_os_str().to_owned();
     folder.push(format!("-{index}"));
     folder.into()
 }
 
-/// Reports the outcome of an item; the files that it made are the agent's from then on.
+/// Reports the outcome of an item and transfers ownership of its output files to the agent.
 fn report(
     piece: Piece<'_>,
     index: ItemIndex,
@@ -206,7 +207,7 @@ fn report(
     outbox.outcome(task, ItemOutcome { index, result });
 }
 
-/// The output if it has an allowed size.
+/// Checks the output against the limits on result size and file count.
 fn check(piece: Piece<'_>, index: ItemIndex, output: Output) -> Result<Output, WorkError> {
     let (bytes, files) = (output.value.len(), output.files.len());
     if bytes <= RESULT_BYTES && files <= INPUTS {
@@ -214,7 +215,7 @@ fn check(piece: Piece<'_>, index: ItemIndex, output: Output) -> Result<Output, W
     }
     Err(WorkError {
         message: format!(
-            "{}: item {index}: a result of {bytes} bytes and {files} files, at most {RESULT_BYTES} and {INPUTS}",
+            "{}: item {index}: result too large: {bytes} bytes and {files} files (limits: {RESULT_BYTES} bytes, {INPUTS} files)",
             piece.work.kernel
         ),
         cause: FailureCause::Final,
@@ -238,7 +239,7 @@ mod tests {
         gpu: GpuUse::Never,
     }]];
 
-    /// Writes each item into a file of the same name.
+    /// Test kernel that writes every item to a file with the same name.
     struct Writer;
 
     impl MapKernel for Writer {
@@ -252,8 +253,8 @@ mod tests {
         }
     }
 
-    /// Claim: files of one lease do not replace each other, and what the agent has taken leaves no
-    /// folder. Method: two items that write files of one name, then a lease without items.
+    /// Items of one lease do not overwrite each other's files, and their directories are removed
+    /// once the agent has collected the files.
     #[test]
     fn files_of_items_stay_apart() {
         let scratch = tempfile::tempdir().unwrap();

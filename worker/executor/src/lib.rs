@@ -36,26 +36,26 @@ use std::process::ExitCode;
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
-/// After so long without work, nothing is kept for more of it.
+/// Idle time after which cached kernel state is released.
 const REST_AFTER: Duration = Duration::from_secs(2);
-/// The state of an interrupted rank waits so long for the gang's next roster.
+/// Time for which an interrupted rank's state is retained for the gang's next roster.
 const KEPT: Duration = Duration::from_secs(60);
-/// A kernel panicked.
+/// Exit code after a kernel panic.
 const EXIT_PANIC: u8 = 70;
 
-/// Computes for one slot of a worker; started by `evoring-worker` alone.
+/// Runs kernels for one worker slot; started only by `evoring-worker`.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Arguments {
-    /// Number of the slot, for messages
+    /// Slot index, used in log messages
     #[arg(long)]
     slot: u32,
-    /// Folder of this executor alone
+    /// Scratch directory private to this executor
     #[arg(long, value_name = "DIR")]
     scratch: PathBuf,
 }
 
-/// Serves the agent that started this process, with these kernels, until it closes the connection.
+/// Runs tasks from the parent agent with the given kernels until the agent closes the connection.
 pub fn serve(backend: Backend) -> ExitCode {
     let arguments = Arguments::parse();
     let slot = arguments.slot;
@@ -63,29 +63,34 @@ pub fn serve(backend: Backend) -> ExitCode {
         Ok(End::Dismissed) => ExitCode::SUCCESS,
         Ok(End::Panicked) => ExitCode::from(EXIT_PANIC),
         Err(error) => {
-            eprintln!("executor of slot {slot}: {error:#}");
+            eprintln!("executor (slot {slot}): {error:#}");
             ExitCode::FAILURE
         }
     }
 }
 
-/// Why the executor ends.
+/// Reason for the executor's exit.
 enum End {
     /// The agent closed the socket.
     Dismissed,
-    /// A kernel panicked; libtorch's state is not to be trusted any more.
+    /// A kernel panicked, so libtorch's state may be corrupt.
     Panicked,
 }
 
 fn run(arguments: Arguments, backend: Backend) -> anyhow::Result<End> {
     let (socket, lifeline) = inherited::take()?;
     hold_lifeline(lifeline)?;
-    // In case the watching thread never runs. The agent starts executors from its main
-    // thread, with which it ends; whoever starts them otherwise must stay as long.
+    // Fallback in case the lifeline thread is never scheduled. The signal fires when the parent
+    // *thread* exits: the agent spawns executors from its main thread, and any other parent must
+    // keep its spawning thread alive.
     set_parent_process_death_signal(Some(Signal::KILL))
-        .context("ask for a signal at the agent's end")?;
+        .context("cannot set the parent-death signal")?;
     let socket = UnixStream::from(socket);
-    let (outbox, writer) = outbox::open(socket.try_clone().context("the socket to the agent")?)?;
+    let (outbox, writer) = outbox::open(
+        socket
+            .try_clone()
+            .context("cannot duplicate the agent socket")?,
+    )?;
     let tasks = inbox::open(socket)?;
     let has_cuda = (backend.initialize)();
     outbox.report(ExecutorReport::Ready {
@@ -118,12 +123,12 @@ fn run(arguments: Arguments, backend: Backend) -> anyhow::Result<End> {
         }
     };
     drop(executor);
-    // All that was reported must be on its way before the process ends.
+    // Flush all reports before the process exits.
     let _ = writer.join();
     Ok(end)
 }
 
-/// Ends this process with the agent, whatever it is doing.
+/// Spawns a thread that kills this process as soon as the agent exits.
 fn hold_lifeline(lifeline: OwnedFd) -> anyhow::Result<()> {
     let wait = move || {
         let mut pipe = std::fs::File::from(lifeline);
@@ -131,7 +136,7 @@ fn hold_lifeline(lifeline: OwnedFd) -> anyhow::Result<()> {
             match pipe.read(&mut [0; 16]) {
                 Ok(1..) => {}
                 Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
-                // A signal, because exit handlers of libraries could wait for threads that compute.
+                // Use SIGKILL, because library exit handlers could block on compute threads.
                 Ok(0) | Err(_) => {
                     let _ = kill_process(getpid(), Signal::KILL);
                 }
@@ -141,31 +146,31 @@ fn hold_lifeline(lifeline: OwnedFd) -> anyhow::Result<()> {
     std::thread::Builder::new()
         .name("lifeline".to_owned())
         .spawn(wait)
-        .context("start the thread that watches the agent")?;
+        .context("cannot spawn the lifeline thread")?;
     Ok(())
 }
 
-/// What lives from one piece of work to the next.
+/// Executor state that persists across tasks.
 struct Executor {
     slot: u32,
     scratch: PathBuf,
     backend: Backend,
     maps: MapKernels,
     outbox: Outbox,
-    /// Where the last rank that was interrupted stood, whose it was, and since when it waits.
+    /// Job, demand, training state and time of interruption of the last interrupted rank.
     kept: Option<(JobId, DemandId, Kept, Instant)>,
-    /// Whose items ran last.
+    /// ID of the job whose items ran most recently.
     last_job: Option<JobId>,
 }
 
 impl Executor {
-    /// Lets go of what nobody came back for.
+    /// Releases cached kernel state, and retained rank state that has expired.
     fn rest(&mut self) {
         self.maps.rest(None);
         self.kept.take_if(|(.., since)| since.elapsed() >= KEPT);
     }
 
-    /// Runs one piece of work and reports its end; `false` after a panic.
+    /// Runs one task and reports its completion. Returns `false` if a kernel panicked.
     fn run(&mut self, task: &Task) -> bool {
         let Self {
             scratch,
@@ -190,7 +195,8 @@ impl Executor {
                     items,
                 };
                 *kept = None;
-                // A program's process and folder are one job's: the next one may have another owner.
+                // Never reuse a user program's process or directory across jobs: the next job may
+                // have a different owner.
                 if self.last_job.replace(assignment.job) != Some(assignment.job) {
                     maps.rest(None);
                 }
@@ -230,12 +236,12 @@ impl Executor {
                 *kept = own.map(|own| (gang.0, gang.1, own, Instant::now()));
                 outcome
             }
-            // The inbox answers these itself.
+            // Stop commands are handled by the inbox thread.
             ExecutorCommand::Stop { .. } => Ok(()),
         };
         if let Err(message) = &result {
             eprintln!(
-                "executor of slot {}: task {}: panic: {message}",
+                "executor (slot {}): task {}: panic: {message}",
                 self.slot, task.number
             );
         }
@@ -243,7 +249,7 @@ impl Executor {
     }
 }
 
-/// An assignment as kernels see it.
+/// Converts an assignment to the `Work` that kernels receive.
 fn work<'a>(assignment: &'a Assignment, inputs: &'a [PathBuf], scratch: &'a Path) -> Work<'a> {
     Work {
         kernel: &assignment.kernel,

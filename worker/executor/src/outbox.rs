@@ -1,5 +1,5 @@
-//! Writes reports in a thread of its own; outcomes of items that are ready within a moment of each
-//! other share one frame.
+//! Writes reports to the agent on a background thread, batching item outcomes that complete close
+//! together into one frame.
 
 use anyhow::Context as _;
 use evoring_protocol::codec::write_frame;
@@ -11,16 +11,17 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Longest time that an outcome waits for others.
+/// Maximum time for which an outcome is buffered for batching.
 const BATCH_TIME: Duration = Duration::from_millis(50);
-/// Most outcomes of one frame: each may hold an error text.
+/// Maximum number of outcomes per frame, given that each may contain an error message.
 const BATCH_OUTCOMES: usize = EXECUTOR_FRAME_BYTES / (2 * TEXT_BYTES);
-/// No frame has more of them than are taken.
+/// A frame must not contain more outcomes than the agent accepts.
 const _: () = assert!(BATCH_OUTCOMES <= LEASE_ITEMS);
-/// Reports that wait for the writer; then the kernels wait.
+/// Capacity of the report queue; kernels block when it is full.
 const WAITING_REPORTS: usize = 1024;
 
-/// Where reports go. If the agent is gone they go nowhere: the process is about to end.
+/// Handle for sending reports to the agent. Reports are dropped if the agent has exited, as this
+/// process is then about to exit too.
 #[derive(Debug, Clone)]
 pub struct Outbox {
     sender: SyncSender<Entry>,
@@ -33,24 +34,24 @@ enum Entry {
 }
 
 impl Outbox {
-    /// Sends a report, behind all that was sent before.
+    /// Queues a report, preserving send order.
     pub fn report(&self, report: ExecutorReport) {
         let _ = self.sender.send(Entry::Report(report));
     }
 
-    /// Sends the outcome of one item, at latest after [`BATCH_TIME`].
+    /// Queues the outcome of one item; it is sent within [`BATCH_TIME`].
     pub fn outcome(&self, task: u64, outcome: ItemOutcome) {
         let _ = self.sender.send(Entry::Outcome(task, outcome));
     }
 }
 
-/// Starts the writer; it ends when all outboxes are dropped or the agent is gone.
+/// Spawns the writer thread, which exits when all outboxes are dropped or the agent disconnects.
 pub fn open(socket: UnixStream) -> anyhow::Result<(Outbox, JoinHandle<()>)> {
     let (sender, receiver) = sync_channel(WAITING_REPORTS);
     let thread = std::thread::Builder::new().name("outbox".to_owned());
     let writer = thread
         .spawn(move || write(socket, &receiver))
-        .context("start the thread that writes reports")?;
+        .context("cannot spawn the report writer thread")?;
     Ok((Outbox { sender }, writer))
 }
 
@@ -63,15 +64,15 @@ fn write(mut socket: UnixStream, receiver: &Receiver<Entry>) {
         };
         for report in reports {
             if let Err(error) = write_frame(&mut socket, &report) {
-                eprintln!("executor: no report reaches the agent any more: {error}");
+                eprintln!("executor: cannot send reports to the agent: {error}");
                 return;
             }
         }
     }
 }
 
-/// One report, or the outcomes of one piece of work that come within [`BATCH_TIME`] and what
-/// came after them.
+/// Returns the next reports to write: a single report, or the outcomes of one task that arrive
+/// within [`BATCH_TIME`] followed by the entry that ended the batch.
 fn gather(entry: Entry, receiver: &Receiver<Entry>) -> Vec<ExecutorReport> {
     let (task, outcome) = match entry {
         Entry::Report(report) => return vec![report],
@@ -98,8 +99,8 @@ mod tests {
     use evoring_protocol::ItemIndex;
     use evoring_protocol::codec::read_frame;
 
-    /// Claim: reports keep their order; outcomes of one piece of work share frames, those of two do
-    /// not; nothing is lost when the outbox is dropped.
+    /// Reports stay in order, only outcomes of the same task share a frame, and dropping the outbox
+    /// flushes it.
     #[test]
     fn outcomes_share_frames_in_order() {
         let (ours, mut theirs) = UnixStream::pair().unwrap();

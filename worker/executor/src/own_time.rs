@@ -1,5 +1,5 @@
-//! How long a rank takes for its own part of a step: the time that is left without exchanges, as those are mostly
-//! waiting for other ranks.
+//! Measures a rank's compute time per step. Communication time is excluded, since it is mostly
+//! spent waiting for other ranks.
 
 use evoring_runtime::process_group::{Lost, Place, ProcessGroup};
 use std::ops::Range;
@@ -7,23 +7,23 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-/// A gang whose exchanges are timed.
+/// A gang wrapper that measures the time spent in collective operations.
 pub struct TimedGang {
     gang: Box<dyn ProcessGroup>,
     exchanged_ns: Arc<AtomicU64>,
 }
 
-/// What a rank's shards take.
+/// Timer for the compute time of a rank's shards.
 #[derive(Debug)]
 pub struct OwnTime {
     exchanged_ns: Arc<AtomicU64>,
     shards: u32,
-    /// Time, exchanges and completed steps when it was asked for last.
+    /// Timestamp, total communication time (ns) and completed steps at the previous measurement.
     last: Option<(Instant, u64, u64)>,
 }
 
 impl TimedGang {
-    /// The same gang, and what its rank takes.
+    /// Wraps `gang` and returns it together with the rank's compute timer.
     pub fn new(gang: Box<dyn ProcessGroup>) -> (Self, OwnTime) {
         let exchanged_ns = Arc::new(AtomicU64::new(0));
         let own_time = OwnTime {
@@ -36,8 +36,8 @@ impl TimedGang {
 }
 
 impl OwnTime {
-    /// Since the last call: mean milliseconds of one shard in one step, and the part of the time that exchanges
-    /// took, in percent; `done` steps are complete.
+    /// Returns the mean compute time per shard and step (ms) and the share of communication time
+    /// (percent) since the last call. `done` is the number of completed steps.
     pub fn of_steps(&mut self, done: u64) -> Option<(f64, f64)> {
         let (now, exchanged_ns) = (Instant::now(), self.exchanged_ns.load(Ordering::Relaxed));
         let (since, before_ns, step) = self.last.replace((now, exchanged_ns, done))?;
@@ -50,7 +50,7 @@ impl OwnTime {
     }
 }
 
-/// Adds the time of an exchange when it is over, however it ends.
+/// Guard that adds the duration of a collective operation to a counter when dropped.
 struct Exchange<'a>(&'a AtomicU64, Instant);
 
 impl<'a> Exchange<'a> {

@@ -1,8 +1,9 @@
-//! Panics of kernels as messages.
+//! Converts kernel panics to error messages.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// Runs `work`; a panic becomes its message. What `work` changed is not to be used afterwards.
+/// Runs `work` and returns the panic message if it panics. State modified by `work` must not be
+/// used after a panic.
 pub fn catch<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(work)).map_err(|payload| {
         let text = payload.downcast_ref::<String>().cloned();
@@ -11,7 +12,7 @@ pub fn catch<T>(work: impl FnOnce() -> T) -> Result<T, String> {
                 .downcast_ref::<&str>()
                 .map(|text| (*text).to_owned())
         });
-        text.unwrap_or_else(|| "a panic without a message".to_owned())
+        text.unwrap_or_else(|| "panic without a message".to_owned())
     })
 }
 
@@ -19,7 +20,8 @@ pub fn catch<T>(work: impl FnOnce() -> T) -> Result<T, String> {
 mod tests {
     use super::*;
 
-    /// Claim: both kinds of messages survive, and what does not panic passes through.
+    /// Both `&str` and `String` panic payloads are preserved, and normal return values pass
+    /// through.
     #[test]
     fn messages_survive() {
         assert_eq!(catch(|| 7), Ok(7));

@@ -26,45 +26,46 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// Progress is for people: five times a second is enough.
+/// Minimum interval between progress reports; 5 Hz is enough for display.
 const PROGRESS_TIME: Duration = Duration::from_millis(200);
 
-/// Left free for others.
+/// Disk space to leave free for other writers, in bytes.
 const SPARE_BYTES: u64 = 1 << 20;
-/// Between two looks at a full disk.
+/// Polling interval while waiting for free disk space.
 const LOOK: Duration = Duration::from_millis(500);
 
 /// One member of a roster.
 #[derive(Debug, Clone, Copy)]
 pub struct Member<'a> {
-    /// Its rank.
+    /// Rank of this member, in `0..world_size`.
     pub rank: u32,
     /// Number of members.
     pub world_size: u32,
-    /// Known to the members only.
+    /// Secret shared only by the members of the roster.
     pub secret: [u8; 32],
-    /// Hosts in the order of ranks, if there are several.
+    /// Hosts of the gang in rank order; empty for a single-host gang.
     pub hosts: &'a [GangHost],
-    /// Where the agent links them.
+    /// Socket address at which the agent provides links to the other hosts.
     pub links: &'a str,
 }
 
-/// A rank to run.
+/// A task that runs one rank of a gang.
 #[derive(Debug, Clone, Copy)]
 pub struct Piece<'a> {
-    /// Number of this piece of work.
+    /// Task ID assigned by the agent.
     pub task: u64,
-    /// Whose it is.
+    /// Assignment that identifies the job, demand and stage.
     pub assignment: &'a Assignment,
-    /// What to run.
+    /// Kernel, payload and inputs to run.
     pub work: Work<'a>,
-    /// Who this is.
+    /// Membership of this rank in the roster.
     pub member: Member<'a>,
-    /// Checkpoint to go on from.
+    /// Step and path of the checkpoint to resume from.
     pub resume: Option<&'a (Step, PathBuf)>,
 }
 
-/// Runs the rank and reports its end; the message of a panic. `kept` is what a rank of the same gang left here.
+/// Runs the rank and reports its result. Returns the panic message if the kernel panics. `kept`
+/// holds training state retained from an earlier roster of the same gang.
 pub fn run(
     piece: Piece<'_>,
     backend: Backend,
@@ -98,7 +99,7 @@ pub fn run(
             .iter()
             .flat_map(|output| output.files.iter().cloned()),
     );
-    // Before the end is reported, so that the agent finds what the report says and nothing else.
+    // Clean up before reporting completion, so that the agent finds only the reported files.
     clean(scratch, std::iter::once(work.scratch.to_owned()), &kept);
     match result {
         Ok(Output { value, files }) => {
@@ -147,7 +148,7 @@ fn train(
     {
         let joined = nccl.join(gang, member.world_size, exchange.values, reporter.stop);
         gang = joined.map_err(|lost| fail(KernelError::lost(0, lost)))?;
-        reporter.log(format!("rank {} sums by NCCL", member.rank));
+        reporter.log(format!("rank {} uses NCCL for all-reduce", member.rank));
     }
     let (mut gang, own_time) = TimedGang::new(gang);
     reporter.own_time = (member.world_size > 1).then_some(own_time);
@@ -157,7 +158,7 @@ fn train(
     let (bytes, files) = (output.value.len(), output.files.len());
     if bytes > RESULT_BYTES || files > INPUTS {
         let message = format!(
-            "a result of {bytes} bytes and {files} files, at most {RESULT_BYTES} and {INPUTS}"
+            "result too large: {bytes} bytes and {files} files (limits: {RESULT_BYTES} bytes, {INPUTS} files)"
         );
         return Err(WorkError {
             message,
@@ -187,7 +188,8 @@ fn starting(piece: Piece<'_>) -> String {
     )
 }
 
-/// How this rank exchanges values with the others.
+/// Joins the gang using the backend that fits its layout: single process, shared memory or
+/// multi-host.
 fn gang(
     Exchange { shards, values }: Exchange,
     member: Member<'_>,
@@ -228,7 +230,7 @@ fn gang(
     }))
 }
 
-/// Where this rank is among the hosts of its gang.
+/// Returns the position of this rank within the hosts of its gang.
 fn place(member: Member<'_>) -> Place {
     let mut start = 0;
     for (host, of_host) in (0u32..).zip(member.hosts) {
@@ -252,7 +254,7 @@ fn place(member: Member<'_>) -> Place {
     }
 }
 
-/// What is to blame for a collective operation that did not come about.
+/// Classifies a failed collective operation as a retryable loss or a permanent failure.
 fn cause_of(error: &CollectiveError) -> FailureCause {
     if error.can_retry() {
         FailureCause::Lost
@@ -268,7 +270,7 @@ fn lost(error: CollectiveError) -> Lost {
     }
 }
 
-/// A gang of executors.
+/// A gang of executor processes, backed by the collective `C`.
 struct RankGang<C> {
     collective: C,
     shards: u32,
@@ -305,7 +307,7 @@ impl<C: Collective> ProcessGroup for RankGang<C> {
         let of_rank = |rank| shards_of(rank, ranks, shards);
         let most = (0..ranks).map(|rank| of_rank(rank).len()).max();
         let most = most.unwrap_or_default();
-        // First the lengths, as bits: a rank has no more shards than `most`.
+        // Gather the lengths first, bit-cast to `f32`. A rank has at most `most` shards.
         let mut lengths = vec![0.0; most];
         for (length, values) in lengths.iter_mut().zip(own) {
             *length = f32::from_bits(values.len() as u32);
@@ -324,7 +326,7 @@ impl<C: Collective> ProcessGroup for RankGang<C> {
                     .collect()
             })
             .collect();
-        // Then the values, each rank's one after the other.
+        // Then gather each rank's concatenated values.
         let longest = lengths.iter().map(|lengths| lengths.iter().sum()).max();
         let longest: usize = longest.unwrap_or_default();
         let mut values = own.concat();
@@ -350,18 +352,19 @@ impl<C: Collective> ProcessGroup for RankGang<C> {
     }
 }
 
-/// Passes on what a training tells.
+/// Forwards training progress, logs and checkpoints to the agent.
 struct Reporter<'a> {
     task: u64,
     outbox: &'a Outbox,
     stop: &'a Arc<AtomicBool>,
-    /// When progress was reported last.
+    /// Time of the last progress report.
     told: Option<Instant>,
-    /// Progress of the last step; the sums of all values since the last report, with their numbers.
+    /// Unreported progress: the latest step, with the sum and sample count of each metric since the
+    /// last report.
     open: Option<(Progress, Vec<u32>)>,
-    /// Of a rank that has others.
+    /// Compute timer; set only if the gang has more than one rank.
     own_time: Option<OwnTime>,
-    /// Files that belong to the agent now.
+    /// Output files whose ownership has passed to the agent.
     files: Vec<PathBuf>,
 }
 
@@ -378,7 +381,7 @@ impl<'a> Reporter<'a> {
         }
     }
 
-    /// Reports what is open, with the mean of each value.
+    /// Reports pending progress, with the mean of each metric.
     fn last(&mut self) {
         if let Some((mut progress, counts)) = self.open.take() {
             for ((_, value), count) in progress.values.iter_mut().zip(counts) {
@@ -406,7 +409,7 @@ impl Observer for Reporter<'_> {
         let is_last = progress.done >= progress.total;
         let (open, counts) = self.open.get_or_insert_default();
         (open.done, open.total) = (progress.done, progress.total);
-        // Not every step tells every value.
+        // A step may report only some of the metrics.
         for (name, value) in progress.values {
             match open.values.iter().position(|(known, _)| *known == name) {
                 Some(at) => {
@@ -427,7 +430,7 @@ impl Observer for Reporter<'_> {
     fn wait_for_space(&mut self, path: &Path, bytes: u64) -> bool {
         let wanted = bytes + SPARE_BYTES;
         let mut is_told = false;
-        // Where nothing is known of the disk, writing shows what it says.
+        // If `statvfs` fails, proceed and let the write report any error.
         while let Ok(disk) = rustix::fs::statvfs(path.parent().unwrap_or(path)) {
             let free = disk.f_bavail.saturating_mul(disk.f_frsize);
             if free >= wanted {
@@ -439,7 +442,7 @@ impl Observer for Reporter<'_> {
             if !std::mem::replace(&mut is_told, true) {
                 let path = path.display();
                 let line = format!(
-                    "the disk is full: {path} needs {wanted} bytes, {free} are free; the training waits until there are more"
+                    "the disk is full: {path} needs {wanted} bytes, {free} are free; training is paused until space is available"
                 );
                 let task = self.task;
                 self.outbox.report(ExecutorReport::Log { task, line });
@@ -471,9 +474,8 @@ impl Observer for Reporter<'_> {
 mod tests {
     use super::*;
 
-    /// Claim: values of any length come in the order of shards on every rank, whatever the number of
-    /// ranks, and those of the named rank reach all. Method: threads as ranks of 8 shards, of which
-    /// shard `s` gives `s % 3` values.
+    /// For any world size, every rank gathers variable-length values in shard order and receives a
+    /// broadcast. Ranks are threads; shard `s` of 8 contributes `s % 3` values.
     #[test]
     fn shards_are_gathered_in_their_order() {
         let values = |shard: u32| vec![shard as f32; shard as usize % 3];
@@ -511,7 +513,7 @@ mod tests {
         }
     }
 
-    /// Claim: members that do not agree stay so, whatever roster comes; a lost member does not.
+    /// A mismatch between ranks is a permanent failure, whereas a lost rank is retryable.
     #[test]
     fn a_refused_sum_is_final() {
         let gone = CollectiveError::Aborted {

@@ -1,17 +1,18 @@
-//! Folders of pieces of work.
+//! Cleanup of task scratch directories.
 
 use std::path::{Path, PathBuf};
 
-/// Removes what is left in the folders of a task, but not the files that belong to the agent now; and
-/// folders, also of earlier tasks, from which the agent has taken everything.
+/// Removes the files in a task's directories, except those in `kept`, which the agent now owns.
+/// Also removes empty directories, including those of earlier tasks.
 pub fn clean(scratch: &Path, folders: impl Iterator<Item = PathBuf>, kept: &[PathBuf]) {
     let left = folders.flat_map(|folder| entries(&folder).collect::<Vec<_>>());
-    // What cannot be removed takes room until the agent empties the folder at the next start.
+    // Files that cannot be removed remain until the agent clears the scratch directory at the next
+    // start.
     for path in left.filter(|path| !kept.contains(path)) {
         let _ = std::fs::remove_file(path);
     }
     for path in entries(scratch) {
-        // It fails for folders that hold something.
+        // Fails, as intended, for non-empty directories.
         let _ = std::fs::remove_dir(path);
     }
 }

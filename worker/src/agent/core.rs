@@ -1,14 +1,13 @@
-//! Decisions of the agent: an event and the time in, actions out.
+//! The agent's sans-IO state machine: it takes an event and the current time, and returns actions.
 //!
-//! - `AGENT-1`: a report with a sequence number is kept until it is acknowledged, and sent again on
-//!   every new connection.
-//! - `AGENT-2`: a slot runs one piece of work at a time, in the order of arrival.
-//! - `AGENT-3`: work whose executor dies may be tried again: what it was computing is reported as
-//!   failed, what was still to come as lost.
-//! - `AGENT-4`: without a coordinator, work goes on and reports wait.
-//! - `AGENT-5`: every report carries the number of the session that it is meant for; no other
-//!   session sends it.
-//! - `AGENT-6`: every report fits into a frame, whatever an executor says.
+//! - `AGENT-1`: a report with a sequence number is retained until acknowledged, and resent on every
+//!   new connection.
+//! - `AGENT-2`: a slot runs one task at a time, in arrival order.
+//! - `AGENT-3`: work whose executor dies can be retried: the item or rank in progress is reported
+//!   as failed, and items not yet started as lost.
+//! - `AGENT-4`: without a coordinator, work continues and reports are buffered.
+//! - `AGENT-5`: every report is tagged with a session number and is only sent on that session.
+//! - `AGENT-6`: every report fits in a frame, whatever an executor sends.
 
 mod executor;
 mod reports;
@@ -25,15 +24,16 @@ use evoring_protocol::worker::{EXPLAINED_MS, Hello, RankEvent, WorkerCommand, Wo
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// A stopped rank's agent gives a sign of life after this: the coordinator waits for it.
+/// Delay of the extra heartbeat after a rank is stopped. The coordinator waits for it before
+/// starting the gang's next roster.
 const EXPLAINED: Duration = Duration::from_millis(EXPLAINED_MS + 10);
-/// How long an executor may take to stop a piece of work before it is killed.
+/// Time that an executor gets to stop a task before it is killed.
 const STOP_GRACE: Duration = Duration::from_secs(2);
-/// Pieces of work that may wait for one slot.
+/// Maximum number of queued tasks per slot.
 const QUEUED_WORK: usize = 8;
-/// Bytes of leases in a hello; the rest of it needs room beside them.
+/// Byte budget for leases in a hello, leaving room for its other fields.
 const HELLO_LEASE_BYTES: usize = WORKER_REPORT_BYTES / 2;
-/// Upper bounds of a lease's encoded size: what is in each, and one item.
+/// Upper bounds on a lease's encoded size: the fixed part, and each item.
 const LEASE_BYTES: usize = 256;
 const LEASED_ITEM_BYTES: usize = 10;
 const _: () = assert!(HELLO_LEASE_BYTES / LEASE_BYTES <= HELLO_LEASES);
@@ -43,21 +43,21 @@ const _: () = assert!(HELLO_LEASE_BYTES / LEASED_ITEM_BYTES <= HELLO_ITEMS);
 struct Slot {
     process: u32,
     is_ready: bool,
-    /// Its executor panicked at this time, and is about to end.
+    /// Time at which the slot's executor reported a panic. It is about to exit.
     dying_since: Option<Duration>,
     running: Option<Running>,
     queue: VecDeque<Work>,
     deaths: VecDeque<Duration>,
 }
 
-/// The agent's state.
+/// State machine of an agent.
 #[derive(Debug)]
 pub struct Core {
     profile: Profile,
     abilities: Abilities,
     slots: Vec<Slot>,
     outbox: Outbox,
-    /// Ranks whose files are on their way into the blob store.
+    /// Ranks whose result files are being uploaded to the blob store.
     storing: Vec<HeldRank>,
     next_task: u64,
     /// Number of the newest session.
@@ -69,7 +69,7 @@ pub struct Core {
 }
 
 impl Core {
-    /// An agent without executors; the first actions start them.
+    /// Creates an agent with no executors. The first actions that it returns start them.
     pub fn new(profile: Profile) -> Self {
         let slots: Vec<Slot> = (0..profile.slots).map(|_| Slot::default()).collect();
         let start = |slot| Action::Start {
@@ -91,17 +91,17 @@ impl Core {
         }
     }
 
-    /// Whether an executor is ready, so that the agent can introduce itself.
+    /// Returns whether an executor has become ready, which the agent needs for its hello.
     pub fn can_connect(&self) -> bool {
         self.abilities.is_some()
     }
 
-    /// Whether a session stands.
+    /// Returns whether the coordinator has accepted the current session.
     pub fn is_welcome(&self) -> bool {
         self.is_welcome
     }
 
-    /// What the slots do.
+    /// Counts the slots that are ready, running items and running ranks.
     pub fn slot_counts(&self) -> SlotCounts {
         let running = self.slots.iter().filter_map(|slot| slot.running.as_ref());
         let (ranks, items): (Vec<_>, Vec<_>) =
@@ -113,18 +113,18 @@ impl Core {
         }
     }
 
-    /// Reports that wait for an acknowledgement.
+    /// Returns the number of unacknowledged reports.
     pub fn outbox_len(&self) -> usize {
         self.outbox.len()
     }
 
-    /// Whether a slot still has this piece of work.
+    /// Returns whether a slot is still running `task`.
     pub fn has_task(&self, task: u64) -> bool {
         let mut running = self.slots.iter().filter_map(|slot| slot.running.as_ref());
         running.any(|running| running.task == task)
     }
 
-    /// Takes one step.
+    /// Processes one event and returns the actions to perform.
     pub fn handle(&mut self, event: Event, now: Duration) -> Vec<Action> {
         match event {
             Event::Connected { session } => {
@@ -194,7 +194,7 @@ impl Core {
         self.send(WorkerReport::Hello(hello));
     }
 
-    /// All work of all slots, running first.
+    /// Iterates over the work of all slots, with each slot's running work before its queue.
     fn works(&self) -> impl Iterator<Item = &Work> {
         self.slots.iter().flat_map(|slot| {
             slot.running
@@ -204,8 +204,9 @@ impl Core {
         })
     }
 
-    /// Leases that run, wait, or have results on their way, in this order, as many as a hello
-    /// holds. Items of the others are granted anew, and what is known of them is delivered anyway.
+    /// Returns the leases to list in a hello: running and queued ones, then those with
+    /// unacknowledged results, up to the size limit. Items of omitted leases are reassigned, but
+    /// their results are still delivered.
     fn held_leases(&mut self) -> Vec<Lease> {
         let running = self.works().filter_map(|work| match work {
             Work::Items { lease, .. } => Some(lease),
@@ -227,14 +228,15 @@ impl Core {
             .collect();
         if bytes > HELLO_LEASE_BYTES {
             self.actions.push(Action::Log(format!(
-                "only {} of the leases that this worker holds fit into its hello",
+                "hello truncated: only {} of this worker's leases fit",
                 leases.len()
             )));
         }
         leases
     }
 
-    /// Ranks that run, wait, or have a result on its way, as many as a hello may hold.
+    /// Returns the ranks to list in a hello: running, queued, or with an unacknowledged result, up
+    /// to the limit.
     fn held_ranks(&self) -> Vec<HeldRank> {
         let running = self.works().filter_map(|work| match work {
             Work::Rank { held, .. } => Some(held),
@@ -274,7 +276,7 @@ impl Core {
             }
             WorkerCommand::Refuse(error) if error.code.can_retry() => {
                 self.actions.push(Action::Log(format!(
-                    "the coordinator refused this worker for the moment: {error}"
+                    "the coordinator refused this worker temporarily: {error}"
                 )));
             }
             WorkerCommand::Refuse(error) => {
@@ -316,7 +318,8 @@ impl Core {
                 self.start_rank(held, work, now);
             }
             WorkerCommand::StopRank { held: stopped } => {
-                // The gang's next roster waits for what this agent may have to say about the last one.
+                // Send a heartbeat early: the gang's next roster waits for any failure report about
+                // this one.
                 self.next_heartbeat = self.next_heartbeat.min(now + EXPLAINED);
                 self.stop_where(
                     now,
@@ -326,7 +329,7 @@ impl Core {
             WorkerCommand::StopLease { term, number } => self.stop_where(now, |work| {
                 matches!(work, Work::Items { lease, .. } if (lease.term, lease.number) == (term, number))
             }),
-            // The session looks elsewhere; what runs goes on (AGENT-4).
+            // The session task finds the leader; running work continues (AGENT-4).
             WorkerCommand::NotLeader { .. } => {}
             WorkerCommand::Acknowledge { sequence } => {
                 self.outbox.acknowledge(sequence);
@@ -335,7 +338,8 @@ impl Core {
         }
     }
 
-    /// The session stands: delivers what waits, and stops what is no longer wanted.
+    /// Handles the coordinator's welcome: resends buffered reports and stops work that is no longer
+    /// needed.
     fn welcomed(
         &mut self,
         leases_to_keep: &[(evoring_protocol::Term, u64)],
@@ -356,7 +360,7 @@ impl Core {
         self.tick(now);
     }
 
-    /// A new roster voids the older ones, whether or not their stop arrived.
+    /// Queues a rank, first stopping the gang's older rosters in case their stop command was lost.
     fn start_rank(&mut self, held: HeldRank, work: Work, now: Duration) {
         self.stop_where(now, |work| {
             matches!(work, Work::Rank { held: old, .. }
@@ -368,7 +372,7 @@ impl Core {
     fn grant(&mut self, lease: Lease, assignment: Assignment, items: Vec<Vec<u8>>) {
         if items.len() != lease.items.len() {
             let line = format!(
-                "a lease of {} items came with {}: ignored",
+                "ignoring a lease of {} items that came with {} payloads",
                 lease.items.len(),
                 items.len()
             );
@@ -417,7 +421,7 @@ impl Core {
         }
     }
 
-    /// Gives the slot's next work to its executor, if both are there.
+    /// Starts the slot's next queued work if its executor is ready and idle.
     fn start_next(&mut self, index: SlotIndex) {
         let Some(slot) = self.slots.get_mut(index.0 as usize) else {
             return;
@@ -451,8 +455,8 @@ impl Core {
         });
     }
 
-    /// Stops running and drops waiting work for which `is_unwanted`. An executor that has not been
-    /// given the work yet never gets it, and is free for the next.
+    /// Stops running work and drops queued work that matches `is_unwanted`. Work not yet sent to
+    /// the executor is discarded, which frees the slot immediately.
     fn stop_where(&mut self, now: Duration, is_unwanted: impl Fn(&Work) -> bool) {
         let mut free = Vec::new();
         for (index, slot) in (0u32..).map(SlotIndex).zip(&mut self.slots) {
@@ -492,7 +496,7 @@ impl Core {
                 .flatten()
             {
                 if now.saturating_sub(*since) > STOP_GRACE {
-                    // Once: the next look comes a grace period later.
+                    // Restart the timer so that the kill is not repeated on every tick.
                     *since = now;
                     is_overdue = true;
                 }

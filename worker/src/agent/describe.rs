@@ -1,11 +1,11 @@
-//! Why executors die, and when they are started again.
+//! Diagnoses executor exits and computes the restart backoff.
 
 #[cfg(any(feature = "shell", test))]
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The line by which the system's loader tells that the program lacks a library; whoever starts the
-/// program again gets it again.
+/// Returns the dynamic loader's "missing library" line from an executor's output, if any. A restart
+/// cannot fix this error.
 pub fn missing_library(last_lines: &str) -> Option<&str> {
     let is_loader = |line: &&str| {
         line.contains("error while loading shared libraries")
@@ -14,10 +14,10 @@ pub fn missing_library(last_lines: &str) -> Option<&str> {
     last_lines.lines().find(is_loader)
 }
 
-/// What is said of a folder with libraries that exists for others only.
-pub const CLOSED: &str = "is closed to this user: libtorch is there";
+/// Message suffix for a library directory that exists but that this user cannot access.
+pub const CLOSED: &str = "contains libtorch but is not accessible to this user";
 
-/// Folders in which a program whose bytes these are looks for libtorch, as the build wrote them into it.
+/// Extracts the libtorch search directories (the rpath) from the bytes of an executable.
 #[cfg(any(feature = "shell", test))]
 pub fn library_folders(program: &[u8]) -> Vec<PathBuf> {
     const PART: &[u8] = b"libtorch/lib";
@@ -32,10 +32,10 @@ pub fn library_folders(program: &[u8]) -> Vec<PathBuf> {
     folders.map(PathBuf::from).collect()
 }
 
-/// What to say about an executor's end.
+/// Describes an executor's exit for logs and reports.
 pub fn describe_exit(status: &str, last_lines: &str) -> String {
     if let Some(line) = missing_library(last_lines) {
-        // Behind the program's own path, which may hold such a name.
+        // Skip the program's own path, which may contain one of these names.
         let library = line.rsplit("shared libraries:").next().unwrap_or(line);
         let is_libtorch = ["libtorch", "libc10", "libgomp"]
             .iter()
@@ -44,13 +44,13 @@ pub fn describe_exit(status: &str, last_lines: &str) -> String {
         let what_to_do = match (closed, is_libtorch) {
             (Some(closed), _) => closed,
             (None, true) => {
-                "A library of libtorch is missing: run `make setup`, which fetches it, or `pip install 'evoring[worker]'`"
+                "A libtorch library is missing: run `make setup` or `pip install 'evoring[worker]'`"
             }
-            (None, false) => "Install the system's package that has this library",
+            (None, false) => "Install the system package that provides this library",
         };
         return format!("{status}: {line}. {what_to_do}");
     }
-    // Rust's advice is the last line of a panic, and tells nothing.
+    // Skip Rust's backtrace hint, the uninformative last line of a panic.
     let mut lines = last_lines.lines();
     match lines.rfind(|line| !line.starts_with("note: run with")) {
         Some(line) => format!("{status}: {line}"),
@@ -58,7 +58,7 @@ pub fn describe_exit(status: &str, last_lines: &str) -> String {
     }
 }
 
-/// Pause before the start after the `deaths`-th death within a minute: 0, 0.5, 1, 2 s …
+/// Returns the restart delay after the `deaths`-th death within a minute: 0, 0.5, 1, 2 s and so on.
 pub fn restart_wait(deaths: usize) -> Duration {
     match deaths {
         0 | 1 => Duration::ZERO,
@@ -70,7 +70,7 @@ pub fn restart_wait(deaths: usize) -> Duration {
 mod tests {
     use super::*;
 
-    /// Claim: a missing libtorch is named, with what to do about it.
+    /// The description of a missing libtorch names the library and the fix.
     #[test]
     fn a_missing_library_is_explained() {
         let line = "evoring-executor: error while loading shared libraries: libtorch_cpu.so: cannot open shared object file: No such file";
@@ -102,7 +102,7 @@ mod tests {
         );
     }
 
-    /// Claim: the first restart is immediate, later ones wait longer, up to a bound.
+    /// The first restart is immediate; later ones back off exponentially up to a limit.
     #[test]
     fn waits_grow() {
         let waits: Vec<u64> = [1, 2, 3, 4, 100]

@@ -1,5 +1,5 @@
-//! The agent. [`core`] decides (no clock, no IO), `shell` carries out; [`work`] is what one hears and
-//! does for the other.
+//! The agent. [`core`] is its state machine (no clock, no I/O), `shell` performs the I/O, and
+//! [`work`] defines the events and actions between them.
 
 pub mod core;
 mod describe;

@@ -1,4 +1,4 @@
-//! Reports that wait for their acknowledgement (`AGENT-1`).
+//! Buffer of unacknowledged reports (`AGENT-1`).
 
 #[cfg(evoring_injected_bugs)]
 use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
@@ -9,20 +9,21 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Values;
 use std::ops::Bound;
 
-/// Reports that may be on their way at once. The queue to the session has room for more, so that
-/// none is dropped on the way; the next ones follow as acknowledgements come.
+/// Maximum number of reports in flight. The session's queue is larger, so none is dropped. Further
+/// reports are sent as acknowledgments arrive.
 pub const WINDOW: usize = 1024;
-/// Bytes of outcomes in one report; a lease and the frame's overhead need room beside them.
+/// Byte budget for outcomes in one report, leaving room for the lease and frame overhead.
 const OUTCOME_BYTES: usize = WORKER_REPORT_BYTES / 4;
-/// Each outcome counts as [`RESULT_BYTES`] at least, so that no report has more of them than are taken.
+/// Each outcome counts as at least [`RESULT_BYTES`], so a report never exceeds the coordinator's
+/// limit on outcomes.
 const _: () = assert!(OUTCOME_BYTES / RESULT_BYTES <= LEASE_ITEMS);
 
-/// Kept reports, by sequence number.
+/// Unacknowledged reports, ordered by sequence number.
 #[derive(Debug)]
 pub struct Outbox {
     reports: BTreeMap<u64, WorkerReport>,
     next: u64,
-    /// Highest number that was sent on this connection.
+    /// Highest sequence number sent on the current connection.
     sent: u64,
 }
 
@@ -37,18 +38,18 @@ impl Default for Outbox {
 }
 
 impl Outbox {
-    /// Keeps the report that `make` builds around its number.
+    /// Adds the report that `make` builds from the next sequence number.
     pub fn keep(&mut self, make: impl FnOnce(u64) -> WorkerReport) {
         self.reports.insert(self.next, make(self.next));
         self.next += 1;
     }
 
-    /// The report is durable.
+    /// Removes a report that the coordinator has acknowledged.
     pub fn acknowledge(&mut self, sequence: u64) {
         self.reports.remove(&sequence);
     }
 
-    /// A new connection: everything that is kept is to be sent again.
+    /// Marks all reports as unsent, for a new connection.
     pub fn rewind(&mut self) {
         #[cfg(evoring_injected_bugs)]
         if is_injected(InjectedBug::OutboxNotSentAgain) {
@@ -57,7 +58,7 @@ impl Outbox {
         self.sent = 0;
     }
 
-    /// The next report to send, unless too many are on their way.
+    /// Returns the next unsent report, or `None` if there is none or the window is full.
     pub fn next_due(&mut self) -> Option<WorkerReport> {
         if self.reports.range(..=self.sent).take(WINDOW).count() >= WINDOW {
             return None;
@@ -70,18 +71,18 @@ impl Outbox {
         Some(report.clone())
     }
 
-    /// All kept reports, the oldest first.
+    /// Iterates over all unacknowledged reports, oldest first.
     pub fn reports(&self) -> Values<'_, u64, WorkerReport> {
         self.reports.values()
     }
 
-    /// How many are kept.
+    /// Returns the number of unacknowledged reports.
     pub fn len(&self) -> usize {
         self.reports.len()
     }
 }
 
-/// Cuts outcomes so that each part fits into one report.
+/// Splits outcomes into batches that each fit in one report.
 pub fn in_reports(outcomes: Vec<ItemOutcome>) -> Vec<Vec<ItemOutcome>> {
     let mut parts: Vec<Vec<ItemOutcome>> = Vec::new();
     let mut filled = usize::MAX;
@@ -140,8 +141,8 @@ mod tests {
             .collect()
     }
 
-    /// Claim: at most [`WINDOW`] reports are on their way, each acknowledgement lets one follow, in
-    /// order, and a new connection begins with the oldest. Method: more reports than the window.
+    /// At most [`WINDOW`] reports are in flight, each acknowledgment releases the next in order,
+    /// and a new connection restarts from the oldest.
     #[test]
     fn the_window_moves_with_acknowledgements() {
         let mut outbox = Outbox::default();
@@ -156,8 +157,8 @@ mod tests {
         assert_eq!(outbox.len(), WINDOW + 1);
     }
 
-    /// Claim: a lease of the most items, all failed with the longest text, still fits into frames,
-    /// and nothing is lost or reordered. Method: the encoder's own limit decides.
+    /// A maximum-size lease whose items all fail with the longest message is split into reports
+    /// that fit in frames, with nothing lost or reordered.
     #[test]
     fn outcomes_fit_into_frames() {
         let error = WorkError {
@@ -189,8 +190,7 @@ mod tests {
         assert!(in_reports(Vec::new()).is_empty());
     }
 
-    /// Claim: no report has more outcomes than the coordinator takes of one, however small they are.
-    /// Method: three leases' worth of empty results; the parts are decoded as the coordinator does.
+    /// No report exceeds the coordinator's limit on outcomes, however small the outcomes are.
     #[test]
     fn outcomes_are_few_enough() {
         let outcome = |index| ItemOutcome {

@@ -1,4 +1,4 @@
-//! What a slot runs, and the events and actions of the core.
+//! Work that a slot runs, and the events and actions of the agent's core.
 
 use evoring_protocol::executor::{ExecutorCommand, ExecutorReport};
 use evoring_protocol::numerics::NumericsClass;
@@ -12,35 +12,35 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// A piece of work for one slot.
+/// A unit of work for one slot.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Work {
     /// Items of a lease.
     Items {
-        /// The right to run them.
+        /// Lease that covers the items.
         lease: Lease,
-        /// What to run.
+        /// Kernel, parameters and inputs to run.
         assignment: Assignment,
-        /// The items, in the order of the lease.
+        /// Item payloads, in lease order.
         items: Vec<Vec<u8>>,
-        /// Those without an outcome yet.
+        /// Indices of the items that have no outcome yet.
         pending: BTreeSet<ItemIndex>,
     },
     /// A rank of a gang.
     Rank {
-        /// The rank.
+        /// Identity of the rank.
         held: HeldRank,
-        /// The gang.
+        /// Roster of the gang.
         roster: Roster,
-        /// What to run.
+        /// Kernel, parameters and inputs to run.
         assignment: Assignment,
-        /// The gang's hosts in the order of ranks, if it spans several.
+        /// Hosts of a multi-host gang, in rank order. Empty for a single-host gang.
         hosts: Vec<GangHost>,
     },
 }
 
 impl Work {
-    /// Its name for the coordinator.
+    /// Returns the identifier by which the coordinator knows this work.
     pub fn ran(&self) -> Ran {
         match self {
             Self::Items { lease, .. } => Ran::Lease {
@@ -51,7 +51,7 @@ impl Work {
         }
     }
 
-    /// Whose it is.
+    /// Returns the ID of the job that the work belongs to.
     pub fn job(&self) -> JobId {
         match self {
             Self::Items { lease, .. } => lease.job,
@@ -60,221 +60,221 @@ impl Work {
     }
 }
 
-/// Work that an executor has, or whose inputs are fetched for it.
+/// A slot's current task, which is either fetching inputs or running on the executor.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Running {
-    /// Its number.
+    /// ID of the task.
     pub task: u64,
-    /// The work.
+    /// Work that the task performs.
     pub work: Work,
-    /// Whether the executor was given it.
+    /// Whether the task has been sent to the executor.
     pub is_delivered: bool,
-    /// The executor told that it panicked; with what, it tells next.
+    /// Whether the executor reported a panic. The error follows in its next report.
     pub has_panicked: bool,
-    /// It told that too.
+    /// Whether the executor also reported the error of that panic.
     pub has_told_panic: bool,
-    /// When it was told to stop.
+    /// Time at which the executor was asked to stop the task.
     pub stopping_since: Option<Duration>,
 }
 
-/// How many slots do what.
+/// Number of slots in each state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SlotCounts {
-    /// Their executor is ready.
+    /// Slots whose executor is ready.
     pub ready: usize,
-    /// They run items.
+    /// Slots that are running items.
     pub items: usize,
-    /// They run a rank.
+    /// Slots that are running a rank.
     pub ranks: usize,
 }
 
-/// What the core hears. Times are those of the agent's own monotonic clock.
+/// An input to the agent's core. Times refer to the agent's monotonic clock.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Event {
-    /// A connection to the coordinator stands.
+    /// A connection to a coordinator was established.
     Connected {
-        /// Number of the session on it; grows.
+        /// Session number, which increases with each connection.
         session: u64,
     },
-    /// It is gone.
+    /// The connection to the coordinator was lost.
     Disconnected,
-    /// The agent at this address cannot be reached, which ranks here must talk with.
+    /// Another agent, needed for a multi-host gang, is unreachable.
     Unreached {
-        /// The address.
+        /// Link address of the unreachable agent.
         address: SocketAddr,
     },
-    /// The coordinator said something.
+    /// The coordinator sent a command.
     Command(WorkerCommand),
     /// An executor's process was started.
     ExecutorStarted {
-        /// Its slot.
+        /// Slot of the executor.
         slot: SlotIndex,
-        /// Its process id.
+        /// PID of the executor.
         process: u32,
     },
-    /// An executor said something.
+    /// An executor sent a report.
     Report {
-        /// Its slot.
+        /// Slot of the executor.
         slot: SlotIndex,
-        /// The report.
+        /// Report that the executor sent.
         report: ExecutorReport,
     },
-    /// An executor's process ended or could not be started.
+    /// An executor exited or failed to start.
     ExecutorExited {
-        /// Its slot.
+        /// Slot of the executor.
         slot: SlotIndex,
-        /// Its process id, 0 if it never started.
+        /// PID of the executor, or 0 if it never started.
         process: u32,
         /// Exit status or signal.
         status: String,
-        /// Last lines of its standard error.
+        /// Last lines of the executor's standard error.
         last_lines: String,
     },
-    /// The pause before an executor's restart is over.
+    /// An executor's restart delay has elapsed.
     RestartDue {
-        /// Its slot.
+        /// Slot of the executor.
         slot: SlotIndex,
     },
-    /// All inputs of a piece of work are in local files.
+    /// All inputs of a task have been fetched to local files.
     Prepared {
-        /// The slot.
+        /// Slot that runs the task.
         slot: SlotIndex,
-        /// The executor's process that it is meant for.
+        /// PID of the executor that the task is meant for.
         process: u32,
-        /// What to send to it.
+        /// Command to send to the executor.
         command: Box<ExecutorCommand>,
     },
-    /// Work could not be handed to its executor: an input cannot be fetched.
+    /// An input of a task could not be fetched.
     NotPrepared {
-        /// Number of the piece of work.
+        /// ID of the task.
         task: u64,
-        /// The error.
+        /// Error from fetching the input.
         error: WorkError,
     },
-    /// Files are in the blob store, or cannot be put there.
+    /// An upload to the blob store completed or failed.
     Stored {
-        /// What the files are.
+        /// Checkpoint or result that the files belong to.
         purpose: Purpose,
-        /// Digest of the first file, or why it is not stored.
+        /// Digest of the first file, or the upload error.
         outcome: Result<Option<evoring_protocol::Digest>, WorkError>,
     },
-    /// Time passes.
+    /// A periodic timer tick.
     Tick,
 }
 
-/// What stored files are for.
+/// The checkpoint or result that uploaded files belong to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Purpose {
-    /// A rank's checkpoint after this step.
+    /// A rank's checkpoint at the given step.
     Checkpoint(HeldRank, Step),
-    /// The files of a rank's result.
+    /// Files referenced by a rank's result.
     Result(HeldRank, Vec<u8>),
-    /// The files of items' results.
+    /// Files referenced by item results.
     Items(Lease, Vec<(ItemIndex, Vec<u8>)>),
 }
 
-/// What the core wants done.
+/// An effect that the core asks the shell to perform.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Action {
-    /// Send to the coordinator.
+    /// Sends a report to the coordinator.
     Send {
-        /// On this session; on no other.
+        /// Session to send the report on. It is dropped if that session has closed.
         session: u64,
-        /// The report.
+        /// Report to send.
         report: WorkerReport,
     },
-    /// Use this blob store from now on.
+    /// Switches to the blob store at this URL.
     UseBlobs(String),
-    /// Start the slot's executor after a pause.
+    /// Starts a slot's executor after a delay.
     Start {
-        /// The slot.
+        /// Slot of the executor.
         slot: SlotIndex,
-        /// The pause.
+        /// Delay before starting.
         wait: Duration,
     },
-    /// Fetch the inputs, then hand the work to the slot's executor.
+    /// Fetches a task's inputs, then replies with [`Event::Prepared`] or [`Event::NotPrepared`].
     Run {
-        /// The slot.
+        /// Slot that runs the task.
         slot: SlotIndex,
-        /// The executor's process; another one must not get it.
+        /// PID of the executor. A restarted executor must not receive the task.
         process: u32,
-        /// Number of the work.
+        /// ID of the task.
         task: u64,
-        /// The work.
+        /// Work to run.
         work: Box<Work>,
     },
-    /// Send a prepared command to the slot's executor, if it still is that process.
+    /// Sends a prepared command to the slot's executor if its PID is still `process`.
     Deliver {
-        /// The slot.
+        /// Slot of the executor.
         slot: SlotIndex,
-        /// The executor's process.
+        /// Expected PID of the executor.
         process: u32,
-        /// The command.
+        /// Command to send.
         command: Box<ExecutorCommand>,
     },
-    /// Tell the executor to stop a piece of work.
+    /// Asks an executor to stop a task.
     Stop {
-        /// The slot.
+        /// Slot of the executor.
         slot: SlotIndex,
-        /// Number of the work.
+        /// ID of the task.
         task: u64,
     },
-    /// Kill the executor.
+    /// Kills a slot's executor.
     Kill {
-        /// The slot.
+        /// Slot of the executor.
         slot: SlotIndex,
     },
-    /// Move files into the blob store and answer with [`Event::Stored`].
+    /// Moves files to the blob store, then replies with [`Event::Stored`].
     Store {
-        /// What the files are.
+        /// Checkpoint or result that the files belong to.
         purpose: Purpose,
-        /// The files.
+        /// Paths of the files to upload.
         files: Vec<PathBuf>,
     },
-    /// Count for the metrics.
+    /// Increments a metrics counter.
     Count(Counter),
-    /// A line for the agent's own log.
+    /// Writes a line to the agent's log.
     Log(String),
-    /// End the agent with an error.
+    /// Terminates the agent with an error.
     Exit {
-        /// What failed, and what to do.
+        /// Error message, including how to fix the problem.
         message: String,
-        /// Whether it would fail again if it were started again.
+        /// Whether a restart would fail in the same way.
         is_config_error: bool,
     },
 }
 
-/// What metrics count.
+/// An increment of one of the agent's counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Counter {
-    /// Items with a result.
+    /// Number of items that succeeded.
     ItemsDone(u64),
-    /// Items with an error.
+    /// Number of items that failed.
     ItemsFailed(u64),
-    /// Ranks with a result.
+    /// A rank finished successfully.
     RankDone,
-    /// Ranks that failed.
+    /// A rank failed.
     RankFailed,
-    /// Executors that died.
+    /// An executor exited.
     ExecutorDied,
 }
 
-/// Who the agent is.
+/// Static description of an agent, sent to the coordinator when connecting.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Profile {
-    /// Name, as in the certificate.
+    /// Name of the worker, as in its certificate.
     pub worker: evoring_protocol::WorkerId,
-    /// Random number of this process.
+    /// Random ID of this agent process.
     pub incarnation: u64,
-    /// Process id.
+    /// PID of the agent.
     pub process: u32,
-    /// The same for agents that can share memory.
+    /// Host ID. Agents with the same value can share memory.
     pub host: String,
     /// Number of slots.
     pub slots: u32,
-    /// Where metrics are served.
+    /// Address of the metrics endpoint.
     pub metrics: Option<std::net::SocketAddr>,
-    /// Where other agents reach this one, for gangs that span hosts.
+    /// Address at which other agents link to this one for multi-host gangs.
     pub listens: Option<std::net::SocketAddr>,
 }
 

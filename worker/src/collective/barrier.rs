@@ -1,8 +1,8 @@
-//! The barrier: a count of arrivals and a round number that waiting members sleep on.
+//! A cross-process barrier, built from an arrival counter and a round number used as a futex.
 //!
-//! The last one to arrive resets the count, raises the round and wakes the others. Whoever waits
-//! spins for a moment, then sleeps in the kernel: with more ranks than cores, spinning would take
-//! the time of the very rank that is waited for.
+//! The last rank to arrive resets the counter, increments the round and wakes the others. Waiters
+//! spin briefly and then sleep in the kernel: with more ranks than cores, spinning would steal CPU
+//! time from the rank being waited for.
 
 use super::CollectiveError;
 use super::layout::{WORD_ABORT, WORD_ARRIVED, WORD_ROUND};
@@ -13,17 +13,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// Looks at the round before going to sleep; about 5 µs, less than sleeping and waking costs.
+/// Number of spin iterations before sleeping: about 5 µs, less than the cost of sleeping and
+/// waking.
 const SPINS: u32 = 200;
-/// Longest sleep before the flags are looked at again. Wake-ups come at once; this bounds the
-/// reaction to a stop, and to an abort that came between looking and falling asleep.
+/// Maximum sleep between checks of the stop and abort flags. Wake-ups are immediate; this bounds
+/// the reaction to a stop, or to an abort that races with going to sleep.
 const SLICE: Duration = Duration::from_millis(50);
 
-/// One member's view of the barrier.
+/// One rank's handle to the barrier.
 #[derive(Debug, Clone)]
 pub struct Barrier {
     header: Arc<Header>,
-    /// Rank of the first member, for messages.
+    /// Global rank of the first local member, for error messages.
     first_rank: u32,
     world_size: u32,
     timeout: Duration,
@@ -31,7 +32,7 @@ pub struct Barrier {
 }
 
 impl Barrier {
-    /// A barrier that waits for at most `timeout` and ends early when `stop` is set.
+    /// Creates a barrier whose waits fail after `timeout`, or as soon as `stop` is set.
     pub fn new(
         header: Arc<Header>,
         (first_rank, world_size): (u32, u32),
@@ -47,11 +48,11 @@ impl Barrier {
         }
     }
 
-    /// Returns when all members have arrived. All that they wrote before is then visible.
+    /// Waits until all ranks have arrived. Their earlier writes are then visible.
     pub fn wait(&self) -> Result<(), CollectiveError> {
         let (arrived, round) = (self.header.word(WORD_ARRIVED), self.header.word(WORD_ROUND));
         let current = round.load(Ordering::Acquire);
-        // Also before arriving: whoever is told to stop must not complete the others' round.
+        // Check before arriving, too: a stopped rank must not complete the round for the others.
         self.look()?;
         if arrived.fetch_add(1, Ordering::AcqRel) + 1 == self.world_size {
             arrived.store(0, Ordering::Relaxed);
@@ -76,14 +77,14 @@ impl Barrier {
             tv_nsec: SLICE.subsec_nanos().into(),
         };
         loop {
-            // The round first: a member may go as soon as it has passed the barrier, and that does
-            // not undo the round.
+            // Check the round first: a rank may exit right after passing the barrier, which must
+            // not fail a completed round.
             if round.load(Ordering::Acquire) != current {
                 return Ok(());
             }
             self.look()?;
             if begin.elapsed() >= self.timeout {
-                let what = "the other members to arrive at a barrier".to_owned();
+                let what = "the other ranks to reach a barrier".to_owned();
                 return Err(CollectiveError::TimedOut {
                     what,
                     waited: begin.elapsed(),
@@ -96,18 +97,18 @@ impl Barrier {
         }
     }
 
-    /// Whether to give up.
+    /// Returns an error if this rank was asked to stop or another rank disconnected.
     pub fn look(&self) -> Result<(), CollectiveError> {
         let reason = match self.header.word(WORD_ABORT).load(Ordering::Acquire) {
-            _ if self.stop.load(Ordering::Acquire) => "told to stop".to_owned(),
+            _ if self.stop.load(Ordering::Acquire) => "stop requested".to_owned(),
             0 => return Ok(()),
-            gone => format!("rank {} is gone", self.first_rank + gone - 1),
+            gone => format!("rank {} disconnected", self.first_rank + gone - 1),
         };
         Err(CollectiveError::Aborted { reason })
     }
 }
 
-/// Says to all members that `gone` is gone; the first one to be named stays.
+/// Aborts all ranks, recording `gone` as the cause. Only the first cause is kept.
 pub fn abort(header: &Header, gone: u32) {
     let _ = header.word(WORD_ABORT).compare_exchange(
         0,
@@ -119,7 +120,8 @@ pub fn abort(header: &Header, gone: u32) {
 }
 
 fn wake_all(header: &Header) {
-    // Without `PRIVATE`: the others are in other processes. It fails for a wrong address only.
+    // No `PRIVATE` flag, because the waiters are in other processes. Fails only for an invalid
+    // address.
     let _ = futex::wake(
         header.word(WORD_ROUND),
         futex::Flags::empty(),

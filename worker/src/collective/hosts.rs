@@ -1,9 +1,11 @@
-//! A gang on several hosts. The ranks of one host share memory ([`super::shm`]); the first of them also
-//! exchanges with the first ranks of the other hosts, over sockets that their agents connect.
+//! Multi-host collectives. Ranks on one host use shared memory ([`super::shm`]), and each host's
+//! first rank exchanges data with the other hosts' first ranks over sockets that their agents
+//! relay.
 //!
-//! For a sum, each host adds up the largest subtrees that it holds whole, the hosts exchange these, and each
-//! finishes the tree: the same additions in the same order as on one host, so the same bits
-//! (`COLLECTIVE-1`). With two hosts of equal size each value travels once in each direction.
+//! For an all-reduce, each host reduces the largest subtrees that it holds completely, the hosts
+//! exchange these partial sums, and each finishes the tree. The additions and their order are the
+//! same as on one host, so the result is bit-identical (`COLLECTIVE-1`). With two equal hosts, each
+//! value is sent once in each direction.
 
 use super::barrier::Barrier;
 use super::mapping::{as_bytes, as_bytes_mut};
@@ -16,45 +18,46 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixStream};
 use std::time::{Duration, Instant};
 
-/// Longest wait for a socket before the stop flag is looked at.
+/// Socket timeout, after which the stop flag is checked.
 const SLICE: Duration = Duration::from_millis(50);
-/// Bytes that a rank tells its agent: the gang's name, its own host and the other one.
+/// Size of a rank's link request to its agent: the gang's ID, the local host index and the remote
+/// host index.
 pub const LINK_HEADER: usize = 40;
-/// What the agent answers once the other host is there.
+/// Reply byte from the agent: the link is established.
 pub const LINKED: u8 = 1;
-/// What it answers if that cannot be, before the reason.
+/// Reply byte from the agent: linking failed, and the reason follows.
 pub const NOT_LINKED: u8 = 0;
-/// Most characters of the reason.
+/// Maximum length of a link failure reason, in characters.
 pub const REASON: usize = 500;
 
-/// Which hosts a gang has.
+/// Topology of a multi-host gang.
 #[derive(Debug, Clone)]
 pub struct GangHosts {
-    /// Ranks of each, in order.
+    /// Number of ranks on each host, in rank order.
     pub ranks: Vec<u32>,
-    /// Abstract socket of the agent that connects them.
+    /// Name of the abstract socket at which the local agent provides links.
     pub links: String,
 }
 
-/// One member of a gang on several hosts.
+/// One rank's handle to a multi-host gang.
 #[derive(Debug)]
 pub struct Hosts {
     local: Shm,
     rank: u32,
     world_size: u32,
     shards: u32,
-    /// This host.
+    /// Index of this host.
     host: usize,
-    /// Ranks of each host.
+    /// Rank range of each host.
     ranks: Vec<Range<u32>>,
-    /// Subtrees that each host holds whole.
+    /// Shard ranges of the complete subtrees that each host holds.
     blocks: Vec<Vec<Range<u32>>>,
-    /// To the first ranks of the other hosts; only the first of this one has them.
+    /// Links to the other hosts' first ranks. Empty unless this is its host's first rank.
     links: Vec<(usize, UnixStream)>,
     wait: Wait,
 }
 
-/// Bounds what is waited for.
+/// Applies the timeout and abort checks to socket I/O.
 #[derive(Debug)]
 struct Wait {
     barrier: Barrier,
@@ -62,7 +65,8 @@ struct Wait {
 }
 
 impl Wait {
-    /// Carries out a read or write of a socket that returns every [`SLICE`]; `host` is at its other end.
+    /// Repeats `step`, a socket read or write that returns at least every [`SLICE`], until `length`
+    /// bytes have been exchanged with `host`.
     fn transfer(
         &self,
         host: usize,
@@ -71,7 +75,7 @@ impl Wait {
     ) -> Result<(), CollectiveError> {
         let (mut done, mut since) = (0, Instant::now());
         let gone = |why: &str| CollectiveError::Aborted {
-            reason: format!("host {host} is gone{why}"),
+            reason: format!("host {host} disconnected{why}"),
         };
         while done < length {
             match step(done) {
@@ -108,7 +112,7 @@ impl Wait {
 }
 
 impl Hosts {
-    /// Joins a gang; the first rank of each host waits until those of the others are here.
+    /// Joins a gang. The first rank of each host blocks until it is linked to all other hosts.
     pub fn join(settings: &Settings, hosts: &GangHosts) -> Result<Self, CollectiveError> {
         let (rank, world_size, shards) = (settings.rank, settings.world_size, settings.shards);
         let mut ranks: Vec<Range<u32>> = Vec::new();
@@ -120,7 +124,7 @@ impl Hosts {
         let all = ranks.last().map_or(0, |last| last.end);
         let Some(host) = host.filter(|_| all == world_size && world_size <= shards) else {
             return Err(CollectiveError::Refused(format!(
-                "rank {rank} of {world_size} with {shards} shards, on hosts with {:?} ranks",
+                "invalid gang: rank {rank} of {world_size} with {shards} shards, on hosts with {:?} ranks",
                 hosts.ranks
             )));
         };
@@ -159,7 +163,7 @@ impl Hosts {
         Ok(gang)
     }
 
-    /// Whether this rank speaks for its host.
+    /// Returns whether this is its host's first rank, which handles inter-host communication.
     fn is_first(&self) -> bool {
         self.rank == self.ranks[self.host].start
     }
@@ -169,7 +173,7 @@ impl Hosts {
         secret: &meeting::Secret,
         links: &str,
     ) -> Result<Vec<(usize, UnixStream)>, CollectiveError> {
-        let what = "connect to the agent that links hosts";
+        let what = "connect to the agent's link socket";
         let address = SocketAddr::from_abstract_name(links).map_err(CollectiveError::io(what))?;
         let others = (0..self.ranks.len()).filter(|host| *host != self.host);
         let link = |host: usize| {
@@ -186,7 +190,7 @@ impl Hosts {
             self.wait.receive(host, &stream, &mut answer)?;
             if answer != [LINKED] {
                 let mut reason = Vec::new();
-                // What is cut off says enough.
+                // A truncated reason is good enough.
                 let _ = (&stream).take(4 * REASON as u64).read_to_end(&mut reason);
                 let reason = format!("host {host}: {}", String::from_utf8_lossy(&reason));
                 return Err(CollectiveError::Aborted { reason });
@@ -196,7 +200,7 @@ impl Hosts {
         others.map(link).collect()
     }
 
-    /// Gives `own` to all other hosts while their values come into `others`, by host.
+    /// Sends `own` to all other hosts while receiving their values into `others`, indexed by host.
     fn exchange(
         links: &[(usize, UnixStream)],
         wait: &Wait,
@@ -220,7 +224,7 @@ impl Hosts {
                 let got = u64::from_le_bytes(word);
                 if got != operation {
                     return Err(CollectiveError::Refused(format!(
-                        "host {host} entered operation {got:#x}, this one {operation:#x}"
+                        "collective mismatch: host {host} entered operation {got:#x}, this host {operation:#x}"
                     )));
                 }
                 others[*host]
@@ -228,7 +232,7 @@ impl Hosts {
                     .try_for_each(|values| wait.receive(*host, link, as_bytes_mut(values)))
             });
             if received.is_err() {
-                // Whoever still sends would wait for somebody who reads no more.
+                // Unblock the sender threads, whose peers may have stopped reading.
                 for (_, link) in links {
                     let _ = link.shutdown(std::net::Shutdown::Both);
                 }
@@ -242,7 +246,7 @@ impl Hosts {
     }
 }
 
-/// One word for an operation and its length, which all hosts must agree on.
+/// Packs an operation and its length into a tag that must match on all hosts.
 fn word(operation: u8, length: usize) -> u64 {
     (u64::from(operation) << 56) | (length as u64 & ((1 << 56) - 1))
 }
@@ -294,7 +298,10 @@ impl Collective for Hosts {
     fn all_gather(&mut self, own: &[f32], all: &mut [f32]) -> Result<(), CollectiveError> {
         let length = own.len();
         if length.checked_mul(self.world_size as usize) != Some(all.len()) {
-            let message = format!("gather {length} values of each rank into {}", all.len());
+            let message = format!(
+                "all-gather of {length} values per rank does not match the output length {}",
+                all.len()
+            );
             return Err(self.local.fail(CollectiveError::Refused(message)));
         }
         let mut rest = &mut *all;
@@ -317,7 +324,10 @@ impl Collective for Hosts {
 
     fn broadcast(&mut self, root: u32, values: &mut [f32]) -> Result<(), CollectiveError> {
         let Some(from) = self.ranks.iter().position(|ranks| ranks.contains(&root)) else {
-            let message = format!("broadcast from rank {root} of {}", self.world_size);
+            let message = format!(
+                "invalid broadcast root {root} for world size {}",
+                self.world_size
+            );
             return Err(self.local.fail(CollectiveError::Refused(message)));
         };
         if from == self.host {

@@ -1,4 +1,4 @@
-//! Joining a gang: the first rank makes the shared memory and lets the others in.
+//! Joining a gang on one host: the first rank creates the shared memory and admits the others.
 
 use super::CollectiveError;
 use super::layout::{self, Layout};
@@ -14,31 +14,31 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// Longest wait before the stop flag is looked at.
+/// Poll timeout, after which the stop flag is checked.
 const SLICE: Timespec = Timespec {
     tv_sec: 0,
     tv_nsec: 50_000_000,
 };
-/// Pause before asking again whether the first rank is there.
+/// Delay between attempts to bind or connect to the rendezvous socket.
 const RETRY: Duration = Duration::from_millis(10);
-/// Time for a connection to say its hello.
+/// Timeout for a new connection to send its hello.
 const HELLO_TIME: Duration = Duration::from_secs(5);
-/// Connections beyond the members that may be open without having said hello.
+/// Number of unauthenticated connections allowed in addition to the expected members.
 const STRANGERS: usize = 64;
 
-/// The memory of a gang and the connections to its members: those of the first rank to all
-/// others, those of another rank to the first.
+/// A gang's shared memory and this rank's connections. The first rank is connected to all others,
+/// and every other rank only to the first.
 #[derive(Debug)]
 pub struct Joined {
-    /// The memfd.
+    /// The memfd that backs the shared memory.
     pub file: OwnedFd,
-    /// Its header.
+    /// Mapped header of the shared memory.
     pub header: Header,
-    /// Members by rank.
+    /// Connections to other members, with their ranks.
     pub connections: Vec<(u32, UnixStream)>,
 }
 
-/// Gives up when told to stop or when the time is over.
+/// Tracks the join timeout and the stop flag.
 struct Waiting<'a> {
     settings: &'a Settings,
     begin: Instant,
@@ -48,7 +48,7 @@ impl Waiting<'_> {
     fn look(&self, what: &str) -> Result<(), CollectiveError> {
         if self.settings.stop.load(Ordering::Acquire) {
             return Err(CollectiveError::Aborted {
-                reason: "told to stop".to_owned(),
+                reason: "stop requested".to_owned(),
             });
         }
         let waited = self.begin.elapsed();
@@ -84,9 +84,9 @@ pub fn join(settings: &Settings, layout: &Layout) -> Result<Joined, CollectiveEr
     })
 }
 
-/// Makes the memory. It cannot change its size afterwards, so that no access of a member fails.
+/// Creates the shared memory and seals its size, so that no member's access can fault.
 fn create(layout: &Layout) -> Result<(OwnedFd, Header), CollectiveError> {
-    let what = "make the gang's shared memory";
+    let what = "create the gang's shared memory";
     let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
     let file =
         rustix::fs::memfd_create("evoring-gang", flags).map_err(CollectiveError::io(what))?;
@@ -100,7 +100,7 @@ fn create(layout: &Layout) -> Result<(OwnedFd, Header), CollectiveError> {
     Ok((file, header))
 }
 
-/// What the header says about the gang.
+/// Returns the `(index, value)` pairs of the header words that describe the layout.
 fn header_words(layout: &Layout) -> [(usize, u32); 5] {
     [
         (layout::WORD_MAGIC, layout::MAGIC),
@@ -111,7 +111,7 @@ fn header_words(layout: &Layout) -> [(usize, u32); 5] {
     ]
 }
 
-/// Lets members in until all are there.
+/// Accepts connections until all members have joined.
 fn admit_members(
     waiting: &Waiting<'_>,
     file: &OwnedFd,
@@ -126,7 +126,7 @@ fn admit_members(
     while listener.members.len() < others {
         let present: Vec<u32> = listener.members.iter().map(|(rank, _)| *rank).collect();
         waiting.look(&format!(
-            "{} other members; ranks {present:?} are here",
+            "{} other ranks; ranks {present:?} have joined",
             others
         ))?;
         listener.wait()?;
@@ -134,7 +134,7 @@ fn admit_members(
         listener.greet(waiting.settings, file);
         if let Some(rank) = listener.gone() {
             return Err(CollectiveError::Aborted {
-                reason: format!("rank {rank} is gone"),
+                reason: format!("rank {rank} disconnected"),
             });
         }
     }
@@ -144,7 +144,7 @@ fn admit_members(
 
 fn listen(waiting: &Waiting<'_>) -> Result<UnixListener, CollectiveError> {
     let address = meeting::address(&waiting.settings.secret)?;
-    let what = "open the gang's meeting point";
+    let what = "bind the gang's rendezvous socket";
     loop {
         match UnixListener::bind_addr(&address) {
             Ok(listener) => {
@@ -153,9 +153,9 @@ fn listen(waiting: &Waiting<'_>) -> Result<UnixListener, CollectiveError> {
                     .map_err(CollectiveError::io(what))?;
                 return Ok(listener);
             }
-            // An earlier process of this rank may be about to end.
+            // An earlier process of this rank may still be exiting.
             Err(error) if error.kind() == ErrorKind::AddrInUse => {
-                waiting.look("the gang's meeting point to be free")?
+                waiting.look("the gang's rendezvous socket to be free")?
             }
             Err(error) => return Err(CollectiveError::io(what)(error)),
         }
@@ -163,14 +163,14 @@ fn listen(waiting: &Waiting<'_>) -> Result<UnixListener, CollectiveError> {
     }
 }
 
-/// The first rank's listening socket and who has come.
+/// The first rank's listening socket, with its pending and admitted connections.
 struct MemberListener {
     listener: UnixListener,
     strangers: Vec<Stranger>,
     members: Vec<(u32, UnixStream)>,
 }
 
-/// A connection that has not yet proved to be a member's.
+/// A connection that has not authenticated yet.
 struct Stranger {
     stream: UnixStream,
     since: Instant,
@@ -179,7 +179,7 @@ struct Stranger {
 }
 
 impl MemberListener {
-    /// Waits until something happens, for at most [`SLICE`].
+    /// Waits for activity on any socket, for at most [`SLICE`].
     fn wait(&self) -> Result<(), CollectiveError> {
         let strangers = self.strangers.iter().map(|stranger| &stranger.stream);
         let streams = strangers.chain(self.members.iter().map(|(_, stream)| stream));
@@ -192,7 +192,7 @@ impl MemberListener {
     }
 
     fn accept(&mut self, most: usize) -> Result<(), CollectiveError> {
-        let what = "let a member of the gang in";
+        let what = "accept a connection from a rank";
         while self.strangers.len() < most {
             match self.listener.accept() {
                 Ok((stream, _)) => {
@@ -219,7 +219,8 @@ impl MemberListener {
         Ok(())
     }
 
-    /// Reads hellos; lets in who proves to be a member that is not here yet, closes on all others.
+    /// Reads hellos, admits authenticated ranks that have not joined yet, and closes invalid or
+    /// timed-out connections.
     fn greet(&mut self, settings: &Settings, file: &OwnedFd) {
         for mut stranger in std::mem::take(&mut self.strangers) {
             match stranger.read() {
@@ -242,7 +243,7 @@ impl MemberListener {
         }
     }
 
-    /// A member that has gone again.
+    /// Returns the rank of an admitted member that has disconnected, if any.
     fn gone(&self) -> Option<u32> {
         let is_gone = |(_, stream): &&(u32, UnixStream)| {
             let mut files = [PollFd::new(stream, PollFlags::IN)];
@@ -255,13 +256,13 @@ impl MemberListener {
             )
             .is_ok_and(|ready| ready > 0)
         };
-        // Members say nothing after their hello: whatever comes is the end.
+        // Members send nothing after their hello, so a readable socket means EOF.
         self.members.iter().find(is_gone).map(|(rank, _)| *rank)
     }
 }
 
 impl Stranger {
-    /// Reads on; whether the hello is complete.
+    /// Reads the available bytes and returns whether the hello is complete.
     fn read(&mut self) -> std::io::Result<bool> {
         while self.filled < HELLO_BYTES {
             match self.stream.read(&mut self.hello[self.filled..]) {
@@ -281,7 +282,7 @@ fn join_first_rank(waiting: &Waiting<'_>, layout: &Layout) -> Result<Joined, Col
     let mut stream = connect(waiting)?;
     stream
         .write_all(&meeting::hello(secret, rank))
-        .map_err(CollectiveError::io("greet the gang's first rank"))?;
+        .map_err(CollectiveError::io("send a hello to the gang's first rank"))?;
     let file = receive(waiting, &stream)?;
     let header = check(&file, layout)?;
     Ok(Joined {
@@ -317,12 +318,12 @@ fn connect(waiting: &Waiting<'_>) -> Result<UnixStream, CollectiveError> {
     }
 }
 
-/// The memfd, from somebody who knows the secret.
+/// Receives the memfd and verifies that its sender knows the secret.
 fn receive(waiting: &Waiting<'_>, stream: &UnixStream) -> Result<OwnedFd, CollectiveError> {
     let what = "receive the gang's shared memory";
     let (mut proof, mut filled, mut file) = ([0; PROOF_BYTES], 0, None);
     while filled < PROOF_BYTES {
-        waiting.look("the first rank's answer")?;
+        waiting.look("the first rank's reply")?;
         let mut files = [PollFd::new(stream, PollFlags::IN)];
         match poll(&mut files, Some(&SLICE)) {
             Ok(0) | Err(Errno::INTR) => continue,
@@ -332,7 +333,7 @@ fn receive(waiting: &Waiting<'_>, stream: &UnixStream) -> Result<OwnedFd, Collec
         let received = meeting::receive_answer(stream, &mut proof[filled..])
             .map_err(CollectiveError::io(what))?;
         let Some((count, sent)) = received else {
-            let reason = "rank 0 is gone, or refused this member".to_owned();
+            let reason = "rank 0 disconnected or rejected this rank".to_owned();
             return Err(CollectiveError::Aborted { reason });
         };
         filled += count;
@@ -340,15 +341,15 @@ fn receive(waiting: &Waiting<'_>, stream: &UnixStream) -> Result<OwnedFd, Collec
     }
     if !meeting::is_equal(&proof, &meeting::answer(&waiting.settings.secret)) {
         return Err(CollectiveError::Refused(
-            "whoever holds the gang's meeting point does not know its secret".to_owned(),
+            "the process at the gang's rendezvous socket failed to authenticate".to_owned(),
         ));
     }
     file.ok_or_else(|| CollectiveError::Refused("the first rank sent no shared memory".to_owned()))
 }
 
-/// Whether the memory is what this member expects; returns its header.
+/// Verifies that the shared memory has the expected layout and returns its header.
 fn check(file: &OwnedFd, layout: &Layout) -> Result<Header, CollectiveError> {
-    let what = "look at the gang's shared memory";
+    let what = "inspect the gang's shared memory";
     let bytes = rustix::fs::fstat(file)
         .map_err(CollectiveError::io(what))?
         .st_size;

@@ -1,54 +1,55 @@
-//! Where things lie in a gang's shared mapping.
+//! Layout of a gang's shared memory.
 //!
 //! ```text
 //! header    whole pages of 32-bit words: see the constants below
-//! shards    one buffer for each shard, `stride` floats apart
+//! shards    one buffer per shard, `stride` floats apart
 //! result    `max(length, world size)` floats, rounded up
 //! ```
 
 use super::CollectiveError;
 use std::ops::Range;
 
-/// First word: "EVRG".
+/// Magic number in the first header word: "EVRG".
 pub const MAGIC: u32 = 0x4752_5645;
-/// Word of [`MAGIC`].
+/// Index of the header word that holds [`MAGIC`].
 pub const WORD_MAGIC: usize = 0;
-/// Word of the number of members.
+/// Index of the header word that holds the world size.
 pub const WORD_WORLD_SIZE: usize = 1;
-/// Word of the number of shards.
+/// Index of the header word that holds the number of shards.
 pub const WORD_SHARDS: usize = 2;
-/// Words of the length, low half first.
+/// Index of the two header words that hold the shard length, low half first.
 pub const WORD_LENGTH: usize = 3;
-/// Word that counts the arrivals at the current barrier; on a cache line of its own, as are the
-/// next two.
+/// Index of the barrier's arrival counter. It and the next two words each have their own cache
+/// line.
 pub const WORD_ARRIVED: usize = 16;
-/// Word of the barrier's round; waiting members sleep on it.
+/// Index of the barrier's round number, the futex that waiting ranks sleep on.
 pub const WORD_ROUND: usize = 32;
-/// Word that is zero, or 1 + the rank that is gone.
+/// Index of the abort word: zero, or 1 + the rank that disconnected.
 pub const WORD_ABORT: usize = 48;
-/// First of one word for each rank: the operation that it entered last.
+/// Index of the per-rank words that hold the operation each rank entered last.
 pub const WORD_OPERATIONS: usize = 64;
 
-/// Floats of a cache line: buffers and slices begin on one, so that ranks do not share lines.
+/// Floats per cache line. Buffers and slices are aligned to this to avoid false sharing.
 const LINE_FLOATS: usize = 16;
-/// Mappings of the second part must begin on a page.
+/// Page size. The data area is mapped separately, so it must be page-aligned.
 const PAGE_BYTES: usize = 4096;
-/// Most bytes of one gang's mapping; far above any network that a host can hold.
+/// Maximum size of a gang's shared memory, far above any model that fits on a host.
 const MAX_BYTES: usize = 1 << 38;
 
-/// Sizes of one gang's mapping. Every member computes it from its own call and compares.
+/// Dimensions of a gang's shared memory. Each rank computes them independently and checks them
+/// against the header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Layout {
-    /// Number of members.
+    /// Number of ranks.
     pub world_size: u32,
     /// Number of shards, a power of two.
     pub shards: u32,
-    /// Values of one shard.
+    /// Number of floats per shard.
     pub length: usize,
 }
 
 impl Layout {
-    /// Checks that the gang is possible and small enough.
+    /// Creates a layout, checking that the dimensions are valid and within the size limit.
     pub fn new(world_size: u32, shards: u32, length: usize) -> Result<Self, CollectiveError> {
         let layout = Self {
             world_size,
@@ -66,41 +67,41 @@ impl Layout {
         if is_possible && is_small {
             Ok(layout)
         } else {
-            let expected = "1 to `shards` members, a power of two of shards, at least one value, at most 256 GiB in all";
+            let expected = "1 to `shards` ranks, a power-of-two number of shards, at least one value, and at most 256 GiB in total";
             Err(CollectiveError::Refused(format!(
-                "a gang of {layout}: expected {expected}"
+                "invalid gang of {layout}: expected {expected}"
             )))
         }
     }
 
-    /// Bytes in front of the floats.
+    /// Returns the size of the header, in bytes.
     pub fn header_bytes(&self) -> usize {
         (4 * (WORD_OPERATIONS + self.world_size as usize)).next_multiple_of(PAGE_BYTES)
     }
 
-    /// Floats from one shard's buffer to the next one's.
+    /// Returns the distance between consecutive shard buffers, in floats.
     pub fn stride(&self) -> usize {
         self.length.next_multiple_of(LINE_FLOATS)
     }
 
-    /// Floats of the result area; at least one for each member, for gathering.
+    /// Returns the size of the result area, in floats: at least one per rank, for all-gather.
     pub fn result_floats(&self) -> usize {
         self.length
             .max(self.world_size as usize)
             .next_multiple_of(LINE_FLOATS)
     }
 
-    /// Floats behind the header.
+    /// Returns the size of the data area after the header, in floats.
     pub fn floats(&self) -> usize {
         self.stride() * self.shards as usize + self.result_floats()
     }
 
-    /// Bytes of the whole mapping.
+    /// Returns the total size of the shared memory, in bytes.
     pub fn bytes(&self) -> usize {
         self.header_bytes() + 4 * self.floats()
     }
 
-    /// Elements that `rank` sums.
+    /// Returns the range of elements that `rank` reduces.
     pub fn slice(&self, rank: u32) -> Range<usize> {
         let each = self
             .length

@@ -1,12 +1,9 @@
-//! The shared mapping itself; the only unsafe code of the collectives.
+//! The shared memory mapping; the only unsafe code in the collectives.
 //!
-//! A memfd is mapped twice: its header as atomic words that threads share ([`Header`]), and its
-//! floats, which only the owner of [`Area`] touches in this process. Between processes the barrier
-//! keeps order: see the module [`super::shm`] for who may touch which floats when.
-#![expect(
-    unsafe_code,
-    reason = "memory shared between processes is reached through pointers"
-)]
+//! The memfd is mapped in two parts: the header, as atomic words shared between threads
+//! ([`Header`]), and the floats, which within a process only the owner of [`Area`] accesses. The
+//! barrier synchronizes access between processes; see [`super::shm`] for the rules.
+#![expect(unsafe_code, reason = "shared memory is accessed through raw pointers")]
 
 use super::CollectiveError;
 use super::layout::Layout;
@@ -16,7 +13,7 @@ use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd};
 use std::sync::atomic::AtomicU32;
 
-/// The words in front.
+/// The mapped header: an array of atomic 32-bit words.
 #[derive(Debug)]
 pub struct Header {
     map: MmapRaw,
@@ -24,7 +21,7 @@ pub struct Header {
 }
 
 impl Header {
-    /// Maps the header of a file that has `layout.bytes()` bytes and can no more shrink.
+    /// Maps the header of a file that has `layout.bytes()` bytes and is sealed against shrinking.
     pub fn map(file: impl AsFd, layout: &Layout) -> Result<Self, CollectiveError> {
         let bytes = layout.header_bytes();
         let raw = file.as_fd().as_raw_fd();
@@ -38,19 +35,19 @@ impl Header {
         })
     }
 
-    /// One word.
+    /// Returns the header word at `index`.
     ///
     /// # Panics
-    /// If there are not so many.
+    /// Panics if `index` is out of bounds.
     pub fn word(&self, index: usize) -> &AtomicU32 {
         assert!(index < self.words, "word {index} of {}", self.words);
-        // SAFETY: within the mapping (asserted above), aligned (a mapping begins on a page), alive
-        // as long as `self`, valid for any bits, and reached by nobody but through atomics.
+        // SAFETY: in bounds (asserted above), aligned (mappings are page-aligned), alive as long as
+        // `self`, valid for any bit pattern, and only ever accessed atomically.
         unsafe { AtomicU32::from_ptr(self.map.as_mut_ptr().cast::<u32>().add(index)) }
     }
 }
 
-/// The floats behind the header.
+/// The mapped data area: the shard buffers and the result area.
 #[derive(Debug)]
 pub struct Area {
     map: MmapRaw,
@@ -58,7 +55,8 @@ pub struct Area {
 }
 
 impl Area {
-    /// Maps the floats of a file that has `layout.bytes()` bytes and can no more shrink.
+    /// Maps the data area of a file that has `layout.bytes()` bytes and is sealed against
+    /// shrinking.
     pub fn map(file: impl AsFd, layout: &Layout) -> Result<Self, CollectiveError> {
         let raw = file.as_fd().as_raw_fd();
         let map = MmapOptions::new()
@@ -72,10 +70,10 @@ impl Area {
         })
     }
 
-    /// Pointer to `floats` of the area.
+    /// Returns a pointer to the start of the range `floats`.
     ///
     /// # Panics
-    /// If they are not all inside.
+    /// Panics if the range is out of bounds.
     fn pointer(&self, floats: &Range<usize>) -> *mut f32 {
         let all = self.layout.floats();
         assert!(
@@ -108,40 +106,41 @@ impl Area {
         start + elements.start..start + elements.end
     }
 
-    /// Buffer of one shard, to be written by the rank that holds it outside of a sum.
+    /// Returns a shard's buffer. Only the rank that owns the shard may write it, and not during an
+    /// all-reduce.
     pub fn shard_mut(&mut self, shard: u32) -> &mut [f32] {
         let floats = self.shard_floats(shard);
-        // SAFETY: within the mapping, aligned, valid for any bits. `&mut self` keeps this process
-        // from reaching it twice; other ranks read it only between the barriers of a sum.
+        // SAFETY: in bounds, aligned, and valid for any bit pattern. `&mut self` prevents aliasing
+        // within this process, and other ranks read it only between the barriers of an all-reduce.
         unsafe { std::slice::from_raw_parts_mut(self.pointer(&floats), floats.len()) }
     }
 
-    /// Elements of the result area, to be read when nobody writes them.
+    /// Returns part of the result area. Call only in a phase in which no rank writes it.
     pub fn result(&self, elements: Range<usize>) -> &[f32] {
         let floats = self.result_floats(&elements);
-        // SAFETY: within the mapping, aligned, valid for any bits; other ranks write the result
-        // area only after a barrier that this rank passes with `&mut self`, so not meanwhile.
+        // SAFETY: in bounds, aligned, and valid for any bit pattern. Other ranks write the result
+        // area only after a barrier, which this rank cannot pass without `&mut self`.
         unsafe { std::slice::from_raw_parts(self.pointer(&floats), floats.len()) }
     }
 
-    /// Elements of the result area that this rank writes in this phase.
+    /// Returns the part of the result area that this rank writes in the current phase.
     pub fn result_mut(&mut self, elements: Range<usize>) -> &mut [f32] {
         let floats = self.result_floats(&elements);
         // SAFETY: as in `result`; in each phase a rank writes elements that no other touches.
         unsafe { std::slice::from_raw_parts_mut(self.pointer(&floats), floats.len()) }
     }
 
-    /// Elements of one shard, to be read when nobody writes them.
+    /// Returns part of a shard's buffer. Call only in a phase in which no other rank writes it.
     fn part(&self, shard: u32, elements: &Range<usize>) -> &[f32] {
         let start = self.shard_floats(shard).start;
         let floats = start + elements.start..start + elements.end;
-        // SAFETY: within the mapping, aligned, valid for any bits; between the barriers of a sum a rank
-        // writes only elements that no other reads.
+        // SAFETY: in bounds, aligned, and valid for any bit pattern. Between the barriers of an
+        // all-reduce, a rank writes only elements that no other rank reads.
         unsafe { std::slice::from_raw_parts(self.pointer(&floats), floats.len()) }
     }
 
-    /// Sums `elements` of all shards by the fixed tree into the result area. The buffer of each block's first
-    /// shard holds the sum of the block.
+    /// Reduces `elements` over all blocks into the result area, using the fixed tree. The buffer of
+    /// each block's first shard must hold that block's sum.
     pub fn sum(&mut self, blocks: &[Range<u32>], elements: Range<usize>) {
         let parts: Vec<&[f32]> = blocks
             .iter()
@@ -153,9 +152,9 @@ impl Area {
         tree_sum_of_blocks(blocks, &parts, 0..out.len(), out);
     }
 
-    /// Sums `elements` of the shards of a block into the buffer of its first one.
+    /// Reduces `elements` over the shards of `block` into the buffer of its first shard.
     pub fn sum_in_place(&mut self, block: Range<u32>, elements: Range<usize>) {
-        /// Elements that are summed beside the buffers.
+        /// Number of elements reduced at a time in a stack buffer.
         const PIECE: usize = 4096;
         if block.len() < 2 {
             return;
@@ -173,10 +172,11 @@ impl Area {
         }
     }
 
-    /// Buffers of some shards at once, to be read and written when nobody else does.
+    /// Returns the buffers of several shards. Call only in a phase in which no other rank accesses
+    /// them.
     ///
     /// # Panics
-    /// Unless the shards grow.
+    /// Panics unless `shards` is strictly increasing.
     pub fn shards_mut(&mut self, shards: &[u32]) -> Vec<&mut [f32]> {
         assert!(shards.is_sorted_by(|a, b| a < b), "shards {shards:?}");
         let buffer = |shard: &u32| {
@@ -188,14 +188,14 @@ impl Area {
     }
 }
 
-/// The bytes of some floats, as this machine keeps them.
+/// Reinterprets floats as bytes in native byte order.
 pub fn as_bytes(values: &[f32]) -> &[u8] {
-    // SAFETY: the same memory; bytes need no alignment, and any are valid.
+    // SAFETY: covers the same memory; `u8` needs no alignment and is valid for any bit pattern.
     unsafe { std::slice::from_raw_parts(values.as_ptr().cast(), size_of_val(values)) }
 }
 
-/// [`as_bytes`], to be overwritten.
+/// Mutable version of [`as_bytes`].
 pub fn as_bytes_mut(values: &mut [f32]) -> &mut [u8] {
-    // SAFETY: as in `as_bytes`; any bits are a float.
+    // SAFETY: as in `as_bytes`; any bit pattern is a valid `f32`.
     unsafe { std::slice::from_raw_parts_mut(values.as_mut_ptr().cast(), size_of_val(values)) }
 }

@@ -1,8 +1,10 @@
-//! How members find and know each other: a name and proofs derived from the roster's secret.
+//! Rendezvous and mutual authentication of a gang's ranks, using a socket name and proofs derived
+//! from the roster's secret.
 //!
-//! The first rank listens on an abstract socket, which vanishes with its process. A member sends
-//! one message of [`HELLO_BYTES`]; if its proof is right it gets the first rank's proof and the
-//! memfd, else the connection is closed. Nothing that travels, nor the name, tells the secret.
+//! The first rank listens on an abstract socket, which disappears with its process. Each other rank
+//! sends one hello of [`HELLO_BYTES`] bytes. If its proof is valid, it receives the first rank's
+//! proof and the memfd; otherwise the connection is closed. Neither the messages nor the socket
+//! name reveal the secret.
 
 use super::CollectiveError;
 use evoring_protocol::Digest;
@@ -17,29 +19,29 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixStream};
 
-/// Names what speaks here, with its version.
+/// Magic bytes that identify this protocol and its version.
 const GREETING: [u8; 4] = *b"EVS1";
-/// Bytes of a member's first and only message: greeting, rank, proof.
+/// Size of a rank's hello, its only message: magic bytes, rank and proof.
 pub const HELLO_BYTES: usize = 4 + 4 + PROOF_BYTES;
-/// Bytes of a proof.
+/// Size of an authentication proof, in bytes.
 pub const PROOF_BYTES: usize = 32;
 
-/// What a roster's members share.
+/// The secret shared by a roster's members.
 pub type Secret = [u8; 32];
 
-/// Where the members of the gang with this secret meet.
+/// Returns the rendezvous address of the gang with this secret.
 pub fn address(secret: &Secret) -> Result<SocketAddr, CollectiveError> {
     let name = format!("evoring-gang-{}", derive(b"name", secret, 0));
     SocketAddr::from_abstract_name(name)
-        .map_err(CollectiveError::io("name the gang's meeting point"))
+        .map_err(CollectiveError::io("build the gang's rendezvous address"))
 }
 
-/// What agents call the roster with this secret when they connect its hosts.
+/// Derives the ID that agents use for this roster when linking its hosts.
 pub fn link_name(secret: &Secret) -> Digest {
     derive(b"links", secret, 0)
 }
 
-/// The secret of those members that share one host of several.
+/// Derives the secret for the ranks on one host of a multi-host gang.
 pub fn of_host(secret: &Secret, host: u32) -> Secret {
     derive(b"host", secret, host).0
 }
@@ -56,7 +58,7 @@ fn derive(purpose: &[u8], secret: &Secret, rank: u32) -> Digest {
     )
 }
 
-/// What `rank` says first.
+/// Builds the hello of `rank`.
 pub fn hello(secret: &Secret, rank: u32) -> [u8; HELLO_BYTES] {
     let mut bytes = [0; HELLO_BYTES];
     bytes[..4].copy_from_slice(&GREETING);
@@ -65,19 +67,19 @@ pub fn hello(secret: &Secret, rank: u32) -> [u8; HELLO_BYTES] {
     bytes
 }
 
-/// The rank that a hello proves, if it proves one.
+/// Verifies a hello and returns its rank, or `None` if the proof is invalid.
 pub fn read_hello(secret: &Secret, bytes: &[u8; HELLO_BYTES]) -> Option<u32> {
     let [_, _, _, _, a, b, c, d, ..] = *bytes;
     let rank = u32::from_le_bytes([a, b, c, d]);
     is_equal(&hello(secret, rank), bytes).then_some(rank)
 }
 
-/// What the first rank answers with the memfd.
+/// Returns the proof that the first rank sends with the memfd.
 pub fn answer(secret: &Secret) -> [u8; PROOF_BYTES] {
     derive(b"first", secret, 0).0
 }
 
-/// Compares in a time that does not tell where they differ.
+/// Compares two byte strings in constant time.
 pub fn is_equal(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len()
         && a.iter()
@@ -86,7 +88,7 @@ pub fn is_equal(a: &[u8], b: &[u8]) -> bool {
             == 0
 }
 
-/// Sends the first rank's answer together with the memfd.
+/// Sends the first rank's proof together with the memfd.
 pub fn send_answer(
     stream: &UnixStream,
     secret: &Secret,
@@ -96,7 +98,7 @@ pub fn send_answer(
     let mut control = SendAncillaryBuffer::new(&mut space);
     let files = [file];
     control.push(SendAncillaryMessage::ScmRights(&files));
-    // A fresh connection takes these few bytes whole.
+    // A new connection's buffer always has room for these few bytes.
     let sent = sendmsg(
         stream,
         &[IoSlice::new(&answer(secret))],
@@ -110,7 +112,8 @@ pub fn send_answer(
     }
 }
 
-/// Receives what is there of the first rank's answer: `None` at the end of the stream.
+/// Receives the available bytes of the first rank's proof, and the memfd if attached. Returns
+/// `None` at end of stream.
 pub fn receive_answer(
     stream: impl AsFd,
     bytes: &mut [u8],

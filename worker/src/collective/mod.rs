@@ -26,76 +26,77 @@ mod watch;
 use std::ops::Range;
 use std::time::Duration;
 
-/// Operations that all ranks of a gang call together, in the same order and with the same lengths;
-/// a rank that calls another one than the others is [`CollectiveError::Refused`].
+/// Collective operations. All ranks of a gang must call them in the same order and with the same
+/// lengths; a mismatch gives [`CollectiveError::Refused`].
 pub trait Collective: Send {
-    /// This member, in `0..world_size`.
+    /// Returns this member's rank, in `0..world_size`.
     fn rank(&self) -> u32;
 
-    /// Number of members.
+    /// Returns the number of ranks.
     fn world_size(&self) -> u32;
 
     /// Shards that this rank writes, consecutive (see [`evoring_protocol::tree::shards_of`]).
     fn shards(&self) -> Range<u32>;
 
-    /// Where to write the values of `shard`, one of [`Collective::shards`]; they stay until they
-    /// are overwritten.
+    /// Returns the input buffer of `shard`, one of [`Collective::shards`]. Its values persist until
+    /// overwritten.
     ///
     /// # Panics
-    /// If the shard belongs to another rank.
+    /// Panics if the shard belongs to another rank.
     fn shard_buffer(&mut self, shard: u32) -> &mut [f32];
 
-    /// Sums all shards' buffers by the fixed tree; every rank gets the same bits.
+    /// Sums all shard buffers in the fixed tree order. Every rank gets a bit-identical result.
     fn all_reduce(&mut self) -> Result<&[f32], CollectiveError>;
 
-    /// Collects every rank's `own` values: rank `r`'s are `all[r * own.len()..][..own.len()]`.
+    /// Gathers every rank's `own` values into `all`. Rank `r`'s values are at
+    /// `all[r * own.len()..][..own.len()]`.
     fn all_gather(&mut self, own: &[f32], all: &mut [f32]) -> Result<(), CollectiveError>;
 
-    /// Gives `values` of rank `root` to all ranks.
+    /// Copies `values` from rank `root` to all ranks.
     fn broadcast(&mut self, root: u32, values: &mut [f32]) -> Result<(), CollectiveError>;
 
-    /// Returns when all ranks have called it.
+    /// Blocks until all ranks have called it.
     fn barrier(&mut self) -> Result<(), CollectiveError>;
 }
 
-/// Why a collective operation, or joining a gang, did not come about; who reports it adds the
-/// job and the rank.
+/// An error from a collective operation or from joining a gang. Callers add the job and rank when
+/// reporting it.
 #[derive(Debug, thiserror::Error)]
 pub enum CollectiveError {
-    /// A member is gone, or this one was told to stop.
+    /// Another rank disconnected, or this rank was asked to stop.
     #[error("{reason}")]
     Aborted {
-        /// Who is gone, as far as it is known.
+        /// Cause of the abort, naming the rank or host if known.
         reason: String,
     },
-    /// Members are alive but did not come.
+    /// Other ranks are alive but did not arrive in time.
     #[error("waited {} s for {what}", waited.as_secs())]
     TimedOut {
-        /// What was waited for.
+        /// Description of the awaited event.
         what: String,
-        /// How long.
+        /// Time spent waiting.
         waited: Duration,
     },
-    /// The system refused something.
+    /// A system call failed.
     #[error("{what}: {source}")]
     Io {
-        /// What was tried.
+        /// Description of the attempted operation.
         what: &'static str,
-        /// What the system says.
+        /// Underlying I/O error.
         source: std::io::Error,
     },
-    /// Members do not agree about the gang or the operation, or the gang is not possible.
+    /// The ranks disagree about the gang or the operation, or the gang's parameters are invalid.
     #[error("{0}")]
     Refused(String),
 }
 
 impl CollectiveError {
-    /// Whether another attempt with another roster may succeed.
+    /// Returns whether a retry with a new roster may succeed.
     pub fn can_retry(&self) -> bool {
         !matches!(self, Self::Refused(_))
     }
 
-    /// For `map_err`: an error of the system while `what` was tried.
+    /// Returns a `map_err` closure for I/O errors during the operation `what`.
     fn io<E: Into<std::io::Error>>(what: &'static str) -> impl FnOnce(E) -> Self {
         move |source| Self::Io {
             what,

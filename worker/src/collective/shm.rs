@@ -1,20 +1,20 @@
-//! The backend between processes of one host: gradients lie in one shared mapping and are reduced
-//! in place.
+//! Shared-memory backend for the ranks of one host. Gradients live in one shared mapping and are
+//! reduced in place.
 //!
-//! Who may touch which floats when (a *phase* lies between two barriers):
+//! Access rules, where a *phase* is the interval between two barriers:
 //!
-//! - A rank writes its shards' buffers outside of operations, that is before the first barrier of
-//!   a sum (`meet`). Between that barrier and the second one all ranks read all shards and write
-//!   their own slice of the result area. After the second barrier nobody reads shards: they may be
-//!   written again at once.
-//! - The result area is written only after the first barrier of an operation. A rank reaches it
-//!   with `&mut self`, so it has done with the result that it was lent before. Hence a slow rank's
-//!   result is never overwritten, and two barriers for each sum are enough.
-//! - `broadcast` and `all_gather` move pieces through the result area, each between two barriers.
+//! - A rank writes its shard buffers outside of operations, that is, before the first barrier of an
+//!   all-reduce. Between the first and second barrier, all ranks read all shards and write their
+//!   own slice of the result area. After the second barrier no rank reads shards, so they can be
+//!   rewritten immediately.
+//! - The result area is written only after an operation's first barrier. Reaching that barrier
+//!   takes `&mut self`, so every rank has released its borrow of the previous result. A slow rank's
+//!   result is thus never overwritten, and two barriers per all-reduce suffice.
+//! - `broadcast` and `all_gather` move chunks through the result area, each between two barriers.
 //!
-//! Members say with one word each which operation they entered, which is compared after the first
-//! barrier. It is not overwritten before all have read it: every operation but the barrier itself
-//! has a second barrier, and the barrier compares nothing.
+//! Each rank publishes a tag for the operation that it entered, and the tags are compared after the
+//! first barrier. A tag is not overwritten before all ranks have read it: every operation except
+//! `barrier` has a second barrier, and `barrier` compares no tags.
 
 use super::barrier::{Barrier, abort};
 use super::join::{Joined, join};
@@ -28,37 +28,37 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Time for all members to come; a restarted executor needs about a second.
+/// Default timeout for all ranks to join. A restarted executor needs about a second.
 const JOIN_TIME: Duration = Duration::from_secs(600);
-/// Longest wait for living members in an operation. They load data and compute at their own
-/// speed; dead ones are noticed at once, so this only ends a gang in which somebody hangs.
+/// Default timeout for an operation. Ranks load data and compute at different speeds, and dead
+/// ranks are detected immediately, so this only catches a hung rank.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Who joins which gang.
+/// Parameters for joining a gang.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// This member, in `0..world_size`.
+    /// Rank of this member, in `0..world_size`.
     pub rank: u32,
-    /// Rank of the first member in a larger gang, for messages.
+    /// Global rank of the first local member in a multi-host gang, for error messages.
     pub first_rank: u32,
-    /// Number of members, at most `shards`.
+    /// Number of ranks, at most `shards`.
     pub world_size: u32,
-    /// Micro-batches of one step, a power of two.
+    /// Number of micro-batches per step; a power of two.
     pub shards: u32,
-    /// Values of one shard.
+    /// Number of floats per shard.
     pub length: usize,
-    /// Known to the members only.
+    /// Rendezvous secret, known only to the gang's members.
     pub secret: [u8; 32],
-    /// Ends every wait when it is set.
+    /// Flag that aborts every wait when set.
     pub stop: Arc<AtomicBool>,
-    /// Time for all members to come.
+    /// Timeout for all ranks to join.
     pub join_time: Duration,
-    /// Longest wait for living members in an operation.
+    /// Timeout for waiting on other ranks within an operation.
     pub timeout: Duration,
 }
 
 impl Settings {
-    /// Rank 0 of a gang of one, with the usual times; to be filled in.
+    /// Creates settings for rank 0 of a single-rank gang, with the default timeouts.
     pub fn new(shards: u32, length: usize, secret: [u8; 32]) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         Self {
@@ -75,7 +75,7 @@ impl Settings {
     }
 }
 
-/// One member of a gang.
+/// One rank's handle to a single-host gang.
 #[derive(Debug)]
 pub struct Shm {
     rank: u32,
@@ -84,11 +84,11 @@ pub struct Shm {
     area: Area,
     barrier: Barrier,
     has_failed: bool,
-    /// Its end tells the other members that this one is gone.
+    /// Dropping this signals to the other ranks that this one has left.
     _watch: Watch,
 }
 
-/// Operations, as members tell them to each other.
+/// Kinds of collective operations, as encoded in operation tags.
 #[derive(Debug, Clone, Copy)]
 enum Operation {
     Sum = 1,
@@ -98,7 +98,8 @@ enum Operation {
 }
 
 impl Operation {
-    /// One word for an operation and its arguments; not zero. It finds mistakes, not forgers.
+    /// Packs the operation and its arguments into a nonzero tag. It detects accidental mismatches,
+    /// not malicious ones.
     fn word(self, length: usize, root: u32) -> u32 {
         let arguments = (length as u64)
             .wrapping_mul(31)
@@ -108,13 +109,13 @@ impl Operation {
 }
 
 impl Shm {
-    /// Joins a gang; the first rank waits until all others are here.
+    /// Joins a gang. The first rank blocks until all others have joined.
     pub fn join(settings: &Settings) -> Result<Self, CollectiveError> {
         let layout = Layout::new(settings.world_size, settings.shards, settings.length)?;
         let (rank, world_size) = (settings.rank, settings.world_size);
         if rank >= world_size {
             return Err(CollectiveError::Refused(format!(
-                "rank {rank} of {world_size}"
+                "invalid rank {rank} for world size {world_size}"
             )));
         }
         let Joined {
@@ -142,7 +143,7 @@ impl Shm {
         })
     }
 
-    /// Begins an operation: all members are here and want the same.
+    /// Starts an operation: waits for all ranks and checks that they entered the same one.
     fn meet(&mut self, operation: u32) -> Result<(), CollectiveError> {
         self.enter(operation)?;
         let others = (0..self.layout.world_size)
@@ -151,7 +152,7 @@ impl Shm {
             None => Ok(()),
             Some((rank, other)) => {
                 let message = format!(
-                    "rank {} entered operation {operation:#010x}, rank {rank} {other:#010x}",
+                    "collective mismatch: rank {} entered operation {operation:#010x}, rank {rank} {other:#010x}",
                     self.rank
                 );
                 Err(self.fail(CollectiveError::Refused(message)))
@@ -159,13 +160,13 @@ impl Shm {
         }
     }
 
-    /// Says what this member wants and waits for the others.
+    /// Publishes this rank's operation tag and waits for the other ranks.
     fn enter(&mut self, operation: u32) -> Result<(), CollectiveError> {
         if self.has_failed {
             let reason = "an earlier operation failed".to_owned();
             return Err(CollectiveError::Aborted { reason });
         }
-        // The barrier orders it before the others' look.
+        // The barrier orders this store before the other ranks' loads.
         self.operation(self.rank)
             .store(operation, Ordering::Relaxed);
         self.wait()
@@ -179,14 +180,16 @@ impl Shm {
         self.barrier.wait().map_err(|error| self.fail(error))
     }
 
-    /// After a failure the members' phases differ: none may go on.
+    /// Marks this rank as failed and aborts the gang, since the ranks are no longer in the same
+    /// phase.
     pub(super) fn fail(&mut self, error: CollectiveError) -> CollectiveError {
         self.has_failed = true;
         abort(&self.header, self.rank);
         error
     }
 
-    /// Sums each block of shards into the buffer of its first one, when all members have written theirs.
+    /// Waits for all ranks to write their shards, then reduces each block into the buffer of its
+    /// first shard.
     pub(super) fn sum_blocks(&mut self, blocks: &[Range<u32>]) -> Result<(), CollectiveError> {
         self.meet(Operation::Sum.word(self.layout.length, 0))?;
         let slice = self.layout.slice(self.rank);
@@ -196,7 +199,8 @@ impl Shm {
         self.wait()
     }
 
-    /// Sums all blocks, which the first member has completed meanwhile.
+    /// Reduces all blocks into the result, once the first rank has filled in those of the other
+    /// hosts.
     pub(super) fn sum_of_blocks(
         &mut self,
         blocks: &[Range<u32>],
@@ -207,13 +211,13 @@ impl Shm {
         Ok(self.area.result(0..self.layout.length))
     }
 
-    /// Buffers of some shards, for the first member between [`Shm::sum_blocks`] and
-    /// [`Shm::sum_of_blocks`].
+    /// Returns the buffers of `shards`. Only the first rank may call this, between
+    /// [`Shm::sum_blocks`] and [`Shm::sum_of_blocks`].
     pub(super) fn buffers(&mut self, shards: &[u32]) -> Vec<&mut [f32]> {
         self.area.shards_mut(shards)
     }
 
-    /// What ends every wait of this member.
+    /// Returns a handle to this rank's barrier, for checking its stop and abort flags.
     pub(super) fn barrier_of(&self) -> Barrier {
         self.barrier.clone()
     }
@@ -255,7 +259,7 @@ impl Collective for Shm {
         let (ranks, length) = (self.layout.world_size as usize, own.len());
         if length.checked_mul(ranks) != Some(all.len()) {
             let message = format!(
-                "gather {length} values of each of {ranks} ranks into {}",
+                "all-gather of {length} values from each of {ranks} ranks does not match the output length {}",
                 all.len()
             );
             return Err(self.fail(CollectiveError::Refused(message)));
@@ -276,13 +280,16 @@ impl Collective for Shm {
             }
             self.wait()?;
         }
-        // Nothing to gather: keep the members' words until all have compared them.
+        // An empty gather still needs a second barrier, so that all ranks can compare the tags.
         if length == 0 { self.wait() } else { Ok(()) }
     }
 
     fn broadcast(&mut self, root: u32, values: &mut [f32]) -> Result<(), CollectiveError> {
         if root >= self.layout.world_size {
-            let message = format!("broadcast from rank {root} of {}", self.layout.world_size);
+            let message = format!(
+                "invalid broadcast root {root} for world size {}",
+                self.layout.world_size
+            );
             return Err(self.fail(CollectiveError::Refused(message)));
         }
         self.meet(Operation::Broadcast.word(values.len(), root))?;

@@ -1,5 +1,5 @@
-//! Members are threads here, each with a mapping of its own and real connections; processes, and
-//! one that is killed, are tested with the real executor in `tests/executor.rs`.
+//! Tests in which ranks are threads, each with its own mapping and real sockets. Separate
+//! processes, including killed ones, are tested with the real executor in `tests/executor.rs`.
 
 use super::layout::Layout;
 use super::shm::{Settings, Shm};
@@ -13,7 +13,7 @@ use std::sync::mpsc::channel;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// A secret that no other test, and no other run of the tests, uses at the same time.
+/// Returns a secret that is unique across concurrent tests and test runs.
 fn secret() -> [u8; 32] {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let name = format!(
@@ -35,7 +35,7 @@ fn settings(rank: u32, world_size: u32, shards: u32, length: usize, secret: [u8;
     }
 }
 
-/// Runs `member` on every rank at once and returns what they return, by rank.
+/// Runs `member` concurrently on every rank and returns the results in rank order.
 fn gang<T: Send>(
     world_size: u32,
     shards: u32,
@@ -57,7 +57,7 @@ fn gang<T: Send>(
     })
 }
 
-/// Value of one element; sums of these depend on their order.
+/// Returns a test value. Magnitudes vary so that sums depend on the order of addition.
 fn value(round: u32, shard: u32, element: usize) -> f32 {
     let mixed = (round.wrapping_mul(2_654_435_761) ^ shard.wrapping_mul(40_503))
         .wrapping_add(element as u32 * 977);
@@ -90,9 +90,8 @@ fn bits(values: &[f32]) -> Vec<u32> {
     values.iter().map(|value| value.to_bits()).collect()
 }
 
-/// Claim (COLLECTIVE-1): sums equal the one-process tree sum bit for bit, for each number of ranks
-/// and shards, round after round without a pause between reading and writing again.
-/// Method: 50 rounds each; lengths around slices and cache lines.
+/// COLLECTIVE-1: all-reduce is bit-identical to the single-process tree sum for every number of
+/// ranks and shards, over back-to-back rounds.
 #[test]
 fn sums_have_the_bits_of_one_process() {
     for shards in [1, 2, 4, 8] {
@@ -113,8 +112,7 @@ fn sums_have_the_bits_of_one_process() {
     }
 }
 
-/// Claim: slices of all ranks follow each other and cover everything, also when there are fewer
-/// elements than ranks.
+/// The ranks' slices are contiguous and cover all elements, even with fewer elements than ranks.
 #[test]
 fn slices_cover_all_elements() {
     for length in [1, 15, 16, 17, 64, 1001] {
@@ -124,8 +122,8 @@ fn slices_cover_all_elements() {
     }
 }
 
-/// Claim: gathering and broadcasting bring the right values to everybody, in pieces if there are
-/// more than fit into the result area, and also none; operations may follow each other.
+/// All-gather and broadcast deliver the right values to every rank, including empty inputs and
+/// inputs larger than the result area, and can be mixed with other operations.
 #[test]
 fn gathers_and_broadcasts() {
     gang(3, 4, 20, |mut member| {
@@ -154,7 +152,7 @@ fn gathers_and_broadcasts() {
     });
 }
 
-/// Claim: nobody passes a barrier before everybody is there.
+/// No rank passes a barrier before all have arrived.
 #[test]
 fn a_barrier_waits_for_all() {
     let arrived = AtomicU32::new(0);
@@ -167,8 +165,8 @@ fn a_barrier_waits_for_all() {
     });
 }
 
-/// Claim (COLLECTIVE-2, COLLECTIVE-3): when any member vanishes, all others' operations are aborted
-/// within 2 s although they sleep at a barrier, and stay so.
+/// COLLECTIVE-2, COLLECTIVE-3: when any rank exits, the operations of all others abort within 2 s,
+/// even while sleeping at a barrier, and later operations fail too.
 #[test]
 fn a_vanished_member_aborts_all_others() {
     for vanishing in 0..4 {
@@ -190,16 +188,16 @@ fn a_vanished_member_aborts_all_others() {
             ends.iter().all(|(time, _)| *time < Duration::from_secs(2)),
             "{ends:?}"
         );
-        // The first to notice may leave before the others have looked; the cause is named all the same.
+        // Every error names the original rank, even if another rank exits first in response.
         assert!(
             ends.iter()
-                .all(|(_, message)| message.contains(&format!("rank {vanishing} is gone"))),
+                .all(|(_, message)| message.contains(&format!("rank {vanishing} disconnected"))),
             "{ends:?}"
         );
     }
 }
 
-/// Claim: a member may leave as soon as its last operation is complete; the others complete it too.
+/// A rank can exit right after its last operation without failing it for the others.
 #[test]
 fn leaving_after_the_last_operation_harms_nobody() {
     for round in 0..100 {
@@ -211,7 +209,7 @@ fn leaving_after_the_last_operation_harms_nobody() {
     }
 }
 
-/// Claim: a stop ends a wait at a barrier and a wait for members that never come.
+/// The stop flag interrupts both a barrier wait and a wait for ranks to join.
 #[test]
 fn a_stop_ends_every_wait() {
     let secret = secret();
@@ -235,11 +233,17 @@ fn a_stop_ends_every_wait() {
     let mut member = Shm::join(&second).unwrap();
     is_joined.recv().unwrap();
     stop.store(true, Ordering::Release);
-    assert!(waiting.join().unwrap().to_string().contains("told to stop"));
+    assert!(
+        waiting
+            .join()
+            .unwrap()
+            .to_string()
+            .contains("stop requested")
+    );
     assert!(member.barrier().unwrap_err().can_retry());
 }
 
-/// Claim: members that live but do not come are not waited for without end.
+/// Joining and barriers time out if live ranks never arrive.
 #[test]
 fn waiting_ends() {
     let timeout = Duration::from_millis(100);
@@ -277,10 +281,8 @@ fn waiting_ends() {
     );
 }
 
-/// Claim: who does not know the secret gets nothing but the end of the connection, does not keep
-/// the members from meeting, and cannot take the place of one.
-/// Method: strangers come first: one with another secret's hello, one with a rank that is not its
-/// proof's, one with random bytes, one that is silent.
+/// A client without the secret is disconnected without receiving data, cannot block the rendezvous,
+/// and cannot impersonate a rank.
 #[test]
 fn a_stranger_gets_nothing() {
     let (secret, wrong) = (secret(), secret());
@@ -319,7 +321,7 @@ fn a_stranger_gets_nothing() {
     first.join().unwrap().unwrap().unwrap();
 }
 
-/// Claim: whoever holds the meeting point without knowing the secret is not trusted.
+/// A listener at the rendezvous address that does not know the secret is rejected.
 #[test]
 fn a_false_first_rank_is_refused() {
     let secret = secret();
@@ -333,8 +335,8 @@ fn a_false_first_rank_is_refused() {
     assert!(matches!(&error, CollectiveError::Refused(_)), "{error}");
 }
 
-/// Claim: members that do not agree about the gang do not join, and operations that do not agree
-/// fail on all members instead of mixing values.
+/// Ranks with mismatched layouts fail to join, and mismatched operations fail on all ranks instead
+/// of mixing values.
 #[test]
 fn disagreement_is_refused() {
     let secret = secret();
@@ -371,7 +373,7 @@ fn disagreement_is_refused() {
     }
 }
 
-/// An agent in the place of all hosts': connects the two ends of each link.
+/// Spawns a fake agent for all hosts, which connects the two ends of each link.
 fn links(name: &str) -> thread::JoinHandle<()> {
     let address = std::os::unix::net::SocketAddr::from_abstract_name(name).unwrap();
     let listener = std::os::unix::net::UnixListener::bind_addr(&address).unwrap();
@@ -405,9 +407,9 @@ fn links(name: &str) -> thread::JoinHandle<()> {
     })
 }
 
-/// Claim (COLLECTIVE-1): one host, two and three hosts, of equal and unequal size, give the same bits; values
-/// are gathered in the order of ranks and broadcast from each; when a rank goes, those on other hosts notice.
-/// Method: the threads of each gang share a machine, but not the memory of the other hosts' ranks.
+/// COLLECTIVE-1: all-reduce over two or three hosts, of equal or unequal size, is bit-identical to
+/// one host. All-gather and broadcast work across hosts, and a rank's exit is noticed on other
+/// hosts.
 #[test]
 fn hosts_give_the_bits_of_one() {
     let name = format!("evoring-test-links-{}", std::process::id());
@@ -457,7 +459,7 @@ fn hosts_give_the_bits_of_one() {
             }
             let error = member.all_reduce().unwrap_err();
             assert!(
-                error.can_retry() && error.to_string().contains("is gone"),
+                error.can_retry() && error.to_string().contains("disconnected"),
                 "{error}"
             );
         };
@@ -468,7 +470,7 @@ fn hosts_give_the_bits_of_one() {
             }
         });
     }
-    // Ends the agent.
+    // An empty connection stops the fake agent.
     let address = std::os::unix::net::SocketAddr::from_abstract_name(&name).unwrap();
     drop(UnixStream::connect_addr(&address).unwrap());
     agent.join().unwrap();

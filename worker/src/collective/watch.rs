@@ -1,4 +1,4 @@
-//! Watches the connections to other members: the end of one means that a member is gone.
+//! Detects the exit of other ranks by watching their connections for EOF.
 
 use super::CollectiveError;
 use super::barrier::abort;
@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
-/// A thread that sleeps until a member goes, and then tells all others through the header.
+/// A background thread that waits for a rank to disconnect and then aborts the gang through the
+/// shared header.
 #[derive(Debug)]
 pub struct Watch {
     connections: Arc<Vec<(u32, UnixStream)>>,
@@ -20,7 +21,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Begins to watch; without connections there is nothing to do.
+    /// Starts watching `connections`. No thread is spawned if there are none.
     pub fn begin(
         header: Arc<Header>,
         connections: Vec<(u32, UnixStream)>,
@@ -40,9 +41,11 @@ impl Watch {
                     abort(&header, gone);
                 }
             };
-            watch.thread = Some(thread.spawn(run).map_err(CollectiveError::io(
-                "start the thread that watches the gang",
-            ))?);
+            watch.thread = Some(
+                thread
+                    .spawn(run)
+                    .map_err(CollectiveError::io("spawn the gang's monitor thread"))?,
+            );
         }
         Ok(watch)
     }
@@ -52,7 +55,7 @@ impl Drop for Watch {
     fn drop(&mut self) {
         self.is_over.store(true, Ordering::Release);
         for (_, stream) in self.connections.iter() {
-            // Also wakes our own thread. It fails if the other side is gone already.
+            // This also wakes our own thread. It fails if the peer has already disconnected.
             let _ = stream.shutdown(Shutdown::Both);
         }
         if let Some(thread) = self.thread.take() {
@@ -61,7 +64,7 @@ impl Drop for Watch {
     }
 }
 
-/// Sleeps until a connection ends; whose it was.
+/// Blocks until a connection closes and returns its rank.
 fn wait_for_end(connections: &[(u32, UnixStream)]) -> Option<u32> {
     loop {
         let mut files: Vec<PollFd<'_>> = connections
@@ -69,7 +72,7 @@ fn wait_for_end(connections: &[(u32, UnixStream)]) -> Option<u32> {
             .map(|(_, stream)| PollFd::new(stream, PollFlags::IN))
             .collect();
         match poll(&mut files, None) {
-            // Members say nothing here: whatever comes is the end.
+            // Ranks send nothing on these connections, so any event means EOF.
             Ok(_) => {
                 let ended = files.iter().position(|file| !file.revents().is_empty());
                 if let Some(ended) = ended {
@@ -77,7 +80,8 @@ fn wait_for_end(connections: &[(u32, UnixStream)]) -> Option<u32> {
                 }
             }
             Err(Errno::INTR) => {}
-            // Nobody can be watched any more; say that the first one is gone, rather than wait for ever.
+            // Polling failed. Report the first peer as disconnected rather than risk hanging
+            // forever.
             Err(_) => return connections.first().map(|(rank, _)| *rank),
         }
     }

@@ -1,4 +1,4 @@
-//! Workers that compute made-up results in simulated time.
+//! Fake workers that compute synthetic results in simulated time.
 
 use crate::scheduler::ConnectionId;
 use evoring_jobs::made_up::{KERNELS, compute, falsified, trained};
@@ -9,10 +9,10 @@ use evoring_protocol::worker::{Hello, Ran, RankEvent, WorkerReport};
 use evoring_protocol::{ItemIndex, Rank, SlotIndex, WorkerId};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Steps of every made-up training; a checkpoint comes at each quarter.
+/// Number of steps in every simulated training run, which checkpoints after each quarter.
 pub(super) const STEPS: u64 = 100;
 
-/// How a worker behaves.
+/// Configuration of a simulated worker.
 #[derive(Debug, Clone)]
 pub(crate) struct Spec {
     pub host: &'static str,
@@ -20,17 +20,17 @@ pub(crate) struct Spec {
     pub slots: u32,
     pub item_ms: u64,
     pub training_ms: u64,
-    /// Name of a kernel that its executors do not have.
+    /// Name of a kernel that the worker does not support.
     pub lacks: &'static str,
-    /// Items fail with this.
+    /// Error with which every item fails, if set.
     pub item_error: Option<WorkError>,
-    /// Every item has this result.
+    /// Result returned for every item, if set.
     pub item_result: Option<Vec<u8>>,
-    /// It answers items wrongly.
+    /// Whether the worker returns wrong item results.
     pub lies: bool,
-    /// Ranks other than 0 give another result.
+    /// Whether ranks other than 0 return a different result.
     pub disagrees: bool,
-    /// Port at which other agents reach it; 0 = they do not.
+    /// Port on which the worker accepts links from other agents, or 0 for none.
     pub port: u16,
 }
 
@@ -67,7 +67,7 @@ pub(super) enum Task {
 }
 
 impl Task {
-    /// Its name, as a dead executor's agent tells it.
+    /// Identifies the task as an agent does when it reports an executor exit.
     pub(super) fn ran(&self) -> Ran {
         match self {
             Self::Items { lease, .. } => Ran::Lease {
@@ -82,7 +82,7 @@ impl Task {
 #[derive(Debug, Default)]
 pub(super) struct SimSlot {
     pub(super) queue: VecDeque<Task>,
-    /// When the running task's next item or quarter is done.
+    /// Time in milliseconds at which the running task completes its next item or training quarter.
     pub(super) due_ms: u64,
     pub(super) is_running: bool,
 }
@@ -96,12 +96,12 @@ pub(crate) struct SimWorker {
     pub(super) outbox: BTreeMap<u64, WorkerReport>,
     pub(super) next_sequence: u64,
     pub(super) next_beat_ms: u64,
-    /// It computes, but nothing from it arrives until it speaks again.
+    /// Whether the worker's reports are held back while it keeps computing.
     pub(super) is_mute: bool,
     pub(super) held_back: Vec<WorkerReport>,
 }
 
-/// The end of an executor.
+/// Builds the report for an executor that was killed.
 pub(crate) fn exited(slot: u32, ran: Option<Ran>) -> WorkerReport {
     WorkerReport::ExecutorExited {
         slot: SlotIndex(slot),
@@ -190,7 +190,7 @@ impl SimWorker {
         }
     }
 
-    /// What a slot has done by now.
+    /// Advances a slot and returns the unit of work that it has completed by `now_ms`, if any.
     pub(super) fn step(&mut self, index: usize, now_ms: u64) -> Option<Done> {
         let slot = &mut self.slots[index];
         if !slot.is_running || now_ms < slot.due_ms {

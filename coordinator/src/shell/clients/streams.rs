@@ -1,4 +1,4 @@
-//! Requests with many replies.
+//! Client requests with streaming responses.
 
 use super::{FOLLOW_INTERVAL, Request, Stop};
 use crate::leader::{Answer, Question};
@@ -8,10 +8,11 @@ use evoring_protocol::{Digest, ErrorCode, JobId, RemoteError, Role, limits};
 use futures::StreamExt as _;
 use std::time::Duration;
 
-/// A job's client is known to listen at least this often.
+/// Maximum interval between the polls that show that a job's client is still subscribed.
 const LISTEN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// An event without the name of a checkpoint: whoever knows it may take the blob.
+/// Redacts the checkpoint digest from an event, because knowing a digest is enough to download the
+/// blob.
 fn without_digest(mut event: Event) -> Event {
     if let EventKind::Checkpointed { digest, .. } = &mut event.kind {
         *digest = Digest([0; 32]);
@@ -38,21 +39,22 @@ impl Request {
         }
     }
 
-    /// Passes on what a job says, as soon as it has said it.
+    /// Streams a job's responses to the client as they are committed.
     pub(super) async fn listen(&mut self, job: JobId, mut after: u64) -> Result<(), Stop> {
         let mut applied = self.clients.inbox.applied();
-        // Asking says that the client is there, and nothing else would notice that it is not.
+        // Each query marks the client as present, so stop querying once it has disconnected.
         while !self.connection.is_closed() {
             applied.mark_unchanged();
             let question = Question::Answers { job, after };
             let Answer::Answers(Some((first, answers))) = self.clients.inbox.ask(question).await?
             else {
-                // It has ended; its last state says how.
+                // The job has ended; send its final state.
                 let reply = self.ask(Question::Job(job)).await?;
                 return Ok(self.send(&reply).await?);
             };
             if answers.is_empty() {
-                // Asking again says that the client still listens.
+                // Poll periodically even without new entries, to show that the client is still
+                // subscribed.
                 let _ = tokio::time::timeout(LISTEN_INTERVAL, applied.changed()).await;
                 continue;
             }
@@ -77,7 +79,7 @@ impl Request {
             }
             _ => from,
         };
-        // Another leader's events are in its own file.
+        // Only the leader serves events; each coordinator has its own event file.
         self.ask(Question::Leadership).await?;
         loop {
             let newest = *last.borrow_and_update();
@@ -114,7 +116,8 @@ impl Request {
         let mut changed = self.clients.logs.changed();
         let mut next = 0;
         loop {
-            // Asked before reading: lines that come before the job's end are sent.
+            // Query the status before reading, so that all lines logged before the job ended are
+            // sent.
             let ClientReply::Job(view) = self.ask(Question::Job(job)).await? else {
                 return Ok(());
             };
@@ -130,13 +133,13 @@ impl Request {
             if !follow || view.status.is_final() {
                 return Ok(());
             }
-            // A job may end without another line.
+            // Poll with a timeout, because a job may end without logging another line.
             let _ = tokio::time::timeout(Duration::from_secs(1), changed.changed()).await;
         }
     }
 
     pub(super) async fn blob(&mut self, digest: Digest) -> Result<(), Stop> {
-        // Another coordinator asks for what is in the store of this one, which need not lead.
+        // Other coordinators read from the local store, whether or not this one is the leader.
         let is_copied = self.role() == Role::Coordinator;
         let pending = match is_copied {
             true => Answer::PendingBlob(None),

@@ -1,4 +1,4 @@
-//! The thread's rounds, one at a time.
+//! Tests that step the leader thread's event loop one batch at a time.
 
 use super::super::raft_inbox::input_channel;
 use super::*;
@@ -10,10 +10,10 @@ use evoring_protocol::peer::GroupId;
 use std::sync::mpsc::Receiver;
 use tokio::sync::oneshot;
 
-/// Room in the queue of messages.
+/// Capacity of the message queue.
 const INBOX: usize = 256;
 
-/// The event loop of an elected coordinator, what it gives to Raft, and those who talk to it.
+/// Test harness: the event loop of an elected coordinator, its inbox and its output to Raft.
 struct Bench {
     event_loop: EventLoop,
     inputs: Receiver<Input>,
@@ -80,7 +80,7 @@ impl Bench {
         assert!(self.inbox.try_first(event).unwrap().is_none());
     }
 
-    /// Puts a client's wish into the queue.
+    /// Queues a client request to set a label.
     fn label(&self, number: u64) -> oneshot::Receiver<Result<Outcome, Denial>> {
         let (reply, outcome) = oneshot::channel();
         let command = Command::Label {
@@ -94,7 +94,7 @@ impl Bench {
         outcome
     }
 
-    /// Commands of the entries proposed since the last call.
+    /// Returns the number of commands in each entry proposed since the last call.
     fn proposed(&self) -> Vec<usize> {
         let data = self.inputs.try_iter().filter_map(|input| match input {
             Input::Core(consensus::Event::Propose { data, .. }) => Some(data),
@@ -106,8 +106,7 @@ impl Bench {
     }
 }
 
-/// Claim: what many clients want at once shares one entry, and with it one sync.
-/// Method: a hundred labels wait before the thread looks.
+/// Queued client writes are batched into one log entry and so share one sync.
 #[test]
 fn what_waits_shares_an_entry() {
     let mut bench = Bench::elected();
@@ -117,9 +116,8 @@ fn what_waits_shares_an_entry() {
     assert_eq!(bench.proposed(), [100]);
 }
 
-/// Claim: what the group decided does not wait behind clients, however many there are.
-/// Method: the queue of messages is full, and a sender waits for the next free place, when this
-/// coordinator loses its leadership: no client's wish is proposed any more, all are told.
+/// Consensus events overtake a full queue of client writes: after a step-down, none is proposed and
+/// all fail.
 #[test]
 fn decisions_of_the_group_come_first() {
     let mut bench = Bench::elected();
@@ -143,8 +141,7 @@ fn decisions_of_the_group_come_first() {
     waiting.abort();
 }
 
-/// Claim: what came before the end is still done, and the end is not put off.
-/// Method: a wish, the end, another wish.
+/// Messages queued before a stop are handled, and later ones are not.
 #[test]
 fn ends_after_what_came_before() {
     let mut bench = Bench::elected();

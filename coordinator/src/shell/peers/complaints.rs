@@ -1,27 +1,28 @@
-//! How often a person is told of messages that are not taken: one that sends nothing else would fill
-//! the log.
+//! Rate limit for warnings about rejected peer messages, so that one faulty peer cannot flood the
+//! log.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// One complaint about each coordinator within this time.
+/// Minimum interval between warnings about the same peer.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Coordinators whose complaints are counted; more share one count.
+/// Maximum number of peers tracked individually; further peers share one entry.
 const SENDERS: usize = evoring_protocol::limits::LISTED_MEMBERS;
 
-/// Which complaints were made.
+/// Per-peer rate limiter for warnings.
 #[derive(Debug, Default)]
 pub(in super::super) struct Complaints(BTreeMap<u64, Said>);
 
 #[derive(Debug)]
 struct Said {
     at: Instant,
-    /// How often nothing was said since then.
+    /// Number of warnings suppressed since `at`.
     unsaid: u64,
 }
 
 impl Complaints {
-    /// Whether it is time for one about this coordinator, and if so how many were left out before.
+    /// Returns the number of suppressed warnings if one about peer `about` may be logged now,
+    /// otherwise `None`.
     pub(in super::super) fn may_complain(&mut self, about: u64, now: Instant) -> Option<u64> {
         let is_known = self.0.contains_key(&about) || self.0.len() < SENDERS;
         let about = if is_known { about } else { 0 };
@@ -46,9 +47,8 @@ impl Complaints {
 mod tests {
     use super::*;
 
-    /// Claim: one complaint about each coordinator and second, which says how many were left out; the
-    /// memory for that is bounded.
-    /// Method: three coordinators over two seconds, then a thousand others.
+    /// At most one warning per peer and second is logged, with the number suppressed, and memory is
+    /// bounded.
     #[test]
     fn one_about_each_and_second() {
         let mut complaints = Complaints::default();

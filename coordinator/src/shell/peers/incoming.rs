@@ -1,4 +1,4 @@
-//! Connections that other coordinators made to this one.
+//! Inbound connections from other coordinators.
 
 use super::super::inbox::{Inbox, Message, NodeStatus};
 use super::super::member_file::Membership;
@@ -12,12 +12,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-/// The first stream and the first message on it come within this time.
+/// Time limit for a peer to open its first stream and send the first message.
 const FIRST_WORD: Duration = Duration::from_secs(5);
-/// A refused coordinator has this long to read why.
+/// Time that a rejected peer gets to read the reason before the connection is closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Who is let in, and whom its messages go to.
+/// Authorizes peer connections and routes their messages to the Raft and leader threads.
 #[derive(Debug, Clone)]
 pub(in super::super) struct PeerServer {
     pub own: Membership,
@@ -26,8 +26,8 @@ pub(in super::super) struct PeerServer {
     pub inbox: Inbox,
 }
 
-/// The stream that another coordinator opens first, if it is not open yet, and what it says on it; none if it is late or says
-/// nothing.
+/// Accepts the peer's first stream, unless `first` is given, and reads its first message. Returns
+/// `None` on timeout or if the stream is empty.
 pub(in super::super) async fn first_word(
     connection: &Connection,
     first: Option<(Sender, Receiver)>,
@@ -44,7 +44,7 @@ pub(in super::super) async fn first_word(
     word.unwrap_or(Ok(None))
 }
 
-/// Serves a coordinator's connection until it ends.
+/// Serves a peer's connection until it closes.
 pub(in super::super) async fn serve(
     connection: Connection,
     first: Option<(Sender, Receiver)>,
@@ -55,11 +55,11 @@ pub(in super::super) async fn serve(
         let Some((mut sender, receiver, PeerMessage::Hello(hello) | PeerMessage::Join(hello))) =
             first_word(&connection, first).await?
         else {
-            connection.close("a coordinator must say hello first");
+            connection.close("expected a hello as the first message");
             return Ok(());
         };
         if let Err((refusal, message)) = server.admits(&connection.peer().name, &hello) {
-            tracing::warn!(peer = %connection.peer(), from = hello.from, message, "a coordinator is refused");
+            tracing::warn!(peer = %connection.peer(), from = hello.from, message, "peer rejected");
             return refuse(&connection, sender, refusal, message).await;
         }
         sender.send(&PeerReply::Welcome).await?;
@@ -71,10 +71,10 @@ pub(in super::super) async fn serve(
         let name = &connection.peer().name;
         tokio::select! {
             biased;
-            // It may never have heard of that; when it says hello again, it is told.
+            // The peer may not know that it was removed; it gets the reason when it reconnects.
             ended = status.wait_for(|status| status.refusal(from, name).is_some()) => {
                 let why = ended.ok().and_then(|status| status.refusal(from, name));
-                let why = why.map_or_else(|| "this coordinator ends".to_owned(), |(_, why)| why);
+                let why = why.map_or_else(|| "the coordinator is shutting down".to_owned(), |(_, why)| why);
                 tracing::info!(peer = %connection.peer(), from, why, "peer disconnected");
                 connection.close(&why);
                 Ok(())
@@ -89,7 +89,7 @@ pub(in super::super) async fn serve(
         outcome = served => outcome,
     };
     if let Err(error) = outcome {
-        tracing::debug!(peer = %connection.peer(), %error, "a coordinator's connection ended");
+        tracing::debug!(peer = %connection.peer(), %error, "peer connection closed");
     }
 }
 
@@ -105,16 +105,16 @@ async fn refuse(
     };
     sender.send(&reply).await?;
     sender.finish();
-    // Its own side closes when it has read it.
+    // The peer closes the connection once it has read the reply.
     let _ = tokio::time::timeout(CLOSE_TIMEOUT, connection.closed()).await;
     connection.close(&message);
     Ok(())
 }
 
 impl NodeStatus {
-    /// Why the coordinator of this certificate is not, or no longer, heard as the member of this id
-    /// (`PEER-1`). One of which this coordinator, being behind, has not heard yet is let in, and looked
-    /// at again with every change.
+    /// Returns the reason, if any, to reject a peer with certificate `name` that claims to be
+    /// member `id` (`PEER-1`). An unknown ID is accepted, since this coordinator may be lagging,
+    /// and is checked again on every status change.
     fn refusal(&self, id: u64, name: &str) -> Option<(PeerRefusal, String)> {
         if self.has_left(id) {
             let message = format!("member {id} was removed from the group");
@@ -123,27 +123,27 @@ impl NodeStatus {
         let member = self.members.get(&id)?;
         let message = || {
             let known = &member.name;
-            format!("member {id} is {known}, but the certificate is {name}'s")
+            format!("member {id} is {known}, but the certificate is for {name}")
         };
         (member.name != name).then(|| (PeerRefusal::WrongName, message()))
     }
 }
 
 impl PeerServer {
-    /// Whether a coordinator of this certificate may say this hello (`PEER-1`, `PEER-2`).
+    /// Checks a peer's hello against this member's identity and the peer's certificate (`PEER-1`,
+    /// `PEER-2`).
     fn admits(&self, name: &str, hello: &PeerHello) -> Result<(), (PeerRefusal, String)> {
         let own = self.own;
         if hello.group != own.group {
             let message = format!(
-                "this coordinator belongs to the group {}, not to {}",
+                "this coordinator belongs to group {}, not {}",
                 own.group, hello.group
             );
             return Err((PeerRefusal::OtherGroup, message));
         }
         if hello.to != own.id {
             let message = format!(
-                "this coordinator is member {}, not {}: the other one's disk was lost; remove member {} \
-                 and add the process at that address anew",
+                "this coordinator is member {}, not {}, whose disk was lost; remove member {} and add the process at that address again",
                 own.id, hello.to, hello.to
             );
             return Err((PeerRefusal::WrongId, message));
@@ -152,25 +152,26 @@ impl PeerServer {
         refusal.map_or(Ok(()), Err)
     }
 
-    /// Takes the messages of the connection's first stream.
+    /// Receives Raft and health messages from the connection's first stream.
     async fn listen(&self, from: u64, mut receiver: Receiver) -> Result<(), TransportError> {
         let mut complaints = Complaints::default();
         while let Some(message) = receiver.receive::<PeerMessage>().await? {
             let taken = match message {
                 PeerMessage::Raft(messages) => {
                     let outcomes = messages.iter().map(|bytes| self.raft_message(from, bytes));
-                    // One that is wrong does not keep the others out.
+                    // An invalid message does not discard the rest of the frame.
                     outcomes.fold(Ok(()), Result::and)
                 }
                 PeerMessage::Health(health) => {
                     let event = leader::Event::Health { id: from, health };
-                    // It comes again soon; the messages behind it do not wait for clients and workers.
+                    // Health reports are periodic, so drop this one rather than delay Raft messages
+                    // behind a full inbox.
                     self.inbox.offer(Message::Event(event));
                     Ok(())
                 }
-                PeerMessage::Hello(_) | PeerMessage::Join(_) => Err("a second hello".to_owned()),
+                PeerMessage::Hello(_) | PeerMessage::Join(_) => Err("duplicate hello".to_owned()),
                 PeerMessage::SnapshotStart { .. } | PeerMessage::SnapshotChunk(_) => {
-                    Err("a snapshot on the stream of messages".to_owned())
+                    Err("snapshot sent on the message stream".to_owned())
                 }
             };
             if let Err(problem) = taken
@@ -180,7 +181,7 @@ impl PeerServer {
                     from,
                     problem,
                     unsaid,
-                    "a message of another coordinator is not taken: does it run the same build as this one?"
+                    "peer message rejected; check that both coordinators run the same build"
                 );
             }
         }
@@ -191,20 +192,20 @@ impl PeerServer {
         let message = decode_message(bytes).map_err(|error| error.to_string())?;
         let snapshot = message.snapshot.as_ref();
         if snapshot.is_some_and(|snapshot| !snapshot.is_empty()) {
-            return Err("a snapshot came without its stream".to_owned());
+            return Err("snapshot data sent without its stream".to_owned());
         }
         self.raft.peer(from, message, bytes.len());
         Ok(())
     }
 
-    /// Takes the snapshots of the connection's other streams, one after the other.
+    /// Receives snapshots from the connection's other streams, one at a time.
     async fn snapshots(&self, from: u64, connection: &Connection) -> Result<(), TransportError> {
         loop {
             let (mut sender, mut receiver) = connection.accept().await?;
             let reply = match self.snapshot(from, &mut receiver).await? {
                 Ok(()) => PeerReply::SnapshotTaken,
                 Err(message) => {
-                    tracing::warn!(from, message, "a snapshot is not taken");
+                    tracing::warn!(from, message, "snapshot rejected");
                     let refusal = PeerRefusal::NotReady;
                     PeerReply::Refused { refusal, message }
                 }
@@ -225,7 +226,7 @@ impl PeerServer {
             digest,
         }) = receiver.receive().await?
         else {
-            return Ok(Err("a snapshot's stream begins with its size".to_owned()));
+            return Ok(Err("a snapshot stream must begin with a header".to_owned()));
         };
         let mut assembly = match Assembly::begin(&message, bytes, digest) {
             Ok(assembly) => assembly,
@@ -233,7 +234,7 @@ impl PeerServer {
         };
         while let Some(piece) = receiver.receive::<PeerMessage>().await? {
             let PeerMessage::SnapshotChunk(piece) = piece else {
-                return Ok(Err("expected a piece of the snapshot".to_owned()));
+                return Ok(Err("expected a snapshot chunk".to_owned()));
             };
             if let Err(error) = assembly.add(&piece) {
                 return Ok(Err(error.to_string()));
@@ -241,7 +242,7 @@ impl PeerServer {
         }
         match assembly.finish() {
             Ok(message) => {
-                // At most `SNAPSHOT_BYTES`.
+                // The cast is safe: `bytes` is at most `SNAPSHOT_BYTES`.
                 self.raft.peer(from, message, bytes as usize);
                 Ok(Ok(()))
             }
@@ -263,7 +264,8 @@ mod tests {
 
     const GROUP: GroupId = GroupId([1; 16]);
 
-    /// The server of coordinator 1 of a group in which 3 was removed and 4 still leaves.
+    /// Returns the server of member 1 in a group from which members 3 and 4 were removed; `nodes`
+    /// is the Raft configuration.
     fn server(nodes: &[u64]) -> PeerServer {
         let member = |name: &str| Member {
             name: name.into(),
@@ -300,10 +302,9 @@ mod tests {
         }
     }
 
-    /// Claim (`PEER-1`, `PEER-2`): a member is known by its number and its name; a process answers to
-    /// its own number in its own group; who was removed is told so once its vote is needed no more, and
-    /// who is not known yet is let in.
-    /// Method: each hello with the answer that it must get.
+    /// `PEER-1`, `PEER-2`: a hello must match the group, the recipient's ID and the sender's name.
+    /// A removed member is rejected once it has left the Raft configuration, and an unknown member
+    /// is accepted.
     #[test]
     fn who_is_let_in() {
         let server_of_group = server(&[1, 2, 4]);
@@ -325,13 +326,12 @@ mod tests {
             let got = refused.map(|(refusal, _)| refusal);
             assert_eq!(got, expected, "{name} {hello:?}");
         }
-        // Before this coordinator knows the membership, nobody is sent away for good.
+        // No peer is rejected as removed before the Raft configuration is known.
         assert_eq!(server(&[]).admits("c3", &hello(3)), Ok(()));
     }
 
-    /// Claim: what is no message of Raft, is too large, or brings a snapshot without its stream, is not
-    /// handed on, and the reason is given.
-    /// Method: one of each, and a good one.
+    /// Malformed or oversized messages, and snapshots outside their stream, are rejected with a
+    /// reason.
     #[test]
     fn what_is_handed_on() {
         let server = server(&[1, 2]);
@@ -349,7 +349,7 @@ mod tests {
         for (bytes, expected) in [
             (good, None),
             (vec![0xff; 9], Some("malformed")),
-            (vec![0; RAFT_MESSAGE_BYTES + 1], Some("at most")),
+            (vec![0; RAFT_MESSAGE_BYTES + 1], Some("exceeds the limit")),
             (with_snapshot.encode_to_vec(), Some("without its stream")),
         ] {
             let problem = server.raft_message(2, &bytes).err();

@@ -1,4 +1,4 @@
-//! A server that is a real listener on loopback, and coordinators that come to it.
+//! Tests of the peer server over real loopback connections.
 
 use super::super::member_file::Membership;
 use super::super::raft_inbox::{Input, input_channel};
@@ -15,13 +15,13 @@ use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::mpsc;
 
-/// Longer than anything here takes.
+/// Upper bound for any wait in these tests.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const GROUP: GroupId = GroupId([1; 16]);
-/// Two whole pieces and half of one.
+/// Size of the test snapshot: two and a half chunks.
 const STATE_BYTES: usize = 2 * BLOB_CHUNK_BYTES + BLOB_CHUNK_BYTES / 2;
 
-/// Coordinator 1 with its server, and an authority for others.
+/// The peer server of member 1, and a CA for issuing peer certificates.
 struct TestServer {
     authority: Authority,
     address: String,
@@ -31,7 +31,7 @@ struct TestServer {
 }
 
 impl TestServer {
-    /// Nobody but itself is known yet.
+    /// Starts a server that knows no member but itself.
     fn open() -> Self {
         let authority = Authority::create(ClusterId(*b"made-up!"), SystemTime::now()).unwrap();
         let now = SystemTime::now();
@@ -75,7 +75,8 @@ impl TestServer {
         Connector::new(&identity).unwrap()
     }
 
-    /// A connection of this name, and the answer to the hello that it is the coordinator of this id.
+    /// Connects with certificate `name`, sends a hello as member `from`, and returns the connection
+    /// and the reply.
     async fn greeted(&self, name: &str, from: u64) -> (Connection, PeerReply) {
         let address = self.address.parse().unwrap();
         let connection = self
@@ -92,7 +93,7 @@ impl TestServer {
         let (mut sender, mut receiver) = connection.open().await.unwrap();
         sender.send(&hello).await.unwrap();
         let reply = receiver.receive::<PeerReply>().await.unwrap().unwrap();
-        // The stream of messages stays open as long as the connection does.
+        // Keep the message stream open for the lifetime of the connection.
         tokio::spawn({
             let connection = connection.clone();
             async move {
@@ -103,7 +104,7 @@ impl TestServer {
         (connection, reply)
     }
 
-    /// The message of Raft that was handed on, of this sender.
+    /// Returns the next message forwarded to the Raft thread, with its sender.
     fn handed_on(&self) -> Option<(u64, eraftpb::Message)> {
         let peer = |input| match input {
             Input::Peer { from, message, .. } => Some((from, *message)),
@@ -133,7 +134,7 @@ fn status(members: &[(u64, &str)]) -> NodeStatus {
     }
 }
 
-/// Raft's message for a snapshot, without the state.
+/// Returns a Raft snapshot message without the state.
 fn announced() -> eraftpb::Message {
     let metadata = SnapshotMetadata {
         index: 9,
@@ -152,24 +153,24 @@ fn announced() -> eraftpb::Message {
     }
 }
 
-/// Of which no two pieces are equal.
+/// Returns snapshot data in which all chunks differ.
 fn state() -> Vec<u8> {
     let word = |index: usize| (index as u32).to_le_bytes();
     (0..STATE_BYTES / 4).flat_map(word).collect()
 }
 
-/// Sends a snapshot's stream as it is, and reads the answer.
+/// Sends `messages` on a new snapshot stream and returns the reply.
 async fn answer(connection: &Connection, messages: &[PeerMessage]) -> PeerReply {
     let (mut sender, mut receiver) = connection.open().await.unwrap();
     for message in messages {
-        // Whoever refuses reads no further.
+        // The server stops reading once it rejects the snapshot.
         if sender.send(message).await.is_err() {
             break;
         }
     }
     sender.finish();
     let reply = tokio::time::timeout(TIMEOUT, receiver.receive::<PeerReply>()).await;
-    reply.expect("an answer in time").unwrap().unwrap()
+    reply.expect("reply timed out").unwrap().unwrap()
 }
 
 fn start(bytes: u64, digest: Digest) -> PeerMessage {
@@ -185,8 +186,8 @@ fn pieces(state: &[u8]) -> Vec<PeerMessage> {
     state.chunks(BLOB_CHUNK_BYTES).map(piece).collect()
 }
 
-/// Claim: a state of several pieces arrives whole, counts as its sender's, and the sender hears of it.
-/// Method: the link of coordinator 2 to the server of 1, with a state of two pieces and a half.
+/// A snapshot of several chunks arrives intact and is attributed to its sender, which is notified
+/// of the delivery.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_arrives_whole() {
     let server = TestServer::open();
@@ -219,7 +220,7 @@ async fn a_snapshot_arrives_whole() {
         let began = Instant::now();
         loop {
             let left = TIMEOUT.saturating_sub(began.elapsed());
-            let input = sent.recv_timeout(left).expect("told in time");
+            let input = sent.recv_timeout(left).expect("delivery report timed out");
             if let Input::Core(Event::SnapshotSent { to, arrived }) = input {
                 return (to, arrived);
             }
@@ -230,13 +231,14 @@ async fn a_snapshot_arrives_whole() {
     let mut expected = announced();
     expected.snapshot.as_mut().unwrap().data = state;
     assert_eq!(from, 2);
-    assert!(message == expected, "another state than was sent");
+    assert!(
+        message == expected,
+        "received state differs from the sent state"
+    );
 }
 
-/// Claim: what is not the snapshot that was announced is refused with the reason, is not handed on, and
-/// costs the connection nothing: the next one is taken. A size beyond the limit is refused at once.
-/// Method: streams with another digest, a byte too much, an early end, something else than a piece, a
-/// message that is no snapshot's, a size of one byte too many; then a good one.
+/// A snapshot that does not match its header is rejected with a reason and not forwarded, and the
+/// connection still accepts the next one. An oversized snapshot is rejected immediately.
 #[tokio::test(flavor = "multi_thread")]
 async fn other_snapshots_than_announced_are_refused() {
     let server = TestServer::open();
@@ -257,40 +259,40 @@ async fn other_snapshots_than_announced_are_refused() {
     };
     for (what, messages, expected) in [
         (
-            "another digest",
+            "wrong digest",
             with(start(bytes, digest), pieces(&changed)),
-            "with the digest",
+            "has digest",
         ),
         (
-            "a byte too much",
+            "one extra byte",
             with(start(bytes, digest), pieces(&one_more)),
             "bytes, expected",
         ),
         (
-            "an early end",
+            "truncated",
             with(start(bytes, digest), all()[..2].to_vec()),
-            "the pieces end after",
+            "snapshot is truncated",
         ),
         (
-            "nothing at all",
+            "no chunks",
             with(start(bytes, digest), Vec::new()),
-            "the pieces end after 0",
+            "snapshot is truncated: received 0",
         ),
         (
-            "no piece",
+            "not a chunk",
             with(start(bytes, digest), vec![no_piece]),
-            "expected a piece",
+            "expected a snapshot chunk",
         ),
-        ("no beginning", all(), "begins with its size"),
+        ("no header", all(), "must begin with a header"),
         (
-            "no snapshot",
+            "not a snapshot",
             with(no_snapshot, all()),
-            "must be a snapshot's",
+            "must be a Raft snapshot message",
         ),
         (
             "too large",
             with(start(SNAPSHOT_BYTES + 1, digest), Vec::new()),
-            "at most 2147483648",
+            "exceeds the limit of 2147483648",
         ),
     ] {
         match answer(&connection, &messages).await {
@@ -307,22 +309,20 @@ async fn other_snapshots_than_announced_are_refused() {
     assert!(message.snapshot.unwrap().data == state);
 }
 
-/// Claim (`PEER-1`): who was let in before the member of its id was known is disconnected once
-/// that is known under another name, or was removed; who is that member stays.
-/// Method: two coordinators say that they are member 2 of a group that does not know it yet, and one
-/// that it is 3; then 2 becomes known, and then 3 is gone.
+/// `PEER-1`: a peer accepted under an unknown ID is disconnected once that ID turns out to have
+/// another name or to be removed. The real member stays connected.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_name_counts_as_soon_as_it_is_known() {
     let server = TestServer::open();
     let (member, _) = server.greeted("c2", 2).await;
     let (liar, reply) = server.greeted("c9", 2).await;
-    assert_eq!(reply, PeerReply::Welcome, "nobody knows better yet");
+    assert_eq!(reply, PeerReply::Welcome, "member 2 is not known yet");
     let (third, _) = server.greeted("c3", 3).await;
     server.know(&[(1, "c1"), (2, "c2")]);
     let closed = tokio::time::timeout(TIMEOUT, liar.closed()).await;
-    let why = closed.expect("closed in time").to_string();
+    let why = closed.expect("close timed out").to_string();
     assert!(
-        why.contains("member 2 is c2, but the certificate is c9's"),
+        why.contains("member 2 is c2, but the certificate is for c9"),
         "{why}"
     );
     let (_, refused) = server.greeted("c9", 2).await;
@@ -330,10 +330,10 @@ async fn a_name_counts_as_soon_as_it_is_known() {
         matches!(&refused, PeerReply::Refused { refusal, .. } if *refusal == PeerRefusal::WrongName),
         "{refused:?}"
     );
-    assert!(!third.is_closed(), "it may be the next member");
+    assert!(!third.is_closed(), "member 3 may still be added");
     server.know(&[(1, "c1"), (2, "c2"), (4, "c4")]);
     let closed = tokio::time::timeout(TIMEOUT, third.closed()).await;
-    let why = closed.expect("closed in time").to_string();
+    let why = closed.expect("close timed out").to_string();
     assert!(why.contains("member 3 was removed"), "{why}");
     let state = state();
     let messages = [
@@ -344,8 +344,7 @@ async fn a_name_counts_as_soon_as_it_is_known() {
     assert_eq!(answer(&member, &messages).await, PeerReply::SnapshotTaken);
 }
 
-/// Claim: a coordinator's connection on which no stream is opened is not kept.
-/// Method: one that only connects.
+/// A peer connection that opens no stream is closed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn silent_coordinators_are_let_go() {
     let server = TestServer::open();

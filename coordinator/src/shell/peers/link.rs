@@ -1,4 +1,4 @@
-//! The connection that this coordinator made to one other.
+//! The outbound connection to one other coordinator.
 
 use super::super::inbox::Message;
 use super::super::raft_inbox::Input;
@@ -18,28 +18,28 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tracing::Instrument as _;
 
-/// An attempt to connect takes at most this long.
+/// Timeout for one connection attempt.
 const CONNECT: Duration = Duration::from_secs(1);
-/// The other side answers a hello within this time.
+/// Timeout for the peer's reply to a hello.
 const ANSWER: Duration = Duration::from_secs(2);
-/// Pauses between attempts double up to this.
+/// Maximum delay of the exponential backoff between connection attempts.
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
-/// What this process is like is told this often.
+/// Interval between health reports to the peer.
 const HEALTH: Duration = Duration::from_millis(500);
-/// Bytes of Raft's messages in one frame.
+/// Size in bytes at which a frame of batched Raft messages is full.
 const FRAME_BYTES: usize = 1 << 20;
-/// A snapshot that takes longer has not arrived.
+/// Time limit for sending a snapshot, after which the transfer counts as failed.
 const SNAPSHOT: Duration = Duration::from_secs(300);
 
-/// A link; dropping it ends it.
+/// Handle to the task that keeps a connection to one peer. Dropping it aborts the task.
 #[derive(Debug)]
 pub(super) struct Link {
     queue: Queue,
     name: String,
     address: String,
     has_joined: bool,
-    /// Where the member says that it listens.
+    /// Address that the peer advertised, if it differs from `address`.
     heard: watch::Sender<Option<String>>,
     task: AbortHandle,
 }
@@ -90,7 +90,7 @@ impl Link {
         self.name == name && self.address == address && self.has_joined == has_joined
     }
 
-    /// Notes where a coordinator of this certificate says that it listens.
+    /// Records the address that a peer advertised, if its certificate `name` matches this link.
     pub(super) fn heard(&self, name: &str, address: String) {
         if self.name == name {
             let heard = (address != self.address).then_some(address);
@@ -115,18 +115,19 @@ struct Task {
     has_joined: bool,
     outgoing: Waiting,
     health: watch::Receiver<Option<PeerHealth>>,
-    /// Where the member says that it listens, if that is not `address`.
+    /// Address that the peer advertised, if it differs from `address`.
     heard: watch::Receiver<Option<String>>,
-    /// Whether that is tried next (`PEER-3`).
+    /// Whether the next attempt uses the advertised address (`PEER-3`).
     tries_heard: bool,
-    /// What the leader thread was told last of the way to this coordinator: there is a problem, or none
-    /// any more. Nothing yet by this link, but maybe by one that it replaced.
+    /// Last connectivity status reported to the leader thread: a problem, or `Some(None)` for
+    /// connected. `None` if this link has not reported yet, though a link that it replaced may
+    /// have.
     told: Option<Option<String>>,
-    /// What it is yet to be told: it had no room.
+    /// Connectivity status still to be delivered because the leader thread's inbox was full.
     untold: Option<Option<String>>,
 }
 
-/// Why a connection came to nothing.
+/// Reason that a connection attempt failed.
 enum Failure {
     Transport(TransportError),
     Refused(PeerRefusal, String),
@@ -134,11 +135,11 @@ enum Failure {
 }
 
 impl Failure {
-    /// No address of `place` could be connected to.
+    /// Creates the failure for a peer that is unreachable at every resolved address of `place`.
     fn nowhere(place: &str, failures: &[TransportError]) -> Self {
         let failures: Vec<String> = failures.iter().map(ToString::to_string).collect();
         Self::Other(match failures.as_slice() {
-            [] => format!("address {place} is not known"),
+            [] => format!("cannot resolve address {place}"),
             failures => failures.join("; "),
         })
     }
@@ -165,11 +166,11 @@ impl Task {
                             to = self.to,
                             address = place,
                             known,
-                            "a coordinator is not where the group knows it: `evoring cluster add {name} {place}` tells it"
+                            "peer is not at its registered address; update it with `evoring cluster add {name} {place}`"
                         );
                     }
                     let error = self.talk(&connection, sender).await;
-                    tracing::info!(to = self.to, address = place, %error, "lost a coordinator");
+                    tracing::info!(to = self.to, address = place, %error, "peer connection lost");
                     self.lost();
                 }
                 Err(failure) => {
@@ -181,14 +182,15 @@ impl Task {
                         Failure::Refused(_, message) | Failure::Other(message) => message,
                         Failure::Transport(error) => error.to_string(),
                     };
-                    // Of two places that do not answer, people read about the one that they gave.
+                    // If both addresses fail, report the registered one, which the operator
+                    // configured.
                     if place == self.address || self.told.is_none() {
                         self.told(Some(problem));
                     }
                     self.tries_heard = !self.tries_heard;
                 }
             }
-            // What waits for a coordinator that is away is out of date when it is back.
+            // Drop queued messages: they would be stale by the time the peer is back.
             while let Some(outgoing) = self.outgoing.try_recv() {
                 self.dropped(&outgoing);
             }
@@ -200,7 +202,7 @@ impl Task {
         }
     }
 
-    /// Where the member is looked for next.
+    /// Returns the address for the next connection attempt.
     fn place(&mut self) -> String {
         let heard = self.heard.borrow_and_update().clone();
         let heard = heard.filter(|_| self.tries_heard);
@@ -225,7 +227,7 @@ impl Task {
         self.common.raft.send(Input::Core(event));
     }
 
-    /// Tells the leader thread, for people, when something changes.
+    /// Logs a change in connectivity and reports it to the leader thread for status output.
     fn told(&mut self, problem: Option<String>) {
         if self.told.as_ref() != Some(&problem) {
             if let Some(problem) = &problem {
@@ -237,7 +239,8 @@ impl Task {
         self.tell();
     }
 
-    /// Tells what is untold, if there is room: Raft's messages do not wait for clients and workers.
+    /// Delivers the pending connectivity report if the inbox has capacity. Never waits, so that
+    /// Raft messages are not delayed.
     fn tell(&mut self) {
         if let Some(problem) = &self.untold {
             let (id, problem) = (self.to, problem.clone());
@@ -248,12 +251,12 @@ impl Task {
         }
     }
 
-    /// A connection on which the other side has welcomed this one.
+    /// Connects to the peer and completes the hello exchange.
     async fn connect(&self, place: &str) -> Result<(Connection, Sender), Failure> {
-        // A coordinator that is behind may not know that the member has joined: an id that it gave to
-        // a process without one could be that of a lost disk (`GROUP-1`).
+        // Only the leader may assign IDs. A lagging coordinator may not know that the member has
+        // already joined, and could give its ID to a process that lost its disk (`GROUP-1`).
         if !self.has_joined && !self.common.status.borrow().leads {
-            let message = "is yet to be taken in by the leader";
+            let message = "waiting for the leader to admit this member";
             return Err(Failure::Other(message.to_owned()));
         }
         let failed = |error| Failure::Other(format!("address {place}: {error}"));
@@ -265,9 +268,9 @@ impl Task {
             .map_err(|failures| Failure::nowhere(place, &failures))?;
         if connection.peer().name != self.name {
             let got = connection.peer().name.clone();
-            connection.close("another coordinator was expected here");
+            connection.close("unexpected coordinator name");
             return Err(Failure::Other(format!(
-                "at {place} is coordinator {got}, expected {}",
+                "found coordinator {got} at {place}, expected {}",
                 self.name
             )));
         }
@@ -290,18 +293,19 @@ impl Task {
                 return Err(Failure::Refused(refusal, message));
             }
             Ok(Err(error)) => return Err(error.into()),
-            Ok(Ok(_)) | Err(_) => return Err(Failure::Other("no answer to the hello".to_owned())),
+            Ok(Ok(_)) | Err(_) => return Err(Failure::Other("no reply to the hello".to_owned())),
         }
         if !self.has_joined {
             let event = leader::Event::Joined { id: self.to };
             let inbox = self.common.inbox.clone();
-            // It must arrive, but nothing here waits for it.
+            // Send from a separate task: the event must not be dropped, but must not block the
+            // link.
             tokio::spawn(async move { inbox.send(Message::Event(event)).await });
         }
         Ok((connection, sender))
     }
 
-    /// Sends what comes until the connection is lost.
+    /// Sends queued messages and health reports until the connection is lost.
     async fn talk(&mut self, connection: &Connection, sender: Sender) -> TransportError {
         let (frames, writer) = sender.into_queue::<PeerMessage>(4);
         let mut health = tokio::time::interval(HEALTH);
@@ -327,7 +331,8 @@ impl Task {
                     None => std::future::pending().await,
                 },
             };
-            // The writer waits for the network; so does this, and the queue behind it overflows.
+            // Backpressure: while the network is slow this waits, and the outgoing queue drops
+            // messages.
             if frames.send(frame).await.is_err() {
                 break;
             }
@@ -339,7 +344,7 @@ impl Task {
         }
     }
 
-    /// A frame with this message and those that wait behind it.
+    /// Builds a frame from `first` and the messages queued behind it.
     fn raft_frame(&mut self, connection: &Connection, first: Vec<u8>) -> PeerMessage {
         let mut bytes = first.len();
         let mut messages = vec![first];
@@ -358,7 +363,7 @@ impl Task {
         PeerMessage::Raft(messages)
     }
 
-    /// Sends a snapshot on a stream of its own.
+    /// Starts sending a snapshot on a separate stream.
     fn start_snapshot(&self, connection: &Connection, message: Vec<u8>, state: Vec<u8>) {
         let (connection, raft, to) = (connection.clone(), self.common.raft.clone(), self.to);
         self.common.runtime.spawn(async move {
@@ -367,11 +372,11 @@ impl Task {
             let arrived = match sent.await {
                 Ok(Ok(())) => true,
                 Ok(Err(error)) => {
-                    tracing::warn!(to, bytes, error, "a snapshot did not arrive");
+                    tracing::warn!(to, bytes, error, "failed to send snapshot");
                     false
                 }
                 Err(_) => {
-                    tracing::warn!(to, bytes, "a snapshot took longer than {SNAPSHOT:?}");
+                    tracing::warn!(to, bytes, "snapshot transfer timed out after {SNAPSHOT:?}");
                     false
                 }
             };
@@ -387,14 +392,14 @@ async fn send_snapshot(
 ) -> Result<(), String> {
     let opened = connection.open().await.map_err(|error| error.to_string())?;
     let (mut sender, mut receiver) = opened;
-    // Whoever refuses reads no further, and says why.
+    // A peer that rejects the snapshot stops reading, so prefer its reply to the send error.
     let sent = send_pieces(&mut sender, message, &state).await;
     sender.finish();
     match (receiver.receive::<PeerReply>().await, sent) {
         (Ok(Some(PeerReply::SnapshotTaken)), _) => Ok(()),
         (Ok(Some(PeerReply::Refused { message, .. })), _) => Err(message),
         (_, Err(error)) | (Err(error), Ok(())) => Err(error.to_string()),
-        (Ok(other), Ok(())) => Err(format!("expected an answer, got {other:?}")),
+        (Ok(other), Ok(())) => Err(format!("unexpected reply to a snapshot: {other:?}")),
     }
 }
 

@@ -1,12 +1,12 @@
-//! Connections between coordinators. Each keeps one to every other member and only speaks on those
-//! that it made; what it hears comes on those that others made.
+//! Raft transport between coordinators. Each one connects to every other member, sends only on its
+//! outbound connections, and receives on inbound ones.
 //!
-//! - `PEER-1`: a message of Raft counts as its connection's, whose certificate names the member,
-//!   also once the member of that id becomes known under another name.
-//! - `PEER-2`: a process answers to its own id alone: whoever lost its disk has none (see
-//!   [`super::member_file`]).
-//! - `PEER-3`: where the group knows a member to listen comes first; where the member itself says so,
-//!   only if nobody of its name is found there.
+//! - `PEER-1`: a Raft message is attributed to the member named in its connection's certificate.
+//!   The name is checked again if the member's ID becomes known later.
+//! - `PEER-2`: a process accepts only connections addressed to its own ID. One that lost its disk
+//!   has no ID (see [`super::member_file`]).
+//! - `PEER-3`: a member's registered address is tried first. The address that it advertises is used
+//!   only if no coordinator with its name is found there.
 
 mod complaints;
 mod incoming;
@@ -29,27 +29,27 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// What all links share.
+/// State shared by all peer links.
 #[derive(Debug, Clone)]
 pub(super) struct Common {
     pub connector: Connector,
     pub group: GroupId,
     pub id: u64,
-    /// Where this process listens, as others reach it.
+    /// Address at which peers reach this coordinator.
     pub address: String,
     pub raft: RaftSender,
     pub inbox: Inbox,
-    /// How this coordinator stands: only a leader gives ids.
+    /// Status of this coordinator, needed because only the leader assigns member IDs.
     pub status: watch::Receiver<Arc<NodeStatus>>,
     pub runtime: tokio::runtime::Handle,
 }
 
-/// The links to all other members.
+/// Outbound links to all other members.
 #[derive(Debug)]
 pub(super) struct Links {
     common: Common,
     links: BTreeMap<u64, Link>,
-    /// Names and addresses of coordinators, as they said last: they say it once for each connection.
+    /// Certificate name and address that each peer last advertised in its hello.
     hints: BTreeMap<u64, (String, String)>,
     health: watch::Sender<Option<PeerHealth>>,
 }
@@ -64,7 +64,7 @@ impl Links {
         }
     }
 
-    /// Sends if there is room, and a way.
+    /// Queues a message for a peer. Returns `false` if its address is unknown or its queue is full.
     pub(super) fn send(&mut self, to: u64, outgoing: Outgoing) -> bool {
         if !self.links.contains_key(&to)
             && let Some((name, address)) = self.hints.get(&to).cloned()
@@ -74,9 +74,9 @@ impl Links {
         self.links.get(&to).is_some_and(|link| link.send(outgoing))
     }
 
-    /// Notes where a coordinator of this certificate says that it listens. This node may be behind and
-    /// not know it; or it is where the group does not know it, and without it there may be no majority
-    /// that could learn that (`PEER-3`).
+    /// Records the address that a peer advertised. This node may be lagging and not know the peer,
+    /// or the peer may have moved, and without it there may be no quorum to commit its new address
+    /// (`PEER-3`).
     pub(super) fn hint(&mut self, id: u64, name: String, address: String) {
         const HINTS: usize = 2 * evoring_protocol::limits::MEMBERS;
         if id == self.common.id || !is_address(&address) {
@@ -91,7 +91,7 @@ impl Links {
         }
     }
 
-    /// Links these; others stay until [`Links::retain`].
+    /// Creates or updates the links to `members`. Other links remain until [`Links::retain`].
     pub(super) fn set_members(&mut self, members: &BTreeMap<u64, Member>) {
         for (&id, member) in members {
             if id == self.common.id {
@@ -108,8 +108,8 @@ impl Links {
         }
     }
 
-    /// Ends the links to coordinators that belong neither to the group nor to its membership in
-    /// force: until then they must hear that they are leaving.
+    /// Closes the links to peers that are neither members nor in the Raft configuration. A leaving
+    /// member keeps its link until then, so that it learns of its removal.
     pub(super) fn retain(&mut self, is_wanted: impl Fn(u64) -> bool) {
         let unwanted = self.links.keys().copied().filter(|id| !is_wanted(*id));
         for id in unwanted.collect::<Vec<_>>() {
@@ -118,13 +118,13 @@ impl Links {
         self.hints.retain(|&id, _| is_wanted(id));
     }
 
-    /// What this process tells of itself from now on.
+    /// Sets the health report that is sent to all peers.
     pub(super) fn set_health(&self, health: &PeerHealth) {
         self.health.send_replace(Some(health.clone()));
     }
 
-    /// Ends a link. A snapshot that waits there is lost, which `raft` must hear: it sends nothing more
-    /// until it knows what became of it.
+    /// Closes a link and reports any queued snapshot as failed, because Raft pauses replication to
+    /// a peer until it knows the snapshot's outcome.
     fn end(&mut self, id: u64) {
         if self.links.remove(&id).is_some() {
             let event = consensus::Event::SnapshotSent {

@@ -1,37 +1,37 @@
-//! What waits for one coordinator.
+//! Bounded queue of outgoing messages for one peer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::mpsc;
 
-/// What goes to another coordinator.
+/// A message queued for a peer.
 #[derive(Debug)]
 pub(in super::super) enum Outgoing {
-    /// An encoded message of Raft.
+    /// An encoded Raft message.
     Raft(Vec<u8>),
-    /// A snapshot: Raft's message and the state.
+    /// A Raft snapshot message and its data.
     Snapshot {
-        /// Encoded, without the state.
+        /// Encoded Raft message, without the snapshot data.
         message: Vec<u8>,
-        /// The state.
+        /// Encoded state machine.
         state: Vec<u8>,
     },
 }
 
-/// Messages that wait for one coordinator; more are dropped, as a network may.
+/// Maximum number of queued messages per peer. Further ones are dropped, which Raft tolerates.
 const MESSAGES: usize = 1_024;
-/// Bytes of those messages. Raft sends a follower up to 256 messages of 1 MiB ahead; a slow one
-/// gets what is dropped again once it has taken the rest.
+/// Maximum bytes queued per peer. Raft pipelines up to 256 messages of 1 MiB, and resends dropped
+/// ones once a slow follower catches up.
 const BYTES: usize = 32 << 20;
 
-/// The end into which messages are put.
+/// Sending half of a peer's queue.
 #[derive(Debug)]
 pub(super) struct Queue {
     sender: mpsc::Sender<Outgoing>,
     waiting_bytes: Arc<AtomicUsize>,
 }
 
-/// The end from which they are taken.
+/// Receiving half of a peer's queue.
 pub(super) struct Waiting {
     receiver: mpsc::Receiver<Outgoing>,
     waiting_bytes: Arc<AtomicUsize>,
@@ -51,7 +51,8 @@ pub(super) fn queue() -> (Queue, Waiting) {
     (queue, waiting)
 }
 
-/// A snapshot counts nothing: Raft sends a follower one at a time, however large it is.
+/// Returns the bytes that a message counts toward the limit. Snapshots count 0, since Raft sends
+/// one at a time regardless of size.
 fn counted_bytes(outgoing: &Outgoing) -> usize {
     match outgoing {
         Outgoing::Raft(message) => message.len(),
@@ -60,7 +61,7 @@ fn counted_bytes(outgoing: &Outgoing) -> usize {
 }
 
 impl Queue {
-    /// Whether there is room for it. A message that is alone always has room.
+    /// Queues a message and returns whether it fit. An empty queue accepts a message of any size.
     pub(super) fn send(&self, outgoing: Outgoing) -> bool {
         let bytes = counted_bytes(&outgoing);
         let before = self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -74,14 +75,13 @@ impl Queue {
 }
 
 impl Waiting {
-    /// The next message, as soon as there is one; none once nobody can send any more. Loses nothing
-    /// if it is cancelled.
+    /// Waits for the next message; returns `None` once the sender is dropped. Cancel-safe.
     pub(super) async fn recv(&mut self) -> Option<Outgoing> {
         let outgoing = self.receiver.recv().await?;
         Some(self.taken(outgoing))
     }
 
-    /// The next message, if there is one.
+    /// Returns the next message without waiting.
     pub(super) fn try_recv(&mut self) -> Option<Outgoing> {
         let outgoing = self.receiver.try_recv().ok()?;
         Some(self.taken(outgoing))
@@ -102,13 +102,15 @@ mod tests {
         Outgoing::Raft(vec![1; bytes])
     }
 
-    /// Claim: a coordinator that reads nothing costs a bounded number of bytes and of messages; what
-    /// is taken makes room; a snapshot is not kept out.
-    /// Method: fill the queue with large messages, then with small ones.
+    /// The queue is bounded in bytes and messages, receiving frees capacity, and snapshots bypass
+    /// the byte limit.
     #[test]
     fn bytes_and_messages_are_bounded() {
         let (queue, mut waiting) = queue();
-        assert!(queue.send(raft(BYTES + 1)), "one alone");
+        assert!(
+            queue.send(raft(BYTES + 1)),
+            "an empty queue accepts any size"
+        );
         assert!(!queue.send(raft(1)));
         assert!(waiting.try_recv().is_some());
         let large = (0..).take_while(|_| queue.send(raft(1 << 20))).count();

@@ -1,4 +1,4 @@
-//! Links to coordinators that are real listeners on loopback.
+//! Tests of outbound peer links against real loopback listeners.
 
 use super::super::raft_inbox::input_channel;
 use super::*;
@@ -8,14 +8,14 @@ use evoring_protocol::transport::{Authority, Connection, Listener, Role};
 use std::time::{Duration, SystemTime};
 use tokio::sync::mpsc;
 
-/// Longer than any attempt to connect.
+/// Timeout that exceeds any connection attempt.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Coordinator 1 and its links, and an authority for others.
+/// Test harness: the links of member 1, and a CA for issuing peer certificates.
 struct Bench {
     authority: Authority,
     links: Links,
-    /// What the raft thread is told.
+    /// Inputs sent to the Raft thread.
     inputs: std::sync::mpsc::Receiver<Input>,
     _standing: watch::Sender<Arc<NodeStatus>>,
 }
@@ -46,7 +46,7 @@ impl Bench {
         }
     }
 
-    /// A coordinator of this name on a port of its own.
+    /// Binds a listener with certificate `name` on a free port.
     fn listener(&self, name: &str) -> (Listener, String) {
         let now = SystemTime::now();
         let identity = self.authority.issue(Role::Coordinator, name, now).unwrap();
@@ -65,7 +65,7 @@ impl Bench {
     }
 }
 
-/// The hello of the next connection that says one.
+/// Accepts connections until one sends a hello, and returns both.
 async fn greeted(listener: &mut Listener) -> (Connection, PeerHello) {
     let greeting = async {
         loop {
@@ -82,13 +82,11 @@ async fn greeted(listener: &mut Listener) -> (Connection, PeerHello) {
     };
     tokio::time::timeout(TIMEOUT, greeting)
         .await
-        .expect("a hello")
+        .expect("timed out waiting for a hello")
 }
 
-/// Claim (`PEER-3`): a member that listens elsewhere than the group knows is found where it says,
-/// even while another coordinator listens at its old place; whoever says so with the certificate of
-/// another name is not believed.
-/// Method: the known place is that of c3; c4 says that it is the member, then c2 itself.
+/// `PEER-3`: a member that moved is found at its advertised address, even if another coordinator
+/// has taken the old one. A hint from a certificate with another name is ignored.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_is_found_where_it_says() {
     let mut bench = Bench::new();
@@ -99,7 +97,7 @@ async fn a_member_is_found_where_it_says() {
         loop {
             tokio::select! {
                 _ = other.accept() => {}
-                _ = liar.accept() => return "connected to the liar",
+                _ = liar.accept() => return "connected to the impostor",
             }
         }
     });
@@ -112,8 +110,8 @@ async fn a_member_is_found_where_it_says() {
     others.abort();
 }
 
-/// Claim (`PEER-3`): a member whom the group is told to be where it is not, is found where it said before.
-/// Method: the member says where it is; then the group knows a place at which nobody listens.
+/// `PEER-3`: a member whose registered address is changed to a wrong one is still found at its
+/// advertised address.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_address_loses_nobody() {
     let mut bench = Bench::new();
@@ -126,9 +124,7 @@ async fn a_wrong_address_loses_nobody() {
     assert_eq!((hello.from, hello.to), (1, 2));
 }
 
-/// Claim: where the group knows a member to listen is tried first, and what a member said of its
-/// place is of no account any more once the group knows another one.
-/// Method: both places listen; then the known one changes.
+/// The registered address is tried first, and the link reconnects when that address changes.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_place_that_the_group_knows_comes_first() {
     let mut bench = Bench::new();
@@ -142,9 +138,8 @@ async fn the_place_that_the_group_knows_comes_first() {
     connection.closed().await;
 }
 
-/// Claim: a coordinator that is not known as a member yet is answered where it says that it listens,
-/// once there is something to say; not this coordinator itself, and not any number of them.
-/// Method: hints of many ids; a message to one of the first, to itself, and to one of the last.
+/// A peer that is not yet a known member is reached at its advertised address. Hints are bounded,
+/// and one for this coordinator's own ID is ignored.
 #[tokio::test(flavor = "multi_thread")]
 async fn hints_are_bounded() {
     let mut bench = Bench::new();
@@ -158,9 +153,8 @@ async fn hints_are_bounded() {
     assert_eq!(hello.to, 2);
 }
 
-/// Claim: a snapshot that waits for a member is told to be lost when the way to that member changes or
-/// ends: Raft sends that member nothing more until it knows what became of it.
-/// Method: a snapshot for a member that does not answer, which then has another address, and is removed.
+/// A queued snapshot is reported as failed when its link is replaced or closed, because Raft pauses
+/// replication until it knows the outcome.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_waiting_snapshot_is_told_to_be_lost() {
     let mut bench = Bench::new();

@@ -1,4 +1,4 @@
-//! The queue of messages, and what the leader thread is told.
+//! Tests of the Raft thread's input queue and its reports to the leader thread.
 
 use super::super::log_writer::LogParts;
 use super::super::peers::Common;
@@ -20,7 +20,7 @@ fn snapshot() -> eraftpb::Message {
     }
 }
 
-/// Messages of coordinators that wait, and their bytes.
+/// Drains the queue and returns the number and total bytes of its peer messages.
 fn waiting(inputs: &Receiver<Input>) -> (usize, usize) {
     let bytes = inputs.try_iter().filter_map(|input| match input {
         Input::Peer { bytes, .. } => Some(bytes),
@@ -29,10 +29,8 @@ fn waiting(inputs: &Receiver<Input>) -> (usize, usize) {
     bytes.fold((0, 0), |(count, all), bytes| (count + 1, all + bytes))
 }
 
-/// Claim: coordinators that send more than the thread takes fill neither its queue nor the memory;
-/// what is dropped counts no more, and what is taken makes room. A snapshot is larger than all that
-/// and comes nevertheless.
-/// Method: many small messages, then large ones, with the thread's side of the queue held still.
+/// Queued peer messages are bounded in number and bytes, and dropped or consumed ones free
+/// capacity. Snapshots bypass the byte limit.
 #[test]
 fn messages_of_coordinators_are_bounded() {
     let (sender, inputs) = input_channel();
@@ -54,11 +52,11 @@ fn messages_of_coordinators_are_bounded() {
     let expected = (fitting + 1, PEER_BYTES + 2 * PEER_BYTES);
     assert_eq!(waiting(&inputs), expected);
     assert_eq!(sender.waiting.messages.load(Ordering::Relaxed), fitting + 1);
-    // Own inputs find room whatever others send.
+    // Local inputs always fit, regardless of peer traffic.
     (0..QUEUE).for_each(|_| sender.send(Input::Removed));
 }
 
-/// The thread's side of a group of one, and what comes in.
+/// Returns the event loop of a single-member group and its input receiver.
 fn event_loop() -> (EventLoop, Receiver<Input>) {
     let mut store = MemoryStore::new();
     store.write(&first_write(1, Vec::new())).unwrap();
@@ -106,9 +104,8 @@ fn event_loop() -> (EventLoop, Receiver<Input>) {
     (EventLoop::new(parts, waiting), inputs)
 }
 
-/// Claim: the leader thread hears of another leader and of another membership with what follows from
-/// them, and not up to 200 ms later: it tells who has left by what it knows.
-/// Method: a group of one leads and takes a second node in; the thread's own clock stands still.
+/// Changes of leader and membership reach the leader thread immediately, not with the next periodic
+/// report, because it uses them to decide which members have left.
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_are_told_at_once() {
     fn last_report(event_loop: &EventLoop) -> Option<&GroupReport> {
@@ -129,7 +126,7 @@ async fn changes_are_told_at_once() {
             if let Ok(input) = inputs.recv_timeout(TICK) {
                 assert!(event_loop.take_all(input, &inputs).unwrap());
             }
-            // Entries are applied elsewhere; nothing here depends on it.
+            // Acknowledge entries as applied, in place of the leader thread.
             let index = event_loop.parts.consensus.committed();
             event_loop.feed(Event::Applied { index }).unwrap();
             event_loop.feed(Event::Tick).unwrap();

@@ -1,4 +1,4 @@
-//! Maps to which the driver adds items while they run.
+//! Tests of open maps, to which the driver adds items while they run.
 
 use super::*;
 use evoring_jobs::calls::{decode, encode};
@@ -32,7 +32,7 @@ fn map(log: &Log) -> Option<&MapState> {
     log.state.demand(JOB_1, MAP)?.map()
 }
 
-/// Results of these items, each in a command of its own.
+/// Returns one command per item that records its result.
 fn results(log: &Log, items: &[u32]) -> Vec<Command> {
     let map = map(log).unwrap();
     let call: FunctionCall = decode(&map.call.payload).unwrap();
@@ -52,9 +52,8 @@ fn results(log: &Log, items: &[u32]) -> Vec<Command> {
     items.iter().map(report).collect()
 }
 
-// Claim: what one entry brings is heard at once, each result once, and as many new items wait; the map
-// ends with the search, and a state in its middle goes on as it was.
-// Method: results in pairs, the newest first, every one of them twice.
+// Each result is delivered to the driver exactly once, within its entry, and replaced by a new
+// item. The map ends with the search, and every intermediate state survives a snapshot round trip.
 #[test]
 fn results_are_heard_once() {
     let mut log = begun();

@@ -1,21 +1,21 @@
-//! Disks that lie about what they hold: bits that flip, writes that go astray.
+//! Silent corruption of a simulated disk: bit flips and misdirected writes.
 
 use super::{Contents, SECTOR_BYTES, Sector, SimDisk, SplitMix, ZEROS};
 
-/// Where a bit was flipped.
+/// Location of a flipped bit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Flip {
-    /// The file.
+    /// Name of the file.
     pub name: String,
-    /// Its byte.
+    /// Byte offset within the file.
     pub offset: u64,
-    /// The byte's bit.
+    /// Bit index within the byte.
     pub bit: u32,
 }
 
 impl SimDisk {
-    /// Flips one bit of what is on the disk and not about to be written over, in a sector that
-    /// holds anything but zeros; `None` if there is none. `seed` chooses.
+    /// Flips a bit, chosen by `seed`, in a durable nonzero sector without pending writes. Returns
+    /// `None` if there is no such sector.
     pub fn flip_bit(&self, seed: u64) -> Option<Flip> {
         let mut random = SplitMix(seed);
         let mut flip = {
@@ -39,9 +39,9 @@ impl SimDisk {
         Some(flip)
     }
 
-    /// A write has gone astray: what a sector of the disk holds is also where another one was, in the
-    /// same file or in another. Gives the file and the sector that are lost; `None` if there are no two
-    /// that differ. `seed` chooses.
+    /// Simulates a misdirected write by copying one sector over another, possibly in a different
+    /// file; `seed` chooses both. Returns the overwritten file and sector, or `None` if all sectors
+    /// are equal.
     pub fn misdirect(&self, seed: u64) -> Option<(String, u64)> {
         let mut random = SplitMix(seed);
         let mut state = self.state();
@@ -56,7 +56,7 @@ impl SimDisk {
             .collect();
         let source = live.get(random.below(live.len() as u64) as usize)?;
         let written = state.files.get(&source.1)?.sector(source.2)?;
-        // The first that differs from it, from a random one on.
+        // Starting at a random sector, overwrite the first one that differs from the source.
         let begin = random.below(live.len() as u64) as usize;
         for (name, file, sector) in live.iter().cycle().skip(begin).take(live.len()) {
             let contents = state.files.get_mut(file)?;
@@ -67,7 +67,7 @@ impl SimDisk {
         None
     }
 
-    /// Flips that bit; one behind the end of the file, or in no file, is none.
+    /// Flips the given bit. Does nothing if the file is missing or the offset is past its end.
     pub fn flip(&self, flip: &Flip) {
         let mut state = self.state();
         let Some(file) = state.names.get(&flip.name).copied() else {
@@ -88,7 +88,7 @@ impl Contents {
         self.bytes.get(begin..begin + SECTOR_BYTES)?.try_into().ok()
     }
 
-    /// Writes over a sector that lies wholly before the end.
+    /// Overwrites a sector if it lies entirely within the file, and returns whether it did.
     fn put(&mut self, sector: u64, with: &Sector) -> bool {
         let begin = sector as usize * SECTOR_BYTES;
         let is_whole = (begin + SECTOR_BYTES) as u64 <= self.len;
@@ -101,7 +101,7 @@ impl Contents {
         }
     }
 
-    /// Sectors with anything but zeros that are durable as they are.
+    /// Iterates over the nonzero sectors that have no unsynced changes.
     fn live_sectors(&self) -> impl Iterator<Item = u64> {
         self.bytes
             .chunks(SECTOR_BYTES)
@@ -116,9 +116,8 @@ mod tests {
     use super::super::tests::{bytes, durable, open};
     use super::*;
 
-    // Claim: a write that went astray is a copy of one durable sector in the place of another, and nothing
-    // else; where all are alike, there is none.
-    // Method: a file of three durable sectors and one that is not.
+    // A misdirected write copies exactly one durable sector over another, and does nothing if all
+    // sectors are equal.
     #[test]
     fn misdirected_writes() {
         let mut content = [1; 3 * SECTOR_BYTES];
@@ -140,8 +139,7 @@ mod tests {
         assert_eq!(durable("a", &[1; 2 * SECTOR_BYTES]).misdirect(1), None);
     }
 
-    // Claim: a flipped bit is one bit, of a byte that is durable.
-    // Method: flip in a file with one durable and one unsynced sector.
+    // A bit flip changes exactly one bit, in a durable sector.
     #[test]
     fn flips() {
         let disk = durable("a", &[1; SECTOR_BYTES]);

@@ -1,13 +1,13 @@
-//! A disk in memory that fails as disks do, repeatably: one seed decides what a power cut keeps.
+//! In-memory disk with deterministic fault injection: a seed decides what survives a power cut.
 //!
-//! What it promises is what a store may rely on, and no more:
+//! It provides only the guarantees that a store may rely on:
 //!
-//! - A sector of [`SECTOR_BYTES`] is written wholly or not at all.
-//! - What was written, and a length that was set, is durable after a sync of the file. Before, a
-//!   power cut keeps any subset of it, sector by sector, in any order.
-//! - Names are durable after [`Disk::sync_names`]. Before, a power cut keeps the first few of the
-//!   changes: file systems journal them in order.
-//! - A process that ends leaves everything it wrote to the next one; its open files are dead.
+//! - Writes to a sector of [`SECTOR_BYTES`] bytes are atomic.
+//! - Data and length are durable after the file is synced. Before that, a power cut keeps an
+//!   arbitrary subset of the changed sectors.
+//! - Directory entries are durable after [`Disk::sync_names`]. Before that, a power cut keeps a
+//!   prefix of the changes, because file systems journal them in order.
+//! - A process exit loses no written data but invalidates the process's open files.
 
 mod damage;
 
@@ -20,19 +20,19 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Bytes that are written wholly or not at all: the least that any disk promises.
+/// Size of an atomic write in bytes: the minimum that any disk guarantees.
 const SECTOR_BYTES: usize = 512;
 type Sector = [u8; SECTOR_BYTES];
 const ZEROS: Sector = [0; SECTOR_BYTES];
 
-/// How a disk fails from now on.
+/// Faults to inject into a simulated disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DiskFaults {
-    /// Files cannot grow past this many bytes in all.
+    /// Limit on the total size of all files in bytes.
     pub capacity_bytes: Option<u64>,
-    /// Nothing can be written, in place neither, as on a full file system that copies on write.
+    /// All writes fail, even in-place ones, as on a full copy-on-write file system.
     pub is_full: bool,
-    /// Syncs fail; what they should have written never is, unless it is written again.
+    /// Syncs fail, and the affected data never becomes durable unless it is rewritten.
     pub syncs_fail: bool,
     /// Syncs succeed and do nothing.
     pub syncs_lie: bool,
@@ -40,41 +40,41 @@ pub struct DiskFaults {
     pub reads_fail: bool,
 }
 
-/// A handle of a simulated disk; clones are the same disk.
+/// Handle to a simulated disk. Clones share the same disk.
 #[derive(Clone, Default)]
 pub struct SimDisk(Arc<Mutex<State>>);
 
 impl SimDisk {
-    /// An empty disk.
+    /// Creates an empty disk.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Another disk with the same content, synced and not; nobody has its files open.
+    /// Returns an independent copy of the disk, including unsynced data, with no open files.
     pub fn fork(&self) -> Self {
         let mut copy = self.state().clone();
         copy.process += 1;
         Self(Arc::new(Mutex::new(copy)))
     }
 
-    /// How it fails.
+    /// Returns the currently injected faults.
     pub fn faults(&self) -> DiskFaults {
         self.state().faults
     }
 
-    /// Sets how it fails from now on.
+    /// Sets the faults to inject into subsequent operations.
     pub fn set_faults(&self, faults: DiskFaults) {
         self.state().faults = faults;
     }
 
-    /// The power fails after this many more changes and syncs: from then on everything fails,
-    /// until [`power_cut`](Self::power_cut) says what is left.
+    /// Schedules a power failure after this many more writes and syncs. All later operations fail
+    /// until [`power_cut`](Self::power_cut) is called.
     pub fn power_fails_after(&self, operations: u64) {
         self.state().operations_left = Some(operations);
     }
 
-    /// The power is cut and comes again: open files are dead, and of what was not synced a part
-    /// stays that `seed` chooses.
+    /// Simulates a power cycle: invalidates open files and keeps a subset of the unsynced changes,
+    /// chosen by `seed`.
     pub fn power_cut(&self, seed: u64) {
         let mut state = self.state();
         let mut random = SplitMix(seed);
@@ -85,12 +85,12 @@ impl SimDisk {
         }
     }
 
-    /// The process ends, and the kernel goes on: open files are dead, nothing else is lost.
+    /// Simulates a process exit: invalidates open files but loses no data.
     pub fn end_process(&self) {
         self.state().end_process();
     }
 
-    /// The kernel writes back everything, as it does after a while.
+    /// Makes all pending changes durable, as kernel writeback eventually does.
     pub fn settle(&self) {
         let mut state = self.state();
         state.settle_names();
@@ -99,14 +99,14 @@ impl SimDisk {
         }
     }
 
-    /// Length of a file in bytes, if it is there.
+    /// Returns a file's length in bytes, or `None` if it does not exist.
     pub fn length(&self, name: &str) -> Option<u64> {
         let state = self.state();
         let file = state.names.get(name)?;
         Some(state.files.get(file)?.len)
     }
 
-    /// Bytes that all files take.
+    /// Returns the total size of all files in bytes.
     pub fn used_bytes(&self) -> u64 {
         self.state().used_bytes()
     }
@@ -183,7 +183,7 @@ impl Disk for SimDisk {
     }
 }
 
-/// An open file.
+/// An open file on a simulated disk.
 #[derive(Debug)]
 struct SimFile {
     disk: SimDisk,
@@ -193,13 +193,15 @@ struct SimFile {
 }
 
 impl SimFile {
-    /// The disk's state, while this opening of the file lives.
+    /// Locks the disk's state, or fails if the process that opened this file has exited.
     fn state(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.disk.state();
         if state.process == self.process {
             Ok(state)
         } else {
-            Err(io::Error::other("the process that opened it has ended"))
+            Err(io::Error::other(
+                "the process that opened the file has exited",
+            ))
         }
     }
 }
@@ -290,12 +292,12 @@ impl DiskFile for SimFile {
 
 impl Drop for SimFile {
     fn drop(&mut self) {
-        // Of a process that has ended, nothing is locked.
+        // Fails only if the process has exited, which already released its locks.
         let _ = self.unlock();
     }
 }
 
-/// A change of names that is not durable yet.
+/// A directory change that is not yet durable.
 #[derive(Debug, Clone)]
 enum NameChange {
     Make { name: String, file: u64 },
@@ -303,7 +305,7 @@ enum NameChange {
 }
 
 impl NameChange {
-    /// Whether there was something to change.
+    /// Applies the change and returns whether it had any effect.
     fn apply(&self, names: &mut BTreeMap<String, u64>) -> bool {
         let (name, file) = match self {
             Self::Make { name, file } => (name, Some(*file)),
@@ -318,33 +320,33 @@ impl NameChange {
 
 #[derive(Clone, Default)]
 struct State {
-    /// Names as processes see them.
+    /// Directory entries as processes see them, including unsynced changes.
     names: BTreeMap<String, u64>,
     durable_names: BTreeMap<String, u64>,
-    /// What leads from the durable ones to the others.
+    /// Directory changes since the last directory sync.
     name_changes: Vec<NameChange>,
     files: BTreeMap<u64, Contents>,
     last_file: u64,
-    /// Files that earlier processes opened are dead.
+    /// ID of the current process. Files opened by earlier processes are invalid.
     process: u64,
     last_opening: u64,
     faults: DiskFaults,
-    /// Until the power fails.
+    /// Operations remaining until the scheduled power failure.
     operations_left: Option<u64>,
 }
 
 impl State {
-    /// Counts a change or a sync; fails once the power has.
+    /// Counts one write or sync, and fails if the power is off.
     fn step(&mut self) -> io::Result<()> {
         match &mut self.operations_left {
-            Some(0) => return Err(io::Error::other("the power is gone")),
+            Some(0) => return Err(io::Error::other("simulated power failure")),
             Some(left) => *left -= 1,
             None => {}
         }
         Ok(())
     }
 
-    /// Whether the sync that begins does what it should.
+    /// Starts a sync and returns whether it takes effect.
     fn begin_sync(&mut self) -> io::Result<bool> {
         self.step()?;
         if self.faults.syncs_fail {
@@ -356,7 +358,7 @@ impl State {
     fn file(&mut self, file: u64) -> io::Result<&mut Contents> {
         self.files
             .get_mut(&file)
-            .ok_or_else(|| io::Error::other("the file is gone"))
+            .ok_or_else(|| io::Error::other("the file no longer exists"))
     }
 
     fn make(&mut self, name: &str) -> io::Result<u64> {
@@ -425,29 +427,29 @@ impl State {
     }
 }
 
-/// What was in a sector when it was durable last.
+/// The last durable contents of a modified sector.
 #[derive(Clone)]
 struct Durable {
     bytes: Box<Sector>,
-    /// A sync of what was written since has failed: later ones do not try again.
+    /// Whether a sync of the modified sector failed. Later syncs do not retry it.
     is_forgotten: bool,
 }
 
-/// A file's content.
+/// Contents of a simulated file.
 #[derive(Clone, Default)]
 struct Contents {
     len: u64,
-    /// Whole sectors; zeros behind the end.
+    /// File data, zero-padded to a whole number of sectors.
     bytes: Vec<u8>,
     durable_len: u64,
-    /// The sectors that were written since.
+    /// Sectors modified since the last sync, with their durable contents.
     unsynced: BTreeMap<u64, Durable>,
-    /// Process and opening.
+    /// Process ID and handle ID of the lock holder.
     locked_by: Option<(u64, u64)>,
 }
 
 impl Contents {
-    /// Keeps what a sector holds, before it changes for the first time since it was durable.
+    /// Saves a sector's durable contents before its first unsynced modification.
     fn remember(&mut self, sector: u64) {
         let bytes = &self.bytes;
         self.unsynced
@@ -476,7 +478,7 @@ impl Contents {
         self.resize(len);
     }
 
-    /// Cuts or extends, with zeros.
+    /// Truncates the file or extends it with zeros.
     fn resize(&mut self, len: u64) {
         if len < self.len {
             self.bytes.truncate(len as usize);
@@ -485,25 +487,25 @@ impl Contents {
         self.len = len;
     }
 
-    /// Everything is durable but what an earlier sync has forgotten.
+    /// Makes all changes durable, except those dropped by an earlier failed sync.
     fn settle(&mut self) {
         self.durable_len = self.len;
         self.unsynced.retain(|_, durable| durable.is_forgotten);
     }
 
-    /// A sync failed: what it should have written counts as written and is not.
+    /// Simulates a failed sync: dirty sectors are marked clean without becoming durable.
     fn forget(&mut self) {
         for durable in self.unsynced.values_mut() {
             durable.is_forgotten = true;
         }
     }
 
-    /// Keeps a part of what was not synced: of the length, and of each sector.
+    /// Keeps a random subset of the unsynced changes to the length and the sectors.
     fn power_cut(&mut self, random: &mut SplitMix) {
         let written = self.len;
         let len = [self.durable_len, written][random.below(2) as usize];
         self.resize(len);
-        // From nothing over a few to everything, so that each is frequent.
+        // Vary the survival probability so that losing everything, some and nothing are all common.
         let kept_of_8 = [0, 1, 4, 7, 8][random.below(5) as usize];
         for (sector, durable) in std::mem::take(&mut self.unsynced) {
             let begin = sector as usize * SECTOR_BYTES;
@@ -515,7 +517,7 @@ impl Contents {
                 bytes.copy_from_slice(&durable.bytes[..]);
             }
         }
-        // What a sector had behind the end is gone.
+        // Zero the padding past the end of the file.
         self.bytes[len as usize..].fill(0);
         self.durable_len = len;
     }
@@ -525,7 +527,7 @@ fn padded(len: u64) -> usize {
     (len as usize).next_multiple_of(SECTOR_BYTES)
 }
 
-/// Repeatable numbers: SplitMix64, for its size.
+/// SplitMix64, a small deterministic random number generator.
 #[derive(Debug, Clone)]
 pub(super) struct SplitMix(pub(super) u64);
 
@@ -538,7 +540,7 @@ impl SplitMix {
         z ^ (z >> 31)
     }
 
-    /// Below `limit`, or 0; the small bias does not matter here.
+    /// Returns a number below `limit`, or 0 if `limit` is 0. The modulo bias is negligible here.
     pub(super) fn below(&mut self, limit: u64) -> u64 {
         self.next().checked_rem(limit).unwrap_or(0)
     }
@@ -568,11 +570,8 @@ mod tests {
         disk
     }
 
-    // Claim: a power cut keeps what was synced, and of the rest each sector, each length and each
-    // name either as it was or as it became; every one of these outcomes comes about, and the
-    // same seed gives the same one.
-    // Method: one durable file is written over in three sectors and extended by one, a second is
-    // made; many seeds.
+    // A power cut keeps synced data and leaves each unsynced sector, length and directory entry
+    // either old or new. Every combination occurs, and the outcome is determined by the seed.
     #[test]
     fn power_cuts() {
         let (old, new) = ([1u8; 3 * SECTOR_BYTES], [2u8; 4 * SECTOR_BYTES]);
@@ -601,12 +600,12 @@ mod tests {
             }
             seen.insert((sectors, second.is_some()));
         }
-        // 2^3 contents, three ends (none, zeros, written), with the second file or without.
+        // 2^3 sector contents, times three tails (absent, zeros, written), with or without the
+        // second file.
         assert_eq!(seen.len(), 8 * 3 * 2);
     }
 
-    // Claim: a length that was cut and not synced comes back with its bytes, or stays cut.
-    // Method: cut a durable file, cut the power, for several seeds.
+    // After a power cut, an unsynced truncation either persists or is undone with the data intact.
     #[test]
     fn cut_off() {
         let mut seen = std::collections::BTreeSet::new();
@@ -621,8 +620,7 @@ mod tests {
         assert_eq!(seen.into_iter().collect::<Vec<_>>(), [512, 1024]);
     }
 
-    // Claim: a renamed file has one of its names after a power cut, never both or none.
-    // Method: rename over another file; many seeds.
+    // After a power cut, a renamed file has exactly one of its two names.
     #[test]
     fn renames() {
         let mut seen = std::collections::BTreeSet::new();
@@ -640,9 +638,8 @@ mod tests {
         assert_eq!(seen.len(), 2);
     }
 
-    // Claim: each fault does what it says, and no more.
-    // Method: each on its own; after a failed and after a lying sync, some power cut takes away
-    // what they claimed, after the failed one even though a later sync succeeds.
+    // Each injected fault has its documented effect. A power cut can lose data after an ineffective
+    // sync, and after a failed sync even if a later one succeeds.
     #[test]
     fn faults() {
         let disk = durable("a", &[1; SECTOR_BYTES]);
@@ -695,8 +692,7 @@ mod tests {
         assert!(loses(DiskFaults { syncs_lie, ..none }));
     }
 
-    // Claim: one opening has a file's lock, until it is dropped or its process ends.
-    // Method: two openings take turns.
+    // Only one handle holds a file's lock, until it is dropped or its process exits.
     #[test]
     fn locks() {
         let disk = durable("a", &[1]);

@@ -1,4 +1,4 @@
-//! Reading fields out of TOML tables, collecting every defect with its line.
+//! Typed access to TOML tables that collects every error with its line number.
 
 use super::input::{Input, Trust};
 use super::suggest::{UnknownKey, ValidKey, did_you_mean};
@@ -7,12 +7,12 @@ use std::cell::{Cell, RefCell};
 use std::ops::RangeInclusive;
 use toml_edit::{Item, TableLike, Value};
 
-/// Nesting of tables and arrays.
+/// Maximum nesting depth of tables and arrays.
 const MAX_DEPTH: usize = 32;
-/// Defects reported at once.
+/// Maximum number of errors reported per file.
 const MAX_MESSAGES: usize = 50;
 
-/// Line numbers of byte offsets.
+/// Index from byte offsets to line numbers.
 pub struct Lines {
     /// Offsets of line ends, ascending.
     ends: Vec<usize>,
@@ -26,20 +26,20 @@ impl Lines {
         }
     }
 
-    /// Line of a byte offset, from 1.
+    /// Returns the 1-based line number of a byte offset.
     pub fn line(&self, offset: usize) -> usize {
         self.ends.partition_point(|end| *end < offset) + 1
     }
 }
 
-/// What all sections of one file share.
+/// Parser state shared by all sections of a job file.
 pub struct Reader<'a> {
     file: &'a str,
     lines: Lines,
-    /// The first defects by line, and how many more there were.
+    /// The first errors with their line numbers; further errors are only counted.
     messages: RefCell<Vec<(usize, String, Option<UnknownKey>)>>,
     left_off: Cell<usize>,
-    /// Every field that was looked for.
+    /// Every key that the job kind looked up.
     fields: RefCell<Vec<ValidKey>>,
     /// Keys read so far that name files.
     pub inputs: RefCell<Vec<Input>>,
@@ -60,12 +60,12 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Line of a byte offset, from 1.
+    /// Returns the 1-based line number of a byte offset.
     pub fn line(&self, offset: usize) -> usize {
         self.lines.line(offset)
     }
 
-    /// The file's outermost table.
+    /// Returns the top-level table as a section.
     pub fn top<'r>(&'r self, table: &'r dyn TableLike) -> Section<'r> {
         Section {
             reader: self,
@@ -92,7 +92,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reports nesting that is too deep; everything else walks into depths that it knows.
+    /// Returns whether the nesting depth is within the limit, and records an error otherwise.
     pub fn check_depth(&self, root: &Item) -> bool {
         let mut level: Vec<&Item> = vec![root];
         let mut values: Vec<&Value> = Vec::new();
@@ -134,7 +134,8 @@ impl<'a> Reader<'a> {
         is_shallow
     }
 
-    /// The defects, one line each, in the order of the file; and the fields that were looked for.
+    /// Returns the error messages in line order, and the dotted paths of all fields that were
+    /// looked up.
     pub fn finish(self) -> (Vec<String>, Vec<String>) {
         let mut messages = self.messages.into_inner();
         let valid = self.fields.into_inner();
@@ -163,7 +164,7 @@ fn join(section: &str, name: &str) -> String {
     }
 }
 
-/// A field that is present.
+/// A field present in the job file.
 #[derive(Clone, Copy)]
 pub struct Field<'r> {
     /// The TOML value.
@@ -172,13 +173,13 @@ pub struct Field<'r> {
     pub line: usize,
 }
 
-/// One table of the file. Every method that reads a field reports what is wrong with it and then
-/// goes on with the default, so that later fields are checked too.
+/// A table of the job file. Accessors record an error for an invalid field and return the default,
+/// so that the remaining fields are still validated.
 pub struct Section<'r> {
     /// The reader that collects this file's errors.
     pub reader: &'r Reader<'r>,
     pub(super) path: String,
-    /// `None` where the file has no such table: all fields have their defaults.
+    /// `None` if the table is absent, in which case all fields take their defaults.
     table: Option<&'r dyn TableLike>,
     /// Line on which the table starts.
     pub line: usize,
@@ -186,7 +187,7 @@ pub struct Section<'r> {
 }
 
 impl<'r> Section<'r> {
-    /// A table inside this one.
+    /// Returns the nested table `name`.
     pub fn section(&mut self, name: &'static str) -> Section<'r> {
         self.accept(name, true);
         let path = self.path_of(name);
@@ -213,7 +214,7 @@ impl<'r> Section<'r> {
         section
     }
 
-    /// A table that is an element of an array.
+    /// Wraps a nested table, such as an array element, as a section.
     pub fn element(&self, table: &'r dyn TableLike, path: String, line: usize) -> Section<'r> {
         Section {
             reader: self.reader,
@@ -224,7 +225,7 @@ impl<'r> Section<'r> {
         }
     }
 
-    /// A field, if it is there.
+    /// Registers `name` as a valid key and returns its field, if present.
     pub fn field(&mut self, name: &'static str) -> Option<Field<'r>> {
         self.accept(name, false);
         self.find(name)
@@ -242,7 +243,7 @@ impl<'r> Section<'r> {
         self.reader.fields.borrow_mut().push(key);
     }
 
-    /// A field that was looked for already.
+    /// Returns a field without registering it as a valid key.
     pub fn find(&self, name: &str) -> Option<Field<'r>> {
         let (key, value) = self.table?.get_key_value(name)?;
         let span = key.span().or_else(|| value.span());
@@ -265,7 +266,7 @@ impl<'r> Section<'r> {
         self.reader.report(field.line, message);
     }
 
-    /// Reports a field that must be there.
+    /// Reports a missing required field.
     pub fn missing(&self, name: &str, expected: &str, got: &str) {
         self.reader.report(
             self.line,
@@ -273,7 +274,7 @@ impl<'r> Section<'r> {
         );
     }
 
-    /// An integer in a range.
+    /// Reads an integer in `range`.
     pub fn integer(&mut self, name: &'static str, default: u64, range: RangeInclusive<u64>) -> u64 {
         let Some(field) = self.field(name) else {
             return default;
@@ -292,16 +293,16 @@ impl<'r> Section<'r> {
         }
     }
 
-    /// [`Section::integer`] for ranges inside 32 bits.
+    /// Reads a `u32` in `range`, like [`Section::integer`].
     pub fn count(&mut self, name: &'static str, default: u32, range: RangeInclusive<u32>) -> u32 {
         let wide = u64::from(*range.start())..=u64::from(*range.end());
-        // The range holds it back within 32 bits.
+        // The range check guarantees that the value fits in 32 bits.
         self.integer(name, default.into(), wide)
             .try_into()
             .unwrap_or(default)
     }
 
-    /// [`Section::count`], `None` where nothing is given.
+    /// Like [`Section::count`], but returns `None` if the field is absent.
     pub fn count_if_given(
         &mut self,
         name: &'static str,
@@ -312,7 +313,7 @@ impl<'r> Section<'r> {
         is_given.then_some(count)
     }
 
-    /// [`Section::count`] of a field that must be there.
+    /// Like [`Section::count`], but reports an error if the field is absent.
     pub fn required(&mut self, name: &'static str, range: RangeInclusive<u32>) -> Option<u32> {
         let expected = format!("an integer from {} to {}", range.start(), range.end());
         let count = self.count_if_given(name, range);
@@ -322,7 +323,7 @@ impl<'r> Section<'r> {
         count
     }
 
-    /// A finite number in a range.
+    /// Reads a finite number in `range`.
     pub fn number(&mut self, name: &'static str, default: f64, range: RangeInclusive<f64>) -> f64 {
         let Some(field) = self.field(name) else {
             return default;
@@ -337,7 +338,7 @@ impl<'r> Section<'r> {
         }
     }
 
-    /// Two numbers `[low, high]` in a range, ascending.
+    /// Reads an interval `[low, high]` within `range`.
     pub fn interval(
         &mut self,
         name: &'static str,
@@ -368,7 +369,7 @@ impl<'r> Section<'r> {
         default
     }
 
-    /// Up to `most` ascending numbers in a range.
+    /// Reads up to `most` strictly ascending numbers in `range`.
     pub fn ascending(
         &mut self,
         name: &'static str,
@@ -394,7 +395,7 @@ impl<'r> Section<'r> {
         })
     }
 
-    /// true or false.
+    /// Reads a boolean.
     pub fn boolean(&mut self, name: &'static str, default: bool) -> bool {
         let Some(field) = self.field(name) else {
             return default;
@@ -405,19 +406,20 @@ impl<'r> Section<'r> {
         })
     }
 
-    /// Text of 1 to `limit` characters without control characters.
+    /// Validates a string of 1 to `limit` characters without control characters.
     pub fn as_text(&self, name: &str, field: Field<'r>, limit: usize) -> Option<&'r str> {
         let is_valid = |text: &&str| {
             !text.is_empty() && text.chars().count() <= limit && !text.chars().any(char::is_control)
         };
         let text = field.value.as_str().filter(is_valid);
         if text.is_none() {
-            self.wrong(name, field, &format!("text of 1 to {limit} characters"));
+            self.wrong(name, field, &format!("a string of 1 to {limit} characters"));
         }
         text
     }
 
-    /// A name that must be there: 1 to 64 of `A-Z a-z 0-9 . _ -`, not starting with a dot or dash.
+    /// Reads a required name: 1 to 64 characters of `A-Z a-z 0-9 . _ -`, starting with a letter or
+    /// digit.
     pub fn name(&mut self, name: &'static str) -> Option<String> {
         let expected =
             "1 to 64 characters of A-Z, a-z, 0-9, '.', '_', '-', the first a letter or digit";
@@ -439,7 +441,7 @@ impl<'r> Section<'r> {
         text
     }
 
-    /// One of several words.
+    /// Reads an enumerated value, given as one of `words`.
     pub fn choice<T: Copy>(&mut self, name: &'static str, default: T, words: &[(&str, T)]) -> T {
         let Some(field) = self.field(name) else {
             return default;
@@ -447,7 +449,7 @@ impl<'r> Section<'r> {
         self.chosen(name, field, words).unwrap_or(default)
     }
 
-    /// One of several words that must be there.
+    /// Reads a required enumerated value, given as one of `words`.
     pub fn choice_without_default<T: Copy>(
         &mut self,
         name: &'static str,
@@ -482,7 +484,7 @@ impl<'r> Section<'r> {
         found.map(|(_, value)| *value)
     }
 
-    /// Reports every field that nobody asked for.
+    /// Reports every unknown key of this table.
     pub fn finish(self) {
         let Some(table) = self.table else { return };
         for (name, item) in table.iter().filter(|(name, _)| !self.asked.contains(name)) {

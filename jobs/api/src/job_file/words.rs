@@ -2,15 +2,15 @@
 
 use toml_edit::{Item, Value};
 
-/// Characters of a value that a message repeats.
+/// Maximum number of characters of a value quoted in an error message.
 const MAX_SHOWN: usize = 60;
 
-/// An integer or a float as a finite number.
+/// Converts a TOML integer or float item to a finite `f64`.
 pub fn number(item: &Item) -> Option<f64> {
     item.as_value().and_then(value_number)
 }
 
-/// The same for a bare value.
+/// Converts a TOML integer or float value to a finite `f64`.
 pub fn value_number(value: &Value) -> Option<f64> {
     let number = value
         .as_float()
@@ -18,7 +18,7 @@ pub fn value_number(value: &Value) -> Option<f64> {
     number.filter(|value| value.is_finite())
 }
 
-/// A value as a message repeats it.
+/// Formats a TOML item for an error message.
 pub fn show(item: &Item) -> String {
     match item {
         Item::Value(Value::String(text)) => format!("{:?}", shorten(text.value())),
@@ -38,7 +38,7 @@ pub fn show(item: &Item) -> String {
     }
 }
 
-/// The beginning of a text from outside, without control characters.
+/// Truncates untrusted text and strips its control characters.
 pub fn shorten(text: &str) -> String {
     let mut short: String = text
         .chars()
@@ -51,7 +51,7 @@ pub fn shorten(text: &str) -> String {
     short
 }
 
-/// The valid words as a message lists them.
+/// Formats alternatives as `"a", "b" or "c"`.
 pub fn one_of<'w>(words: impl Iterator<Item = &'w str>) -> String {
     let words: Vec<String> = words.map(|word| format!("{word:?}")).collect();
     match words.split_last() {

@@ -1,4 +1,4 @@
-//! Answers on their way out: short ones as they are, the texts of long ones together in one file.
+//! Buffers program results. Short results are sent inline; long ones are packed into one blob.
 
 use crate::KernelError;
 use crate::kernel::{Batch, Work};
@@ -7,31 +7,32 @@ use evoring_jobs_api::payload::encode;
 use evoring_protocol::{Digest, ItemIndex};
 use std::path::PathBuf;
 
-/// Long texts that are in memory before they are written.
+/// Bytes of long results buffered before a flush.
 const LONG_BYTES: usize = 8 << 20;
 
-/// An answer whose text may be long.
+/// A buffered result.
 struct Open {
     index: ItemIndex,
     kind: AnswerKind,
-    /// The text, or its place among the long ones.
+    /// Inline text, or offset and length in the buffer of long results.
     text: Result<Vec<u8>, (u64, u64)>,
     files: Option<Digest>,
     intermediate: Vec<f32>,
 }
 
-/// Answers that are not told yet.
+/// Results not yet reported.
 #[derive(Default)]
 pub(super) struct Answers {
     open: Vec<Open>,
     long: Vec<u8>,
-    /// Files of answers, to become blobs.
+    /// Output files to upload as blobs.
     files: Vec<PathBuf>,
     written: u32,
 }
 
 impl Answers {
-    /// Adds one; `file` is what the program left, with its digest, `intermediate` what it said before.
+    /// Buffers a result with its output archive `file` and the `intermediate` values reported
+    /// before it.
     pub(super) fn add(
         &mut self,
         index: ItemIndex,
@@ -62,12 +63,12 @@ impl Answers {
         });
     }
 
-    /// Whether so much waits that it should go.
+    /// Returns whether the buffer should be flushed.
     pub(super) fn is_full(&self) -> bool {
         self.long.len() >= LONG_BYTES || self.files.len() >= evoring_protocol::limits::INPUTS - 1
     }
 
-    /// Tells all of them.
+    /// Reports all buffered results to `batch`.
     pub(super) fn tell(
         &mut self,
         work: &Work<'_>,

@@ -1,6 +1,7 @@
-//! A control group in which the kernel bounds the memory of a program, where the worker may make one.
+//! Kernel-enforced memory limits for programs, where the worker may create cgroups.
 //!
-//! It is always made below the worker's own, so that limits of the worker's service, container or Slurm job still hold.
+//! Cgroups are nested under the worker's own, so the limits of its service, container or Slurm job
+//! still apply.
 
 use std::fs::{self, File};
 use std::io;
@@ -8,22 +9,24 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Where control groups are mounted.
+/// Mount point of the cgroup file system.
 const MOUNT: &str = "/sys/fs/cgroup";
-/// Variable and value which say that the worker's group of version 2 is its own to manage, as with systemd's `Delegate=`.
+/// Environment variable and value indicating that the worker's cgroup v2 is delegated to it, as
+/// with systemd's `Delegate=`.
 const DELEGATED: [&str; 2] = ["EVORING_CGROUP", "delegated"];
-/// In version 2 a group with limited children has no processes itself: the worker's move into this child.
+/// Leaf cgroup for the worker's processes: in cgroup v2, a cgroup with limited children cannot
+/// contain processes.
 const WORKER: &str = "evoring-worker";
-/// Names of programs' groups go on with the executor's process id and a number.
+/// Name prefix of program cgroups, followed by the executor's PID and a counter.
 const PREFIX: &str = "evoring-program-";
-/// Attempts at emptying the worker's group, in which other executors start meanwhile.
+/// Maximum attempts to empty the worker's cgroup, in which other executors may be starting.
 const MOVES: usize = 20;
 
-/// Names of a group's files, which differ between the two versions.
+/// Names of the control files, which differ between cgroup v1 and v2.
 struct Files {
     members: &'static str,
     memory: &'static str,
-    /// Zero here keeps a program from going on in swap.
+    /// Control file that disables swapping when set to 0.
     swap: &'static str,
     events: &'static str,
 }
@@ -42,17 +45,17 @@ const VERSION_2: Files = Files {
     events: "memory.events",
 };
 
-/// A group with a limit on its memory; removed when dropped.
+/// A cgroup with a memory limit, removed on drop.
 pub(super) struct Cgroup {
     folder: PathBuf,
     files: &'static Files,
 }
 
 impl Cgroup {
-    /// Makes one whose processes have so many bytes together.
+    /// Creates a cgroup whose processes are limited to `bytes` in total.
     ///
     /// # Errors
-    /// Why this worker can have none.
+    /// Returns the reason if this worker cannot create cgroups.
     pub(super) fn new(bytes: u64) -> Result<Self, String> {
         static PARENT: OnceLock<Result<(PathBuf, &Files), String>> = OnceLock::new();
         static MADE: AtomicU64 = AtomicU64::new(0);
@@ -60,7 +63,7 @@ impl Cgroup {
         remove_abandoned(&parent);
         let number = MADE.fetch_add(1, Ordering::Relaxed);
         let folder = parent.join(format!("{PREFIX}{}-{number}", std::process::id()));
-        let failed = |error| format!("no cgroup can be made in {}: {error}", parent.display());
+        let failed = |error| format!("cannot create a cgroup in {}: {error}", parent.display());
         fs::create_dir(&folder).map_err(failed)?;
         let group = Self { folder, files };
         fs::write(group.folder.join(files.memory), bytes.to_string()).map_err(failed)?;
@@ -69,13 +72,13 @@ impl Cgroup {
         Ok(group)
     }
 
-    /// The file to which a process of one thread writes `0` to join the group.
+    /// Opens the file to which a single-threaded process writes `0` to join the cgroup.
     pub(super) fn members(&self) -> io::Result<File> {
         let path = self.folder.join(self.files.members);
         File::options().write(true).open(path)
     }
 
-    /// How many of its processes the kernel has killed for lack of memory.
+    /// Returns the number of OOM kills in this cgroup.
     pub(super) fn kills(&self) -> u64 {
         let text = fs::read_to_string(self.folder.join(self.files.events)).unwrap_or_default();
         let count = |line: &str| line.strip_prefix("oom_kill ")?.parse().ok();
@@ -85,12 +88,13 @@ impl Cgroup {
 
 impl Drop for Cgroup {
     fn drop(&mut self) {
-        // One that still has a dying process is removed after this executor's end.
+        // Fails while a process is still exiting; the cgroup is then cleaned up after this executor
+        // exits.
         let _ = fs::remove_dir(&self.folder);
     }
 }
 
-/// The group below which those of programs are made.
+/// Returns the parent cgroup for programs.
 fn parent() -> Result<(PathBuf, &'static Files), String> {
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let own = |mark: &str| {
@@ -117,7 +121,7 @@ fn parent() -> Result<(PathBuf, &'static Files), String> {
     }
 }
 
-/// Lets children of a group of version 2 have limits on their memory.
+/// Enables the memory controller for the children of a v2 cgroup.
 fn enable_memory(group: &Path) -> io::Result<()> {
     let worker = group.join(WORKER);
     for _ in 0..MOVES {
@@ -127,14 +131,14 @@ fn enable_memory(group: &Path) -> io::Result<()> {
         }
         fs::create_dir_all(&worker)?;
         for process in fs::read_to_string(group.join(VERSION_2.members))?.lines() {
-            // It may have ended.
+            // The process may have exited.
             let _ = fs::write(worker.join(VERSION_2.members), process);
         }
     }
     Err(io::ErrorKind::ResourceBusy.into())
 }
 
-/// Removes the groups of executors that were killed.
+/// Removes the cgroups left by killed executors.
 fn remove_abandoned(parent: &Path) {
     for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
         let name = entry.file_name();
@@ -142,7 +146,7 @@ fn remove_abandoned(parent: &Path) {
         if let Some((executor, _)) = rest.and_then(|rest| rest.split_once('-'))
             && !Path::new("/proc").join(executor).exists()
         {
-            // Another executor may be quicker.
+            // Another executor may have removed it first.
             let _ = fs::remove_dir(entry.path());
         }
     }

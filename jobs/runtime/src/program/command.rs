@@ -1,4 +1,5 @@
-//! How a program is started: its arguments, its folder, and an environment without the worker's secrets.
+//! Builds a program's command: arguments, working directory, and an environment without the
+//! worker's secrets.
 
 use super::folder::Folder;
 use super::memory::MemoryLimit;
@@ -11,7 +12,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 
-/// Variables that a program gets from the worker's environment; `LC_*` too.
+/// Environment variables inherited from the worker, in addition to `LC_*`.
 const KEPT_VARIABLES: [&str; 16] = [
     "PATH",
     "HOME",
@@ -30,7 +31,7 @@ const KEPT_VARIABLES: [&str; 16] = [
     "HTTPS_PROXY",
     "NO_PROXY",
 ];
-/// Where libraries look for the number of threads to compute with.
+/// Environment variables that set the thread count of numerical libraries.
 const THREAD_VARIABLES: [&str; 4] = [
     "OMP_NUM_THREADS",
     "OPENBLAS_NUM_THREADS",
@@ -38,10 +39,10 @@ const THREAD_VARIABLES: [&str; 4] = [
     "NUMEXPR_NUM_THREADS",
 ];
 
-/// Longer items do not fit into arguments and variables.
+/// Maximum size in bytes of an item passed in an argument or environment variable.
 const ARGUMENT_BYTES: usize = 100 << 10;
 
-/// The program in its folder, for one item if there is one.
+/// Builds the command that runs `program` in `folder`, for `item` if given.
 pub(super) fn command(
     program: &Program,
     folder: &Folder,
@@ -82,7 +83,7 @@ pub(super) fn command(
     Ok(command)
 }
 
-/// Where a program lies that is named without a folder: looked up once, and not by trying to run it in each.
+/// Resolves a program name against `PATH` up front, avoiding one failed `exec` per directory.
 fn place_of(program: &Program, name: String) -> PathBuf {
     let own = program.environment.iter().find(|(name, _)| name == "PATH");
     let path = own
@@ -98,7 +99,8 @@ fn place_of(program: &Program, name: String) -> PathBuf {
     places.find(is_program).unwrap_or_else(|| name.into())
 }
 
-/// Starts it, with the user's own variables last. One that is brief may outlive the executor by that much.
+/// Spawns the command, applying the user's environment variables last. With `is_brief`, the process
+/// may briefly outlive the executor.
 pub(super) fn launch(
     program: &Program,
     folder: &Folder,
@@ -113,7 +115,7 @@ pub(super) fn launch(
     Process::start(command, memory, is_brief).map_err(|error| {
         let reason = match error.kind() {
             std::io::ErrorKind::NotFound => {
-                "was not found on this worker: give its whole path, or `workdir` if it is yours"
+                "was not found on this worker: use an absolute path, or upload it with `workdir`"
                     .to_owned()
             }
             std::io::ErrorKind::PermissionDenied => {
@@ -125,7 +127,7 @@ pub(super) fn launch(
     })
 }
 
-/// An item as arguments and variables show it: a text without quotes, anything else as JSON.
+/// Formats an item for an argument or environment variable: strings unquoted, other values as JSON.
 fn plain_text(item: &[u8]) -> String {
     let text: Result<String, _> = serde_json::from_slice(item);
     text.unwrap_or_else(|_| String::from_utf8_lossy(item).into_owned())

@@ -1,4 +1,4 @@
-//! Where a program runs.
+//! A program's private directory tree.
 
 use crate::KernelError;
 use evoring_protocol::Digest;
@@ -7,18 +7,18 @@ use std::io::{BufReader, ErrorKind};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown};
 use std::path::{Path, PathBuf};
 
-/// A program with less in its folder is not what has filled a disk.
+/// Disk usage in bytes below which a program is never blamed for a full disk.
 const HARMLESS_BYTES: u64 = 16 << 20;
 
-/// A folder of one program, which is emptied before the next one comes.
+/// A program's private directory, emptied before the next program uses it.
 pub(super) struct Folder {
     root: PathBuf,
 }
 
 impl Folder {
-    /// Makes it below `root`, with what the tar file holds.
+    /// Creates the directory at `root` and unpacks the tar archive `contents` into it.
     pub(super) fn new(root: &Path, contents: Option<&Path>) -> Result<Self, KernelError> {
-        // Programs are told where it is, and run elsewhere.
+        // The path is passed to programs, which have a different working directory.
         let root = &std::path::absolute(root).map_err(KernelError::io(root))?;
         remove(root).map_err(KernelError::io(root))?;
         let folder = Self {
@@ -35,32 +35,32 @@ impl Folder {
         Ok(folder)
     }
 
-    /// All of it.
+    /// Returns the root of the directory tree.
     pub(super) fn root(&self) -> &Path {
         &self.root
     }
 
-    /// Makes all of it another user's, whose programs run in it.
+    /// Recursively changes the owner to `user`, as whom the program runs.
     pub(super) fn give_to(&self, user: u32) -> Result<(), KernelError> {
         give(&self.root, user).map_err(KernelError::io(&self.root))
     }
 
-    /// Where it is started, with the user's files.
+    /// Returns the working directory, which holds the user's files.
     pub(super) fn work(&self) -> PathBuf {
         self.root.join("work")
     }
 
-    /// For its temporary files.
+    /// Returns the directory for temporary files.
     pub(super) fn temporary(&self) -> PathBuf {
         self.root.join("tmp")
     }
 
-    /// For files that belong to the answer.
+    /// Returns the directory for output files.
     pub(super) fn output(&self) -> PathBuf {
         self.root.join("output")
     }
 
-    /// Empties what belongs to one item.
+    /// Empties the per-item temporary and output directories.
     pub(super) fn clear(&self) -> Result<(), KernelError> {
         for folder in [self.temporary(), self.output()] {
             let is_empty = fs::read_dir(&folder).map(|mut entries| entries.next().is_none());
@@ -73,13 +73,15 @@ impl Folder {
         Ok(())
     }
 
-    /// What is to be said of a program that has written more than it leaves to all others, on a disk that is nearly full.
+    /// Returns an error message if the disk is nearly full and the program uses more space than
+    /// remains free.
     pub(super) fn excess(&self) -> Option<String> {
         let disk = rustix::fs::statvfs(&self.root).ok()?;
         (disk.f_bavail < disk.f_blocks / 10).then(|| Self::excess_of(&self.root))?
     }
 
-    /// The same for a part of its folder, however full the disk is.
+    /// Returns an error message if `folder` uses more space than remains free, however full the
+    /// disk is.
     fn excess_of(folder: &Path) -> Option<String> {
         let disk = rustix::fs::statvfs(folder).ok()?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
@@ -87,27 +89,28 @@ impl Folder {
         let mb = |bytes: u64| bytes / 1_000_000;
         (own > free.max(HARMLESS_BYTES)).then(|| {
             format!(
-                "the program wrote {} MB into its folder, and the worker's disk has {} MB left",
+                "the program wrote {} MB to its directory, and the worker's disk has {} MB left",
                 mb(own),
                 mb(free)
             )
         })
     }
 
-    /// A plain file of at most so many bytes that a program has left in [`Self::root`], after its end. A link would
-    /// have the worker read what the program may not, a pipe have it wait for ever.
+    /// Reads a regular file of at most `most_bytes` from [`Self::root`] after the program has
+    /// exited. Symlinks could expose the worker's files and pipes could block forever, so both are
+    /// rejected.
     pub(super) fn read(&self, name: &str, most_bytes: u64) -> Option<Vec<u8>> {
         let path = self.root.join(name);
         let facts = fs::symlink_metadata(&path).ok()?;
         (facts.is_file() && facts.len() <= most_bytes).then(|| fs::read(path).ok())?
     }
 
-    /// Packs the files that belong to the answer, if there are any.
+    /// Archives the output directory to `to`, unless it is empty.
     pub(super) fn pack(&self, to: &Path) -> Result<Option<(PathBuf, Digest)>, KernelError> {
         let output = self.output();
-        // A link would have the worker read what the program may not.
+        // A symlink could make the worker read files that the program cannot access.
         if !fs::symlink_metadata(&output).is_ok_and(|facts| facts.is_dir()) {
-            let message = "the program removed its folder for files, EVORING_OUTPUT, or put something else there";
+            let message = "the program removed or replaced its output directory, EVORING_OUTPUT";
             return Err(KernelError::Program(message.to_owned()));
         }
         let mut entries = fs::read_dir(&output).map_err(KernelError::io(&output))?;
@@ -133,24 +136,25 @@ impl Folder {
 
 impl Drop for Folder {
     fn drop(&mut self) {
-        // What cannot be removed is emptied at the executor's next start.
+        // Leftovers are removed when the executor next starts.
         let _ = remove(&self.root);
     }
 }
 
-/// Bytes that a copy of a folder could take: holes in files count, and each link to a file.
+/// Returns an upper bound on the size of a copy of `folder`, counting sparse regions and every hard
+/// link.
 fn bytes_in(folder: &Path) -> u64 {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let bytes = |entry: fs::DirEntry| match entry.metadata() {
         Ok(facts) if facts.is_dir() => bytes_in(&entry.path()),
         Ok(facts) => facts.len().max(facts.blocks() * 512),
-        // It was removed meanwhile.
+        // The entry was removed concurrently.
         Err(_) => 0,
     };
     entries.map(bytes).fold(0, u64::saturating_add)
 }
 
-/// Gives a folder and all in it to a user; what is that one's already is not looked into again.
+/// Recursively changes the owner to `user`, skipping entries that the user already owns.
 fn give(path: &Path, user: u32) -> std::io::Result<()> {
     let facts = fs::symlink_metadata(path)?;
     if facts.is_dir() {
@@ -164,7 +168,7 @@ fn give(path: &Path, user: u32) -> std::io::Result<()> {
     lchown(path, Some(user), Some(user))
 }
 
-/// Removes a folder, also where a program has left others in it that nobody may write to.
+/// Removes a directory tree, including read-only subdirectories.
 fn remove(folder: &Path) -> std::io::Result<()> {
     match fs::remove_dir_all(folder) {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {
@@ -176,7 +180,7 @@ fn remove(folder: &Path) -> std::io::Result<()> {
     }
 }
 
-/// Lets the owner write to a folder and to all in it.
+/// Recursively makes directories writable by their owner.
 fn open(folder: &Path) -> std::io::Result<()> {
     if !fs::symlink_metadata(folder)?.is_dir() {
         return Ok(());

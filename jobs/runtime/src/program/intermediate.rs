@@ -1,20 +1,20 @@
-//! Intermediate values of an item, and whether they are bad enough to end it early.
+//! Intermediate values of an item, and the early-stopping check.
 
 use evoring_jobs::kinds::program::{INTERMEDIATE_VALUES, Watch};
 
-/// The values that an item has said so far.
+/// Intermediate values that an item has reported so far.
 #[derive(Debug, Default)]
 pub(super) struct Intermediate {
-    /// Those to be told, at most [`INTERMEDIATE_VALUES`].
+    /// Values to include in the result, at most [`INTERMEDIATE_VALUES`].
     pub values: Vec<f32>,
     count: usize,
     best: Option<f32>,
-    /// As the program wrote it.
+    /// Most recent value, unclamped.
     pub last: f64,
 }
 
 impl Intermediate {
-    /// Enters a value; true if its item is to be ended. What is no number is worse than any.
+    /// Records a value and returns whether to stop the item early. NaN counts as the worst value.
     pub(super) fn add(&mut self, value: f64, watch: &Watch) -> bool {
         self.last = value;
         let worst = if watch.is_max { f32::MIN } else { f32::MAX };
@@ -34,8 +34,8 @@ impl Intermediate {
     }
 }
 
-/// The value of a line `{"intermediate": 0.25}`. It is not read as JSON, which has no form for what Python writes
-/// where a training diverged: `NaN` and `Infinity`.
+/// Parses a line of the form `{"intermediate": 0.25}`. A JSON parser would reject the `NaN` and
+/// `Infinity` that Python prints when training diverges.
 pub(super) fn intermediate_value(line: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(line).ok()?.trim();
     let field = text.strip_prefix('{')?.strip_suffix('}')?.trim_start();
@@ -47,8 +47,8 @@ pub(super) fn intermediate_value(line: &[u8]) -> Option<f64> {
 mod tests {
     use super::*;
 
-    /// Claim: an item is ended where the best value that it had is worse than the limit, in both directions, and
-    /// never behind the last limit. Method: the same values against limits on both sides.
+    /// An item stops when its best value is worse than the threshold, in either direction, and
+    /// never after the last threshold.
     #[test]
     fn compared_with_limits() {
         let ended = |is_max: bool, limits: &[f32], values: &[f64]| {

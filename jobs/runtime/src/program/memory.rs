@@ -1,4 +1,4 @@
-//! The bound on a program's memory: held by the kernel where there is a [`Cgroup`], by measuring elsewhere.
+//! Program memory limits, enforced by a [`Cgroup`] where available and by polling otherwise.
 
 use super::cgroup::Cgroup;
 use evoring_jobs::kinds::program::Program;
@@ -7,20 +7,21 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Variable of the executor: bytes that the worker's operator allows each program.
+/// Executor environment variable with the operator's per-program memory limit, in bytes.
 const OF_WORKER: &str = "EVORING_PROGRAM_BYTES";
 
-/// Most memory of all processes of a program. One serves all starts of the program in a slot.
+/// Memory limit for all processes of a program, reused across its launches in a slot.
 pub(super) struct MemoryLimit {
     pub bytes: u64,
-    /// The setting that it comes from.
+    /// Name of the setting that imposes the limit.
     pub source: &'static str,
-    /// Or why there is none.
+    /// The enforcing cgroup, or the reason why none is available.
     pub cgroup: Result<Cgroup, String>,
 }
 
 impl MemoryLimit {
-    /// The smaller one of the job's and the worker's, if either has one, for a program that works for so many slots.
+    /// Returns the lower of the job's and the worker's limits, multiplied by `slots`, or `None` if
+    /// neither is set.
     pub(super) fn of(program: &Program, slots: u32) -> Option<Arc<Self>> {
         let of_worker = std::env::var(OF_WORKER).ok().and_then(|it| it.parse().ok());
         let limits = [
@@ -36,7 +37,7 @@ impl MemoryLimit {
         }))
     }
 
-    /// For the job's log, where the kernel does not hold the limit.
+    /// Returns a warning for the job log if the limit is not enforced by a cgroup.
     pub(super) fn notice(&self) -> Option<String> {
         let reason = self.cgroup.as_ref().err()?;
         Some(format!(
@@ -44,19 +45,19 @@ impl MemoryLimit {
         ))
     }
 
-    /// How many processes the kernel has killed at this limit so far.
+    /// Returns the number of OOM kills under this limit so far.
     pub(super) fn kills(&self) -> u64 {
         self.cgroup.as_ref().map_or(0, Cgroup::kills)
     }
 
-    /// The error of a program that wanted more.
+    /// Returns the error message for a program that exceeded the limit.
     pub(super) fn message(&self) -> String {
         let (megabytes, source) = (self.bytes / 1_000_000, self.source);
-        format!("the program wanted more than {megabytes} MB of memory, which {source} allows")
+        format!("the program used more than {megabytes} MB of memory, the limit set by {source}")
     }
 }
 
-/// Bytes of memory that these processes take, with the files that a sandbox keeps there.
+/// Returns the memory usage of `processes` in bytes, including files in the sandbox's tmpfs mounts.
 pub(super) fn memory_of(processes: &BTreeSet<i32>) -> u64 {
     let (mut resident, mut unshared, mut files) = (0, 0, 0);
     for process in processes {
@@ -69,11 +70,11 @@ pub(super) fn memory_of(processes: &BTreeSet<i32>) -> u64 {
         files = files.max(files_in_memory(&process));
     }
     let page = rustix::param::page_size() as u64;
-    // Shared pages may be of these files.
+    // Shared pages may belong to those files; avoid counting them twice.
     (resident * page).max(unshared * page + files)
 }
 
-/// Bytes of files in a process's own file systems in memory, if it has any: those of a sandbox.
+/// Returns the bytes used in a sandboxed process's private tmpfs mounts.
 fn files_in_memory(process: &Path) -> u64 {
     let bytes = |place: &str| {
         let own = process.join("root").join(place);

@@ -1,10 +1,11 @@
-//! Runs users' programs: started for each item, or kept running and fed one line for each.
+//! Runs user programs, either once per item or as a persistent process that reads one item per
+//! line.
 //!
-//! `process` talks to one process and ends it with all that it started, `folder` is where it runs,
-//! `sandbox` contains it, `memory` and `cgroup` bound it,
-//! `run` takes a batch of items through it, `intermediate` ends bad ones early, `answers` bundles what it says. A
-//! program that is kept has one line to answer at a time, so that a stray line is noticed; the Python package's
-//! own server marks its lines and is given several.
+//! `process` handles I/O and termination of the process tree, `folder` the working directory,
+//! `sandbox` isolation, and `memory` and `cgroup` the memory limit. `run` processes a batch,
+//! `intermediate` implements early stopping, and `answers` buffers results. A persistent program
+//! has one item in flight, so that stray output is detected; the Python package's server tags its
+//! lines and is pipelined.
 
 mod answers;
 mod cgroup;
@@ -36,43 +37,43 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// A program's answers to lines of text.
+/// Kernel that runs a user program on map items.
 pub const RUN: Kernel = Kernel {
     name: program::RUN,
     run: Run::Batch(|| Box::new(Programs::new())),
     gpu: GpuUse::ByProgram,
 };
 
-/// What a job's log says about protections that this worker lacks.
+/// Returns job-log warnings about isolation features that this worker lacks.
 fn notices(memory: Option<&MemoryLimit>) -> impl Iterator<Item = String> {
     let of_memory = memory.and_then(MemoryLimit::notice);
     sandbox::notice().into_iter().chain(of_memory)
 }
 
-/// What is kept from one batch to the next.
+/// State cached between batches.
 struct Programs {
-    /// By the arguments and inputs that it is for.
+    /// The current program instance, keyed by its arguments and working-directory digest.
     site: Option<(Vec<u8>, Site)>,
 }
 
-/// A program's folder, its process if it is kept, and the file of its items.
+/// A program's directory, its persistent process if any, and its item file.
 struct Site {
     folder: Folder,
     memory: Option<Arc<MemoryLimit>>,
     process: Option<Process>,
-    /// When its memory and its folder were measured last.
+    /// Time of the last memory and disk usage check.
     measured: Instant,
-    /// Items that took next to no time, while none has taken longer.
+    /// Number of short-running items so far; `None` once any item has taken longer.
     brief: Option<u32>,
     lines: Option<(Digest, Lines)>,
 }
 
-/// A program that takes less for an item is brief …
+/// Items that finish within this time count as short-running.
 const BRIEF: Duration = Duration::from_millis(50);
-/// … once so many have shown it.
+/// Number of short-running items after which the program counts as short-running.
 const BRIEF_ITEMS: u32 = 20;
 
-/// A file of items.
+/// A file with one item per line.
 struct Lines {
     bytes: Vec<u8>,
     lines: Vec<Range<usize>>,
@@ -113,7 +114,7 @@ impl BatchKernel for Programs {
         let folder = work.digests.first().filter(|_| call.has_folder);
         let key = encode(&(work.payload, folder));
         if self.site.as_ref().is_none_or(|(known, _)| *known != key) {
-            // The other program ends before its folder is emptied.
+            // Stop the previous program before its directory is emptied.
             self.site = None;
             let site = Site::new(work, &call)?;
             notices(site.memory.as_deref()).for_each(|notice| batch.log(notice));
@@ -129,7 +130,7 @@ impl BatchKernel for Programs {
             Item::Watched { text, watch } => Ok((text, Some(watch))),
             Item::Line(number) => {
                 let line = lines.as_ref().and_then(|(_, lines)| lines.get(number));
-                let missing = || KernelError::Unfit(format!("no line {number} in the items' file"));
+                let missing = || KernelError::Unfit(format!("item file has no line {number}"));
                 let line = line.map(|line| (line.to_vec(), None));
                 line.ok_or_else(missing)
             }
@@ -159,7 +160,7 @@ impl Site {
             false => None,
         };
         Ok(Self {
-            // Beside the folders of pieces of work, which are emptied after each.
+            // A sibling of the scratch directories, which are emptied after each task.
             folder: Folder::new(&work.scratch.with_file_name("program"), folder)?,
             memory: MemoryLimit::of(&call.program, 1),
             process: None,
@@ -169,7 +170,7 @@ impl Site {
         })
     }
 
-    /// Reads the file of items, unless it is the last one.
+    /// Loads the item file unless it is already cached.
     fn read_lines(&mut self, work: &Work<'_>, call: &RunCall) -> Result<(), KernelError> {
         let place = usize::from(call.has_folder);
         if let (Some(path), Some(digest)) = (work.inputs.get(place), work.digests.get(place))
@@ -185,7 +186,7 @@ impl Site {
         self.brief = brief.map(|items| items.saturating_add(1));
     }
 
-    /// Whether an item takes next to no time.
+    /// Returns whether the program's items are consistently short-running.
     fn is_brief(&self) -> bool {
         self.brief.is_some_and(|items| items >= BRIEF_ITEMS)
     }
@@ -193,7 +194,7 @@ impl Site {
 
 impl Drop for Site {
     fn drop(&mut self) {
-        // Before the folder goes.
+        // Kill the process before its directory is removed.
         drop(self.process.take().map(Process::end));
     }
 }

@@ -1,8 +1,8 @@
-//! A user's program as a process: talked to without waiting for it, bounded, and ended with everything
-//! that it started.
+//! A user program's process: non-blocking I/O, resource limits, and termination of its whole
+//! process tree.
 #![expect(
     unsafe_code,
-    reason = "what a child does between fork and exec can only be said with `pre_exec`"
+    reason = "running code between fork and exec requires `pre_exec`"
 )]
 
 use super::memory::{MemoryLimit, memory_of};
@@ -20,70 +20,73 @@ use std::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command, ExitSta
 use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
-/// Longest output of a program that is not read: a line, or all of a program that runs once.
+/// Maximum buffered stdout in bytes: one line of a persistent program, or the whole output of a
+/// per-item program.
 pub(super) const OUTPUT_BYTES: usize = 64 << 20;
-/// Bytes read at once.
+/// Size of one pipe read, in bytes.
 const CHUNK: usize = 64 << 10;
-/// Lines of its standard error that are kept for messages …
+/// Number of trailing stderr lines kept for error messages.
 const KEPT_LINES: usize = 20;
-/// … and bytes of each.
+/// Maximum length of a stderr line, in bytes.
 const LINE_BYTES: usize = 500;
-/// Lines that go to the job's log at once.
+/// Maximum number of stderr lines buffered for the job log.
 const SAID_LINES: usize = 1_000;
-/// A program that is told to end has so long; the agent waits for two seconds.
+/// Grace period between SIGTERM and SIGKILL; shorter than the two seconds that the agent waits.
 const GRACE: Duration = Duration::from_secs(1);
-/// Generations of orphans that are looked for.
+/// Maximum number of passes when killing orphaned descendants.
 const ORPHANS: usize = 100;
 
 /// A running program.
 pub(super) struct Process {
     child: Child,
-    /// Becomes readable when the process ends.
+    /// pidfd that becomes readable when the process exits.
     exit: OwnedFd,
     input: Option<ChildStdin>,
     output: Option<ChildStdout>,
     errors: Option<ChildStderr>,
-    /// What waits for room in the pipe.
+    /// Bytes not yet written to stdin.
     unwritten: VecDeque<u8>,
-    /// Whether the input ends behind that.
+    /// Whether to close stdin once the pending bytes are written.
     closes: bool,
-    /// Output that was not taken, from `taken` on; no line ends before `seen`.
+    /// Buffered stdout, consumed up to `taken` and scanned for newlines up to `seen`.
     read: Vec<u8>,
     taken: usize,
     seen: usize,
     lines: VecDeque<String>,
-    /// The last line, while it grows.
+    /// Incomplete last line of stderr.
     line: Vec<u8>,
-    /// Lines of its standard error that nobody has taken, and how many more there were.
+    /// Stderr lines not yet forwarded to the job log; further lines are only counted.
     said: Vec<String>,
     unsaid: u64,
-    /// Whether it was waited for: its number may be another one's then.
+    /// Whether the process was reaped, after which its PID may be reused.
     is_over: bool,
-    /// Its limit, and [`MemoryLimit::kills`] before it began.
+    /// Memory limit, and the value of [`MemoryLimit::kills`] at launch.
     memory: Option<(Arc<MemoryLimit>, u64)>,
 }
 
-/// What came of waiting.
+/// Outcome of polling a process.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Waited {
-    /// Something was read or written, or nothing within the time.
+    /// The process is still running, or has output left to read.
     Goes,
-    /// The process has ended; its output is read.
+    /// The process exited and its output has been read.
     Ended,
-    /// It wrote more than [`OUTPUT_BYTES`] that nobody can take.
+    /// Unconsumed output exceeds [`OUTPUT_BYTES`].
     TooMuch,
 }
 
 impl Process {
-    /// Starts a program in a process group of its own. Unless it is brief it dies with this thread: that takes
-    /// a copy of this process's page tables, several times as long as a short program.
+    /// Spawns a program in its own process group.
+    ///
+    /// Unless `is_brief`, it is killed when this thread dies. That requires a full fork, which
+    /// takes several times as long as a short program runs.
     pub(super) fn start(
         mut command: Command,
         memory: Option<&Arc<MemoryLimit>>,
         is_brief: bool,
     ) -> io::Result<Self> {
         static REAPER: Once = Once::new();
-        // Without it, what a program leaves behind stays; that is no reason not to run it.
+        // Best-effort: without a subreaper, orphaned descendants are not cleaned up.
         REAPER.call_once(|| {
             let _ = set_child_subreaper(Some(getpid()));
         });
@@ -140,12 +143,12 @@ impl Process {
         })
     }
 
-    /// Its process group.
+    /// Returns the process group ID.
     fn group(&self) -> Pid {
         pid(&self.child)
     }
 
-    /// The error of a program that has wanted more memory than it may have.
+    /// Returns an error message if the program exceeded its memory limit.
     pub(super) fn excess_memory(&self) -> Option<String> {
         let (limit, kills) = self.memory.as_ref()?;
         let is_exceeded = match limit.cgroup {
@@ -155,24 +158,24 @@ impl Process {
         is_exceeded.then(|| limit.message())
     }
 
-    /// Gives it a line, once [`Process::write`] is called.
+    /// Queues a line for stdin; [`Process::write`] sends it.
     pub(super) fn add_line(&mut self, line: &[u8]) {
         self.unwritten.extend(line);
         self.unwritten.push_back(b'\n');
     }
 
-    /// Ends its input behind what was written.
+    /// Closes stdin once all queued bytes are written.
     pub(super) fn close_input(&mut self) {
         self.closes = true;
         self.write();
     }
 
-    /// Bytes that wait for room in its input.
+    /// Returns the number of bytes queued for stdin.
     pub(super) fn waiting(&self) -> usize {
         self.unwritten.len()
     }
 
-    /// Writes what there is room for.
+    /// Writes queued bytes to stdin without blocking.
     pub(super) fn write(&mut self) {
         while let Some(input) = &mut self.input
             && !self.unwritten.is_empty()
@@ -181,7 +184,7 @@ impl Process {
                 Ok(written) => drop(self.unwritten.drain(..written)),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
-                // It reads no more; whether that matters shows at its end.
+                // The program closed stdin; its exit shows whether that is an error.
                 Err(_) => self.unwritten.clear(),
             }
         }
@@ -190,7 +193,7 @@ impl Process {
         }
     }
 
-    /// Whether a whole line of its output can be taken.
+    /// Returns whether a complete stdout line is buffered.
     pub(super) fn has_line(&mut self) -> bool {
         let end = self.read[self.seen..]
             .iter()
@@ -199,7 +202,7 @@ impl Process {
         end.is_some()
     }
 
-    /// The next whole line of its output, without the line end.
+    /// Returns the next complete stdout line, without the newline.
     pub(super) fn line(&mut self) -> Option<Vec<u8>> {
         if !self.has_line() {
             return None;
@@ -210,7 +213,7 @@ impl Process {
         Some(line)
     }
 
-    /// All output that was not taken.
+    /// Returns all unconsumed stdout.
     pub(super) fn rest(&mut self) -> Vec<u8> {
         let rest = self.read.split_off(self.taken);
         self.read.clear();
@@ -218,9 +221,9 @@ impl Process {
         rest
     }
 
-    /// Waits until something happens, at most for this time, and moves what can be moved.
+    /// Waits up to `limit` for I/O or process exit, then services the pipes.
     pub(super) fn wait(&mut self, limit: Duration) -> io::Result<Waited> {
-        // What was taken makes room for the next.
+        // Discard consumed output.
         self.read.drain(..self.taken);
         self.seen -= std::mem::take(&mut self.taken);
         let waits_to_write = !self.unwritten.is_empty();
@@ -250,7 +253,7 @@ impl Process {
         if self.read.len() > OUTPUT_BYTES {
             return Ok(Waited::TooMuch);
         }
-        // What it had written by its end is in the pipes, which others may hold open.
+        // After exit, drain the pipe instead of waiting for EOF: descendants may hold it open.
         let is_read = !has_ended || self.output.is_none() || !self.has_more()?;
         Ok(match has_ended && is_read {
             true => Waited::Ended,
@@ -258,7 +261,7 @@ impl Process {
         })
     }
 
-    /// Whether its output holds anything now.
+    /// Returns whether stdout is readable now.
     fn has_more(&self) -> io::Result<bool> {
         let Some(output) = &self.output else {
             return Ok(false);
@@ -272,7 +275,7 @@ impl Process {
     }
 
     fn read_output(&mut self) -> io::Result<()> {
-        // A program that writes without end must not keep us from looking at the time.
+        // Bound the read so that endless output cannot starve the timeout checks.
         let most = self.read.len() + 16 * CHUNK;
         while self.output.is_some() && self.read.len() < most {
             match read_some(&mut self.output, &mut self.read)? {
@@ -309,24 +312,23 @@ impl Process {
         }
     }
 
-    /// Lines of its standard error since the last call.
+    /// Returns the stderr lines received since the previous call.
     pub(super) fn take_said(&mut self) -> Vec<String> {
         let mut said = std::mem::take(&mut self.said);
         let unsaid = std::mem::take(&mut self.unsaid);
         if unsaid > 0 {
-            said.push(format!(
-                "… {unsaid} more lines came at once and are left out"
-            ));
+            said.push(format!("… {unsaid} more lines omitted"));
         }
         said
     }
 
-    /// Asks it to end, and kills it with everything that it started if it does not within a second.
+    /// Sends SIGTERM, then kills the process tree after a grace period of one second.
     pub(super) fn stop(mut self, is_contained: bool) {
         let processes = descendants(self.group())
             .into_iter()
             .filter_map(Pid::from_raw);
-        // The first process is bubblewrap then, whose end would kill the others at once.
+        // In a sandbox the group leader is bubblewrap, whose exit would kill the others
+        // immediately.
         for process in processes.filter(|process| !is_contained || *process != self.group()) {
             let _ = kill_process(process, Signal::TERM);
         }
@@ -340,7 +342,7 @@ impl Process {
         self.end();
     }
 
-    /// Kills it and everything that it started, and says how it ended, with its last lines.
+    /// Kills the process tree and returns the exit status with the last stderr lines.
     pub(super) fn end(mut self) -> Ended {
         let status = self.kill();
         Ended {
@@ -351,7 +353,7 @@ impl Process {
     }
 
     fn kill(&mut self) -> io::Result<ExitStatus> {
-        // Each fails for what is gone already.
+        // These calls fail harmlessly if the process has already exited.
         let _ = kill_process_group(self.group(), Signal::KILL);
         let _ = self.read_errors();
         if !self.line.is_empty() {
@@ -372,21 +374,21 @@ impl Drop for Process {
     }
 }
 
-/// How a program ended.
+/// Exit status and diagnostics of a program.
 pub(super) struct Ended {
     pub status: io::Result<ExitStatus>,
     pub last_lines: String,
-    /// If the kernel killed one of its processes at its limit.
+    /// Error message if a process was OOM-killed at the memory limit.
     excess_memory: Option<String>,
 }
 
 impl Ended {
-    /// Whether it says that all is well.
+    /// Returns whether the program exited successfully within its memory limit.
     pub(super) fn is_success(&self) -> bool {
         self.excess_memory.is_none() && self.status.as_ref().is_ok_and(ExitStatus::success)
     }
 
-    /// How it ended, for people: the last lines say more than the number.
+    /// Formats the exit status and the last stderr lines as an error message.
     pub(super) fn describe(&self) -> String {
         if let Some(message) = &self.excess_memory {
             return message.clone();
@@ -396,8 +398,8 @@ impl Ended {
             Err(error) => error.to_string(),
         };
         match self.last_lines.trim() {
-            "" => format!("the program ended ({status}) and said nothing on its standard error"),
-            lines => format!("the program ended ({status}): {lines}"),
+            "" => format!("the program exited ({status}) with no output on stderr"),
+            lines => format!("the program exited ({status}): {lines}"),
         }
     }
 }
@@ -406,7 +408,7 @@ fn pid(child: &Child) -> Pid {
     Pid::from_child(child)
 }
 
-/// Reads what there is, at most [`CHUNK`]; false if there is nothing. At its end the pipe is dropped.
+/// Reads up to [`CHUNK`] bytes; returns `false` if none are available. Drops the pipe at EOF.
 fn read_some(pipe: &mut Option<impl Read>, to: &mut Vec<u8>) -> io::Result<bool> {
     let Some(open) = pipe else { return Ok(false) };
     let before = to.len();
@@ -425,8 +427,8 @@ fn read_some(pipe: &mut Option<impl Read>, to: &mut Vec<u8>) -> io::Result<bool>
     }
 }
 
-/// Kills processes that left their group and lost their parent: they are this process's children then
-/// ([`Process::start`] makes it their reaper). Nothing else here starts processes.
+/// Kills descendants that left their process group and were reparented to this process, which
+/// [`Process::start`] makes a subreaper. The executor has no other children.
 fn end_orphans() {
     let own = getpid().as_raw_nonzero();
     let path = format!("/proc/self/task/{own}/children");
@@ -437,7 +439,7 @@ fn end_orphans() {
         let mut found = false;
         for orphan in &mut orphans {
             found = true;
-            // It may have ended by itself.
+            // The process may have exited already.
             let _ = kill_process(orphan, Signal::KILL);
             let _ = waitpid(Some(orphan), WaitOptions::empty());
         }
@@ -447,16 +449,16 @@ fn end_orphans() {
     }
 }
 
-/// The processes of a group and all that they started, also in groups of their own.
+/// Returns the PIDs of a process group and all its descendants, including those in other groups.
 fn descendants(group: Pid) -> BTreeSet<i32> {
     let mut children: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
     let mut next = Vec::new();
     let facts = |entry: std::fs::DirEntry| {
         let process: i32 = entry.file_name().to_str()?.parse().ok()?;
-        // A process chooses its name, which need not be UTF-8.
+        // Process names need not be UTF-8.
         let bytes = std::fs::read(entry.path().join("stat")).ok()?;
         let text = String::from_utf8_lossy(&bytes);
-        // Behind the name in parentheses: state, parent, group.
+        // The fields after the parenthesized name are state, parent PID and process group.
         let fields = text.rsplit_once(')')?.1.split_whitespace().skip(1);
         let mut numbers = fields.flat_map(str::parse::<i32>);
         Some((process, numbers.next()?, numbers.next()?))

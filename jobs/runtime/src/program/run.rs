@@ -1,4 +1,4 @@
-//! One batch of items on its way through a program.
+//! Runs one batch of items through a program.
 
 use super::Site;
 use super::answers::Answers;
@@ -13,53 +13,53 @@ use serde_json::Value;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// The time and whether to stop are looked at this often.
+/// Interval between timeout and cancellation checks.
 const LOOK: Duration = Duration::from_millis(50);
-/// The memory of all processes and the disk, which takes longer.
+/// Interval between the more expensive memory and disk usage checks.
 const MEASURE: Duration = Duration::from_millis(500);
-/// Lines ahead of the answers of [`Start::Ahead`], and their bytes.
+/// Maximum number of pipelined items with [`Start::Ahead`].
 const AHEAD: usize = 1_024;
 const AHEAD_BYTES: usize = 64 << 10;
-/// Bytes of a line that messages show.
+/// Maximum bytes of a line quoted in an error message.
 const SHOWN: usize = 200;
 
-/// An item for a program.
+/// An input item for a program.
 pub(super) struct Given {
     pub index: ItemIndex,
     pub text: Vec<u8>,
-    /// If its program may say intermediate values.
+    /// Early-stopping rule, if the program may report intermediate values.
     pub watch: Option<Watch>,
 }
 
-/// Why a program is killed.
+/// Reason for killing a program.
 enum Halt {
-    /// Nobody wants its answers any more.
+    /// The batch was canceled.
     Stopped,
     Timeout,
-    /// An intermediate value was too bad.
+    /// An intermediate value triggered early stopping.
     Early,
     Failed(String),
 }
 
-/// What a line says.
+/// A parsed output line of a persistent program.
 enum Line {
     Answer(AnswerKind, Vec<u8>),
     Intermediate(f64),
-    /// The time of the call begins.
+    /// Starts the call's timeout clock.
     Begins,
-    /// Its time does not count until then.
+    /// Suspends the timeout clock until the call starts.
     Pauses,
     Wrong(String),
 }
 
-/// A batch, and what it runs in.
+/// Execution state of one batch.
 pub(super) struct BatchRun<'a, 'w> {
     work: &'a Work<'w>,
     program: &'a Program,
     site: &'a mut Site,
     batch: &'a mut dyn Batch,
     answers: Answers,
-    /// What the item that runs has said.
+    /// Intermediate values of the current item.
     said: Intermediate,
 }
 
@@ -80,7 +80,7 @@ impl<'a, 'w> BatchRun<'a, 'w> {
         }
     }
 
-    /// Starts the program for each item.
+    /// Runs a new process for each item.
     pub(super) fn start_each(&mut self, items: &[Given]) -> Result<(), KernelError> {
         for item in items {
             let Given { index, text, .. } = item;
@@ -117,14 +117,14 @@ impl<'a, 'w> BatchRun<'a, 'w> {
                 }
                 halt => self.failed(*index, halt, &ended.describe()),
             }
-            // The next one may take long.
+            // Flush now, since the next item may take long.
             self.tell()?;
         }
         Ok(())
     }
 
-    /// Waits for the end of a program that runs for one item. Of one that is watched, `output` gets the lines
-    /// that are no intermediate values; else all stays with the process.
+    /// Waits for a per-item process to exit. With early stopping, lines other than intermediate
+    /// values are moved to `output`; otherwise all output stays buffered in `process`.
     fn attend(
         &mut self,
         process: &mut Process,
@@ -134,7 +134,7 @@ impl<'a, 'w> BatchRun<'a, 'w> {
         let since = Some(Instant::now());
         loop {
             let waited = self.wait(process, since)?;
-            // The first bad value ends it, whatever came behind.
+            // Stop at the first bad value, ignoring later output.
             while let Some(watch) = &item.watch
                 && let Some(line) = process.line()
             {
@@ -156,14 +156,14 @@ impl<'a, 'w> BatchRun<'a, 'w> {
         }
     }
 
-    /// Gives the items to a program that keeps running, a line for each.
+    /// Feeds the items to a persistent process, one per line.
     pub(super) fn converse(&mut self, items: &[Given]) -> Result<(), KernelError> {
         let ahead = match self.program.start {
             Start::Ahead => AHEAD,
             Start::Each | Start::Once => 1,
         };
         let (mut written, mut answered, mut is_new) = (0, 0, false);
-        // When the first item without an answer began, unless its time does not count.
+        // Start time of the oldest unfinished item; `None` while its timeout is suspended.
         let mut since = Some(Instant::now());
         while answered < items.len() {
             let Given { index, watch, .. } = &items[answered];
@@ -187,7 +187,7 @@ impl<'a, 'w> BatchRun<'a, 'w> {
                 && process.waiting() < AHEAD_BYTES
             {
                 if written == answered {
-                    // The package's server says when it has started and imported what it needs.
+                    // The Python server signals when startup and imports are complete.
                     let says_when = is_new && self.program.start == Start::Ahead;
                     since = (!says_when).then(Instant::now);
                     is_new = false;
@@ -223,7 +223,7 @@ impl<'a, 'w> BatchRun<'a, 'w> {
                     Line::Wrong(message) => Some(Halt::Failed(message)),
                 },
                 None => {
-                    // Nothing more is there at the moment, and what comes next may take long.
+                    // Flush before blocking, since the next result may take long.
                     self.tell()?;
                     match self.wait(&mut process, since)? {
                         Waited::Ended if !process.has_line() => Some(Halt::Failed(String::new())),
@@ -248,7 +248,7 @@ impl<'a, 'w> BatchRun<'a, 'w> {
         self.tell()
     }
 
-    /// Starts the program, for one item or to keep running.
+    /// Spawns the program for one item, or as a persistent process if `item` is `None`.
     fn start(&self, item: Option<&[u8]>) -> Result<Process, KernelError> {
         let Site { folder, memory, .. } = &*self.site;
         let command = command(self.program, folder, item)?;
@@ -256,7 +256,7 @@ impl<'a, 'w> BatchRun<'a, 'w> {
         launch(self.program, folder, memory.as_ref(), command, is_brief)
     }
 
-    /// What a line of a program that keeps running means.
+    /// Parses an output line of a persistent program.
     fn read(&self, line: &[u8], is_watched: bool) -> Line {
         let shown = |line: &[u8]| {
             let text = String::from_utf8_lossy(&line[..line.len().min(SHOWN)]).into_owned();
@@ -287,7 +287,7 @@ impl<'a, 'w> BatchRun<'a, 'w> {
         }
     }
 
-    /// Time that an item has left, if it is limited and counts.
+    /// Returns the item's remaining time, or `None` if there is no timeout or it is suspended.
     fn left(&self, since: Option<Instant>) -> Option<Duration> {
         let timeout = Duration::from_millis(self.program.timeout_ms?);
         Some(timeout.saturating_sub(since?.elapsed()))
@@ -304,10 +304,12 @@ impl<'a, 'w> BatchRun<'a, 'w> {
         for line in process.take_said() {
             self.batch.log(line);
         }
-        waited.map_err(|error| KernelError::Program(format!("talking to the program: {error}")))
+        waited.map_err(|error| {
+            KernelError::Program(format!("I/O error on the program's pipes: {error}"))
+        })
     }
 
-    /// Whether the program has to end now.
+    /// Returns the reason to kill the program now, if any.
     fn halt(&mut self, process: &Process, since: Option<Instant>) -> Option<Halt> {
         if self.batch.should_stop() {
             return Some(Halt::Stopped);
@@ -325,7 +327,7 @@ impl<'a, 'w> BatchRun<'a, 'w> {
         problem.map(Halt::Failed)
     }
 
-    /// Enters an answer with what its program said before.
+    /// Buffers a result together with the item's intermediate values.
     fn answer(
         &mut self,
         index: ItemIndex,
@@ -337,7 +339,7 @@ impl<'a, 'w> BatchRun<'a, 'w> {
         self.answers.add(index, kind, text, files, intermediate);
     }
 
-    /// Tells that an item has no value.
+    /// Reports an item that timed out, stopped early or failed.
     fn failed(&mut self, index: ItemIndex, halt: Option<Halt>, ended: &str) {
         let message = match halt {
             Some(Halt::Timeout) => {
@@ -347,7 +349,7 @@ impl<'a, 'w> BatchRun<'a, 'w> {
                 return;
             }
             Some(Halt::Early) => {
-                // What is no number is `null`.
+                // Non-finite values serialize as `null`.
                 let text = serde_json::to_vec(&self.said.last).unwrap_or_default();
                 self.answer(index, AnswerKind::EndedEarly, &text, None);
                 return;
@@ -355,7 +357,7 @@ impl<'a, 'w> BatchRun<'a, 'w> {
             Some(Halt::Failed(message)) if !message.is_empty() => message,
             _ => ended.to_owned(),
         };
-        // What it said belongs to this attempt.
+        // Discard the intermediate values of the failed attempt.
         self.said = Intermediate::default();
         self.batch.fail(index, KernelError::Program(message));
     }
@@ -372,8 +374,8 @@ fn too_much() -> Halt {
     ))
 }
 
-/// `{"value": …}` or `{"error": …}`, as JSON on one line. The name keeps what a program prints for people from
-/// being taken for an answer.
+/// Parses `{"value": …}` or `{"error": …}` into single-line JSON. The wrapper keeps log output from
+/// being mistaken for a result.
 fn marked(text: &[u8]) -> Option<(AnswerKind, Vec<u8>)> {
     let fields: serde_json::Map<String, Value> = serde_json::from_slice(text).ok()?;
     let kind = match fields.keys().collect::<Vec<_>>()[..] {
@@ -381,22 +383,22 @@ fn marked(text: &[u8]) -> Option<(AnswerKind, Vec<u8>)> {
         [name] if name == "error" => AnswerKind::Error,
         _ => return None,
     };
-    // The text itself, whose numbers may have more digits than any type here.
+    // Keep the raw text: its numbers may exceed the precision of `f64`.
     let first = text.iter().position(|byte| *byte == b':')? + 1;
     let last = text.iter().rposition(|byte| *byte == b'}')?;
     let text = text[first..last].trim_ascii();
-    // A name that came twice has left something else there.
+    // A duplicate key makes the slice invalid JSON.
     serde_json::from_slice::<Value>(text).ok()?;
     Some((kind, on_one_line(text)))
 }
 
-/// JSON without line ends, which are never part of its texts.
+/// Strips newlines from JSON, which cannot occur unescaped inside its strings.
 fn on_one_line(json: &[u8]) -> Vec<u8> {
     let is_end = |byte: &u8| matches!(byte, b'\n' | b'\r');
     json.iter().copied().filter(|byte| !is_end(byte)).collect()
 }
 
-/// The whole output of a program that ran for one item: marked as above, or its value as JSON or text.
+/// Parses the stdout of a per-item process: a `value` or `error` object, bare JSON, or plain text.
 fn answer_of(output: &[u8]) -> (AnswerKind, Vec<u8>) {
     let output = output.trim_ascii();
     if let Some(marked) = marked(output) {

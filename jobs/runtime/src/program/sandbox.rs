@@ -1,7 +1,8 @@
-//! Users' programs see the machine read-only, without the worker's folders and keys, in a process tree of their own: through
-//! bubblewrap, which needs no privilege. Where the worker is root its programs are nobody.
+//! Unprivileged bubblewrap sandbox for user programs: a read-only root, a separate PID namespace,
+//! and no access to the worker's directories and keys. If the worker is root, programs run as the
+//! user `nobody`.
 //!
-//! The worker says by [`RULE`] whether that must be so. What is not contained is in `docs/security.md`.
+//! [`RULE`] selects whether the sandbox is required. See `docs/security.md` for its limitations.
 
 use super::folder::Folder;
 use crate::KernelError;
@@ -13,20 +14,20 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
-/// Variable of the executor: `off`, `auto` (where bubblewrap can do it) or `required`.
+/// Environment variable for the sandbox mode: `off`, `auto` (if bubblewrap works) or `required`.
 const RULE: &str = "EVORING_SANDBOX";
-/// Folders that programs do not see.
+/// Environment variable listing directories hidden from programs.
 const PRIVATE: &str = "EVORING_PRIVATE";
-/// Folders that they may write to, beside their own.
+/// Environment variable listing additional writable directories.
 const WRITABLE: &str = "EVORING_WRITABLE";
-/// How many processes and threads one program may have.
+/// Environment variable limiting a program's processes and threads.
 const PROCESSES: &str = "EVORING_PROCESSES";
-/// Where a program finds its folder.
+/// Mount point of the program's directory inside the sandbox.
 const INSIDE: &str = "/tmp/evoring";
-/// User and group of programs where the worker is root.
+/// UID and GID of programs when the worker is root.
 const NOBODY: u32 = 65_534;
 
-/// Folders with keys below a user's home, which programs do not see where they are that user.
+/// Credential directories under the home directory, hidden from programs.
 const KEYS: [&str; 7] = [
     ".ssh",
     ".gnupg",
@@ -36,31 +37,33 @@ const KEYS: [&str; 7] = [
     ".config/gcloud",
     ".local/state/evoring",
 ];
-/// How the names of GPUs and fast networks begin in `/dev`; other devices, such as terminals, are not seen.
+/// Name prefixes of the GPU and InfiniBand devices exposed from `/dev`. Other devices, such as
+/// terminals, are hidden.
 const DEVICES: [&str; 6] = ["nvidia", "gdrdrv", "dri", "kfd", "dxg", "infiniband"];
-/// Variables by which a program loads code before it begins: those of a job do not reach what builds its sandbox.
+/// Prefixes of variables that affect the dynamic loader. A job's values are withheld from the tools
+/// that set up the sandbox.
 const LOADED: [&str; 6] = ["LD_", "GLIBC_", "GCONV_", "LOCPATH", "NLSPATH", "MALLOC_"];
 
-/// What builds a sandbox. They are looked up once, by the worker's own path.
+/// Sandbox executables, resolved once against the worker's `PATH`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Tools {
     bwrap: PathBuf,
     env: PathBuf,
-    /// Whether programs become another user.
+    /// Whether programs run as the user `nobody`.
     is_nobody: bool,
-    /// What starts a program inside, without the worker's rights and with a bound on its processes.
+    /// Command prefix that drops privileges and limits the process count inside the sandbox.
     starter: Vec<OsString>,
 }
 
-/// What can be done here.
+/// Sandbox availability on this worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Sandbox {
-    /// The worker wants none.
+    /// The sandbox is disabled.
     Off,
     Works(Tools),
-    /// There is none, and the worker wants one if there is: for this reason.
+    /// Unavailable for the given reason; programs run unsandboxed.
     Missing(String),
-    /// There is none, and no program runs without.
+    /// Required but unavailable for the given reason; programs are rejected.
     Refused(String),
 }
 
@@ -73,7 +76,7 @@ fn sandbox() -> &'static Sandbox {
     })
 }
 
-/// Whether a program can be contained on this machine.
+/// Probes whether the sandbox works on this machine.
 fn try_out() -> Result<Tools, String> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let find = |name: &str| {
@@ -101,15 +104,15 @@ fn try_out() -> Result<Tools, String> {
             Err(error) => Err(format!("bubblewrap cannot be started: {error}")),
         }
     };
-    // The kernel counts processes in each user namespace by itself. Bubblewrap makes one unless it runs as root; where
-    // the system allows none, root's programs share their number.
+    // Linux counts processes per user namespace. Bubblewrap creates one unless it runs as root; if
+    // user namespaces are disabled, root's programs share one process limit.
     match is_root {
         true => attempt(true).or_else(|_| attempt(false)),
         false => attempt(false),
     }
 }
 
-/// What starts a program inside: as nobody or not, in a new user namespace or not.
+/// Builds the command prefix that optionally switches to `nobody` and enters a new user namespace.
 fn starter(
     find: impl Fn(&str) -> Result<PathBuf, String>,
     is_nobody: bool,
@@ -134,7 +137,7 @@ fn starter(
         .ok()
         .and_then(|it| it.parse::<u64>().ok())
     {
-        // Nobody can raise it beyond the worker's own.
+        // The limit cannot exceed the worker's hard limit.
         let most = most.min(getrlimit(Resource::Nproc).maximum.unwrap_or(most));
         add("prlimit", &format!("--nproc={most} --"))?;
     }
@@ -142,8 +145,9 @@ fn starter(
 }
 
 impl Tools {
-    /// Bubblewrap with what is the same for all programs. In a new session they cannot type into the worker's terminal;
-    /// below `/run` are the sockets of services that would start something outside.
+    /// Returns the bubblewrap command common to all programs. A new session prevents input
+    /// injection into the worker's terminal; `/run` is hidden because its service sockets allow
+    /// escapes.
     fn command(&self) -> Command {
         let words = "--die-with-parent --new-session --unshare-pid --unshare-ipc --unshare-uts --ro-bind / / --dev /dev --proc /proc --tmpfs /run \
             --ro-bind-try /run/systemd/resolve /run/systemd/resolve --ro-bind-try /run/current-system /run/current-system";
@@ -167,14 +171,14 @@ impl Tools {
             command.args(["--tmpfs", folder]);
         }
         if rustix::process::getuid().is_root() && !self.is_nobody {
-            // Root of a namespace of its own is an ordinary user outside.
+            // Root in a user namespace is an ordinary user outside it.
             command.args(["--cap-drop", "ALL"]);
         }
         command
     }
 }
 
-/// Opens the folders that programs may write to, then hides the private ones, which may lie in these.
+/// Mounts the writable directories, then hides the private ones, which may be nested in them.
 fn mount_folders(bwrap: &mut Command) {
     let folders = |name: &str| {
         let all = std::env::var_os(name).unwrap_or_default();
@@ -193,7 +197,8 @@ fn mount_folders(bwrap: &mut Command) {
     let private: BTreeSet<PathBuf> = private
         .filter(|path| path.is_dir() && path != "/tmp")
         .collect();
-    // Inner ones first; read-only, since files there would be memory that nobody counts.
+    // Innermost first. Read-only, because files in these tmpfs mounts would escape memory
+    // accounting.
     for path in private.iter().rev() {
         bwrap.arg("--tmpfs").arg(path).arg("--remount-ro").arg(path);
     }
@@ -205,7 +210,7 @@ pub(super) fn is_active() -> bool {
     matches!(sandbox(), Sandbox::Works(_))
 }
 
-/// What is to be said to whoever reads a job's log, where its programs are not contained although the worker wants that.
+/// Returns a job-log warning if the sandbox is enabled but unavailable.
 pub(super) fn notice() -> Option<String> {
     match sandbox() {
         Sandbox::Missing(reason) => Some(format!(
@@ -215,7 +220,7 @@ pub(super) fn notice() -> Option<String> {
     }
 }
 
-/// Whether there is such a user here: a user namespace may have root alone.
+/// Returns whether the user `nobody` is mapped; a user namespace may map only root.
 fn has_nobody() -> bool {
     let users = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
     users.lines().any(|line| {
@@ -225,10 +230,10 @@ fn has_nobody() -> bool {
     })
 }
 
-/// Puts a program that runs in `folder` into a sandbox, if there shall be one.
+/// Wraps `command` in the sandbox, if enabled, with `folder` as its private directory.
 ///
 /// # Errors
-/// If there must be one, and none can be had.
+/// Returns an error if a sandbox is required but unavailable.
 pub(super) fn contain(command: Command, folder: &Folder) -> Result<Command, KernelError> {
     let variables: Vec<(OsString, OsString)> = command
         .get_envs()
@@ -245,17 +250,18 @@ pub(super) fn contain(command: Command, folder: &Folder) -> Result<Command, Kern
             )));
         }
         Sandbox::Off | Sandbox::Missing(_) if is_offline => {
-            let message = "the program shall run without a network, which needs the worker's sandbox: see docs/security.md";
+            let message =
+                "running without a network requires the worker's sandbox: see docs/security.md";
             return Err(KernelError::Program(message.to_owned()));
         }
         Sandbox::Off | Sandbox::Missing(_) => return Ok(command),
     };
     let program = Path::new(command.get_program());
-    // What bubblewrap would say of it tells less.
+    // Bubblewrap's own error would be less helpful.
     if program.is_absolute() && !program.exists() {
         let name = program.display();
         let message = format!(
-            "\"{name}\" was not found on this worker: give its whole path, or `workdir` if it is yours"
+            "\"{name}\" was not found on this worker: use an absolute path, or upload it with `workdir`"
         );
         return Err(KernelError::Program(message));
     }

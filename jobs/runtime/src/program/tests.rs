@@ -4,7 +4,7 @@ use evoring_protocol::Digest;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// What became of a batch.
+/// Recorded results, failures and logs of a batch.
 #[derive(Default)]
 struct Heard {
     answers: Vec<(u32, AnswerKind, String, bool)>,
@@ -22,7 +22,7 @@ impl Batch for Heard {
             .collect();
         let find = |digest: Digest| files.iter().find(|(known, _)| *known == digest).unwrap();
         for (index, result) in results {
-            // What the agent allows, with what it wraps around it.
+            // The result must fit the agent's limit, including its envelope.
             assert!(result.len() + 8 <= evoring_protocol::limits::RESULT_BYTES);
             let answer: Answer = decode(&result).unwrap();
             let text = match answer.text {
@@ -116,9 +116,9 @@ fn run(program: Program, items: &[&str]) -> Heard {
     heard
 }
 
-/// Claim: a program that is started for each item finds it on its standard input, among its arguments and
-/// in its environment, which has what it was given and no secret; JSON stays JSON, other output becomes a
-/// text, files are kept. Method: a script that shows all of these.
+/// A per-item program receives the item on stdin, in its arguments and in its environment, and
+/// inherits no secrets. JSON output is preserved, other output becomes a string, and output files
+/// are kept.
 #[test]
 fn one_process_for_each_item() {
     let script =
@@ -137,8 +137,7 @@ fn one_process_for_each_item() {
     );
 }
 
-/// Claim: a program that keeps running is started once, and answers each item in its turn, long answers
-/// too. Method: a script that tells its process id.
+/// A persistent program is started once and returns results in order, including long ones.
 #[test]
 fn one_process_for_all_items() {
     let long = format!("\"{}\"", "x".repeat(5_000));
@@ -158,9 +157,8 @@ fn one_process_for_all_items() {
     assert_eq!(texts, expected);
 }
 
-/// Claim: whatever a program does wrong costs the item that it did it with, with its own words; the others
-/// are answered by a fresh one. Method: one that reports an error, dies, prints something else, and writes
-/// without end.
+/// An error, crash, stray line or endless output fails only the current item; the remaining items
+/// still run.
 #[test]
 fn failures_cost_one_item() {
     let script = "while read line; do case $line in \
@@ -185,15 +183,14 @@ fn failures_cost_one_item() {
     assert!(heard.lines.contains(&"broken pump".to_owned()));
 }
 
-/// Whether a process is there, and no corpse.
+/// Returns whether a process exists and is not a zombie.
 fn is_alive(pid: &str) -> bool {
     let state = std::fs::read_to_string(format!("/proc/{pid}/stat"));
     state.is_ok_and(|state| !state.contains(") Z "))
 }
 
-/// Claim: at its time limit a program is killed with everything that it started, also what left its process
-/// group, and the item has that as its answer; a stop ends it as well, and leaves the item open.
-/// Method: scripts that leave sleepers behind, one of them in a session of its own.
+/// A timeout kills the whole process tree, including processes in other sessions, and becomes the
+/// item's result. Cancellation also kills the tree but reports no result.
 #[test]
 fn nothing_outlives_its_time() {
     let folder = tempfile::tempdir().unwrap();
@@ -231,8 +228,7 @@ fn nothing_outlives_its_time() {
     }
 }
 
-/// Claim: a program that takes more memory than it may is ended and told so; one that cannot be started
-/// says why. Method: an interpreter that takes 200 MB; names of nothing and of a folder.
+/// Exceeding the memory limit and failing to start both produce descriptive errors.
 #[test]
 fn limits_and_names() {
     let greedy = Program {
@@ -270,9 +266,8 @@ fn limits_and_names() {
     }
 }
 
-/// Claim: a program that says a bad intermediate value is killed there, started either way, and the last value is
-/// its answer; with good ones the answer is what it says in the end. Method: a script that says three values,
-/// then waits longer than the test may take if the item is bad.
+/// In both start modes, a bad intermediate value kills the program and becomes its result;
+/// otherwise the final value is returned.
 #[test]
 fn ends_early() {
     let watch = Watch {
@@ -304,7 +299,7 @@ fn ends_early() {
         ];
         assert_eq!(answers, expected, "{start:?}");
     }
-    // More than are told, with an answer as long as a number can be.
+    // More intermediate values than are reported, followed by a maximum-length number.
     let line = "{\"intermediate\": NaN}";
     let script = format!("for n in $(seq 200); do echo '{line}'; done; echo 0.12345678901234567");
     let mut heard = Heard::default();
@@ -321,8 +316,7 @@ fn ends_early() {
     assert_eq!(heard.answers[0].2, "0.12345678901234567");
 }
 
-/// Claim: without a cgroup the memory of a program is measured, also of what left its process group.
-/// Method: an interpreter in a session of its own that takes 200 MB and says so, under two limits.
+/// Without a cgroup, memory is polled, including that of processes outside the process group.
 #[test]
 fn memory_is_measured_without_a_cgroup() {
     for (bytes, is_exceeded) in [(100_000_000, true), (400_000_000, false)] {
@@ -345,7 +339,7 @@ fn memory_is_measured_without_a_cgroup() {
     }
 }
 
-/// Claim: of what a program leaves only plain, small files are read. Method: a file, and a link to it.
+/// Only small regular files are read from a program's directory; symlinks are not followed.
 #[test]
 fn links_are_not_read() {
     let scratch = tempfile::tempdir().unwrap();
@@ -357,8 +351,8 @@ fn links_are_not_read() {
     assert_eq!(folder.read("link", 100), None);
 }
 
-/// Claim: where a cgroup can be made, a program is stopped that is over its limit only for a moment; elsewhere the job's
-/// log says that it is not. Method: a buffer of 80 MB that is filled once, under a limit of 20.
+/// A cgroup catches even a brief allocation over the limit; without one, the job log contains a
+/// warning.
 #[test]
 fn a_cgroup_holds_at_once() {
     let program = Program {
@@ -382,7 +376,7 @@ fn a_cgroup_holds_at_once() {
     }
 }
 
-/// Claim: files that would fill the worker's disk are not packed. Method: files of 160 TB that are all holes.
+/// Output files that would fill the worker's disk (here 160 TB of sparse files) are rejected.
 #[test]
 fn huge_outputs_are_refused() {
     let script = "cd $EVORING_OUTPUT; truncate -s 1T $(seq 160)";

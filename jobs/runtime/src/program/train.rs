@@ -1,4 +1,4 @@
-//! Runs a program as each rank of a gang, with what launchers of PyTorch give it.
+//! Runs a user program on each rank of a gang, with the environment that `torchrun` provides.
 
 use super::command::{command, launch};
 use super::folder::Folder;
@@ -19,33 +19,33 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// A training by a program of the user's.
+/// Kernel that runs a user's distributed training program.
 pub const TRAIN: Kernel = Kernel {
     name: program::TRAIN,
     run: Run::Gang(&Train),
     gpu: GpuUse::ByProgram,
 };
 
-/// Ranks tell each other this often how they are.
+/// Interval at which ranks exchange their status.
 const ROUND: Duration = Duration::from_millis(500);
-/// Names the GPUs that a process sees.
+/// Environment variable that selects the visible GPUs.
 const GPUS: &str = "CUDA_VISIBLE_DEVICES";
-/// In the program's folder: where PyTorch writes a rank's traceback …
+/// File in the program's directory to which PyTorch writes a rank's traceback.
 const ERROR_FILE: &str = "error.json";
-/// … and how much of it is read.
+/// Maximum size of the traceback file, in bytes.
 const ERROR_BYTES: u64 = 1 << 20;
-/// Values of a digest in an exchange.
+/// Number of 32-bit words in a digest.
 const WORDS: usize = 8;
 
 struct Train;
 
-/// One rank.
+/// One rank of a user training program.
 struct ProgramTask {
     call: TrainCall,
     folder: Folder,
     began: Instant,
     process: Option<Process>,
-    /// Files that the first rank left, once all have ended.
+    /// Digest of rank 0's output archive, if any; set once all ranks have exited.
     files: Option<Option<Digest>>,
     packed: Option<PathBuf>,
     pack_as: PathBuf,
@@ -84,7 +84,7 @@ impl GangKernel for Train {
 }
 
 impl ProgramTask {
-    /// Finds out who is there and where they meet, and starts the program.
+    /// Agrees on the world size and rendezvous address, then starts the program.
     fn start(&mut self, gang: &mut dyn ProcessGroup) -> Result<(), KernelError> {
         let rank = gang.rank();
         let (place, gpus) = (gang.place(), gpus_by_rank(gang)?);
@@ -92,7 +92,7 @@ impl ProgramTask {
         let master = place.first.unwrap_or(Ipv4Addr::LOCALHOST.into());
         let mut port = [0.0];
         if rank == 0 {
-            // Free now; a fresh one for each attempt, as the last one's may still be held.
+            // Pick a new free port for each attempt, since the previous one may still be in use.
             let free = TcpListener::bind((master, 0)).and_then(|it| it.local_addr());
             let error = |error| KernelError::Program(format!("no port is free: {error}"));
             port = [f32::from(free.map_err(error)?.port())];
@@ -107,7 +107,7 @@ impl ProgramTask {
                 .windows(2)
                 .any(|pair| pair == ["-m", "torch.distributed.run"]);
         if is_launcher && place.local_rank > 0 {
-            // It starts all ranks of a host itself.
+            // The launcher starts all ranks on its host.
             return Ok(());
         }
         let port = port[0] as u16;
@@ -152,16 +152,16 @@ impl ProgramTask {
         let of_host = &gpus[of_host][..place.local_ranks as usize];
         let different: BTreeSet<&String> = of_host.iter().collect();
         if different.len() < of_host.len() && !of_host[0].is_empty() {
-            let message = "ranks share a GPU, which PyTorch and NCCL do not take: give each rank its own (`--gpu-slots`, at most as many as there are GPUs)";
+            let message = "ranks share a GPU, which PyTorch and NCCL do not support: set `--gpu-slots` to at most the number of GPUs";
             return Err(KernelError::Unfit(message.to_owned()));
         }
         match of_host.iter().any(String::is_empty) {
-            // Without it Accelerate runs as many copies that know nothing of each other.
+            // Without this, Accelerate runs independent single-process copies.
             true => command.env("ACCELERATE_USE_CPU", "true"),
-            // Programs take the one at the place of their LOCAL_RANK.
+            // Programs index the visible GPUs by LOCAL_RANK.
             false => command.env(GPUS, of_host.join(",")),
         };
-        // Otherwise Gloo looks up the host's own name, which need not lead anywhere.
+        // Otherwise Gloo resolves the local hostname, which may be unreachable.
         let interface = match place.other {
             None => Some("lo".to_owned()),
             Some(other) => interface_towards(other),
@@ -170,7 +170,7 @@ impl ProgramTask {
         self.launch(command, if is_launcher { place.local_ranks } else { 1 })
     }
 
-    /// Starts the program, which stands for so many ranks.
+    /// Starts the program, with a memory limit scaled to the `ranks` it runs.
     fn launch(&mut self, command: Command, ranks: u32) -> Result<(), KernelError> {
         let program = &self.call.program;
         let memory = MemoryLimit::of(program, ranks);
@@ -181,7 +181,7 @@ impl ProgramTask {
         Ok(())
     }
 
-    /// Fails if the program is beyond its time, its memory or its part of the disk.
+    /// Fails if the program exceeded its time, memory or disk limit.
     fn check_limits(&self, rank: u32) -> Result<(), KernelError> {
         let Some(process) = &self.process else {
             return Ok(());
@@ -189,9 +189,9 @@ impl ProgramTask {
         let timeout = self.call.program.timeout_ms.map(Duration::from_millis);
         if let Some(timeout) = timeout.filter(|timeout| self.began.elapsed() > *timeout) {
             let seconds = timeout.as_secs_f64();
-            // Another attempt would take as long.
+            // Not retryable: another attempt would take as long.
             return Err(KernelError::Unfit(format!(
-                "rank {rank}: the program ran for more than {seconds} s, which `timeout` of the job allows"
+                "rank {rank}: the program ran for more than {seconds} s, the job's `timeout`"
             )));
         }
         match process.excess_memory().or_else(|| self.folder.excess()) {
@@ -200,14 +200,15 @@ impl ProgramTask {
         }
     }
 
-    /// Attends to the program for a round.
+    /// Polls the program for one status interval and collects its output.
     fn attend(&mut self, rank: u32) -> Result<(), KernelError> {
         self.check_limits(rank)?;
         let began = Instant::now();
         while let Some(process) = &mut self.process
             && began.elapsed() < ROUND
         {
-            let talking = |error| KernelError::Program(format!("talking to the program: {error}"));
+            let talking =
+                |error| KernelError::Program(format!("I/O error on the program's pipes: {error}"));
             let waited = process
                 .wait(ROUND.saturating_sub(began.elapsed()))
                 .map_err(talking)?;
@@ -227,7 +228,7 @@ impl ProgramTask {
         Ok(())
     }
 
-    /// The traceback that `torch.distributed.elastic`'s `record` writes.
+    /// Reads the traceback written by `torch.distributed.elastic`'s `record`.
     fn first_error(&self) -> Option<String> {
         let text = self.folder.read(ERROR_FILE, ERROR_BYTES)?;
         let error: serde_json::Value = serde_json::from_slice(&text).ok()?;
@@ -240,7 +241,7 @@ impl ProgramTask {
     }
 }
 
-/// The GPU of each rank, as CUDA names it; empty without one.
+/// Gathers each rank's CUDA device ID, which is empty for a rank without a GPU.
 fn gpus_by_rank(gang: &mut dyn ProcessGroup) -> Result<Vec<String>, KernelError> {
     let own = std::env::var(GPUS).ok().filter(|_| slot_gpu().is_some());
     let bytes = own.unwrap_or_default().into_bytes();
@@ -260,7 +261,7 @@ fn gpus_by_rank(gang: &mut dyn ProcessGroup) -> Result<Vec<String>, KernelError>
     Ok(by_rank.into_values().collect())
 }
 
-/// Network interface on the way to an address, from the kernel's routes of IPv4.
+/// Returns the network interface that routes to `address`, from the IPv4 routing table.
 fn interface_towards(address: IpAddr) -> Option<String> {
     let IpAddr::V4(address) = address else {
         return None;
@@ -269,9 +270,9 @@ fn interface_towards(address: IpAddr) -> Option<String> {
     route(&routes, address)
 }
 
-/// The interface of the narrowest of these routes that has the address, and of the least metric among those.
+/// Returns the interface of the longest-prefix route to `address`, breaking ties by lowest metric.
 fn route(routes: &str, address: Ipv4Addr) -> Option<String> {
-    // As the kernel has it in memory.
+    // The routing table prints addresses in native byte order.
     let address = u32::from_ne_bytes(address.octets());
     let route = |line: &str| {
         let fields: Vec<&str> = line.split_whitespace().collect();
@@ -286,7 +287,7 @@ fn route(routes: &str, address: Ipv4Addr) -> Option<String> {
 
 impl Task for ProgramTask {
     fn steps(&self) -> u64 {
-        // Nobody knows before it has ended.
+        // The step count is unknown until the program exits.
         match self.files {
             Some(_) => self.rounds,
             None => 0,
@@ -294,7 +295,7 @@ impl Task for ProgramTask {
     }
 
     fn checkpoint_steps(&self) -> u64 {
-        // The program keeps its own.
+        // The program manages its own checkpoints.
         u64::MAX
     }
 
@@ -320,7 +321,7 @@ impl Task for ProgramTask {
         if all.iter().flatten().any(|runs| *runs > 0.0) {
             return Ok(Vec::new());
         }
-        // All ranks have one result: what the first one left.
+        // All ranks return the digest of rank 0's output.
         let mut words = [0.0; WORDS + 1];
         if gang.rank() == 0
             && let Some((path, digest)) = self.folder.pack(&self.pack_as)?
@@ -373,7 +374,7 @@ impl Drop for ProgramTask {
 mod tests {
     use super::*;
 
-    /// Claim: the narrowest route wins, then the default one. Method: a table of the kernel's.
+    /// The longest prefix wins, with the default route as the fallback.
     #[test]
     fn interfaces() {
         let routes = "Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT\n\

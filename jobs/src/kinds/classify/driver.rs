@@ -1,4 +1,4 @@
-//! The state machine: one gang, which trains and classifies.
+//! Driver of `train.classify`: one gang that trains and evaluates.
 
 use super::{job_file, report};
 use crate::calls::{TRAIN_CLASSIFY, TrainCall, TrainResult};
@@ -16,21 +16,21 @@ const STAGE: &str = "train";
 /// `evoring classify`.
 const COMMAND: JobCommand = JobCommand {
     name: "classify",
-    about: "Train a network that tells the classes of a folder's images apart",
+    about: "Train an image classifier on a directory of images",
     arguments: &[JobOption {
         name: "folder",
-        help: "Folder with a folder of PNG or JPEG images for each class",
+        help: "Directory with one subdirectory of PNG or JPEG images per class",
         default: None,
     }],
     options: &[
         JobOption {
             name: "network",
-            help: "mobilenetv2 (needs `make weights`), lenet or vgg-small; a job file has more",
+            help: "mobilenetv2 (needs `make weights`), lenet or vgg-small; use a job file for others",
             default: Some("mobilenetv2"),
         },
         JobOption {
             name: "epochs",
-            help: "Passes over the images",
+            help: "Number of training epochs",
             default: Some("10"),
         },
     ],
@@ -38,7 +38,7 @@ const COMMAND: JobCommand = JobCommand {
         let [folder, network, epochs] = values else {
             return String::new();
         };
-        // A path may have any character, which TOML wants to be escaped.
+        // Escape the values for TOML.
         let [folder, network] = [folder, network].map(toml_edit::Value::from);
         format!(
             "name = \"classify\"\nkind = \"train.classify\"\n\n[data]\nfolder = {folder}\n\n[network]\nname = {network}\n\n[train]\nepochs = {epochs}\n"
@@ -46,7 +46,7 @@ const COMMAND: JobCommand = JobCommand {
     },
 };
 
-/// The driver.
+/// Driver of a `train.classify` job.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ClassifyDriver {
     call: TrainCall,
@@ -55,7 +55,7 @@ pub struct ClassifyDriver {
 }
 
 impl ClassifyDriver {
-    /// Argument of its training.
+    /// Returns the training kernel's argument.
     pub fn call(&self) -> &TrainCall {
         &self.call
     }
@@ -82,7 +82,7 @@ impl Kind for ClassifyDriver {
     }
 }
 
-/// Lists what is needed to load a trained network: weights, names of classes, and what it is.
+/// Emits the artifacts needed to load a model: weights, class names and architecture.
 pub(in crate::kinds) fn list_network(
     job: &TrainCall,
     trained: &TrainResult,
@@ -110,7 +110,7 @@ impl Driver for ClassifyDriver {
         };
         self.gang
             .on_gang(event, gang, |trained: TrainResult, step| {
-                let nothing = || error("training: the result has no data facts or no scores");
+                let nothing = || error("training: the result lacks dataset metadata or scores");
                 let scored = trained.scored.as_ref().ok_or_else(nothing)?;
                 let found = trained.found.as_ref().ok_or_else(nothing)?;
                 let mut job = job.clone();
@@ -132,8 +132,8 @@ mod tests {
     use crate::made_up;
     use evoring_protocol::DemandId;
 
-    /// Claim: the job asks for one training, and ends with what that leaves and with its numbers; a result
-    /// without scores is an error. Method: made-up results.
+    /// The job runs one gang and emits its artifacts and metrics; a result without scores is an
+    /// error.
     #[test]
     fn one_training_makes_the_job() {
         let text = include_str!("../../../../examples/classify.toml");

@@ -1,4 +1,4 @@
-//! Files of a training, as its kernel writes and the report reads them.
+//! JSON artifacts that the training kernel writes and the report reads.
 
 use crate::calls::Score;
 use serde::{Deserialize, Serialize};
@@ -6,30 +6,30 @@ use serde::{Deserialize, Serialize};
 /// An epoch in `history.json`, which is a list of them.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Epoch {
-    /// Mean loss of its steps.
+    /// Mean training loss.
     pub loss: f64,
-    /// On the selection images after it.
+    /// Validation score after the epoch.
     pub score: Score,
 }
 
-/// `test_predictions.json`: what the trained network says about the test images.
+/// Contents of `test_predictions.json`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Answers {
-    /// `[label, prediction, images]`, without those that no image has.
+    /// Nonzero confusion matrix entries, as `[label, prediction, count]`.
     pub confusion: Vec<[u32; 3]>,
-    /// The most certain wrong answers, the most certain first.
+    /// Most confident errors, in descending order of confidence.
     pub misclassified: Vec<Mistake>,
 }
 
-/// A wrong answer.
+/// A misclassified image.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Mistake {
-    /// File below the folder of the data, or the number of the image.
+    /// Path relative to the dataset directory, or the image index.
     pub image: String,
-    /// The class that it is in.
+    /// Ground-truth class.
     pub label: u32,
-    /// The class that the network says.
+    /// Predicted class.
     pub prediction: u32,
-    /// Probability that the network gives its prediction.
+    /// Probability of the predicted class.
     pub probability: f64,
 }

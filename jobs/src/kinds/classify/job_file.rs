@@ -7,10 +7,10 @@ use crate::job_file::network::{self, Expected};
 use crate::job_file::{Section, training};
 use crate::network::{Backbone, PRESET_NAMES};
 
-/// Height and width that images are resized to for a backbone, unless the job says otherwise.
+/// Default input height and width for backbones, in pixels.
 const SIDE: u32 = 128;
 
-/// Reads the whole job: its training, and how many ranks it may have. `None` where a defect was reported.
+/// Parses the training call and world size range, or reports an error and returns `None`.
 pub(in crate::kinds) fn read(top: &mut Section<'_>) -> Option<(TrainCall, [u32; 2])> {
     let seed = top.integer("seed", 1, 0..=i64::MAX as u64);
     let mut section = top.section("data");
@@ -63,7 +63,7 @@ pub(in crate::kinds) fn read(top: &mut Section<'_>) -> Option<(TrainCall, [u32; 
     Some((call, train.ranks))
 }
 
-/// A network by name, layers, or a script; and what it says about its images.
+/// Parses a preset, layer list or TorchScript model, with its input requirements.
 fn classifier(section: &mut Section<'_>, data: Option<&Data>) -> Option<(Classifier, Expected)> {
     let name = section.find("name").and_then(|field| field.value.as_str());
     let is_preset = name.is_some_and(|name| PRESET_NAMES.contains(&name));
@@ -74,7 +74,7 @@ fn classifier(section: &mut Section<'_>, data: Option<&Data>) -> Option<(Classif
     }
     let input = network::input(section);
     let script = section.field("script");
-    // The small one is for re-identification: it has no published weights, and PyTorch does not know it.
+    // The small backbone is for re-ID only: it has no pretrained weights or torchvision equivalent.
     let known = Backbone::NAMES
         .into_iter()
         .filter(|(_, known)| *known != Backbone::Small);
@@ -109,7 +109,7 @@ fn classifier(section: &mut Section<'_>, data: Option<&Data>) -> Option<(Classif
     Some((Classifier::Script(path), images))
 }
 
-/// What has learned before is not to be forgotten at once.
+/// Returns the default hyperparameters. Pretrained models get a lower learning rate.
 fn defaults(network: Option<&Classifier>) -> Training {
     let is_new = match network {
         Some(Classifier::Backbone { weights, .. }) => weights.is_none(),
@@ -145,8 +145,7 @@ mod tests {
         Ok(driver.call().clone())
     }
 
-    /// Claim: a folder alone is a job, with weights from ImageNet; each way to name a network gives that
-    /// network and its shape; grey images of a known set stay as they are.
+    /// Each way of specifying a network yields the right architecture and input shape.
     #[test]
     fn networks_by_name_layers_and_script() {
         let own = "[data]\nfolder = \"/x\"\n[network]\n";
@@ -184,7 +183,7 @@ mod tests {
         assert_eq!(found.data.num_classes, 3);
     }
 
-    /// Claim: what does not fit together is refused with its field.
+    /// Invalid settings are rejected with the field name.
     #[test]
     fn what_cannot_run_is_refused() {
         let own = "[data]\nfolder = \"/x\"\n";

@@ -1,5 +1,5 @@
-//! Classes of anybody's images: `train.classify` trains a network that tells them apart, `predict.classify`
-//! asks it about other pictures.
+//! Image classification: `train.classify` trains a classifier and `predict.classify` runs
+//! inference.
 
 mod driver;
 mod history;

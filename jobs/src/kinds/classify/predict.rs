@@ -1,4 +1,4 @@
-//! `predict.classify`: what a trained network says about other pictures.
+//! `predict.classify`: batch inference with a trained classifier.
 
 use crate::command::{JobCommand, JobOption};
 use crate::driver::{Driver, DriverAction, DriverError, DriverEvent};
@@ -11,28 +11,28 @@ use evoring_protocol::work::KernelName;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Classifies the pictures of a folder (gang): [`PredictCall`], [`PredictResult`].
+/// Gang kernel that classifies a directory of images: [`PredictCall`], [`PredictResult`].
 pub const PREDICT: KernelName = KernelName::new("predict.classify/1");
 
 const STAGE: &str = "predict";
-/// Parts that the pictures are cut into; at most as many ranks look at them.
+/// Number of shards, which is also the maximum world size.
 pub const PREDICT_SHARDS: u32 = 4;
-/// Pictures in the table.
+/// Maximum rows in the predictions table.
 const SHOWN: usize = 10;
 
 /// `evoring predict`.
 const COMMAND: JobCommand = JobCommand {
     name: "predict",
-    about: "Tell the classes of pictures with a network that `evoring classify` trained",
+    about: "Classify images with a model trained by `evoring classify`",
     arguments: &[
         JobOption {
             name: "model",
-            help: "Folder with the results of a `train.classify` job",
+            help: "Results directory of a `train.classify` job",
             default: None,
         },
         JobOption {
             name: "images",
-            help: "Folder of PNG or JPEG pictures, folders in it included",
+            help: "Directory of PNG or JPEG images, searched recursively",
             default: None,
         },
     ],
@@ -41,7 +41,7 @@ const COMMAND: JobCommand = JobCommand {
         let [model, pictures] = values else {
             return String::new();
         };
-        // A path may have any character, which TOML wants to be escaped.
+        // Escape the values for TOML.
         let [model, pictures] = [model, pictures].map(toml_edit::Value::from);
         format!(
             "name = \"predict\"\nkind = \"predict.classify\"\n\n[predict]\nmodel = {model}\nimages = {pictures}\n"
@@ -52,9 +52,9 @@ const COMMAND: JobCommand = JobCommand {
 /// Argument of [`PREDICT`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PredictCall {
-    /// Folder with the results of a training.
+    /// Results directory of a training job.
     pub model: String,
-    /// Folder of pictures.
+    /// Directory of input images.
     pub images: String,
     /// Privileges of the submitter, which decide whether the model may be TorchScript.
     pub trust: Trust,
@@ -65,22 +65,22 @@ pub struct PredictCall {
 pub struct PredictResult {
     /// `predictions.json`, a list of [`Prediction`].
     pub predictions: Digest,
-    /// Pictures that were found.
+    /// Number of images found.
     pub num_images: u32,
 }
 
-/// What the network says about a picture.
+/// Prediction for one image.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Prediction {
-    /// Path below the folder.
+    /// Path relative to the image directory.
     pub file: String,
-    /// Name of the class that the network says; `None` if the picture cannot be read.
+    /// Predicted class name; `None` if the image is unreadable.
     pub prediction: Option<String>,
-    /// Probability that the network gives it, 0 to 1.
+    /// Probability of the predicted class.
     pub probability: f64,
 }
 
-/// The driver: one gang.
+/// Driver of a `predict.classify` job.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct PredictDriver {
     call: PredictCall,
@@ -119,7 +119,7 @@ impl Kind for PredictDriver {
     }
 }
 
-/// How many pictures each class has.
+/// Builds the table of image counts per predicted class.
 fn classes(all: &[Prediction]) -> Table {
     let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
     for prediction in all {
@@ -134,7 +134,7 @@ fn classes(all: &[Prediction]) -> Table {
     }
 }
 
-/// The least certain predictions.
+/// Builds the table of the least confident predictions.
 fn pictures(mut all: Vec<Prediction>) -> Table {
     all.retain(|found| found.prediction.is_some());
     all.sort_by(|a, b| a.probability.total_cmp(&b.probability));

@@ -1,4 +1,4 @@
-//! Files of a job, and what people see of them.
+//! Artifacts and report of a classification job.
 
 use super::history::{Answers, Epoch};
 use crate::calls::{Classifier, Scored, TrainCall, TrainResult};
@@ -12,7 +12,7 @@ use crate::report::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Classes in the table, those with the most wrong answers.
+/// Maximum classes in the table, ordered by error count.
 const SHOWN: usize = 20;
 
 /// `report.json`, of which `result.json` is a part.
@@ -22,17 +22,17 @@ pub struct ReportFile {
 }
 
 impl ReportFile {
-    /// The training.
+    /// Returns the job's training call.
     pub fn job(self) -> TrainCall {
         self.result.job
     }
 }
 
-/// `model.json` of a backbone or a script; layers have the one of all networks made of them.
+/// Contents of `model.json` for a backbone or TorchScript model.
 #[derive(Serialize)]
 struct ModelFile {
     format: &'static str,
-    /// As torchvision knows it.
+    /// Model name in torchvision.
     name: &'static str,
     weights: &'static str,
     input: [u32; 3],
@@ -48,7 +48,7 @@ struct Pixels {
     std: [f32; 3],
 }
 
-/// `model.json`: what the weights are to be loaded into.
+/// Serializes the architecture as `model.json`.
 pub(super) fn model(job: &TrainCall) -> Vec<u8> {
     let [channels, height, width] = job.data.shape;
     let (name, input, mean, std) = match &job.network {
@@ -62,7 +62,7 @@ pub(super) fn model(job: &TrainCall) -> Vec<u8> {
                 Backbone::ResNet50 => "resnet50",
                 Backbone::MobileNetV2 => "mobilenet_v2",
             };
-            // Grey images are given to it as three equal channels.
+            // Grayscale input is replicated to three channels.
             (name, [3, height, width], IMAGENET_MEAN, IMAGENET_DEVIATION)
         }
         Classifier::Script(_) => (
@@ -83,7 +83,7 @@ pub(super) fn model(job: &TrainCall) -> Vec<u8> {
     })
 }
 
-/// Numbers that the job is known by.
+/// Returns the job's summary metrics.
 pub(super) fn metrics(trained: &TrainResult, scored: &Scored) -> Vec<(String, f64)> {
     [
         ("accuracy", 100.0 * scored.test.accuracy()),
@@ -94,7 +94,7 @@ pub(super) fn metrics(trained: &TrainResult, scored: &Scored) -> Vec<(String, f6
     .into()
 }
 
-/// Right answers by class, the most certain wrong ones, and accuracy over the epochs.
+/// Reports per-class accuracy, the most confident errors and the validation curve.
 pub(super) fn report(title: &str, files: &dyn Files) -> Result<Report, ReportError> {
     let Some(answers) = read_json::<Answers>(files, "test_predictions.json")? else {
         return Ok(Report::default());
@@ -114,7 +114,7 @@ pub(super) fn report(title: &str, files: &dyn Files) -> Result<Report, ReportErr
 }
 
 fn classes(answers: &Answers, name: &dyn Fn(u32) -> String) -> Table {
-    /// Images, right answers, and the most frequent wrong answer with its number.
+    /// Per-class image count, correct count and most frequent wrong prediction.
     #[derive(Default)]
     struct Class {
         images: u64,

@@ -1,4 +1,4 @@
-//! `enrich.gce`: its section of a job file, its state machine, and what people see of it.
+//! Job file parser, driver and report of `enrich.gce`.
 
 use super::job::{Example, Found, Scenes, Scores, TRAIN, TrainCall, TrainResult};
 use super::painting::paint;
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 const STAGE: &str = "train";
 
-/// The driver: one gang.
+/// Driver of an `enrich.gce` job.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct EnrichDriver {
     call: TrainCall,
@@ -68,7 +68,7 @@ impl Kind for EnrichDriver {
     }
 }
 
-/// `set` or `file`.
+/// Parses the scene source, `set` or `file`.
 fn scenes(section: &mut Section<'_>, seed: u64) -> Option<Scenes> {
     match (section.field("set"), section.field("file")) {
         (Some(field), None) => {
@@ -84,7 +84,7 @@ fn scenes(section: &mut Section<'_>, seed: u64) -> Option<Scenes> {
     }
 }
 
-/// Numbers that the job is known by, in percent.
+/// Returns the job's summary metrics, in percent.
 fn metrics(trained: &TrainResult) -> Vec<(String, f64)> {
     let all = [
         ("recall@3", Some(trained.recall)),

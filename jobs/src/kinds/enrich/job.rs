@@ -1,4 +1,4 @@
-//! What jobs of scene enrichment are made of: arguments, results and files of their kernels.
+//! Arguments, results and artifacts of the scene enrichment kernels.
 
 use evoring_protocol::Digest;
 use evoring_protocol::work::KernelName;
@@ -9,20 +9,20 @@ pub const TRAIN: KernelName = KernelName::new("enrich.gce/1");
 /// Proposes objects for a scene (gang of one): [`ProposeCall`], [`ProposeResult`].
 pub const PROPOSE: KernelName = KernelName::new("enrich.propose/1");
 
-/// Where scenes come from.
+/// Source of scene graphs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Scenes {
-    /// Rooms by a grammar with known probabilities: 3,000 scenes to train on, 1,000 to test.
+    /// Synthetic rooms from a known probabilistic grammar: 3,000 training and 1,000 test scenes.
     Rooms {
-        /// Another seed draws other scenes.
+        /// Seed of the scene generator.
         seed: u64,
     },
     /// A file in the format of Visual Genome's `relationships.json`; every fifth scene is for testing.
     File(String),
 }
 
-/// Words of scenes. Predicates come in pairs: 2k and 2k + 1 say the same from either side.
+/// Scene graph vocabulary. Predicates 2k and 2k + 1 are inverses.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Vocabulary {
     /// Names of objects.
@@ -34,19 +34,19 @@ pub struct Vocabulary {
 /// Argument of [`TRAIN`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TrainCall {
-    /// Scenes.
+    /// Source of scene graphs.
     pub scenes: Scenes,
-    /// Classes and predicates that a file's scenes keep, the most frequent ones.
+    /// Numbers of most frequent classes and predicates to keep from a file.
     pub vocabulary_sizes: [u32; 2],
-    /// Passes over the scenes; each removes other objects.
+    /// Training epochs. Each masks different objects.
     pub epochs: u32,
-    /// Scenes of a step.
+    /// Scenes per step.
     pub batch_size: u32,
     /// Peak learning rate of Adam.
     pub learning_rate: f64,
     /// Seed of weights, order and removed objects.
     pub seed: u64,
-    /// Parts of one step, a power of two; fixes the arithmetic.
+    /// Micro-batches per step, a power of two. Fixes the reduction order.
     pub shards: u32,
     /// Steps between checkpoints.
     pub checkpoint_steps: u32,
@@ -61,63 +61,62 @@ pub struct TrainResult {
     pub model: Digest,
     /// `scores.json`: [`Scores`].
     pub scores: Digest,
-    /// Share of removed objects that the network finds with three proposals.
+    /// Recall@3 of the removed objects.
     pub recall: f64,
-    /// The same by counting which classes come together.
+    /// Recall@3 of the co-occurrence baseline.
     pub cooccurrence_recall: f64,
-    /// The same by the exact posterior, where there is a grammar.
+    /// Recall@3 of the exact posterior; synthetic data only.
     pub recall_upper_bound: Option<f64>,
     /// Share of the proposed relations that the grammar allows.
     pub valid_relations: Option<f64>,
-    /// Share of test scenes whose room is recognised from a picture, where there is a grammar.
+    /// Room classification accuracy on rendered test scenes; synthetic data only.
     pub rooms: Option<Rooms>,
 }
 
-/// How often the room is recognised.
+/// Room classification accuracy before and after enrichment.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Rooms {
-    /// From the given objects.
+    /// Accuracy with the input objects only.
     pub given: f64,
-    /// From these and as many proposed ones as were removed.
+    /// Accuracy with one proposal added per removed object.
     pub enriched: f64,
 }
 
-/// `model.json`: what the weights belong to.
+/// Contents of `model.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ModelFile {
     /// `enrich.gce/1`.
     pub format: String,
-    /// Words, whose numbers are those of the tensors' rows and columns.
+    /// Vocabulary, in tensor index order.
     pub vocabulary: Vocabulary,
 }
 
-/// `scores.json`: how well missing objects are found in test scenes.
+/// Test results in `scores.json`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Scores {
-    /// Each way to find them.
+    /// Scores of each method.
     pub methods: Vec<Found>,
     /// Share of the proposed relations that the grammar allows, where there is one.
     pub valid_relations: Option<f64>,
-    /// Some scenes, to judge by eye.
+    /// Sample scenes for qualitative inspection.
     pub examples: Vec<Example>,
 }
 
-/// How well one way finds what was removed.
+/// Test scores of one proposal method.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Found {
-    /// The way.
+    /// Method name.
     pub name: String,
-    /// Share of the removed objects among its first three proposals, mean over scenes; `None` where nothing is
-    /// proposed.
+    /// Recall@3 averaged over scenes; `None` if the method proposes nothing.
     pub recall: Option<f64>,
-    /// Share of scenes whose room is recognised from a picture with its proposals, where there is a grammar.
+    /// Room classification accuracy with the method's proposals; synthetic data only.
     pub room_accuracy: Option<f64>,
 }
 
 /// A test scene.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Example {
-    /// What was left, and as many proposals as objects were removed.
+    /// The masked scene, with one proposal per removed object.
     pub scene: Enriched,
     /// Objects that were removed.
     pub removed: Vec<String>,
@@ -126,18 +125,18 @@ pub struct Example {
 /// A scene with what was proposed for it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Enriched {
-    /// Objects that were given.
+    /// Input objects.
     pub given: Vec<String>,
     /// Objects that were proposed, the likeliest first.
     pub proposed: Vec<String>,
-    /// An object, what it is to another, and that one; given objects are numbered before proposed ones.
+    /// `(subject, predicate, object)` triples. Input objects are indexed before proposed ones.
     pub relations: Vec<(u32, String, u32)>,
 }
 
 /// Argument of [`PROPOSE`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProposeCall {
-    /// Folder with the results of a training.
+    /// Results directory of a training job.
     pub model: String,
     /// `bed, lamp on table`: objects, and relations between them.
     pub scene: String,
@@ -157,12 +156,12 @@ pub struct ProposeResult {
 /// An object that a scene may lack.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Proposal {
-    /// Its class.
+    /// Object class name.
     pub object: String,
-    /// Probability that it is one of the missing ones.
+    /// Probability that the object is among the missing ones.
     pub probability: f64,
-    /// Its likeliest relations to given objects.
+    /// Most likely relations to the input objects.
     pub relations: Vec<String>,
-    /// The given object without which it would be least likely, and by how much.
+    /// Input object that raises the probability most, and the increase.
     pub evidence: Option<(String, f64)>,
 }

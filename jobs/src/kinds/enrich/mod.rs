@@ -1,5 +1,7 @@
-//! Scene enrichment: `enrich.gce` trains a graph network that says what is missing in a scene, `enrich.propose`
-//! asks it about a described one.
+//! Scene enrichment: `enrich.gce` trains a GNN to predict missing objects in a scene graph, and
+//! `enrich.propose` runs inference.
+//!
+//! Naseri et al., *Generated Contents Enrichment*, <https://arxiv.org/abs/2405.03650>.
 
 mod driver;
 mod job;

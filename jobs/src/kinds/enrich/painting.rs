@@ -1,18 +1,17 @@
-//! Pictures of scenes: each object is a box with its name, placed as the relations say.
+//! Scene layout: draws objects as labeled boxes positioned by their relations.
 
 use super::job::Enriched;
 use crate::report::{NamedBox, Panel};
 
-/// Width and height of a box where there are few, as shares of the picture.
+/// Maximum box width and height, as fractions of the figure.
 const SIZE: [f64; 2] = [0.31, 0.1];
-/// Objects up to which boxes have that size.
+/// Object count above which boxes shrink.
 const FEW: f64 = 10.0;
-/// Rounds in which objects move; the last ones only part those that overlap.
+/// Layout iterations. The last `PARTING` only resolve overlaps.
 const ROUNDS: usize = 400;
 const PARTING: usize = 100;
 
-/// Where an object stands relative to another, in widths and heights of a box; `None` if the predicate says
-/// nothing of that.
+/// Returns the offset that a predicate implies, in box sizes, or `None` if it is not spatial.
 fn offset(predicate: &str) -> Option<[f64; 2]> {
     let offset = match predicate {
         "above" | "over" => [0.0, -2.2],
@@ -27,11 +26,11 @@ fn offset(predicate: &str) -> Option<[f64; 2]> {
     Some(offset)
 }
 
-/// Centres of the objects, and the size of their boxes.
+/// Computes the box centers and box size.
 fn places(scene: &Enriched) -> (Vec<[f64; 2]>, [f64; 2]) {
     let count = scene.given.len() + scene.proposed.len();
     let size = SIZE.map(|size| size * (FEW / count as f64).sqrt().min(1.0));
-    // Spread evenly, as the fractions of the golden ratio's multiples are.
+    // Start from a golden-ratio low-discrepancy sequence.
     let first = |object: usize| {
         let down = (object as f64 + 0.5) / count as f64;
         [(0.618 * object as f64 + 0.3).fract(), down]
@@ -68,7 +67,7 @@ fn places(scene: &Enriched) -> (Vec<[f64; 2]>, [f64; 2]) {
     (places, size)
 }
 
-/// Moves two boxes that overlap apart, the shorter way.
+/// Separates two overlapping boxes along the axis of least overlap.
 fn part(places: &mut [[f64; 2]], one: usize, other: usize, size: [f64; 2]) {
     let distance = [0, 1].map(|axis| places[other][axis] - places[one][axis]);
     // In sizes of a box, with a small gap.
@@ -82,7 +81,7 @@ fn part(places: &mut [[f64; 2]], one: usize, other: usize, size: [f64; 2]) {
     places[other][axis] += step;
 }
 
-/// The scene as it was given, and with what was proposed.
+/// Draws the scene before and after enrichment.
 pub fn paint(scene: &Enriched, titles: [String; 2]) -> [Panel; 2] {
     let (places, size) = places(scene);
     let names = scene.given.iter().chain(&scene.proposed);
@@ -102,8 +101,7 @@ pub fn paint(scene: &Enriched, titles: [String; 2]) -> [Panel; 2] {
 mod tests {
     use super::*;
 
-    /// Claim: objects stand as their relations say, inside the picture, and none covers another; what was given
-    /// stands in the same place in both pictures. Method: ten objects, the most that a room has with proposals.
+    /// Boxes follow their relations, stay in bounds, do not overlap and match between panels.
     #[test]
     fn objects_stand_as_told() {
         let name = |number: usize| format!("object {number}");

@@ -1,4 +1,4 @@
-//! `enrich.propose`: what a described scene may lack.
+//! `enrich.propose`: predicts missing objects for a scene description.
 
 use super::job::{Enriched, PROPOSE, Proposal, ProposeCall, ProposeResult};
 use super::painting::paint;
@@ -18,11 +18,11 @@ const STAGE: &str = "propose";
 /// `evoring enrich`.
 const COMMAND: JobCommand = JobCommand {
     name: "enrich",
-    about: "Propose objects that a described scene may lack",
+    about: "Predict missing objects for a scene description",
     arguments: &[
         JobOption {
             name: "model",
-            help: "Folder with the results of an `enrich.gce` job",
+            help: "Results directory of an `enrich.gce` job",
             default: None,
         },
         JobOption {
@@ -33,14 +33,14 @@ const COMMAND: JobCommand = JobCommand {
     ],
     options: &[JobOption {
         name: "top-k",
-        help: "Objects to propose, the likeliest first",
+        help: "Number of objects to propose",
         default: Some("5"),
     }],
     job_file: |values| {
         let [model, scene, results] = values else {
             return String::new();
         };
-        // A text may have any character, which TOML wants to be escaped.
+        // Escape the values for TOML.
         let [model, scene] = [model, scene].map(toml_edit::Value::from);
         format!(
             "name = \"enrich\"\nkind = \"enrich.propose\"\n\n[enrich]\nmodel = {model}\nscene = {scene}\ntop_k = {results}\n"
@@ -48,7 +48,7 @@ const COMMAND: JobCommand = JobCommand {
     },
 };
 
-/// The driver: one gang of one rank.
+/// Driver of an `enrich.propose` job.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ProposeDriver {
     call: ProposeCall,

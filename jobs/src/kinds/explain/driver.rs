@@ -1,4 +1,4 @@
-//! The state machine: a training unless there is a network, then the maps.
+//! Driver of `attribution.maps`: trains a model if none is supplied, then computes the maps.
 
 use super::job::{EXPLAIN, EXPLAIN_SHARDS, ExplainCall, ExplainResult, Explained};
 use super::report;
@@ -19,29 +19,29 @@ const MAPS: &str = "maps";
 /// `evoring attribute`.
 const COMMAND: JobCommand = JobCommand {
     name: "attribute",
-    about: "Show which pixels a trained network's answers rest on",
+    about: "Compute attribution maps for a trained classifier",
     arguments: &[
         JobOption {
             name: "model",
-            help: "Folder with the results of a `train.classify` job",
+            help: "Results directory of a `train.classify` job",
             default: None,
         },
         JobOption {
             name: "images",
-            help: "Folder of PNG or JPEG pictures, folders in it included",
+            help: "Directory of PNG or JPEG images, searched recursively",
             default: None,
         },
     ],
     options: &[JobOption {
         name: "max-images",
-        help: "Pictures to explain, at most",
+        help: "Maximum number of images to attribute",
         default: Some("100"),
     }],
     job_file: |values| {
         let [model, pictures, images] = values else {
             return String::new();
         };
-        // A path may have any character, which TOML wants to be escaped.
+        // Escape the values for TOML.
         let [model, pictures] = [model, pictures].map(toml_edit::Value::from);
         format!(
             "name = \"attribute\"\nkind = \"attribution.maps\"\n\n[attribution]\nmodel = {model}\nimages = {pictures}\nmax_images = {images}\n"
@@ -49,13 +49,13 @@ const COMMAND: JobCommand = JobCommand {
     },
 };
 
-/// The driver.
+/// Driver of an `attribution.maps` job.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ExplainDriver {
     call: ExplainCall,
-    /// Fewest and most ranks of the training, if there is one.
+    /// Minimum and maximum world size for training.
     ranks: [u32; 2],
-    /// Of the network that the job trains, once it has: test images that are answered correctly, in percent.
+    /// Test accuracy in percent, once the job has trained a model.
     accuracy: Option<f64>,
     gangs: Sequence,
 }
@@ -116,14 +116,14 @@ impl ExplainDriver {
     }
 }
 
-/// Lists what the training left, and enters what it found.
+/// Emits the model artifacts and applies the dataset metadata.
 fn trained(
     training: &mut TrainCall,
     answer: &[Vec<u8>],
     step: &mut Step<'_>,
 ) -> Result<(Digest, f64), DriverError> {
     let trained: TrainResult = only_result(TRAIN, answer)?;
-    let nothing = || error("training: the result has no data facts or no scores");
+    let nothing = || error("training: the result lacks dataset metadata or scores");
     let found = trained.found.as_ref().ok_or_else(nothing)?;
     let scored = trained.scored.as_ref().ok_or_else(nothing)?;
     training.enter(found).map_err(error)?;
@@ -132,7 +132,7 @@ fn trained(
     Ok((trained.weights, 100.0 * scored.test.accuracy()))
 }
 
-/// Lists the maps, and gives the numbers that the job is known by.
+/// Emits the attribution artifacts and returns the summary metrics.
 fn explained(
     call: &ExplainCall,
     accuracy: Option<f64>,
@@ -213,7 +213,7 @@ mod tests {
     use crate::made_up;
     use evoring_protocol::DemandId;
 
-    /// What the last action asks for.
+    /// Returns the gang requested by the last action.
     fn asked(actions: &[DriverAction]) -> (DemandId, &Call) {
         match actions.last() {
             Some(DriverAction::Run {
@@ -225,7 +225,7 @@ mod tests {
         }
     }
 
-    /// Ends a job whose last gang is that of the maps, and gives its files and metrics.
+    /// Completes the attribution gang and returns the artifact names and metrics.
     fn ended(driver: &mut JobDriver, demand: DemandId) -> (Vec<String>, Vec<(String, f64)>) {
         let result = encode(&ExplainResult {
             maps: Digest([1; 32]),
@@ -248,8 +248,7 @@ mod tests {
         (names, numbers)
     }
 
-    /// Claim: a job with a network to train asks for the training and then for the maps, with its weights; one with
-    /// the folder of a model asks for the maps at once. Method: made-up results.
+    /// Training precedes attribution unless a model directory is supplied.
     #[test]
     fn a_training_comes_first_unless_there_is_a_model() {
         let text = include_str!("../../../../examples/attribution-shapes.toml");

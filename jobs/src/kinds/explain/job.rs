@@ -8,83 +8,85 @@ use serde::{Deserialize, Serialize};
 
 /// Makes and compares attribution maps (gang): [`ExplainCall`], [`ExplainResult`].
 pub const EXPLAIN: KernelName = KernelName::new("attribution.maps/1");
-/// Parts that the pictures of a step are cut into; fixes the arithmetic.
+/// Micro-batches per step. Fixes the reduction order.
 pub const EXPLAIN_SHARDS: u32 = 4;
 
-/// The network whose answers are explained.
+/// Source of the model to attribute.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Explained {
-    /// That of a folder with the results of a `train.classify` job, and the submitter's privileges, which
-    /// limit what that folder may refer to.
+    /// Results directory of a `train.classify` job, and the submitter's privileges, which limit
+    /// what it may reference.
     Folder(String, Trust),
-    /// That of a training, whose weights are the only input.
+    /// A model trained by this job, whose weights are the only input blob.
     Trained(Box<TrainCall>),
 }
 
 /// Argument of [`EXPLAIN`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ExplainCall {
-    /// The network.
+    /// Model to attribute.
     pub network: Explained,
-    /// Folder of pictures; `None` = the test images of the training.
+    /// Image directory; `None` uses the training job's test set.
     pub image_folder: Option<String>,
-    /// Pictures to explain, at most; of more, as many at equal distances.
+    /// Maximum number of images. Larger sets are subsampled evenly.
     pub max_images: u32,
-    /// Pictures of these on which all maps are compared.
+    /// Number of images on which all methods are compared.
     pub num_compared: u32,
-    /// Steps in which the rules of a picture are learned.
+    /// Optimization steps for learning each image's propagation rules.
     pub steps: u32,
 }
 
 /// Result of [`EXPLAIN`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ExplainResult {
-    /// `maps.zip`: for each picture the map over it as PNG, and the map as `.npy` `[height, width]`.
+    /// `maps.zip`: for each image, a PNG overlay and a `[height, width]` `.npy` map.
     pub maps: Digest,
-    /// `overview.png`: some pictures with all maps.
+    /// `overview.png`: sample images with every method's map.
     pub overview: Digest,
     /// `scores.json`: [`Scores`].
     pub scores: Digest,
-    /// Insertion minus deletion of the first map, and the most of any other.
+    /// Insertion minus deletion AUC of the primary method and of the best baseline.
     pub faithfulness: [f64; 2],
-    /// Pictures that were explained.
+    /// Number of images attributed.
     pub num_images: u32,
 }
 
 /// `scores.json`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Scores {
-    /// Each kind of map; the first is the one that the job is about.
+    /// Scores of each method, primary method first.
     pub maps: Vec<MapScores>,
-    /// What the network says about each picture.
+    /// Prediction for each image.
     pub predictions: Vec<PictureAnswer>,
 }
 
-/// How pixels get their numbers.
+/// Attribution method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum MapKind {
-    /// Gradient × input with gates at the activations that are learned for each picture.
+    /// Input × gradient with activation gates learned per image.
     LearnedRules,
     /// Gradient of the class (Simonyan et al. 2013).
     Gradient,
     /// Gradient × input.
     InputXGradient,
-    /// As that, with positive signals alone (Springenberg et al., *Striving for Simplicity*, 2014).
+    /// Input × gradient, backpropagating only positive signals (Springenberg et al., *Striving for
+    /// Simplicity*, 2014).
     GuidedBackprop,
-    /// As that, with the strongest signals of each activation alone (Kim et al., *RectGrad*, 2019).
+    /// Input × gradient, backpropagating only each activation's strongest signals (Kim et al.,
+    /// *RectGrad*, 2019).
     RectGrad,
-    /// Mean gradient on the way from the mean colour to the picture, × input (Sundararajan et al. 2017).
+    /// Integrated gradients from a mean-color baseline (Sundararajan et al. 2017).
     IntegratedGradients,
     /// Mean gradient under noise (Smilkov et al. 2017).
     SmoothGrad,
-    /// Last feature maps by their mean gradient (Selvaraju et al. 2017).
+    /// Last feature maps weighted by their mean gradient (Selvaraju et al. 2017).
     GradCam,
 }
 
 impl MapKind {
-    /// For people.
+    /// Returns the display name.
     pub fn name(self) -> &'static str {
         match self {
             Self::LearnedRules => "learned rules",
@@ -99,24 +101,24 @@ impl MapKind {
     }
 }
 
-/// How well a kind of map names the pixels that matter, as a mean over the compared pictures.
+/// Faithfulness of an attribution method, averaged over the compared images.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct MapScores {
-    /// Kind of map.
+    /// Attribution method.
     pub kind: MapKind,
-    /// See there.
+    /// Insertion and deletion curves.
     pub curves: Curves,
-    /// Of drawn pictures: share of the map that lies on the shape, and on the stripes.
+    /// Fraction of attribution on the shape and on the stripes; synthetic data only.
     pub relevance_mass: Option<[f64; 2]>,
 }
 
-/// Probability of the predicted class while pixels change in the order of the map, the highest first, in equal
-/// steps from none to all of them; a mean over two fillings, the picture's mean colour and the blurred picture.
+/// Predicted-class probability as pixels are changed in equal steps, highest attribution first.
+/// Averaged over mean-color and blurred baselines.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Curves {
-    /// Pixels of the picture come into the filling.
+    /// Probability as image pixels are inserted into the baseline.
     pub insertion: Vec<f64>,
-    /// Pixels of the filling come into the picture.
+    /// Probability as image pixels are replaced by the baseline.
     pub deletion: Vec<f64>,
 }
 
@@ -127,20 +129,20 @@ impl Curves {
         Self::area(&self.insertion) - Self::area(&self.deletion)
     }
 
-    /// Mean height of a curve, by trapezoids.
+    /// Returns the normalized area under a curve, by the trapezoidal rule.
     pub(super) fn area(curve: &[f64]) -> f64 {
         let pairs = curve.windows(2).map(|pair| f64::midpoint(pair[0], pair[1]));
         pairs.sum::<f64>() / (curve.len().max(2) - 1) as f64
     }
 }
 
-/// What the network says about a picture.
+/// Prediction for one image.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct PictureAnswer {
-    /// Path below the folder, or the number of a test image.
+    /// Path relative to the image directory, or the test image index.
     pub file: String,
-    /// The class that the map speaks for; `None` if the picture cannot be read.
+    /// Predicted class, which is the attribution target; `None` if the image is unreadable.
     pub prediction: Option<String>,
-    /// Its probability, 0 to 1.
+    /// Probability of the predicted class.
     pub probability: f64,
 }

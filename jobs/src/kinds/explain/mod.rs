@@ -1,4 +1,7 @@
-//! Attribution maps: `attribution.maps` shows which pixels a network's answers rest on.
+//! `attribution.maps`: per-pixel attribution of a classifier's predictions.
+//!
+//! Yang et al., *Learning Propagation Rules for Attribution Map Generation*,
+//! <https://arxiv.org/abs/2010.07210>.
 
 mod driver;
 mod job;

@@ -1,4 +1,4 @@
-//! What people see of attribution maps, beside the maps.
+//! Tables and plots of an attribution job.
 
 use super::job::{Curves, MapScores, Scores};
 use crate::report::{
@@ -52,7 +52,7 @@ fn table(scores: &Scores) -> Table {
         row.extend(areas.map(|area| format!("{area:.3}")));
         let places = map.relevance_mass.iter().flatten();
         row.extend(places.map(|share| format!("{:.1} %", 100.0 * share)));
-        // A damaged file may have places for some maps only.
+        // A corrupt file may have relevance mass for only some methods.
         row.resize(columns.len(), String::new());
         row
     };
@@ -65,7 +65,7 @@ fn table(scores: &Scores) -> Table {
     }
 }
 
-/// The first map and the best of the others.
+/// Plots the curves of the primary method and the best baseline.
 fn curves(title: &str, name: &'static str, subtitle: &str, maps: &[MapScores]) -> Picture {
     let others = maps.iter().skip(1);
     let best = others.max_by(|a, b| a.curves.faithfulness().total_cmp(&b.curves.faithfulness()));

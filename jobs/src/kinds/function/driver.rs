@@ -1,4 +1,4 @@
-//! The state machine.
+//! Driver of `evolve.function`.
 
 use super::job::{EVALUATE, FunctionJob, Point};
 use super::report;
@@ -18,10 +18,10 @@ use std::ops::Range;
 
 const STAGE: &str = "search";
 
-/// `evoring function`.
+/// The `evoring function` subcommand.
 const COMMAND: JobCommand = JobCommand {
     name: "function",
-    about: "Search for the best point of a test function: a cluster's first job",
+    about: "Minimize a test function (a quick check of a new cluster)",
     arguments: &[JobOption {
         name: "function",
         help: "sphere, rastrigin or onemax",
@@ -30,32 +30,32 @@ const COMMAND: JobCommand = JobCommand {
     options: &[
         JobOption {
             name: "dimensions",
-            help: "Numbers or bits of a point",
+            help: "Number of dimensions (bits for onemax)",
             default: Some("10"),
         },
         JobOption {
             name: "population-size",
-            help: "Points that are kept",
+            help: "Number of individuals in the population",
             default: Some("50"),
         },
         JobOption {
             name: "generations",
-            help: "Rounds after the first",
+            help: "Number of generations after the initial population",
             default: Some("300"),
         },
         JobOption {
             name: "delay-ms",
-            help: "Time that each evaluation takes at least",
+            help: "Minimum duration of each evaluation, in milliseconds",
             default: Some("0"),
         },
         JobOption {
             name: "asynchronous",
-            help: "true: do not wait for the slowest of a generation",
+            help: "If true, do not wait for a whole generation to finish",
             default: Some("false"),
         },
         JobOption {
             name: "seed",
-            help: "Another seed is another search",
+            help: "Random seed",
             default: Some("1"),
         },
     ],
@@ -80,16 +80,16 @@ fn job_file(values: &[String]) -> String {
     )
 }
 
-/// The driver: one map for each generation, or one open map for all.
+/// Driver of `evolve.function`: one map per generation, or a single open map if asynchronous.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FunctionDriver {
     job: FunctionJob,
     demands: Demands,
     population: Population,
-    /// Candidates that are evaluated now, with the member that each challenges, in the order of items;
-    /// of an open map those without a result.
+    /// Candidates being evaluated, by item index, each with the index of the member it competes
+    /// with.
     candidates: BTreeMap<ItemIndex, (usize, Point)>,
-    /// Results so far.
+    /// Number of completed evaluations.
     evaluated: u64,
     /// Best and mean value after each generation.
     history: Vec<(f64, f64)>,
@@ -97,7 +97,7 @@ pub struct FunctionDriver {
 }
 
 impl FunctionDriver {
-    /// A driver before its first event.
+    /// Creates a driver that has not started yet.
     pub fn new(job: FunctionJob) -> Self {
         Self {
             job,
@@ -110,7 +110,8 @@ impl FunctionDriver {
         }
     }
 
-    /// Makes candidates for these items, which challenge the members in turn; gives the items.
+    /// Generates a candidate for each index, targeting the members round-robin, and returns the
+    /// serialized items.
     fn ask(&mut self, indices: Range<u32>) -> Vec<Vec<u8>> {
         let mut items = Vec::new();
         for index in indices {
@@ -122,12 +123,12 @@ impl FunctionDriver {
         items
     }
 
-    /// Enters a result.
+    /// Records the result of an evaluation.
     fn tell(&mut self, index: ItemIndex, bytes: &[u8]) -> Result<(), DriverError> {
         let value: f64 = result("evaluation", bytes)?;
         let candidate = self.candidates.remove(&index);
         let (place, point) =
-            candidate.ok_or_else(|| error(format!("item {index} was not asked")))?;
+            candidate.ok_or_else(|| error(format!("unexpected result for item {index}")))?;
         if !value.is_finite() {
             return Err(error(format!(
                 "item {index}: expected a finite value, got {value}"
@@ -150,7 +151,7 @@ impl FunctionDriver {
         let what = Demand::Map {
             items,
             call: call(EVALUATE, &self.job.call, Vec::new()),
-            // Points hardly ever come again, and how long they take is part of what is asked.
+            // No caching: points rarely repeat, and the evaluation time is part of the benchmark.
             rule: ItemRule::Each,
             open: self.job.asynchronous,
         };
@@ -185,7 +186,7 @@ impl FunctionDriver {
         Some(DriverAction::Progress { title, progress })
     }
 
-    /// All results of a generation.
+    /// Handles the results of a complete generation.
     fn on_generation(
         &mut self,
         demand: DemandId,
@@ -203,7 +204,7 @@ impl FunctionDriver {
         Ok(actions)
     }
 
-    /// Some results of the open map: as many new candidates are tried.
+    /// Handles results of the open map and submits one new candidate for each.
     fn on_results(
         &mut self,
         demand: DemandId,
@@ -304,7 +305,7 @@ mod tests {
     use crate::job_file::parse;
     use crate::kinds::function::Function;
 
-    /// Runs a job whose open items are answered one after the other, from the back.
+    /// Runs a job, completing the items of an open map one at a time, newest first.
     fn run(options: [&str; 7]) -> (Vec<(String, f64)>, usize) {
         let text = job_file(&options.map(str::to_owned));
         let mut driver = parse("job.toml", &text).unwrap().driver;
@@ -363,8 +364,8 @@ mod tests {
         }
     }
 
-    /// Claim: the search comes close to the best point of each function, with and without generations,
-    /// and makes exactly the evaluations that the job names.
+    /// Generational and asynchronous search approach each function's optimum and use exactly the
+    /// evaluation budget.
     #[test]
     fn finds_the_best_points() {
         for function in ["sphere", "rastrigin", "onemax"] {

@@ -1,4 +1,4 @@
-//! The functions, and a job's parameters.
+//! Test functions and job parameters.
 
 use crate::evolution::Chromosome;
 use crate::job_file::Section;
@@ -7,39 +7,41 @@ use evoring_protocol::work::KernelName;
 use serde::{Deserialize, Serialize};
 use std::f64::consts::TAU;
 
-/// Value of a function at a point (map): [`FunctionCall`], items are [`Point`]s, results `f64`.
+/// Map kernel that evaluates a test function: takes a [`FunctionCall`] and [`Point`]s, returns
+/// `f64` values.
 pub const EVALUATE: KernelName = KernelName::new("function.evaluate/1");
 
-/// A function with a known best point. Numbers are searched for in `-5.12..=5.12`.
+/// A test function with a known minimum. Real coordinates range over `-5.12..=5.12`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Function {
-    /// Σ x², least at 0: one valley.
+    /// Σ x²: unimodal, with its minimum at the origin.
     Sphere,
-    /// 10 n + Σ (x² − 10 cos 2πx), least at 0: a valley at every whole number (Rastrigin 1974).
+    /// 10 n + Σ (x² − 10 cos 2πx): multimodal, with its global minimum at the origin (Rastrigin
+    /// 1974).
     Rastrigin,
-    /// Number of bits that are 0; least where all are 1.
+    /// Number of zero bits; minimal when all bits are 1.
     OneMax,
 }
 
 /// A point of the search space.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Point {
-    /// Numbers.
+    /// A real vector.
     Numbers(Vec<f64>),
-    /// Bits.
+    /// A bit string.
     Bits(Chromosome),
 }
 
 impl Function {
-    /// Names in job files.
+    /// Function names accepted in job files.
     pub const NAMES: [(&str, Self); 3] = [
         ("sphere", Self::Sphere),
         ("rastrigin", Self::Rastrigin),
         ("onemax", Self::OneMax),
     ];
 
-    /// Name in job files.
+    /// Returns the function's name in job files.
     pub fn name(self) -> &'static str {
         match self {
             Self::Sphere => "sphere",
@@ -48,12 +50,13 @@ impl Function {
         }
     }
 
-    /// The value at a point, at least 0; `None` for a point of the other sort.
+    /// Evaluates the function, which is non-negative. Returns `None` if the point has the wrong
+    /// type.
     pub fn value(self, point: &Point) -> Option<f64> {
         match (self, point) {
             (Self::Sphere, Point::Numbers(x)) => Some(x.iter().map(|x| x * x).sum()),
             (Self::Rastrigin, Point::Numbers(x)) => {
-                // libm: the same bits on every machine.
+                // libm gives bit-identical results on every machine.
                 let term = |x: &f64| 10.0 + x * x - 10.0 * libm::cos(TAU * x);
                 Some(x.iter().map(term).sum())
             }
@@ -68,33 +71,32 @@ impl Function {
 /// Argument of [`EVALUATE`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FunctionCall {
-    /// Which function.
+    /// Test function to evaluate.
     pub function: Function,
-    /// Time that each evaluation takes at least, in milliseconds: how a cluster does with work of this
-    /// length.
+    /// Minimum duration of each evaluation in milliseconds, to simulate longer tasks.
     pub delay_ms: u32,
 }
 
 /// A job of kind `evolve.function`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FunctionJob {
-    /// What is evaluated.
+    /// Function to minimize and its evaluation delay.
     pub call: FunctionCall,
-    /// Numbers or bits of a point.
+    /// Number of coordinates or bits per point.
     pub dimensions: u32,
-    /// Points that are kept.
+    /// Number of individuals in the population.
     pub population_size: u32,
-    /// Rounds after the first; each tries as many points as the population has.
+    /// Number of generations after the initial population; each evaluates `population_size` points.
     pub generations: u32,
-    /// Whether a new point is tried as soon as a result comes, without waiting for the slowest of a
-    /// generation. Results then depend on the cluster.
+    /// Whether a new point is submitted as soon as a result arrives, without waiting for the
+    /// generation. Results then depend on cluster timing.
     pub asynchronous: bool,
-    /// Seed of everything.
+    /// Random seed of the search.
     pub seed: u64,
 }
 
 impl FunctionJob {
-    /// Reads the sections; `None` where a defect was reported.
+    /// Parses the job file's sections. Returns `None` if an error was reported.
     pub(super) fn read(file: &mut Section<'_>) -> Option<Self> {
         let seed = file.integer("seed", 1, 0..=i64::MAX as u64);
         let mut section = file.section("function");
@@ -106,7 +108,7 @@ impl FunctionJob {
         let population_size = section.count("population_size", 50, 4..=1_000);
         let generations = section.count("generations", 100, 0..=10_000);
         let asynchronous = section.boolean("asynchronous", false);
-        // An open map has all its items under one number each.
+        // All evaluations of an asynchronous search must fit in one map.
         let most = MAP_ITEMS as u32 / population_size - 1;
         if asynchronous
             && generations > most
@@ -129,7 +131,7 @@ impl FunctionJob {
         })
     }
 
-    /// Evaluations in all.
+    /// Returns the total number of evaluations.
     pub(super) fn evaluations(&self) -> u64 {
         u64::from(self.population_size) * (u64::from(self.generations) + 1)
     }
@@ -139,8 +141,7 @@ impl FunctionJob {
 mod tests {
     use super::*;
 
-    /// Claim: each function has its least value, 0, where it is said to be, and no value for points of
-    /// the other sort.
+    /// Each function is 0 at its optimum and undefined for points of the wrong type.
     #[test]
     fn best_points() {
         let zeros = Point::Numbers(vec![0.0; 3]);

@@ -1,10 +1,8 @@
-//! `evolve.function`: a search for the best point of a function that is known in closed form. It shows
-//! within seconds whether a cluster works and how fast it answers, and compares search settings
-//! without a model to train.
+//! `evolve.function`: minimizes a closed-form test function. It checks a cluster's health and
+//! latency within seconds, and compares search settings without training a model.
 //!
-//! [`FunctionDriver`] keeps a population (`search`): differential evolution for numbers, crossover and
-//! bit flips for bits. `job` has the functions and the sections of a job file, `report` shows what came
-//! out.
+//! [`FunctionDriver`] uses differential evolution for real vectors, and uniform crossover with
+//! bit-flip mutation for bit strings.
 
 mod driver;
 mod job;

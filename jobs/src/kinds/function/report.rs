@@ -1,4 +1,4 @@
-//! `result.json`, and what people see of it.
+//! `result.json` and the report of `evolve.function`.
 
 use super::job::{FunctionJob, Point};
 use crate::report::{
@@ -8,7 +8,7 @@ use crate::report::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The file.
+/// Contents of `result.json`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ResultFile {
     format: String,
@@ -37,7 +37,7 @@ impl ResultFile {
     }
 }
 
-/// The best value, and how it came about.
+/// Builds the report: the best value and the convergence plot.
 pub(super) fn report(title: &str, files: &dyn Files) -> Result<Report, ReportError> {
     let Some(result) = read_json::<ResultFile>(files, "result.json")? else {
         return Ok(Report::default());

@@ -1,19 +1,18 @@
-//! The population: each member is challenged by one candidate at a time, which takes its place if it is
-//! not worse.
+//! Population with one-to-one selection: a candidate replaces its target member unless it is worse.
 
 use super::job::{Function, FunctionJob, Point};
 use crate::evolution::{Chromosome, Diversity};
 use crate::random::{Purpose, Stream};
 use serde::{Deserialize, Serialize};
 
-/// Numbers lie between minus this and this.
+/// Bound on the absolute value of each coordinate.
 const LIMIT: f64 = 5.12;
-/// Weight of the difference of two members (F), and share of numbers that a candidate takes from the
-/// mutant (CR): the first choices of Storn and Price (*Differential Evolution*, 1997, §5).
+/// Differential weight (F) and crossover rate (CR), as recommended by Storn and Price
+/// (*Differential Evolution*, 1997, §5).
 const WEIGHT: f64 = 0.5;
 const CROSSOVER: f64 = 0.1;
 
-/// The members, with their values once they are known, and how many candidates were made.
+/// Evaluated members with their values, and the number of candidates generated.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub(super) struct Population {
     members: Vec<(Point, f64)>,
@@ -21,8 +20,8 @@ pub(super) struct Population {
 }
 
 impl Population {
-    /// The next candidate: a random point as long as the population is not full, whoever's place it was
-    /// meant for, else one that is made from members to challenge member `place`.
+    /// Generates a candidate: a random point until the population is full, then a trial vector for
+    /// member `place`.
     pub(super) fn candidate(&mut self, job: &FunctionJob, place: usize) -> Point {
         let mut stream = Stream::new(job.seed, Purpose::Breeding, self.made, 0);
         self.made += 1;
@@ -39,7 +38,7 @@ impl Population {
         let [a, b, c] = self.others(place, &mut stream);
         match (&self.members[place].0, a, b, c) {
             (Point::Numbers(old), Point::Numbers(a), Point::Numbers(b), Point::Numbers(c)) => {
-                // At least one number is the mutant's.
+                // At least one coordinate comes from the mutant.
                 let forced = stream.below(old.len() as u64) as usize;
                 let number = |at: usize| {
                     let mutant = a[at] + WEIGHT * (b[at] - c[at]);
@@ -58,12 +57,12 @@ impl Population {
                     parent.gene(bit) != (stream.uniform() < rate)
                 }))
             }
-            // A population has one sort of points.
+            // Unreachable: all points of a population have the same type.
             (old, ..) => old.clone(),
         }
     }
 
-    /// Three different members, none of them `place`.
+    /// Samples three distinct members other than `place`.
     fn others(&self, place: usize, stream: &mut Stream) -> [&Point; 3] {
         let mut taken = vec![place];
         [(); 3].map(|()| {
@@ -77,7 +76,8 @@ impl Population {
         })
     }
 
-    /// Enters a candidate with its value.
+    /// Adds an evaluated candidate, or replaces member `place` if the population is full and the
+    /// candidate is not worse.
     pub(super) fn enter(&mut self, job: &FunctionJob, place: usize, point: Point, value: f64) {
         if self.members.len() < job.population_size as usize {
             self.members.push((point, value));
@@ -86,31 +86,32 @@ impl Population {
         }
     }
 
-    /// The member with the least value.
+    /// Returns the member with the lowest value.
     pub(super) fn best(&self) -> Option<&(Point, f64)> {
         self.members.iter().min_by(|a, b| a.1.total_cmp(&b.1))
     }
 
-    /// Computes all values again, as some may be wrong: a test function costs less than asking a worker.
+    /// Recomputes all values locally after a retraction; a test function is cheaper than a round
+    /// trip to a worker.
     pub(super) fn recompute(&mut self, function: Function) {
         for (point, value) in &mut self.members {
             *value = function.value(point).unwrap_or(*value);
         }
     }
 
-    /// Mean value.
+    /// Returns the mean value of the members.
     pub(super) fn mean(&self) -> f64 {
         let sum: f64 = self.members.iter().map(|(_, value)| value).sum();
         sum / self.members.len().max(1) as f64
     }
 
-    /// How different the members are, from 0 to 1.
+    /// Returns the population diversity, from 0 to 1.
     pub(super) fn diversity(&self, dimensions: u32) -> f64 {
         let mut diversity = Diversity::default();
         for at in 0..dimensions {
             let value = |(point, _): &(Point, f64)| match point {
                 Point::Numbers(numbers) => numbers[at as usize],
-                // At the ends of the range.
+                // Map bits to the bounds of the range.
                 Point::Bits(bits) if bits.gene(at) => LIMIT,
                 Point::Bits(_) => -LIMIT,
             };

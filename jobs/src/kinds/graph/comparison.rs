@@ -1,18 +1,18 @@
-//! Methods compared over seeds: pairs of scores with the same data, first weights and order.
+//! Paired comparison of methods over seeds, which fix the data, initialization and batch order.
 
-/// Scores of a method beside those of another.
+/// Paired comparison of two methods.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Comparison {
     /// Mean difference.
     pub mean: f64,
     /// Seeds with a positive difference.
     pub better: usize,
-    /// See [`sign_flip`].
+    /// Two-sided p-value; see [`sign_flip`].
     pub p: f64,
 }
 
 impl Comparison {
-    /// Of `scores` with `others`, seed by seed.
+    /// Compares `scores` with `others`, paired by seed.
     pub fn new(scores: &[f64], others: &[f64]) -> Self {
         let pairs = scores.iter().zip(others);
         let differences: Vec<f64> = pairs.map(|(score, other)| score - other).collect();
@@ -38,7 +38,7 @@ pub(super) fn deviation(values: &[f64]) -> f64 {
 /// Exact two-sided sign-flip test (Fisher 1935, §21): share of all patterns of signs with which the differences
 /// have a sum at least as far from 0. Sums of either half are sorted, so that 24 differences take 2 · 2¹² sums.
 fn sign_flip(differences: &[f64]) -> f64 {
-    // Sums that differ in rounding alone are equal.
+    // Tolerate rounding error when comparing sums.
     let seen = differences.iter().sum::<f64>().abs() - 1e-9;
     if seen <= 0.0 {
         return 1.0;
@@ -69,7 +69,7 @@ fn sign_flip(differences: &[f64]) -> f64 {
 mod tests {
     use super::*;
 
-    /// Claim: the test counts patterns exactly. Method: differences whose patterns can be counted by hand.
+    /// The sign-flip test matches hand-counted p-values.
     #[test]
     fn patterns_of_signs_are_counted() {
         assert_eq!(sign_flip(&[1.0; 10]), 2.0 / 1024.0);

@@ -1,4 +1,4 @@
-//! `graph.lsp`: its state machine.
+//! Driver of `graph.lsp`.
 
 use super::job::{DISTIL, DistilCall, DistilItem, DistilResult, METHODS};
 use super::report::{self, Scores};
@@ -12,11 +12,11 @@ use serde::{Deserialize, Serialize};
 
 const STAGE: &str = "distill";
 
-/// The driver: one map over seeds.
+/// Driver of a `graph.lsp` job, which runs one map item per seed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct GraphDriver {
     call: DistilCall,
-    /// Each item has the seed after that of the one before.
+    /// Seed of the first item; later items count up from it.
     first_seed: u64,
     seeds: u32,
     map: Sequence,
@@ -50,7 +50,7 @@ impl GraphDriver {
     }
 }
 
-/// One item for each seed; the first one's networks and picture are kept.
+/// Builds one item per seed. Only the first saves its models and plot data.
 fn map(job: &DistilCall, seeds: &[u64]) -> Demand {
     let item = |seed: &u64| DistilItem {
         seed: *seed,
@@ -65,7 +65,7 @@ fn map(job: &DistilCall, seeds: &[u64]) -> Demand {
     }
 }
 
-/// Refuses results that do not belong together.
+/// Rejects incomplete results and results computed on different data.
 fn check(job: &DistilCall, seeds: &[u64], results: &[DistilResult]) -> Result<(), DriverError> {
     for (seed, result) in seeds.iter().zip(results) {
         let is_whole = |values: &Vec<f32>| {
@@ -79,7 +79,7 @@ fn check(job: &DistilCall, seeds: &[u64], results: &[DistilResult]) -> Result<()
         }
     }
     if !job.source.is_drawn() && results.iter().any(|one| one.data != results[0].data) {
-        let message = "the workers found different graphs: give every worker the same files, and change none while the job runs";
+        let message = "the workers found different graphs; give every worker the same files and do not modify them while the job runs";
         return Err(error(message));
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! What distillation is made of: arguments, results and files of its kernel.
+//! Arguments, results and artifacts of the graph distillation kernel.
 
 use evoring_protocol::Digest;
 use evoring_protocol::work::KernelName;
@@ -7,24 +7,25 @@ use serde::{Deserialize, Serialize};
 /// Trains a teacher and its students for one seed (map): [`DistilCall`], [`DistilItem`], [`DistilResult`].
 pub const DISTIL: KernelName = KernelName::new("graph.distill/1");
 
-/// A network of the comparison.
+/// Training method of a compared model.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Method {
-    /// The large network, which sees all labels of the training side.
+    /// Teacher, trained on all training labels.
     Teacher,
-    /// A student that sees its share of the labels, and nothing of the teacher.
+    /// Student trained on its labeled subset only.
     Labels,
-    /// The teacher's probabilities of the labels as well (Hinton et al. 2015).
+    /// Logit distillation (Hinton et al. 2015).
     Logits,
-    /// The teacher's last hidden features, through a learned dense layer (Romero et al. 2015).
+    /// FitNet: matches the teacher's last hidden features through a learned linear layer (Romero et
+    /// al. 2015).
     FitNet,
-    /// How strong the features of each node are (Zagoruyko and Komodakis 2017).
+    /// Attention transfer: matches per-node feature magnitudes (Zagoruyko and Komodakis 2017).
     Attention,
-    /// How alike the teacher finds each node's neighbours (Yang et al. 2020).
+    /// Local structure preserving: matches each node's neighbor similarities (Yang et al. 2020).
     Lsp,
     /// LSP and logits together.
     Both,
-    /// LSP with the teacher's values at the wrong neighbours: whether the structure matters.
+    /// Ablation: LSP with the teacher's values shuffled among neighbors.
     Shuffled,
 }
 
@@ -40,17 +41,19 @@ pub const METHODS: [(Method, &str); 8] = [
     (Method::Shuffled, "LSP, shuffled teacher"),
 ];
 
-/// Where graphs come from.
+/// Source of graphs or point clouds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Source {
-    /// Drawn graphs of five communities: 8 to train on, 8 to test; each seed draws others.
+    /// Stochastic block model graphs with five communities: 8 for training and 8 for testing,
+    /// generated per seed.
     Sbm,
-    /// Drawn point clouds of eight solids: 160 to train on, 400 to test; each seed draws others.
+    /// Synthetic point clouds of eight solids: 160 for training and 400 for testing, generated per
+    /// seed.
     Solids,
-    /// An archive of numpy with `edges`, `labels`, and `features` if nodes have some.
+    /// NumPy archive with `edges`, `labels` and optional `features`.
     Npz(String),
-    /// The same as files of their own.
+    /// Edges, labels and features in separate files.
     Tables {
         /// Pairs of nodes: text with two numbers a line, or `.npy`.
         edges: String,
@@ -66,17 +69,18 @@ pub enum Source {
         /// `.npy`, `[clouds]`: classes.
         labels: String,
     },
-    /// Folders of `.off` and `.ply` files, one for each class.
+    /// One directory of `.off` and `.ply` files per class.
     Folder(String),
 }
 
 impl Source {
-    /// Whether each seed draws graphs of its own.
+    /// Returns whether the data is generated from the seed.
     pub fn is_drawn(&self) -> bool {
         matches!(self, Self::Sbm | Self::Solids)
     }
 
-    /// Whether these are point clouds, whose neighbours the network finds by itself.
+    /// Returns whether the data is point clouds, for which the network builds its own neighbor
+    /// graph.
     pub fn is_clouds(&self) -> bool {
         matches!(self, Self::Solids | Self::Points { .. } | Self::Folder(_))
     }
@@ -85,95 +89,94 @@ impl Source {
 /// Size of a network: graph attention on edges, EdgeConv on point clouds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkSize {
-    /// Features of each hidden layer, and of each head.
+    /// Channels per attention head in each hidden layer.
     pub hidden_channels: Vec<u32>,
     /// Attention heads; 1 for point clouds.
     pub heads: u32,
 }
 
-/// Weights of what students learn beside the labels.
+/// Distillation loss weights and LSP hyperparameters.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Distillation {
-    /// Of the teacher's answers.
+    /// Weight of the logit distillation loss.
     pub kd_weight: f64,
-    /// Of its features.
+    /// Weight of the FitNet loss.
     pub fitnet_weight: f64,
-    /// Of their strength.
+    /// Weight of the attention transfer loss.
     pub attention_weight: f64,
-    /// Of the local structure.
+    /// Weight of the LSP loss.
     pub lsp_weight: f64,
     /// Factor on similarities before the softmax over a node's neighbours.
     pub inverse_temperature: f64,
-    /// Width of the radial basis function, in units of the root of the mean squared distance over edges.
+    /// RBF kernel width, in units of the RMS distance over edges.
     pub sigma: f64,
 }
 
 /// Argument of [`DISTIL`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct DistilCall {
-    /// Graphs.
+    /// Dataset to train on.
     pub source: Source,
-    /// The large network.
+    /// Teacher architecture.
     pub teacher: NetworkSize,
-    /// The small one.
+    /// Student architecture.
     pub student: NetworkSize,
     /// Share of the training nodes (or clouds) whose labels students see.
     pub label_rate: f64,
-    /// Fewest steps of each training; batches come in turn.
+    /// Minimum optimizer steps per model.
     pub steps: u32,
-    /// Fewest passes over the training side.
+    /// Minimum epochs per model.
     pub epochs: u32,
-    /// Peak learning rate of Adam; it falls as half a cosine.
+    /// Peak Adam learning rate, with cosine decay.
     pub learning_rate: f64,
     /// Weight decay of students.
     pub weight_decay: f64,
-    /// Weights of the methods.
+    /// Distillation loss settings.
     pub distillation: Distillation,
 }
 
 /// Item of [`DISTIL`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DistilItem {
-    /// Seed of drawn graphs, of weights, order and labelled nodes.
+    /// Seed of the synthetic data, initialization, batch order and labeled subset.
     pub seed: u64,
-    /// Whether the networks and the picture are kept.
+    /// Whether to save the models and plot data.
     pub is_kept: bool,
 }
 
 /// Result of [`DISTIL`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct DistilResult {
-    /// Content of the graphs.
+    /// Digest of the dataset.
     pub data: Digest,
-    /// Score of each of [`METHODS`] on the test side, in percent: micro-F1, or accuracy where each node or cloud
-    /// has one class.
+    /// Test score of each of [`METHODS`], in percent: micro-F1, or accuracy for single-label data.
     pub scores: Vec<f32>,
-    /// How far each network's local structure is from the teacher's there: Kullback–Leibler divergence, mean
-    /// over nodes.
+    /// Mean per-node KL divergence of each model's local structure from the teacher's, on the test
+    /// set.
     pub kl_divergences: Vec<f32>,
-    /// If the item wanted them.
+    /// Saved artifacts, if the item requested them.
     pub kept: Option<Kept>,
 }
 
-/// What a kept item leaves.
+/// Artifacts saved by a distillation item.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Kept {
     /// `models.safetensors`: all networks, tensors named `METHOD/…`.
     pub weights: Digest,
-    /// `model.json`: what they belong to.
+    /// `model.json`: the model architectures.
     pub model: Digest,
     /// `graph.json`: a [`Picture`].
     pub picture: Digest,
 }
 
-/// `graph.json`: a part of a test graph, and where students agree with the teacher.
+/// Contents of `graph.json`: a test subgraph with student-teacher agreement.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Picture {
-    /// Places of the nodes, from 0 to 1.
+    /// Node coordinates in `[0, 1]`.
     pub nodes: Vec<[f64; 2]>,
     /// Pairs of nodes.
     pub edges: Vec<[u32; 2]>,
-    /// For some students: name, and for each node the share of its labels that the teacher gives too; of a point
-    /// the share of its neighbours.
+    /// Student names with per-node agreement with the teacher: the fraction of matching labels, or
+    /// of matching neighbors for point clouds.
     pub agreement: Vec<(String, Vec<f64>)>,
 }

@@ -3,16 +3,17 @@
 use super::job::{DistilCall, Distillation, NetworkSize, Source};
 use crate::job_file::Section;
 
-/// Most seeds of a job: the exact test looks at all patterns of signs.
+/// Maximum seeds per job; the exact test enumerates all sign patterns.
 const MAX_SEEDS: u32 = 24;
-/// e to the power of minus this is a positive float32.
+/// Maximum inverse temperature, chosen so that `exp(-x)` is a positive `f32`.
 const MAX_SHARPNESS: f64 = 80.0;
-/// Weights between the hidden layers of a network.
+/// Maximum number of weights between hidden layers.
 const MAX_WEIGHTS: u64 = 1 << 26;
-/// Fewest passes over the training side, unless the file names the steps.
+/// Minimum epochs, unless the job file sets `steps`.
 const EPOCHS: u32 = 10;
 
-/// What fits one sort of graphs: chosen on seeds from 100 on, which no table has.
+/// Default hyperparameters per data type, tuned on seeds from 100 up, which no reported result
+/// uses.
 struct Defaults {
     teacher: (&'static [u32], u32),
     student: (&'static [u32], u32),
@@ -23,7 +24,7 @@ struct Defaults {
     distillation: Distillation,
 }
 
-/// Graphs with edges.
+/// Defaults for graphs.
 const GRAPHS: Defaults = Defaults {
     teacher: (&[32, 32], 4),
     student: (&[4, 4], 2),
@@ -41,7 +42,7 @@ const GRAPHS: Defaults = Defaults {
     },
 };
 
-/// Point clouds.
+/// Defaults for point clouds.
 const CLOUDS: Defaults = Defaults {
     teacher: (&[32, 32, 64], 1),
     student: (&[16, 16, 16], 1),
@@ -59,7 +60,7 @@ const CLOUDS: Defaults = Defaults {
     },
 };
 
-/// All sections; gives the call and the number of seeds.
+/// Parses the kernel call and the number of seeds.
 pub(super) fn read(file: &mut Section<'_>) -> Option<(DistilCall, u32)> {
     let mut section = file.section("data");
     let source = source(&mut section);

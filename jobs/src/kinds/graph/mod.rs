@@ -1,5 +1,8 @@
-//! Distillation of graph networks: `graph.lsp` trains a large teacher, and small students that learn from labels
-//! alone, from the teacher's answers, or from its local structure (LSP); one table compares them over seeds.
+//! GNN distillation: `graph.lsp` trains a teacher and several students, and compares local
+//! structure preserving (LSP) with baselines over seeds.
+//!
+//! Yang et al., *Distilling Knowledge from Graph Convolutional Networks* (CVPR 2020),
+//! <https://arxiv.org/abs/2003.10477>.
 
 mod comparison;
 mod driver;

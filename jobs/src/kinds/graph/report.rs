@@ -1,11 +1,11 @@
-//! `scores.json`, and what people see of a distillation.
+//! `scores.json` and the report of a distillation job.
 
 use super::comparison::{Comparison, deviation, mean};
 use super::job::{DistilResult, METHODS, Method, Picture as GraphFile, Source};
 use crate::report::{Drawing, Files, Graph, Picture, Report, ReportError, Table, read_json};
 use serde::{Deserialize, Serialize};
 
-/// The file.
+/// Contents of `scores.json`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Scores {
     /// `F1` or `accuracy`.
@@ -18,14 +18,14 @@ pub(super) struct Scores {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Row {
     name: String,
-    /// In percent, on the test side.
+    /// Test score per seed, in percent.
     scores: Vec<f64>,
     /// Divergence of the local structure from the teacher's.
     kl_divergences: Vec<f64>,
 }
 
 impl Scores {
-    /// Of results that have a score for each method.
+    /// Collects the results, which must have a score for every method.
     pub fn new(source: &Source, seeds: &[u64], results: &[DistilResult]) -> Self {
         let row = |(index, (_, name)): (usize, &(Method, &str))| {
             let of = |values: fn(&DistilResult) -> &Vec<f32>| {
@@ -47,14 +47,14 @@ impl Scores {
         }
     }
 
-    /// A row beside labels alone.
+    /// Compares a method with the labels-only student.
     fn compare(&self, row: &Row) -> Option<Comparison> {
         let labels = &self.methods.get(Method::Labels as usize)?;
         let is_other = row.name != labels.name && self.seeds.len() > 1;
         is_other.then(|| Comparison::new(&row.scores, &labels.scores))
     }
 
-    /// Numbers that the job is known by.
+    /// Returns the job's summary metrics.
     pub fn metrics(&self) -> Vec<(String, f64)> {
         let mut metrics = Vec::new();
         let lsp = self.methods.get(Method::Lsp as usize);

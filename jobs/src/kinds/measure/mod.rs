@@ -1,5 +1,5 @@
-//! `benchmark.allreduce`: how long the ranks of a gang take to add up values, on the machines that it gets. What other
-//! clusters use `all_reduce_perf` for, before a training and when one is slow.
+//! `benchmark.allreduce`: measures all-reduce time across the ranks of a gang, like NCCL's
+//! `all_reduce_perf`.
 
 use crate::driver::{Driver, DriverAction, DriverError, DriverEvent};
 use crate::job_file::training::{self, EXCHANGE_VALUES};
@@ -13,51 +13,51 @@ use serde::{Deserialize, Serialize};
 
 const STAGE: &str = "benchmark";
 const FILE: &str = "allreduce.json";
-/// Sizes of one job.
+/// Maximum number of message sizes per job.
 const SIZES: usize = 8;
-/// Bytes of a megabyte.
+/// Bytes per megabyte.
 const MEGABYTE: f64 = 1e6;
 
-/// Times of sums (gang): [`SumCall`], its result is [`Sums`].
+/// Gang kernel that times all-reduces: takes a [`SumCall`], returns [`Sums`].
 pub const SUM: KernelName = KernelName::new("benchmark.allreduce/1");
 
 /// Argument of [`SUM`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SumCall {
-    /// Parts that are added up, a power of two: each rank has as many or one more or less.
+    /// Number of shards to reduce, a power of two, distributed evenly over the ranks.
     pub shards: u32,
-    /// 32-bit floats of each part.
+    /// Number of `f32` values per shard.
     pub values: u32,
-    /// Sums that are timed, after a first one that is not.
+    /// Number of timed iterations, after one warm-up iteration.
     pub iterations: u32,
 }
 
-/// What came out.
+/// All-reduce timings for one message size.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Sums {
-    /// Ranks of the gang.
+    /// World size of the gang.
     pub ranks: u32,
-    /// Hosts that they were on.
+    /// Number of hosts that the gang spanned.
     pub hosts: u32,
-    /// Time of each sum, in seconds: that of its slowest rank.
+    /// Duration of each iteration on its slowest rank, in seconds.
     pub seconds: Vec<f32>,
 }
 
-/// A row of the table.
+/// A row of the benchmark report.
 #[derive(Debug, Serialize, Deserialize)]
 struct Row {
     size_mb: f64,
     ranks: u32,
     hosts: u32,
-    /// Median time of a sum.
+    /// Median all-reduce time, in seconds.
     seconds: f64,
 }
 
-/// The driver: a gang for each size.
+/// Driver of `benchmark.allreduce`, which runs one gang per message size.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SumsDriver {
     ranks: [u32; 2],
-    /// One for each size.
+    /// Kernel arguments for each message size.
     calls: Vec<SumCall>,
     measured: Vec<Sums>,
     gangs: Sequence,
@@ -98,7 +98,10 @@ impl Kind for SumsDriver {
         if u64::from(largest) > most
             && let Some(field) = section.find("sizes_mb")
         {
-            let expected = format!("at most {} with so many ranks", most * 4 / MEGABYTE as u64);
+            let expected = format!(
+                "at most {} for this number of ranks",
+                most * 4 / MEGABYTE as u64
+            );
             section.wrong("sizes_mb", field, &expected);
         }
         section.finish();
@@ -196,8 +199,8 @@ mod tests {
         }
     }
 
-    /// Claim: each size has a gang of its own, and a row with the median; more than hosts can hold is refused.
-    /// Method: a whole job with made-up times.
+    /// Each size gets its own gang and a report row with the median time; oversized messages are
+    /// rejected.
     #[test]
     fn a_row_for_each_size() {
         let text = include_str!("../../../../examples/benchmark-allreduce.toml");

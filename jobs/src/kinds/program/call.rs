@@ -1,160 +1,161 @@
-//! What a program's kernel is told, and what it answers.
+//! Argument and result types of the program kernels.
 
 use evoring_protocol::Digest;
 use evoring_protocol::bounded::bytes;
 use evoring_protocol::work::KernelName;
 use serde::{Deserialize, Serialize};
 
-/// Runs a program on items (map): [`RunCall`], [`Item`]s, [`Answer`]s. The inputs are the program's folder
-/// as a tar file, if it has one, then the file of lines that items name, if they do.
+/// Map kernel that runs a program: takes a [`RunCall`] and [`Item`]s, returns [`Answer`]s. Its
+/// inputs are the working directory as a tar archive, then the item file; both are optional.
 pub const RUN: KernelName = KernelName::new("program.run/2");
 
-/// Bytes of an answer's text that go into the log; a longer one lies in a blob.
+/// Maximum size in bytes of a result stored inline in the Raft log; longer results go to a blob.
 pub const TEXT_BYTES: usize = 160;
 
-/// How a program meets its items.
+/// Launch mode of a program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Start {
-    /// It is started for each item.
+    /// A new process is started for each item.
     Each,
-    /// It keeps running, reads one item a line and writes one answer a line.
+    /// A persistent process reads one item per line and writes one result per line.
     Once,
-    /// As [`Start::Once`], with several lines ahead of the answers, each of which begins with a letter that
-    /// says what it is ([`CALL_MARKS`]): the Python package's own server.
+    /// Like [`Start::Once`], but pipelined, with each output line tagged by one of [`CALL_MARKS`].
+    /// Used by the Python package's server.
     Ahead,
 }
 
-/// First letters of the lines that a program of [`Start::Ahead`] writes: a value, an error, that the time of the
-/// call begins now, and that it does not count until then, as a module is imported.
+/// Tags of the output lines of a [`Start::Ahead`] program: value, error, start the call's timeout
+/// clock, and suspend it during an import.
 pub const CALL_MARKS: [u8; 4] = *b"=!~?";
 
-/// A program and its surroundings.
+/// A user program with its environment and resource limits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Program {
-    /// The program and its arguments; no shell reads them.
+    /// Executable and arguments; not interpreted by a shell.
     pub command: Vec<String>,
-    /// How it meets its items.
+    /// Launch mode: per item or persistent.
     pub start: Start,
-    /// Variables of its environment, beside the few that it gets anyway.
+    /// Environment variables, in addition to the few inherited from the worker.
     pub environment: Vec<(String, String)>,
-    /// Most milliseconds for one item; without them as long as it takes.
+    /// Time limit per item in milliseconds; `None` for no limit.
     pub timeout_ms: Option<u64>,
-    /// Most bytes of memory of all its processes.
+    /// Memory limit in bytes for all of the program's processes together.
     pub memory_bytes: Option<u64>,
-    /// Threads that it is told to compute with.
+    /// Thread count passed in `OMP_NUM_THREADS` and similar variables.
     pub threads: u32,
 }
 
 /// Argument of [`RUN`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunCall {
-    /// The program.
+    /// Program to run on each item.
     pub program: Program,
-    /// Whether the first input is its folder.
+    /// Whether the first input is the archive of the working directory.
     pub has_folder: bool,
 }
 
-/// Runs a program as each rank of a gang: [`TrainCall`], [`TrainResult`]. The input is its folder, if it has
-/// one.
+/// Gang kernel that runs a program on each rank: takes a [`TrainCall`], returns a [`TrainResult`].
+/// Its optional input is the archive of the working directory.
 pub const TRAIN: KernelName = KernelName::new("program.train/1");
 
 /// Argument of [`TRAIN`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrainCall {
-    /// The program; of its limits only the number of threads counts.
+    /// Program to run on each rank.
     pub program: Program,
-    /// Whether there is an input.
+    /// Whether the input is the archive of the working directory.
     pub has_folder: bool,
-    /// Most ranks.
+    /// Maximum world size.
     pub most_ranks: u32,
 }
 
 /// Result of [`TRAIN`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrainResult {
-    /// Files that the first rank left, as a tar file.
+    /// Digest of the tar archive of rank 0's output files.
     pub files: Option<Digest>,
 }
 
 /// Item of [`RUN`]: JSON on one line.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Item {
-    /// The text itself.
+    /// Inline JSON text.
     Text(
         #[serde(serialize_with = "bytes::serialize")]
         #[serde(deserialize_with = "bytes::at_most::<_, { usize::MAX }>")]
         Vec<u8>,
     ),
-    /// This line of the last input, from 0.
+    /// A 0-based line number in the item file, the last input.
     Line(u32),
-    /// A text whose program may say intermediate values.
+    /// Inline JSON text for a program that may report intermediate values.
     Watched {
-        /// The text.
+        /// JSON text of the item.
         #[serde(serialize_with = "bytes::serialize")]
         #[serde(deserialize_with = "bytes::at_most::<_, { usize::MAX }>")]
         text: Vec<u8>,
-        /// When it is ended early.
+        /// Early-stopping rule for the item.
         watch: Watch,
     },
 }
 
-/// Intermediate values that are looked at. They share [`TEXT_BYTES`] with the answer's text, 4 bytes each.
+/// Maximum number of intermediate values per item. They take 4 bytes each of the result's
+/// [`TEXT_BYTES`].
 pub const INTERMEDIATE_VALUES: usize = 30;
 
-/// What intermediate values are compared with. An item is ended once its best value so far is worse than the
-/// limit of that place.
+/// Early-stopping rule: an item stops once its best intermediate value so far is worse than the
+/// threshold for that step.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Watch {
-    /// Whether more is better.
+    /// Whether higher values are better.
     pub is_max: bool,
-    /// Whether the answer has the values.
+    /// Whether the result includes the intermediate values.
     pub is_told: bool,
-    /// For the first, second, … value; at most [`INTERMEDIATE_VALUES`]. Further ones end nothing.
+    /// Threshold for each step, at most [`INTERMEDIATE_VALUES`]. Later steps never stop an item.
     pub limits: Vec<f32>,
 }
 
 /// Result of an item of [`RUN`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Answer {
-    /// What the text is.
+    /// Outcome of the item, which determines the meaning of `text`.
     pub kind: AnswerKind,
     /// JSON on one line.
     pub text: Text,
-    /// Files that the program left, as a tar file.
+    /// Digest of the tar archive of the program's output files.
     pub files: Option<Digest>,
     /// The first intermediate values of a [`Item::Watched`], at most [`INTERMEDIATE_VALUES`].
     pub intermediate: Vec<f32>,
 }
 
-/// What an answer says.
+/// Outcome of running a program on an item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AnswerKind {
-    /// The program's value.
+    /// The program returned a value.
     Value,
-    /// An error that the program reports of this item: the same would come again.
+    /// The program reported an error for this item; it is not retried.
     Error,
-    /// The time was over; the text says which.
+    /// The item timed out; the text states the limit.
     Timeout,
-    /// An intermediate value was too bad: the text is the last one.
+    /// The item was stopped early; the text is its last intermediate value.
     EndedEarly,
 }
 
-/// A text, or where it lies.
+/// Result text, inline or stored in a blob.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Text {
-    /// At most [`TEXT_BYTES`].
+    /// Inline text of at most [`TEXT_BYTES`].
     Here(
         #[serde(serialize_with = "bytes::serialize")]
         #[serde(deserialize_with = "bytes::at_most::<_, { usize::MAX }>")]
         Vec<u8>,
     ),
-    /// In a blob, with other texts.
+    /// A byte range of a blob shared with other results.
     Stored {
-        /// The blob.
+        /// Digest of the blob.
         digest: Digest,
-        /// First byte.
+        /// Byte offset in the blob.
         at: u64,
-        /// Number of bytes.
+        /// Length in bytes.
         bytes: u64,
     },
 }

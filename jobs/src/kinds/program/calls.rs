@@ -1,4 +1,5 @@
-//! `map.calls`: calls that a client sends while the job runs, and hears answered one by one.
+//! `map.calls`: a client submits calls while the job runs and receives the results as they
+//! complete.
 
 use super::call::{Answer, Item, Start};
 use super::job_file::ProgramSection;
@@ -17,31 +18,31 @@ use std::collections::BTreeMap;
 
 const STAGE: &str = "calls";
 
-/// What a client says to a job of this kind.
+/// A client message to a `map.calls` job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Telling {
-    /// Number of the message, from 1; one that is repeated changes nothing.
+    /// Sequence number, starting at 1. Duplicates are ignored.
     pub number: u64,
-    /// Answers of the job that the client has read.
+    /// Number of responses that the client acknowledges.
     pub read: u64,
-    /// New calls. They are numbered from 0 in the order in which they come.
+    /// New calls, numbered from 0 in order of arrival across all messages.
     pub calls: Calls,
-    /// Calls that nobody waits for any more.
+    /// Numbers of the calls to cancel.
     pub cancelled: Vec<u64>,
-    /// Whether no calls will follow: the job ends once all are answered.
+    /// Whether this is the last submission; the job finishes once all calls complete.
     pub is_last: bool,
 }
 
-/// Calls of a message.
+/// Calls submitted in one message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Calls {
-    /// Each one's text.
+    /// Inline text of each call.
     Texts(
         #[serde(serialize_with = "pieces::serialize")]
         #[serde(deserialize_with = "pieces::at_most::<_, { usize::MAX }, { usize::MAX }>")]
         Vec<Vec<u8>>,
     ),
-    /// So many lines of an uploaded file.
+    /// Digest and line count of an uploaded file with one call per line.
     Lines(Digest, u32),
 }
 
@@ -54,38 +55,38 @@ impl Calls {
     }
 }
 
-/// Answers to some calls: the number of each, and its [`crate::driver::ProgramOutcome`].
+/// A response with the number and [`crate::driver::ProgramOutcome`] of each completed call.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Reply {
-    /// Numbers of the calls.
+    /// Numbers of the completed calls.
     pub calls: Vec<u64>,
-    /// As many outcomes, encoded.
+    /// Serialized outcomes, parallel to `calls`.
     #[serde(serialize_with = "pieces::serialize")]
     #[serde(deserialize_with = "pieces::at_most::<_, { usize::MAX }, { usize::MAX }>")]
     pub outcomes: Vec<Vec<u8>>,
 }
 
-/// Calls that are items of one map.
+/// Consecutive calls that form the items of one map.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Batch {
-    /// Number of the call that is item 0; the others follow it.
+    /// Call number of item 0.
     first: u64,
-    /// Its items.
+    /// Number of items in the map.
     items: u32,
-    /// Those without an outcome.
+    /// Number of unfinished items.
     open: u32,
-    /// Whether it takes more calls.
+    /// Whether the map accepts more calls.
     grows: bool,
 }
 
-/// The driver: an open map for the calls that are small, one for each file of calls.
+/// Driver of `map.calls`. Inline calls share an open map; each uploaded file of calls gets its own.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct CallsDriver {
     program: ProgramSection,
     demands: Demands,
     conversation: Conversation,
     batches: BTreeMap<DemandId, Batch>,
-    /// Calls that came, and those that were answered or given up.
+    /// Number of calls received.
     asked: u64,
     answered: u64,
     is_last: bool,
@@ -98,7 +99,7 @@ impl CallsDriver {
         if count == 0 {
             return Ok(Vec::new());
         }
-        // Before any memory is taken for them.
+        // Check before allocating.
         if count > MAP_ITEMS as u32 {
             return Err(error(format!("{count} calls, at most {MAP_ITEMS} at once")));
         }
@@ -112,7 +113,7 @@ impl CallsDriver {
             Calls::Lines(..) => (0..count).map(|line| encode(&Item::Line(line))).collect(),
         };
         let mut actions = Vec::new();
-        // Calls of one map follow each other, so only the newest one can take more.
+        // A map's calls are consecutive, so only the newest map can be extended.
         let newest = self.batches.iter_mut().next_back();
         if let Some((&demand, batch)) = newest.filter(|(_, batch)| batch.grows) {
             let fits = batch.items + count <= MAP_ITEMS as u32;
@@ -145,7 +146,7 @@ impl CallsDriver {
         Ok(actions)
     }
 
-    /// Ends a map that has nothing open and takes no more.
+    /// Closes a map that has no unfinished items and accepts no more.
     fn close_answered(&mut self, demand: DemandId) -> Result<Option<DriverAction>, DriverError> {
         let is_done = |batch: &Batch| batch.open == 0 && !batch.grows;
         if !self.batches.get(&demand).is_some_and(is_done) {
@@ -191,11 +192,11 @@ impl CallsDriver {
         demand: DemandId,
         results: &[(ItemIndex, Vec<u8>)],
     ) -> Result<Vec<DriverAction>, DriverError> {
-        let unknown = || error(format!("demand {demand} was never given out"));
+        let unknown = || error(format!("unknown demand {demand}"));
         let batch = self.batches.get_mut(&demand).ok_or_else(unknown)?;
         batch.open = batch.open.saturating_sub(results.len() as u32);
         self.answered += results.len() as u64;
-        // What was given up has no outcome.
+        // Canceled calls have no outcome.
         let heard = results.iter().filter(|(_, outcome)| !outcome.is_empty());
         let (calls, outcomes) = heard
             .map(|(index, outcome)| (batch.first + u64::from(index.0), outcome.clone()))
@@ -209,7 +210,8 @@ impl CallsDriver {
         Ok(actions)
     }
 
-    /// Ends the job once its client has said its last and everything is answered and read.
+    /// Finishes the job once the last message has arrived and all calls are complete and
+    /// acknowledged.
     fn finish(&mut self) -> Vec<DriverAction> {
         let is_done = self.answered == self.asked && self.conversation.is_read();
         if !self.is_last || !is_done {

@@ -8,17 +8,17 @@ use evoring_protocol::limits::MAP_ITEMS;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
-/// Where items come from.
+/// Source of a job's items.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Items {
-    /// These whole numbers, both included.
+    /// An inclusive integer range.
     Numbers(i64, i64),
-    /// So many lines of an uploaded file, each JSON.
+    /// Digest and line count of an uploaded JSON Lines file.
     Lines(Digest, u32),
 }
 
 impl Items {
-    /// Reads `array` or `each`; `None` where a defect was reported.
+    /// Parses `array` or `each`. Returns `None` if an error was reported.
     pub(super) fn read(file: &mut Section<'_>) -> Option<Self> {
         let mut section = file.section("items");
         let items = match (section.field("array"), section.field("each")) {
@@ -52,7 +52,7 @@ impl Items {
         items
     }
 
-    /// How many there are.
+    /// Returns the number of items.
     pub(super) fn count(self) -> u32 {
         match self {
             Self::Numbers(first, last) => (last - first + 1) as u32,
@@ -60,7 +60,7 @@ impl Items {
         }
     }
 
-    /// The file that they are in.
+    /// Returns the digest of the item file, if any.
     pub(super) fn input(self) -> Option<Digest> {
         match self {
             Self::Numbers(..) => None,
@@ -68,12 +68,12 @@ impl Items {
         }
     }
 
-    /// Some items, as the kernel reads them.
+    /// Serializes the items in `range` for the kernel.
     pub(super) fn range(self, range: Range<u32>) -> Vec<Vec<u8>> {
         range.map(|index| self.item(index)).collect()
     }
 
-    /// One item, as the kernel reads it.
+    /// Serializes one item for the kernel.
     pub(super) fn item(self, index: u32) -> Vec<u8> {
         encode(&match self {
             Self::Numbers(..) => Item::Text(self.name(index).to_string().into_bytes()),
@@ -81,7 +81,7 @@ impl Items {
         })
     }
 
-    /// What people call an item: the number itself, or that of the line, from 1.
+    /// Returns an item's user-visible ID: the integer itself, or its 1-based line number.
     pub(super) fn name(self, index: u32) -> i64 {
         match self {
             Self::Numbers(first, _) => first + i64::from(index),
@@ -90,7 +90,7 @@ impl Items {
     }
 }
 
-/// `FIRST-LAST`, where either may be negative.
+/// Parses `FIRST-LAST`; either bound may be negative.
 fn numbers(text: &str) -> Option<Items> {
     let middle = 1 + text.get(1..)?.find('-')?;
     let (first, last) = (text[..middle].trim(), text[middle + 1..].trim());
@@ -101,7 +101,7 @@ fn numbers(text: &str) -> Option<Items> {
         .then_some(Items::Numbers(first, last))
 }
 
-/// `blob:DIGEST:LINES`.
+/// Parses `blob:DIGEST:LINES`.
 fn lines(text: &str) -> Option<Items> {
     let (blob, count) = text.rsplit_once(':')?;
     let count: u32 = count.parse().ok()?;
@@ -115,7 +115,7 @@ fn lines(text: &str) -> Option<Items> {
 mod tests {
     use super::*;
 
-    /// Claim: what names a range of numbers is read, negative ones too, and nothing else.
+    /// Integer ranges parse, including negative bounds; malformed ones are rejected.
     #[test]
     fn ranges_of_numbers() {
         for (text, count) in [("1-100", 100), ("0-0", 1), ("-3-3", 7), ("-5--4", 2)] {

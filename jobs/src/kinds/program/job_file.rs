@@ -7,29 +7,30 @@ use crate::step::call;
 use evoring_protocol::Digest;
 use serde::{Deserialize, Serialize};
 
-/// Arguments of a program.
+/// Maximum number of program arguments.
 const ARGUMENTS: usize = 1_024;
-/// Characters of an argument or a variable.
+/// Maximum length of an argument or environment variable, in bytes.
 const ARGUMENT: usize = 32 << 10;
-/// Variables of its environment.
+/// Maximum number of environment variables.
 const VARIABLES: usize = 256;
 
-/// Variable of a program that runs without a network, and its value; workers give that a sandbox without one.
+/// Environment variable and value that make workers run a program in a sandbox without network
+/// access.
 pub const NO_NETWORK: [&str; 2] = ["EVORING_NETWORK", "none"];
 
-/// A program with what the cluster needs to know beside it.
+/// Parsed `[program]` section.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ProgramSection {
     pub program: Program,
-    /// Its folder, as an uploaded tar file.
+    /// Digest of the uploaded tar archive of the working directory.
     pub folder: Option<Digest>,
-    /// Further attempts after a failure.
+    /// Number of retries after a failure.
     pub retries: u32,
 }
 
 impl ProgramSection {
-    /// Reads it; `None` where a defect was reported.
-    /// Without `starts` the program is a rank of a gang, and has no items.
+    /// Parses the section; returns `None` if an error was reported. Empty `starts` means that the
+    /// program runs as a gang rank and has no items.
     pub(super) fn read(file: &mut Section<'_>, starts: &[(&str, Start)]) -> Option<Self> {
         let mut section = file.section("program");
         let command = command(&mut section);
@@ -41,7 +42,7 @@ impl ProgramSection {
         };
         let mut environment = environment(&mut section);
         let threads = section.count("cpus", 1, 1..=1_024);
-        // For all kinds it stands at the top.
+        // `gpus` is a top-level key for all kinds.
         section.count("gpus", 0, 0..=0);
         let seconds = section.number("timeout", 0.0, 0.0..=1e8);
         let timeout_ms = (seconds > 0.0).then_some((seconds * 1e3).ceil() as u64);
@@ -49,7 +50,7 @@ impl ProgramSection {
         let mut retries = 0;
         if has_items {
             retries = section.count("retries", 1, 0..=1_000);
-            // Ranks of a gang meet over it.
+            // Only map programs can disable the network; gang ranks need it to communicate.
             if !section.boolean("network", true)
                 && let Some(environment) = &mut environment
             {
@@ -73,7 +74,7 @@ impl ProgramSection {
         })
     }
 
-    /// A map of the program to which more items can come; `input` is a file that items name lines of.
+    /// Creates an open map that runs the program. `input` is the file that line items refer to.
     pub(super) fn open_map(&self, items: Vec<Vec<u8>>, input: Option<Digest>) -> Demand {
         let argument = RunCall {
             program: self.program.clone(),
@@ -98,7 +99,7 @@ impl ProgramSection {
 }
 
 fn command(section: &mut Section<'_>) -> Option<Vec<String>> {
-    let expected = format!("[\"PROGRAM\", \"ARGUMENT\", …], at most {ARGUMENTS} texts");
+    let expected = format!("[\"PROGRAM\", \"ARGUMENT\", …], at most {ARGUMENTS} strings");
     let Some(field) = section.field("command") else {
         section.missing("command", &expected, "nothing");
         return None;
@@ -137,13 +138,13 @@ fn environment(section: &mut Section<'_>) -> Option<Vec<(String, String)>> {
             })
     });
     if variables.is_none() {
-        let expected = format!("{{ NAME = \"VALUE\" }}, at most {VARIABLES} texts");
+        let expected = format!("{{ NAME = \"VALUE\" }}, at most {VARIABLES} variables");
         section.wrong("env", field, &expected);
     }
     variables
 }
 
-/// `Some(None)` where there is none.
+/// Parses `workdir`. Returns `Some(None)` if it is absent and `None` on error.
 fn folder(section: &mut Section<'_>) -> Option<Option<Digest>> {
     let Some(field) = section.field("workdir") else {
         return Some(None);
@@ -151,7 +152,7 @@ fn folder(section: &mut Section<'_>) -> Option<Option<Digest>> {
     let digest = field.value.as_str().and_then(blob_of);
     if digest.is_none() {
         section.declare_input("workdir", field, InputKind::Workdir);
-        let expected = "a folder, which `evoring` uploads as blob:DIGEST";
+        let expected = "a directory, which `evoring` uploads as blob:DIGEST";
         section.wrong("workdir", field, expected);
     }
     digest.map(Some)

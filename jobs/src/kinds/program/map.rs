@@ -17,36 +17,36 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 const STAGE: &str = "run";
-/// Items that are in the cluster's hands at once: more than all slots run within a moment, fewer than
-/// would make the log's snapshots large.
+/// Maximum number of items in flight: enough to keep all slots busy, few enough to keep Raft
+/// snapshots small.
 const AHEAD: u32 = 1 << 16;
-/// If so many items have failed and none has a value, the program is wrong and not its items.
+/// The job fails once this many items have failed without any success.
 pub(super) const FIRST_FAILURES: u32 = 20;
 
-/// The driver: one open map.
+/// Driver of `map.command`, which runs a single open map.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct MapDriver {
     program: ProgramSection,
     items: Items,
     demands: Demands,
-    /// Items that were given out.
+    /// Number of items submitted to the map.
     given: u32,
-    /// Items with an answer, and those of them that failed.
+    /// Number of completed items, including failures.
     answered: u32,
     failed: u32,
-    /// The failure that came first.
+    /// Error message of the first failed item.
     first_failure: String,
     pieces: Pieces,
     is_over: bool,
 }
 
-/// `result.json`.
+/// Contents of `result.json`.
 #[derive(Debug, Serialize, Deserialize)]
 struct ResultFile {
     format: String,
     metrics: BTreeMap<String, f64>,
     command: Vec<String>,
-    /// The failure that came first.
+    /// Error message of the first failed item.
     first_failure: Option<String>,
 }
 
@@ -65,7 +65,7 @@ impl MapDriver {
         step.actions
     }
 
-    /// Writes an answer down.
+    /// Records the result of an item.
     fn note(
         &mut self,
         index: ItemIndex,
@@ -110,7 +110,7 @@ impl MapDriver {
         }
         if never_succeeds {
             let error = format!(
-                "no item has a value after {} failures; the first: {}",
+                "no item succeeded after {} failures; first error: {}",
                 self.failed, self.first_failure
             );
             actions.push(DriverAction::Fail { error });
@@ -125,7 +125,7 @@ impl MapDriver {
         Ok(actions)
     }
 
-    /// Takes answers back, and has their items computed again.
+    /// Invalidates retracted results and reruns their items.
     fn retract(&mut self, demand: DemandId, results: &[UncheckedResult]) -> Vec<DriverAction> {
         let (mut actions, mut items) = (Vec::new(), Vec::new());
         for &UncheckedResult { index, is_failure } in results {
@@ -193,7 +193,7 @@ impl Kind for MapDriver {
             let value = result.metrics.get(name).copied().unwrap_or_default();
             thousands(value as u64)
         };
-        let mut note = "every answer is in results.jsonl, in the order of the items\n".to_owned();
+        let mut note = "all results are in results.jsonl, in item order\n".to_owned();
         if let Some(failure) = &result.first_failure {
             let last = failure.lines().last().unwrap_or_default();
             let shown: String = last.chars().take(60).collect();
@@ -249,7 +249,8 @@ mod tests {
 
     const JOB: &str = "name = \"x\"\nkind = \"map.command\"\n[program]\ncommand = [\"score\"]\n[items]\narray = \"1-200000\"\n";
 
-    /// Answers every item that is given out, in batches from the back; gives all actions but the maps'.
+    /// Completes all submitted items in batches, newest first. Returns all actions other than item
+    /// submissions.
     fn run(answer: impl Fn(u32) -> ProgramOutcome) -> Vec<DriverAction> {
         let mut driver = parse("job.toml", JOB).unwrap().driver;
         let (mut waiting, mut said, mut given) = (Vec::new(), Vec::new(), 0);
@@ -299,8 +300,8 @@ mod tests {
         }))
     }
 
-    /// Claim: every item has one line, whatever became of it, however many there are; a bounded number is
-    /// given out at once. Method: more items than that, of which each hundredth fails.
+    /// Every item gets exactly one result line, whether it succeeds or fails, and the number of
+    /// items in flight is bounded.
     #[test]
     fn every_item_has_its_line() {
         let said = run(|index| match index % 100 {
@@ -333,7 +334,7 @@ mod tests {
         assert_eq!(metrics[1], ("failed".to_owned(), 2_000.0));
     }
 
-    /// Claim: a program that answers nothing at all ends the job early, with what it says.
+    /// A program that always fails aborts the job early with its error message.
     #[test]
     fn a_program_that_never_succeeds_ends_the_job() {
         let said = run(|_| ProgramOutcome::Failed("no such file".to_owned()));

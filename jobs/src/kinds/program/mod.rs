@@ -1,10 +1,10 @@
-//! Programs of users: any executable as the work of a job.
+//! Job kinds that run an arbitrary user executable.
 //!
-//! `call` has what the kernel is told and what it answers, `job_file` the section `[program]`. Kinds of
-//! jobs on it: `map.command` runs one program on many items ([`MapDriver`]); `map.calls` answers calls
-//! that its client sends while it runs ([`CallsDriver`]), which is how the Python package works;
-//! `train.command` runs a program as each rank of a gang ([`TrainDriver`]); in `evolve.command` it is the
-//! fitness of a search ([`SearchDriver`]).
+//! - `map.command` runs a program on many items ([`MapDriver`]).
+//! - `map.calls` serves calls that a client submits while the job runs; the Python package uses it
+//!   ([`CallsDriver`]).
+//! - `train.command` runs a program on each rank of a gang ([`TrainDriver`]).
+//! - `evolve.command` uses a program as the fitness function of a search ([`SearchDriver`]).
 
 mod call;
 mod calls;

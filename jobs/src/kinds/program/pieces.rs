@@ -1,4 +1,5 @@
-//! Answers as lines of JSON, stored in pieces while a job runs: it may have a million of them.
+//! Writes results as JSON Lines, in chunks while the job runs, since there may be a million of
+//! them.
 
 use super::call::{Answer, AnswerKind, Text};
 use crate::calls::encode;
@@ -8,12 +9,12 @@ use evoring_protocol::bounded::bytes;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
-/// Bytes of the first pieces, about; each [`DOUBLED`] pieces they are twice as large, up to 8 MiB: a job has at
-/// most 1,024 files.
+/// Approximate initial chunk size in bytes. It doubles every [`DOUBLED`] chunks, up to 8 MiB,
+/// because a job has at most 1,024 artifacts.
 const PIECE_BYTES: usize = 512 << 10;
 const DOUBLED: u32 = 128;
 
-/// Lines that are not stored yet.
+/// Buffer of result lines not yet stored.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub(super) struct Pieces {
     #[serde(serialize_with = "bytes::serialize")]
@@ -23,18 +24,18 @@ pub(super) struct Pieces {
 }
 
 impl Answer {
-    /// The error of an item whose text is refused by [`Self::json_line`].
-    pub const MALFORMED: &str = "the worker's answer is not one line of JSON";
+    /// Error message for a result rejected by [`Self::json_line`].
+    pub const MALFORMED: &str = "the worker's result is not one line of JSON";
 
-    /// The text of an answer, if it is one JSON value on one line.
+    /// Returns `text` as a string if it is a single JSON value on one line.
     pub fn json_line(text: &[u8]) -> Option<&str> {
         let text = str::from_utf8(text).ok()?;
-        // Python's text files end a line at either.
+        // Python's universal newlines treat both as line breaks.
         let is_line = !text.contains(['\n', '\r']);
         (is_line && serde_json::from_str::<IgnoredAny>(text).is_ok()).then_some(text)
     }
 
-    /// What kind of answer a worker's result is, if it is one.
+    /// Decodes the kind of a serialized result; returns `None` if it is malformed.
     fn kind_of(bytes: &[u8]) -> Option<AnswerKind> {
         Some(result::<Self>("answer", bytes).ok()?.kind)
     }
@@ -48,8 +49,8 @@ impl Answer {
         }
     }
 
-    /// A worker's result if it is an answer with one line of JSON, and a failure otherwise: other text could pass for
-    /// the lines of other items.
+    /// Replaces a worker's result with a failure unless it is one line of JSON. Other text could
+    /// forge the result lines of other items.
     pub(super) fn well_formed(bytes: Vec<u8>) -> Vec<u8> {
         match result::<Self>("answer", &bytes).map(|answer| answer.text) {
             Ok(Text::Stored { .. }) => bytes,
@@ -58,7 +59,7 @@ impl Answer {
         }
     }
 
-    /// Reads the result of an item.
+    /// Decodes the outcome of an item.
     pub(super) fn read(bytes: &[u8]) -> Result<Self, DriverError> {
         match result("outcome", bytes)? {
             ProgramOutcome::Answered(bytes) => result("answer", &bytes),
@@ -66,18 +67,18 @@ impl Answer {
         }
     }
 
-    /// What a message in the place of an answer says.
+    /// Creates an error result with `message`.
     pub(super) fn failed(message: &str) -> Self {
         Self {
             kind: AnswerKind::Error,
-            // Writing a text into memory cannot fail.
+            // Serializing a string cannot fail.
             text: Text::Here(serde_json::to_vec(message).unwrap_or_default()),
             files: None,
             intermediate: Vec::new(),
         }
     }
 
-    /// The message of a failure, if it is short.
+    /// Returns the error message of a failed item, if it is stored inline.
     pub(super) fn failure(&self) -> Option<String> {
         match &self.text {
             Text::Here(text) if self.kind != AnswerKind::Value => {
@@ -90,8 +91,8 @@ impl Answer {
 }
 
 impl Pieces {
-    /// Adds a line: `item` and `value`, `error` or `stopped_early`, or where its text is `stored`; `more` are further fields.
-    /// Gives what is to be stored.
+    /// Appends a line with `item`, the extra fields `more`, and one of `value`, `error`,
+    /// `stopped_early` or `stored`. Returns a store action if the chunk is full.
     pub(super) fn add(&mut self, item: i64, more: &str, said: &Answer) -> Option<DriverAction> {
         let field = match said.kind {
             AnswerKind::Value => "value",
@@ -117,7 +118,8 @@ impl Pieces {
         self.store_if_full()
     }
 
-    /// Adds a line that makes the earlier one of an item invalid. Gives what is to be stored.
+    /// Appends a line that invalidates an item's earlier result. Returns a store action if the
+    /// chunk is full.
     pub(super) fn retract(&mut self, item: i64) -> Option<DriverAction> {
         let line = format!("{{\"item\":{item},\"retracted\":true}}\n");
         self.lines.extend_from_slice(line.as_bytes());
@@ -129,7 +131,7 @@ impl Pieces {
         (self.lines.len() >= enough).then(|| self.store())
     }
 
-    /// What is left.
+    /// Returns a store action for the remaining lines, if any.
     pub(super) fn last(&mut self) -> Option<DriverAction> {
         (!self.lines.is_empty()).then(|| self.store())
     }
@@ -146,7 +148,7 @@ impl Pieces {
 mod tests {
     use super::*;
 
-    /// Claim: an answer cannot write outside its own field. Method: texts that end their line or add a field.
+    /// A result cannot inject lines or fields into the output.
     #[test]
     fn answers_stay_in_their_field() {
         let kind = |text: &str| {

@@ -1,4 +1,4 @@
-//! `train.command`: a program as each rank of a gang.
+//! `train.command`: runs a user program on each rank of a gang.
 
 use super::call::{TRAIN, TrainCall, TrainResult};
 use super::job_file::ProgramSection;
@@ -14,7 +14,7 @@ use std::ops::RangeInclusive;
 
 const STAGE: &str = "train";
 
-/// The driver: one gang.
+/// Driver of `train.command`, which runs a single gang.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TrainDriver {
     call: TrainCall,

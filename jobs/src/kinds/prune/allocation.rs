@@ -7,33 +7,31 @@ use crate::random::{Purpose, Stream};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
-/// Steps of the common factor that scales an allocation before it is grown filter by filter.
+/// Resolution of the scale factor applied before an allocation is grown filter by filter.
 const SCALE_STEPS: u32 = 1 << 12;
-/// Draws that give known allocations, one after the other, before no more are looked for.
+/// Consecutive duplicate draws after which sampling stops.
 const MISSES: u64 = 32;
 
-/// From what the shares of an allocation's layers are drawn. Only their ratios count: all are
+/// Sampling ranges for per-layer width ratios. Only relative values matter, since allocations are
 /// scaled to the budget.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Shares {
-    /// Convolutions: from, to.
+    /// Range for convolutions.
     pub conv: [f64; 2],
-    /// Dense layers: from, to.
+    /// Range for dense layers.
     pub dense: [f64; 2],
 }
 
 impl Shares {
-    /// Every layer alike.
+    /// Equal ranges for all layers.
     pub const EVEN: Self = Self {
         conv: [0.1, 1.0],
         dense: [0.1, 1.0],
     };
 }
 
-/// `count` different allocations of at most `budget` parameters, each as large as it can be: the
-/// first has the middle of each layer's range of shares, the others draw a share for each layer;
-/// all are scaled to the budget and then grown one filter at a time until none fits any more.
-/// Fewer come back where a small net has not that many.
+/// Samples up to `count` distinct maximal allocations within `budget` parameters. The first uses
+/// the midpoint of each range. Each is scaled to the budget, then grown until no filter fits.
 pub fn allocations(
     job: &PruneJob,
     purpose: Purpose,
@@ -59,8 +57,8 @@ pub fn allocations(
     })
 }
 
-/// Up to `count` different values of `draw(index, attempt)`. A small net may have fewer: a run of
-/// [`MISSES`] draws without a new one ends the search, so that a step of the driver stays short.
+/// Collects up to `count` distinct values of `draw(index, attempt)`, stopping after [`MISSES`]
+/// consecutive duplicates to bound the driver step.
 fn different(count: u32, mut draw: impl FnMut(u64, u64) -> Vec<u32>) -> Vec<Vec<u32>> {
     let mut found: Vec<Vec<u32>> = Vec::new();
     for index in 0..u64::from(count) {
@@ -157,8 +155,8 @@ mod tests {
             .clone()
     }
 
-    /// Claim: LeNet has 48 and more different allocations, each within the budget, and no filter
-    /// can be added to any; they cover small and large shares of every layer.
+    /// LeNet's allocations are distinct, maximal within the budget, and cover a wide range of
+    /// widths.
     #[test]
     fn allocations_are_different_and_full() {
         let job = lenet();
@@ -193,8 +191,7 @@ mod tests {
         );
     }
 
-    /// Claim: shares of one kind of layer widen that kind. Method: LeNet's convolutions with shares
-    /// of at least half, its dense layer with at most 0.3, against even shares.
+    /// Higher ratios for a layer type widen layers of that type.
     #[test]
     fn shares_are_those_of_the_kind_of_layer() {
         let job = lenet();
@@ -211,7 +208,7 @@ mod tests {
         }
     }
 
-    /// Claim: an allocation exists for every budget that one filter a layer fits, up to the full net.
+    /// Every budget that fits one filter per layer has an allocation.
     #[test]
     fn any_budget_is_met() {
         let job = lenet();
@@ -236,8 +233,7 @@ mod tests {
         );
     }
 
-    /// Claim: where there are no more allocations, one run of misses ends the search; misses in
-    /// between do not. Method: draws are counted, among 3 and among 1,000 different values.
+    /// Only consecutive duplicates stop the sampling.
     #[test]
     fn a_run_of_misses_ends_the_search() {
         let search = |count: u32, values: u64, hit_every: u64| {
@@ -253,7 +249,7 @@ mod tests {
         assert_eq!(search(0, 3, 1), (0, 0));
     }
 
-    /// Claim: random chromosomes have the widths, differ, and choose every filter equally often.
+    /// Random chromosomes have the requested widths and select filters uniformly.
     #[test]
     fn random_chromosomes_have_the_widths() {
         let job = lenet();

@@ -10,11 +10,12 @@ use serde::{Deserialize, Serialize};
 
 /// Order of a layer's filters by L1 norm (map): [`RankCall`], [`RankItem`].
 pub const RANK: KernelName = KernelName::new("prune.rank/1");
-/// Correct answers of a pruned network on a part of the data (map): [`PruneEvaluateCall`].
+/// Map kernel that measures a pruned network's accuracy on a split: [`PruneEvaluateCall`].
 pub const EVALUATE: KernelName = KernelName::new("prune.evaluate/1");
 
-/// Cuts the full net, trains what is left, and scores it (map): a [`crate::calls::TrainCall`], of which each [`TuneItem`]
-/// replaces chromosome, seed and length; [`TuneResult`]. Input: the full net's weights.
+/// Map kernel that prunes, fine-tunes and evaluates a network. Takes a [`crate::calls::TrainCall`]
+/// and the unpruned weights; each [`TuneItem`] overrides the chromosome, seed and step count.
+/// Returns [`TuneResult`].
 pub const TUNE: KernelName = KernelName::new("prune.tune/1");
 
 /// Argument of [`RANK`]; input: the full net's weights.
@@ -43,40 +44,40 @@ pub struct RankItem {
 pub struct PruneEvaluateCall {
     /// The full network.
     pub network: NetworkSpec,
-    /// Images.
+    /// Dataset and splits.
     pub data: DataSpec,
-    /// Which of them: fitness or selection.
+    /// Split to evaluate: fitness or validation.
     pub part: Part,
 }
 
 /// Item of [`TUNE`]: one training on one slot. Equal items have equal results on any worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TuneItem {
-    /// Which filters stay.
+    /// Filters to keep.
     pub chromosome: Chromosome,
-    /// Steps; 0 leaves the net as it was cut. At most a fifth of them warm up.
+    /// Fine-tuning steps, of which at most a fifth are warmup; 0 means one-shot pruning.
     pub steps: u32,
     /// Seed of the order of images.
     pub seed: u64,
-    /// Images by which the trained net is scored.
+    /// Splits to evaluate after fine-tuning.
     pub parts: Vec<Part>,
-    /// Whether its weights are kept.
+    /// Whether to save the weights.
     pub is_kept: bool,
 }
 
 /// Result of [`TUNE`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TuneResult {
-    /// For each of the parts.
+    /// Score on each requested split.
     pub scores: Vec<Tuned>,
     /// The trained weights, if they are kept.
     pub weights: Option<Digest>,
 }
 
-/// How well a trained net answers.
+/// Accuracy and loss of a fine-tuned network.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Tuned {
-    /// Correct answers.
+    /// Classification accuracy.
     pub score: Score,
     /// Mean cross-entropy; infinite if the training diverged.
     pub loss: f64,

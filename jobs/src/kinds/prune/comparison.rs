@@ -1,5 +1,5 @@
-//! The rivals of the compressed net: L1-norm pruning and random search at its size. Each is
-//! chosen by the procedure that chose the compressed net itself.
+//! Baselines at the evolved network's size: L1-norm pruning and random search, selected by the same
+//! procedure.
 
 use super::allocation::{Shares, allocations, random_of_widths};
 use super::calls::EVALUATE;
@@ -26,48 +26,48 @@ pub(super) struct Winner {
     pub(super) is_budget_met: bool,
 }
 
-/// A chosen rival.
+/// A selected baseline.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Rival {
     pub(super) genome: Chromosome,
-    /// Its answers on the selection images; `None` where nothing was chosen.
+    /// Validation score; `None` if no selection took place.
     pub(super) selection: Option<Score>,
-    /// Chromosomes that it was chosen from.
+    /// Number of candidates considered.
     pub(super) candidates: u64,
 }
 
-/// The comparison while it runs.
+/// State of the running baseline searches.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Comparison {
     l1: Track,
     random: Track,
-    /// Random chromosomes wanted, and made so far.
+    /// Target number of random chromosomes; `made` counts those generated.
     wanted: u64,
     made: u64,
     shortlist: Shortlist,
 }
 
-/// One rival on its way.
+/// Progress of one baseline search.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 enum Track {
-    /// Switched off.
+    /// Baseline is disabled.
     Off,
-    /// On the fitness images.
+    /// Evaluating on the fitness split.
     Fitness {
         demand: DemandId,
         genomes: Vec<Chromosome>,
     },
-    /// On the selection images.
+    /// Evaluating on the validation set.
     Selection {
         demand: DemandId,
         genomes: Vec<Chromosome>,
     },
-    /// Chosen.
+    /// Selection is complete.
     Chosen(Rival),
 }
 
-/// Widths that the L1-norm rival is chosen from: allocations of even shares, and where the search
-/// itself started from L1-norm prunings, as many of the kind that it started from.
+/// Returns the L1-norm baseline's candidate widths: uniform-range allocations, plus as many from
+/// the search's own initial distribution if it uses `L1Target`.
 fn rival_allocations(job: &PruneJob, budget: u64) -> Vec<Vec<u32>> {
     let count = job.baselines.l1_allocations;
     let mut all = allocations(job, Purpose::Allocation, &Shares::EVEN, budget, count);
@@ -120,7 +120,7 @@ impl Comparison {
         comparison
     }
 
-    /// The next random chromosomes.
+    /// Generates and evaluates the next batch of random chromosomes.
     fn draw(&mut self, job: &PruneJob, base: &Base, best: &Winner, step: &mut Step<'_>) -> Track {
         let (layers, widths) = (job.layers(), job.network.widths(&best.candidate.genome));
         let at_once = (RANDOM_GENES / u64::from(job.network.genes().max(1))).max(1);
@@ -134,7 +134,7 @@ impl Comparison {
         Track::Fitness { demand, genomes }
     }
 
-    /// Takes the results of one of its maps.
+    /// Handles the results of a baseline map.
     pub(super) fn enter(
         &mut self,
         job: &PruneJob,
@@ -180,12 +180,16 @@ impl Comparison {
                 let genomes = genomes.clone();
                 self.random = self.on_random(job, base, best, (&genomes, &scores), step);
             }
-            _ => return Err(error(format!("demand {demand} belongs to no comparison"))),
+            _ => {
+                return Err(error(format!(
+                    "demand {demand} does not belong to a baseline search"
+                )));
+            }
         }
         Ok(())
     }
 
-    /// Enters random chromosomes; draws the next ones, or compares the best.
+    /// Records random-search scores, then draws the next batch or validates the finalists.
     fn on_random(
         &mut self,
         job: &PruneJob,
@@ -230,7 +234,7 @@ impl Comparison {
     }
 }
 
-/// What training and ranking gave.
+/// Trained unpruned network and its filter ranking.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Base {
     /// Weights of the full net.
@@ -268,7 +272,7 @@ fn select(
     Track::Selection { demand, genomes }
 }
 
-/// The best of a selection.
+/// Selects the best candidate by validation score.
 fn choose(
     job: &PruneJob,
     what: &str,

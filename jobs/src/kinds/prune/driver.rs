@@ -1,4 +1,4 @@
-//! The state machine.
+//! Driver of one-shot evolutionary pruning.
 
 use super::calls::{EVALUATE, RANK, RankCall};
 use super::comparison::{Base, Comparison, Rival, Winner, evaluate};
@@ -32,7 +32,7 @@ pub struct PruneDriver {
     phase: Phase,
 }
 
-/// Where the job stands, with what the rest of it needs.
+/// Current phase of the job, with the state that later phases need.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 enum Phase {
     New,
@@ -71,7 +71,7 @@ enum Phase {
     End,
 }
 
-/// What is known once the search is over.
+/// State carried forward from the search.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Found {
     pub(super) base: Base,
@@ -88,7 +88,7 @@ struct Answers<'a> {
 }
 
 impl PruneDriver {
-    /// A driver before its first event. The job must be valid, as [`crate::job_file::parse`] makes it.
+    /// Creates a driver for a job validated by [`crate::job_file::parse`].
     pub fn new(job: PruneJob, left_out: LeftOut) -> Self {
         Self {
             job,
@@ -103,7 +103,7 @@ impl PruneDriver {
         &self.job
     }
 
-    /// What of them follows the images.
+    /// Returns the settings to infer from the dataset.
     #[cfg(test)]
     pub(super) fn left_out(&self) -> LeftOut {
         self.left_out
@@ -116,7 +116,7 @@ impl Driver for PruneDriver {
     }
 
     fn on(&mut self, event: &DriverEvent) -> Result<Vec<DriverAction>, DriverError> {
-        // Answers to what was still open when the job ended.
+        // Ignore results that arrive after the job has finished.
         if self.phase == Phase::End {
             return Ok(Vec::new());
         }
@@ -189,10 +189,11 @@ fn on_gang(
         Phase::Train => {
             let full: TrainResult = result("training", bytes)?;
             let found = full.found.as_ref();
-            let found = found.ok_or_else(|| error("training: nothing is said of the images"))?;
+            let found =
+                found.ok_or_else(|| error("training: the result lacks dataset metadata"))?;
             step.artifact("full.safetensors", full.weights);
             step.artifact("classes.json", found.class_names);
-            // From here on every call names the content that it is about.
+            // All later calls carry the dataset digest.
             if let Err(error) = job.enter(found, left_out) {
                 step.actions.push(DriverAction::Fail { error });
                 return Ok(Phase::End);
@@ -236,7 +237,7 @@ fn on_gang(
             let what = Demand::Map {
                 items,
                 call: call(EVALUATE_CLASSIFY, &evaluate, inputs),
-                // Times are measured anew.
+                // Timings must not come from the cache.
                 rule: ItemRule::Each,
                 open: false,
             };
@@ -253,7 +254,7 @@ fn on_gang(
                 rows,
             })
         }
-        _ => Err(error(format!("demand {demand} is no gang"))),
+        _ => Err(error(format!("demand {demand} is not a gang"))),
     }
 }
 
@@ -321,11 +322,11 @@ fn on_map(
             finish(&findings, step);
             Ok(Phase::End)
         }
-        _ => Err(error(format!("demand {} is no map", answers.demand))),
+        _ => Err(error(format!("demand {} is not a map", answers.demand))),
     }
 }
 
-/// Rows on different test images cannot be compared.
+/// Returns an error message if the results come from different test data.
 fn unequal_test_data(results: &[EvaluateResult]) -> Option<String> {
     let first = results.first()?.data;
     let other = results.iter().find(|result| result.data != first)?.data;
@@ -334,7 +335,7 @@ fn unequal_test_data(results: &[EvaluateResult]) -> Option<String> {
     ))
 }
 
-/// Chooses the final individual and starts the search for its rivals.
+/// Selects the final individual and starts the baseline searches.
 fn on_selection(
     job: &PruneJob,
     found: Found,
@@ -450,7 +451,7 @@ fn on_generation(
     })
 }
 
-/// Goes on to fine-tuning once all rivals are chosen.
+/// Starts fine-tuning once all baselines are selected.
 fn compared(
     job: &PruneJob,
     found: Found,

@@ -20,7 +20,7 @@ pub enum SizeTerm {
     Target,
 }
 
-/// What the search does.
+/// Search settings.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Search {
     /// Generations bred after generation 0.
@@ -38,11 +38,11 @@ pub struct Search {
     pub size_term: SizeTerm,
     /// The final individual has at most N / this many parameters.
     pub min_compression: f64,
-    /// Best individuals that are compared on the selection images.
+    /// Number of top individuals compared on the validation set.
     pub num_finalists: u32,
 }
 
-/// What the compressed net is compared with.
+/// Baselines to compare the evolved network with.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Baselines {
     /// L1-norm pruning at the winner's layer widths.
@@ -58,11 +58,11 @@ pub struct Baselines {
 /// A job of kind `evolve.prune`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct PruneJob {
-    /// Name for people.
+    /// Display name of the job.
     pub name: String,
     /// Seed of everything but the split.
     pub seed: u64,
-    /// Images; the driver enters what is known once they are read ([`PruneJob::enter`]).
+    /// Dataset and splits, completed by [`PruneJob::enter`].
     pub data: DataSpec,
     /// The full network.
     pub network: NetworkSpec,
@@ -70,13 +70,13 @@ pub struct PruneJob {
     pub shards: u32,
     /// Training of the full net.
     pub train: Training,
-    /// Search.
+    /// Search settings.
     pub search: Search,
     /// Fine-tuning, equal for all rows.
     pub finetune: Training,
-    /// Comparison.
+    /// Baselines to run.
     pub baselines: Baselines,
-    /// Images of one forward pass on the test part.
+    /// Batch size for test evaluation.
     pub evaluate_batch_size: u32,
 }
 
@@ -96,10 +96,10 @@ impl PruneJob {
         }
     }
 
-    /// Enters what the full net's training found in the images.
+    /// Applies the dataset metadata from the first training run.
     ///
     /// # Errors
-    /// If they do not fit the job, with the field to change.
+    /// Returns an error naming the field to change if the dataset does not fit the job.
     pub fn enter(&mut self, found: &DataFacts, left_out: LeftOut) -> Result<(), String> {
         let mut call = self.train_call(left_out);
         call.enter(found)?;
@@ -121,12 +121,12 @@ impl PruneJob {
             .collect()
     }
 
-    /// Parameters that the final individual may have.
+    /// Returns the maximum parameter count of the final individual.
     pub fn parameter_budget(&self) -> u64 {
         (self.network.parameters() as f64 / self.search.min_compression) as u64
     }
 
-    /// The rule of fitness.
+    /// Returns the fitness function.
     pub fn fitness_rule(&self) -> FitnessRule {
         FitnessRule {
             full: self.network.parameters(),
@@ -164,7 +164,7 @@ impl FitnessRule {
                 accuracy + self.lambda * (1.0 - parameters as f64 / self.full as f64)
             }
             SizeTerm::Target if parameters <= self.target => accuracy + self.lambda,
-            // Below any net that is small enough, whatever either answers.
+            // Ranks below every network within the budget, regardless of accuracy.
             SizeTerm::Target => {
                 let excess = (parameters - self.target) as f64;
                 let share = excess / self.full.saturating_sub(self.target).max(1) as f64;
@@ -180,7 +180,7 @@ mod tests {
     use crate::job_file::parse;
     use crate::kinds::prune::PruneKind;
 
-    /// The job of a file that says of the data only where they are, after a worker found this.
+    /// Parses a job with a custom dataset and applies `found`.
     fn with_images(more: &str, found: &DataFacts) -> Result<PruneJob, String> {
         let text = format!(
             "name = \"x\"\nkind = \"evolve.prune\"\n[network]\nname = \"lenet\"\n{more}\n[data]\nfolder = \"/x\"\n"
@@ -191,9 +191,7 @@ mod tests {
         job.enter(found, driver.left_out()).map(|()| job)
     }
 
-    /// Claim: what a job file leaves out follows the images: classes, colours, parts, and batches that few
-    /// images cannot fill; what it says stays, and is refused with its field where it does not fit.
-    /// Method: 100 colour pictures of 7 classes; then a batch and parts that are too large.
+    /// Omitted settings are inferred from the dataset; explicit ones are kept or rejected.
     #[test]
     fn own_images_need_no_numbers() {
         let found = DataFacts {
@@ -237,9 +235,8 @@ mod tests {
         assert!(error.contains("fitness_images"), "{error}");
     }
 
-    /// Claim: the linear term is the paper's, 1 − parameters / N. With the target term accuracy
-    /// alone decides among nets that are small enough, and one parameter too many ranks a net that
-    /// answers everything below one that answers nothing.
+    /// The linear term matches the paper. The target term ranks any over-budget network below all
+    /// others.
     #[test]
     fn size_terms() {
         let rule = |size_term| FitnessRule {

@@ -23,16 +23,17 @@ const INDIVIDUAL_BYTES: u64 = 256;
 /// driver may store, and keeps the step that writes it within its 10 ms.
 const SELECTION_BYTES: u64 = 1 << 20;
 
-/// What every search begins with: the full net and its training. `None` where a defect was reported.
+/// Settings of the unpruned network, shared by both searches. A field is `None` after a reported
+/// error.
 pub(super) struct FullNet {
     pub(super) seed: u64,
     pub(super) data: Option<Data>,
     pub(super) network: Option<NetworkSpec>,
-    /// Images that are left for training, where that is known.
+    /// Training set size, if known.
     pub(super) images: Option<Images>,
     pub(super) shards: u32,
     pub(super) train: Training,
-    /// Whether the batch may follow the number of images.
+    /// Whether the batch size may be adapted to the dataset size.
     pub(super) has_usual_batch: bool,
 }
 
@@ -80,7 +81,7 @@ pub(super) fn full_net(top: &mut Section<'_>) -> FullNet {
     }
 }
 
-/// Reads the rest of a job whose candidates are judged as they are cut; `None` where a defect was reported.
+/// Parses the rest of a one-shot job, or reports an error and returns `None`.
 pub(super) fn read(
     top: &mut Section<'_>,
     mut section: Section<'_>,
@@ -116,7 +117,7 @@ pub(super) fn read(
 
     let mut section = top.section("finetune");
     let finetune = training::training(&mut section, shards, &finetune_defaults(&train));
-    // A batch that it takes over from [train] was checked there.
+    // A batch size inherited from `[train]` has already been validated.
     if let Some(network) = network
         .as_ref()
         .filter(|_| section.find("batch_size").is_some())
@@ -164,7 +165,7 @@ fn baselines(
         full_finetuned: section.boolean("full_finetuned", true),
     };
     if let Some(network) = network {
-        // As many again are drawn where the search starts from L1-norm prunings.
+        // `L1Target` initialization doubles the number of allocations.
         let draws = 1 + usize::from(search.breeding.init == Start::L1Target);
         let layers = draws * network.prunable().len();
         check_allocations(&section, "l1_allocations", baselines.l1_allocations, layers);
@@ -225,8 +226,7 @@ fn paper() -> Search {
             offspring_mutation_prob: 0.0,
             num_elites: 1,
         },
-        // Convolutions first: after fine-tuning, nets of one size are the better the more of their
-        // parameters are in convolutions.
+        // Favor convolutions: at equal size, they give higher accuracy after fine-tuning.
         width_ratios: Shares {
             conv: [0.5, 1.0],
             dense: [0.05, 0.3],

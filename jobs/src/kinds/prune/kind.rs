@@ -1,4 +1,4 @@
-//! The kind: a job file says which of two searches it wants.
+//! The `evolve.prune` kind, which dispatches to one of two searches.
 
 use super::driver::PruneDriver;
 use super::trained::{self, TrainedDriver};
@@ -12,14 +12,14 @@ use serde::{Deserialize, Serialize};
 /// A job of kind `evolve.prune`, by `search.fitness`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum PruneKind {
-    /// Candidates are judged as they are cut.
+    /// Candidates are evaluated right after pruning.
     AsCut(Box<PruneDriver>),
-    /// Candidates are trained for some steps before.
+    /// Candidates are briefly fine-tuned before evaluation.
     Trained(Box<TrainedDriver>),
 }
 
 impl PruneKind {
-    /// The driver of a job whose candidates are judged as they are cut.
+    /// Returns the driver if the job uses one-shot fitness.
     pub fn as_cut(&self) -> Option<&PruneDriver> {
         match self {
             Self::AsCut(driver) => Some(driver),

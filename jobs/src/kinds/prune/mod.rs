@@ -1,13 +1,11 @@
-//! `evolve.prune`: evolutionary compression of a CNN (Wang et al., *Towards Evolutionary
-//! Compression*, KDD 2018).
+//! `evolve.prune`: evolutionary filter pruning of a CNN.
 //!
-//! [`PruneKind`] is one of two searches. [`trained`] trains every candidate for some steps; the other
-//! judges them as they are cut: [`PruneDriver`] trains the full net, ranks its filters, searches filter masks, chooses the
-//! final individual and its rivals on images that no fitness has seen, fine-tunes all of them
-//! alike and evaluates everything once on the test part. What is decided by which part:
-//! [`PruneJob`] the parameters, `search` a generation, `comparison` the rivals, `tuning` the gangs of
-//! fine-tuning, `results` and `model` the files. `job_file` reads its sections of a job file, `report` shows
-//! what came out.
+//! Wang et al., *Towards Evolutionary Compression* (KDD 2018), <https://arxiv.org/abs/1707.08005>.
+//!
+//! [`PruneKind`] selects one of two searches. [`trained`] briefly fine-tunes every candidate.
+//! [`PruneDriver`] uses one-shot fitness: it trains the unpruned network, ranks its filters,
+//! evolves filter masks, selects the winner and baselines on the validation set, fine-tunes them
+//! identically and evaluates each once on the test set. [`PruneJob`] holds its parameters.
 
 mod allocation;
 pub mod calls;

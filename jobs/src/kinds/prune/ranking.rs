@@ -1,4 +1,4 @@
-//! Order of filters by L1 norm, from which the driver makes every L1-norm pruning itself.
+//! Filter ranking by L1 norm, from which the driver derives all L1-norm prunings.
 
 use super::calls::RankItem;
 use crate::driver::DriverError;
@@ -8,7 +8,7 @@ use crate::step::{error, results};
 /// Filters of one ranking item: their ranks fit into one result.
 const RANK_FILTERS: u32 = 100;
 
-/// What to ask for: every filter of every prunable layer once.
+/// Returns map items that cover every prunable filter once.
 pub(super) fn rank_items(network: &NetworkSpec) -> Vec<RankItem> {
     let mut items = Vec::new();
     for (layer, prunable) in network.prunable().iter().enumerate() {

@@ -1,5 +1,4 @@
-//! What people see of a job: the final table, fitness by generation, size against accuracy, and the
-//! filters that are kept.
+//! Report of a pruning job: results table, fitness curve, size-accuracy plots and kept filters.
 
 use crate::report::{
     Axis, Cells, Chart, Drawing, Files, Picture, Report, ReportError, Scale, Series, Style, Table,
@@ -8,10 +7,10 @@ use crate::report::{
 use serde::Deserialize;
 use std::collections::BTreeSet;
 
-/// Most nets of a search that has a front differ by this factor.
+/// Minimum ratio of 95th to 5th percentile size for plotting a Pareto front.
 const LEAST_SPREAD: f64 = 1.2;
 
-/// What is read of `result.json`.
+/// Fields of `result.json` that the report uses.
 #[derive(Deserialize)]
 struct ResultFile {
     rows: Vec<Row>,
@@ -37,7 +36,7 @@ struct Winner {
     fitness_total: u64,
 }
 
-/// What is read of `measured.json`.
+/// Fields of `measured.json` that the report uses.
 #[derive(Deserialize)]
 struct MeasuredFile {
     rows: Vec<Measured>,
@@ -49,7 +48,7 @@ struct Measured {
     nanoseconds_per_image: u64,
 }
 
-/// What is read of `model.json`.
+/// Fields of `model.json` that the report uses.
 #[derive(Deserialize)]
 pub(super) struct ModelFile {
     name: String,
@@ -66,7 +65,7 @@ struct Layer {
     kept: Option<Vec<u32>>,
 }
 
-/// What is read of `population.json`.
+/// Fields of `population.json` that the report uses.
 #[derive(Deserialize)]
 struct PopulationFile {
     generations: Vec<Vec<Individual>>,
@@ -80,7 +79,7 @@ struct Individual {
     fitness: f64,
 }
 
-/// Tables and pictures of what there is.
+/// Builds tables and plots from the available artifacts.
 pub(super) fn report(title: &str, files: &dyn Files) -> Result<Report, ReportError> {
     let result: Option<ResultFile> = read_json(files, "result.json")?;
     let measured: Option<MeasuredFile> = read_json(files, "measured.json")?;
@@ -106,7 +105,7 @@ pub(super) fn report(title: &str, files: &dyn Files) -> Result<Report, ReportErr
     Ok(report)
 }
 
-/// A row's name for people. A fine-tuned net stands below the same net before fine-tuning.
+/// Returns a row's display name. Fine-tuned rows are indented below their one-shot rows.
 fn row_title(name: &str) -> &str {
     match name {
         "full" => "full net",
@@ -222,7 +221,7 @@ fn has_trade_off(generations: &[Vec<Individual>]) -> bool {
     let nets = generations.iter().flatten();
     let mut sizes: Vec<u64> = nets.map(|net| net.parameters).collect();
     sizes.sort_unstable();
-    // The full net is among them.
+    // Trim outliers such as the unpruned network.
     let few = sizes.len() / 20;
     match (sizes.get(few), sizes.iter().rev().nth(few)) {
         (Some(&least), Some(&most)) => most as f64 > LEAST_SPREAD * least as f64,
@@ -319,7 +318,7 @@ pub(super) fn size_and_accuracy(
     }
 }
 
-/// Nets that no smaller or equal one beats, smallest first, of nets in the order of their sizes.
+/// Returns the Pareto front of `(size, accuracy)` points sorted by size.
 fn pareto(nets: &[(f64, f64)]) -> Vec<(f64, f64)> {
     let mut front: Vec<(f64, f64)> = Vec::new();
     for &(size, accuracy) in nets {
@@ -332,7 +331,7 @@ fn pareto(nets: &[(f64, f64)]) -> Vec<(f64, f64)> {
     front
 }
 
-/// Which filters are kept, layer by layer.
+/// Plots the kept filters of each layer.
 pub(super) fn filters(title: &str, model: ModelFile) -> Picture {
     let subtitle = format!(
         "{}: {} of {} parameters are left ({:.1} times fewer)",
@@ -376,8 +375,7 @@ pub(super) fn filters(title: &str, model: ModelFile) -> Picture {
 mod tests {
     use super::*;
 
-    /// Claim: the front has every net that is not beaten, and no other. Method: against the
-    /// definition, on a small crowd with ties.
+    /// The front contains exactly the non-dominated points.
     #[test]
     fn pareto_is_the_definition() {
         let mut nets: Vec<(f64, f64)> = (0..60u32)

@@ -1,5 +1,5 @@
-//! What came out: `result.json` (depends on the job alone), `measured.json` (times and what the
-//! cluster had cached) and the numbers that stay in the replicated state.
+//! Outputs of a pruning job: deterministic `result.json`, `measured.json` with timings and cache
+//! statistics, and summary metrics.
 
 use super::comparison::{Rival, Winner};
 use super::driver::Found;
@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 /// Version of these files.
 const FORMAT: &str = "evolve.prune/1";
 
-/// Everything that the files are made of.
+/// Inputs for writing the result files.
 pub(super) struct Findings<'a> {
     pub(super) job: &'a PruneJob,
     pub(super) found: Found,
@@ -32,7 +32,7 @@ struct ResultFile<'a> {
     /// Numbers by name, as every kind has them.
     metrics: BTreeMap<String, f64>,
     job: &'a PruneJob,
-    /// Content of the test images and labels.
+    /// Digest of the test images and labels.
     test_digest: Option<Digest>,
     rows: Vec<ResultRow<'a>>,
     winner: WinnerEntry,
@@ -100,7 +100,7 @@ struct MeasuredFile<'a> {
     format: &'static str,
     rows: Vec<MeasuredRow<'a>>,
     trainings: Vec<TrainingEntry>,
-    /// Evaluations that were computed, and answered from the cache.
+    /// Number of evaluations computed rather than served from the cache.
     evaluated: u64,
     cache_hits: u64,
 }
@@ -206,7 +206,7 @@ impl Findings<'_> {
         })
     }
 
-    /// Numbers that the job is known by: those of the compressed net, then the accuracy of each row.
+    /// Returns the evolved network's metrics, then each row's accuracy.
     pub(super) fn metrics(&self) -> Vec<(String, f64)> {
         let rows = self.rows();
         let compressed = rows.iter().rfind(|row| row.name == "compressed_after");
@@ -325,8 +325,7 @@ mod tests {
     use super::*;
     use crate::evolution::Chromosome;
 
-    /// Claim: a finalist takes at most its genes and [`FINALIST_BYTES`], by which job files are
-    /// checked. Method: the longest numbers that the fields can hold.
+    /// A finalist's entry is at most its gene count plus [`FINALIST_BYTES`].
     #[test]
     fn finalists_take_no_more_than_estimated() {
         let score = Score {

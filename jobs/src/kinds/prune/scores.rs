@@ -1,4 +1,4 @@
-//! Scores as workers give them.
+//! Validation of scores returned by workers.
 
 use crate::calls::Score;
 use crate::driver::DriverError;

@@ -1,4 +1,4 @@
-//! The search: populations and what is remembered of them.
+//! Population and bookkeeping of the one-shot search.
 
 use super::allocation::allocations;
 use super::job::PruneJob;
@@ -14,7 +14,7 @@ use evoring_protocol::work::Progress;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// Where the search stands.
+/// State of a running search.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct SearchState {
     generation: u32,
@@ -25,16 +25,16 @@ pub(super) struct SearchState {
     counts: Counts,
 }
 
-/// Evaluations. `different` depends on the job alone; the others on what the cluster had cached.
+/// Evaluation counts. `evaluated` and `cache_hits` depend on the cluster's cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct Counts {
     /// Individuals of all generations.
     pub(super) individuals: u64,
     /// Different chromosomes among them.
     pub(super) different: u64,
-    /// Computed, as the coordinator reports it, maps after the search included.
+    /// Evaluations computed, including maps after the search.
     pub(super) evaluated: u64,
-    /// Answered from the cache, likewise.
+    /// Evaluations served from the cache.
     pub(super) cache_hits: u64,
 }
 
@@ -86,7 +86,7 @@ impl SearchState {
         self.population.iter().map(|individual| &individual.genome)
     }
 
-    /// Enters the scores of the generation. An elite keeps the score that it was chosen for.
+    /// Records the generation's scores. Elites keep their earlier scores.
     pub(super) fn enter(
         &mut self,
         job: &PruneJob,
@@ -121,7 +121,7 @@ impl SearchState {
         self.counts.cache_hits += u64::from(cache_hits);
     }
 
-    /// How far the search has come, and what the evaluated generation is worth.
+    /// Returns the progress and statistics of the evaluated generation.
     pub(super) fn progress(&self, job: &PruneJob) -> Option<Progress> {
         let best = self.population.iter().min_by(|a, b| order(a, b))?;
         let sum: f64 = self
@@ -157,7 +157,7 @@ impl SearchState {
         diversity.value()
     }
 
-    /// Of size, as a share of the full net's, and errors, up to the full net that errs always.
+    /// Returns the hypervolume of relative size and error rate, with reference point (1, 1).
     fn hypervolume(&self, full: u64) -> f64 {
         let goals = |net: &Individual| {
             let size = net.parameters as f64 / full.max(1) as f64;
@@ -215,7 +215,7 @@ impl SearchState {
         true
     }
 
-    /// What the rest of the job needs.
+    /// Returns the shortlist and evaluation counts.
     pub(super) fn finish(self) -> (Shortlist, Counts) {
         (self.shortlist, self.counts)
     }
@@ -239,7 +239,7 @@ fn weakness(l1: &[Vec<u32>]) -> Vec<f64> {
 mod tests {
     use super::*;
 
-    /// Claim: a gene's weakness is its filter's place in the order of its own layer.
+    /// A gene's weakness is its normalized rank within its layer.
     #[test]
     fn weakness_is_the_place_in_the_layer() {
         let l1 = [vec![1, 0], vec![2, 0, 3, 1]];

@@ -8,13 +8,13 @@ use std::cmp::Ordering;
 /// An evaluated chromosome.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Candidate {
-    /// Its genes.
+    /// The candidate's chromosome.
     pub genome: Chromosome,
-    /// Parameters of its net.
+    /// Parameter count of the pruned network.
     pub parameters: u64,
-    /// Its answers on the fitness images.
+    /// Accuracy on the fitness split.
     pub score: Score,
-    /// Its fitness.
+    /// Fitness value.
     pub fitness: f64,
     /// Generation in which it was first seen; 0 outside a search.
     pub generation: u32,
@@ -55,7 +55,7 @@ impl Shortlist {
         }
     }
 
-    /// Enters a candidate, if it is good enough and new.
+    /// Inserts a candidate if it is new and ranks high enough.
     pub fn enter(&mut self, candidate: Candidate) {
         let is_smallest = |smallest: &Candidate| candidate.by_size(smallest).is_lt();
         if self.smallest.as_ref().is_none_or(is_smallest) {
@@ -87,7 +87,7 @@ impl Shortlist {
     }
 }
 
-/// Position of the highest selection score; ties: fewer parameters, then genes.
+/// Returns the index of the best validation score, breaking ties by size, then genes.
 pub fn winner(candidates: &[(Chromosome, u64)], scores: &[Score]) -> Option<usize> {
     let better = |a: &usize, b: &usize| {
         let ((genome_a, size_a), (genome_b, size_b)) = (&candidates[*a], &candidates[*b]);
@@ -118,8 +118,8 @@ mod tests {
         }
     }
 
-    /// Claim: the list holds the best different candidates inside the budget, best first, whatever
-    /// the order of arrival.
+    /// The list holds the best distinct candidates within the budget, regardless of insertion
+    /// order.
     #[test]
     fn holds_the_best_inside_the_budget() {
         let mut all: Vec<Candidate> = (0..20)
@@ -139,7 +139,7 @@ mod tests {
         }
     }
 
-    /// Claim: if nothing is small enough, the smallest is offered and that is said.
+    /// If no candidate meets the budget, the smallest is returned.
     #[test]
     fn offers_the_smallest_when_the_budget_is_not_met() {
         let mut list = Shortlist::new(4, 5);
@@ -155,7 +155,7 @@ mod tests {
         assert!(Shortlist::new(4, 5).finalists().is_empty());
     }
 
-    /// Claim: the highest score wins, then the smaller net, then the genes.
+    /// Ties are broken by size, then genes.
     #[test]
     fn winner_breaks_ties_by_size() {
         let genome = |gene| candidate(gene, 0, 0.0).genome;

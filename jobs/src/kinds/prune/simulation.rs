@@ -1,5 +1,5 @@
-//! Whole jobs with a made-up cluster: kernels are pure functions of their arguments, the driver is
-//! encoded and decoded between every two steps, and demands are answered in different orders.
+//! End-to-end tests on a fake cluster. The driver is serialized between steps, and demands complete
+//! in varying order.
 
 use super::PruneKind;
 use super::calls::{EVALUATE, PruneEvaluateCall};
@@ -49,14 +49,14 @@ num_finalists = 8
 l1_allocations = 10
 "#;
 
-/// Which open demand is answered next.
+/// Order in which pending demands complete.
 #[derive(Clone, Copy, PartialEq)]
 enum Order {
     First,
     Last,
 }
 
-/// What a job gave out.
+/// Recorded outputs of a job.
 #[derive(Default, PartialEq, Debug)]
 struct Record {
     steps: Vec<String>,
@@ -66,7 +66,7 @@ struct Record {
     /// Genomes asked for, part by part, in order.
     asked: Vec<(Part, Vec<Chromosome>)>,
     gangs: Vec<TrainCall>,
-    /// Content that each call about data names, in order.
+    /// Dataset digest of each call, in order.
     named: Vec<Option<Digest>>,
     metrics: Option<Vec<(String, f64)>>,
     failure: Option<String>,
@@ -127,7 +127,7 @@ fn run(text: &str, order: Order, fail: Option<&str>) -> Record {
             }
         }
         if record.metrics.is_some() || record.failure.is_some() {
-            // Late answers change nothing.
+            // Late results are ignored.
             for (demand, ..) in open {
                 let late = DriverEvent::GangFinished {
                     demand,
@@ -267,8 +267,7 @@ impl Record {
     }
 }
 
-/// Claim: a whole job goes through the stages and demands in this order.
-/// Method: the made-up cluster, first demand first.
+/// A job runs its stages and demands in the expected order.
 #[test]
 fn a_whole_job() {
     let record = run(JOB, Order::First, None);
@@ -335,8 +334,7 @@ fn a_whole_job() {
     assert_eq!(record.steps, expected);
 }
 
-/// Claim: files, digests and metrics do not depend on the order in which demands are answered, nor
-/// on the run. Method: first-in-first-out against last-in-first-out, and a replay.
+/// Outputs are deterministic and independent of completion order.
 #[test]
 fn files_repeat() {
     let first = run(JOB, Order::First, None);
@@ -352,8 +350,7 @@ fn files_repeat() {
     );
 }
 
-/// Claim: the fitness part and the selection part are the only ones that any choice reads, and the
-/// test part is read in one map at the end.
+/// Selection never reads the test set, which is evaluated once at the end.
 #[test]
 fn choices_never_read_the_test_part() {
     let record = run(JOB, Order::First, None);
@@ -379,10 +376,7 @@ fn choices_never_read_the_test_part() {
     );
 }
 
-/// Claim: the rivals are of the winner's size and chosen as the winner is: equally many random
-/// chromosomes of its widths, L1 allocations of at most its parameters and close to them, as many
-/// again of the kind that the search started from, all finalists on the selection part; everything
-/// is fine-tuned by the same recipe and seed.
+/// Baselines get the winner's size, search budget, selection procedure and fine-tuning recipe.
 #[test]
 fn rivals_are_fair() {
     let record = run(JOB, Order::First, None);
@@ -448,7 +442,7 @@ fn rivals_are_fair() {
     assert_ne!(tuned[0].seed, full.seed);
 }
 
-/// Claim: the files hold the rows and digests that the demands gave.
+/// Result files contain the rows and digests that the demands returned.
 #[test]
 fn files_hold_what_came_out() {
     let record = run(JOB, Order::First, None);
@@ -532,7 +526,7 @@ fn files_hold_what_came_out() {
     }
 }
 
-/// Claim: a size that nobody reaches is said, and the smallest individual is taken.
+/// An unreachable size is reported, and the smallest individual is selected.
 #[test]
 fn an_unreached_size_is_said() {
     let text = JOB.replace(
@@ -555,7 +549,7 @@ fn an_unreached_size_is_said() {
     assert_eq!(result["winner"]["parameters"], smallest);
 }
 
-/// Claim: comparisons that are switched off cost nothing and leave no row.
+/// Disabled baselines run nothing and add no rows.
 #[test]
 fn baselines_can_be_switched_off() {
     let off =
@@ -574,8 +568,7 @@ fn baselines_can_be_switched_off() {
     assert_eq!(record.asked.len(), 14);
 }
 
-/// Claim: nets with equal genes share one gang. Method: a search of one generation whose winner is
-/// an L1-norm pruning itself.
+/// Identical chromosomes share one fine-tuning gang.
 #[test]
 fn equal_nets_are_tuned_once() {
     let record = run(
@@ -590,7 +583,7 @@ fn equal_nets_are_tuned_once() {
     assert_eq!(different.len(), record.gangs.len());
 }
 
-/// Claim: a demand that fails for good ends the job with what failed and why, in every stage.
+/// A permanent failure in any stage fails the job with its cause.
 #[test]
 fn failures_end_the_job() {
     for title in [
@@ -613,7 +606,7 @@ fn failures_end_the_job() {
     }
 }
 
-/// Claim: answers that fit no demand are errors, not panics, and leave the job to its copy.
+/// Unexpected or malformed results return errors rather than panic.
 #[test]
 fn wrong_answers_are_errors() {
     let driver = parse("job.toml", JOB).unwrap().driver;

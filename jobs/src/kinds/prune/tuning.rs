@@ -1,4 +1,4 @@
-//! Who is fine-tuned and evaluated, and how.
+//! Fine-tuning and test evaluation of the evolved network and its baselines.
 
 use super::comparison::Base;
 use super::job::PruneJob;
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 pub(super) enum Role {
     /// The full net with the same extra epochs.
     FullFinetuned,
-    /// The search's.
+    /// The evolved network.
     Compressed,
     /// L1-norm pruning at the search's widths.
     L1SameWidths,
@@ -38,7 +38,7 @@ impl Role {
         }
     }
 
-    /// Name for people.
+    /// Returns the display name.
     pub(super) fn title(self) -> &'static str {
         match self {
             Self::FullFinetuned => "full net, extra epochs",
@@ -50,20 +50,20 @@ impl Role {
     }
 }
 
-/// One net on its way through fine-tuning.
+/// A network being fine-tuned.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Contestant {
     pub(super) role: Role,
     /// `None` = the full net.
     pub(super) genome: Option<Chromosome>,
-    /// Its gang; contestants of equal genes share one.
+    /// Fine-tuning gang, shared between identical chromosomes.
     pub(super) demand: DemandId,
-    /// Its gang's result.
+    /// Fine-tuning result, once complete.
     pub(super) tuned: Option<TrainResult>,
 }
 
 impl Contestant {
-    /// Its weights after fine-tuning.
+    /// Returns the fine-tuned weights.
     pub(super) fn weights(&self) -> Option<Digest> {
         self.tuned.as_ref().map(|tuned| tuned.weights)
     }
@@ -117,7 +117,7 @@ fn gang(job: &PruneJob, base: &Base, chromosome: Option<Chromosome>) -> Demand {
     }
 }
 
-/// Enters the result of a gang; true once all are there.
+/// Records a gang's result and returns whether all have completed.
 pub(super) fn enter(
     contestants: &mut [Contestant],
     demand: DemandId,
@@ -133,7 +133,7 @@ pub(super) fn enter(
         is_known = true;
     }
     if !is_known {
-        return Err(error(format!("demand {demand} is no fine-tuning")));
+        return Err(error(format!("demand {demand} is not a fine-tuning run")));
     }
     Ok(contestants
         .iter()

@@ -1,4 +1,5 @@
-//! The state machine: one training after the other, each from the weights of the one before.
+//! Driver of `reid.train`: runs training stages in sequence, each initialized from the previous
+//! one.
 
 use super::job::{TRAIN, TrainCall, TrainResult};
 use super::{job_file, report};
@@ -11,14 +12,14 @@ use crate::step::{Demands, Step, error, result};
 use evoring_protocol::Digest;
 use serde::{Deserialize, Serialize};
 
-/// What a training is for.
+/// Purpose of a training stage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum StageName {
-    /// First weights, from drawn patterns.
+    /// Pretraining on synthetic patterns.
     Pretrain,
-    /// Labelled pictures of others.
+    /// Supervised training on the source domain.
     Source,
-    /// What the job is about.
+    /// Training on the target dataset.
     Train,
 }
 
@@ -40,7 +41,7 @@ impl StageName {
     }
 }
 
-/// A training.
+/// A training stage.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Stage {
     name: StageName,
@@ -53,19 +54,19 @@ impl Stage {
     }
 }
 
-/// The driver.
+/// Driver of a `reid.train` job.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ReidDriver {
     stages: Vec<Stage>,
     ranks: [u32; 2],
     demands: Demands,
-    /// Stages that have ended.
+    /// Number of completed stages.
     done: usize,
     is_over: bool,
 }
 
 impl ReidDriver {
-    /// Arguments of its trainings, in their order.
+    /// Returns the kernel argument of each stage, in order.
     pub fn calls(&self) -> impl Iterator<Item = &TrainCall> {
         self.stages.iter().map(|stage| &stage.call)
     }
@@ -156,7 +157,7 @@ impl Driver for ReidDriver {
                 self.demands.close(*demand)?;
                 let trained: TrainResult = result("training", bytes)?;
                 let Some(stage) = self.stages.get(self.done).cloned() else {
-                    return Err(error("a training that nobody asked for"));
+                    return Err(error("unexpected training result after the last stage"));
                 };
                 self.done += 1;
                 let finished = DriverAction::StageFinished(stage.name.name().to_owned());

@@ -1,44 +1,45 @@
-//! `history.json`: how a training went, as its kernel writes and the report reads it.
+//! `history.json`, written by the training kernel and read by the report.
 
 use super::job::Scores;
 use serde::{Deserialize, Serialize};
 
-/// Bins of the distances; each is [`BIN`] wide, from 0 on.
+/// Number of distance histogram bins, each [`BIN`] wide and starting from 0.
 pub const BINS: usize = 40;
-/// Width of a bin of squared distances. They end at 2 where no feature is negative, as behind a ReLU.
+/// Histogram bin width. Squared distances are at most 2 for nonnegative embeddings, as after a
+/// ReLU.
 pub const BIN: f64 = 0.05;
 
-/// The file.
+/// Contents of `history.json`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct History {
-    /// How well people are found before the training.
+    /// Evaluation before training.
     pub before: Option<Found>,
     /// Every epoch so far.
     pub epochs: Vec<Epoch>,
-    /// The same after it.
+    /// Evaluation after training.
     pub after: Option<Found>,
 }
 
-/// How well people are found; nothing of it is known where names do not say who is on a picture.
+/// Retrieval evaluation. Empty if the file names have no identity labels.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Found {
-    /// Scores.
+    /// mAP, CMC and mINP.
     pub scores: Option<Scores>,
-    /// Pairs of pictures of one person by two cameras, by squared distance of their features.
+    /// Histogram of squared embedding distances of cross-camera pairs with the same identity.
     pub positive_histogram: Vec<u32>,
-    /// Pairs of pictures of two people, likewise.
+    /// Histogram of squared embedding distances of pairs with different identities.
     pub negative_histogram: Vec<u32>,
 }
 
-/// Labels of an epoch, and what came of them.
+/// Pseudo-label statistics and loss of an epoch.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Epoch {
-    /// Clusters of pictures, or people.
+    /// Number of clusters, or of identities in supervised training.
     pub clusters: u32,
-    /// Pictures that belong to none.
+    /// Number of unclustered images.
     pub outliers: u32,
-    /// Adjusted Rand index of clusters and people, where these are known: for people to see, never used in
-    /// training.
+    /// Adjusted Rand index of the clusters against ground-truth identities, if known. Never used
+    /// for training.
     pub ari: Option<f64>,
     /// Mean loss.
     pub loss: f64,

@@ -1,4 +1,4 @@
-//! What a job of re-identification is made of: the arguments and results of its kernels.
+//! Arguments and results of the re-identification kernels.
 
 use crate::calls::Rule;
 use crate::network::Backbone;
@@ -7,74 +7,75 @@ use evoring_protocol::work::KernelName;
 use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 
-/// Trains an encoder and says how well it finds people (gang): [`TrainCall`], [`TrainResult`]. Input: the
-/// weights to start from, or none.
+/// Gang kernel that trains and evaluates an encoder: [`TrainCall`], [`TrainResult`]. The optional
+/// input holds the initial weights.
 pub const TRAIN: KernelName = KernelName::new("reid.train/1");
-/// Finds pictures that show whom another one shows (gang): [`SearchCall`], [`SearchResult`].
+/// Gang kernel that ranks gallery images by similarity to a query: [`SearchCall`],
+/// [`SearchResult`].
 pub const SEARCH: KernelName = KernelName::new("reid.search/1");
 
-/// Where pictures of people come from.
+/// Re-identification dataset.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum People {
-    /// Drawn people, seen by drawn cameras: 40 to train on and 40 others to find.
+    /// Synthetic identities and cameras: 40 training and 40 test identities.
     Synthetic {
-        /// Which world.
+        /// Domain to generate.
         world: World,
-        /// Another seed draws other people and cameras.
+        /// Seed of the identities and cameras.
         seed: u64,
     },
-    /// Labelled patterns of colours without people: what a network without weights begins with.
+    /// Labeled color patterns, for pretraining when no weights are supplied.
     Patterns {
-        /// Another seed draws other patterns.
+        /// Seed of the patterns.
         seed: u64,
     },
-    /// A folder: Market-1501, DukeMTMC-reID, MSMT17, or pictures of any names.
+    /// A directory in Market-1501, DukeMTMC-reID or MSMT17 layout, or of unlabeled images.
     Folder(String),
 }
 
-/// A drawn world; people of one never appear in another.
+/// Synthetic domain. Domains have disjoint identities.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum World {
-    /// Four cameras of strong casts.
+    /// Four cameras with strong color casts.
     Target,
-    /// Other clothes before three cameras of weaker casts.
+    /// Different clothing, and three cameras with weaker color casts.
     Source,
 }
 
-/// The network that turns pictures into features.
+/// Network that maps images to embeddings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Encoder {
-    /// Its modules.
+    /// Backbone architecture.
     pub backbone: Backbone,
-    /// Height that pictures are resized to, in pixels.
+    /// Input height in pixels.
     pub height: u32,
-    /// Width.
+    /// Input width in pixels.
     pub width: u32,
 }
 
 impl Encoder {
-    /// Height and width that pictures may have.
+    /// Allowed input heights and widths.
     pub const SIDES: RangeInclusive<u32> = 16..=1_024;
 }
 
-/// How the encoder is trained.
+/// Training hyperparameters of the encoder.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Recipe {
-    /// Times that labels are made anew.
+    /// Number of epochs. Pseudo-labels are recomputed for each.
     pub epochs: u32,
     /// Steps of an epoch.
     pub steps_per_epoch: u32,
-    /// People of a step.
+    /// Identities per batch.
     pub num_identities: u32,
-    /// Pictures of each of them.
+    /// Images per identity in a batch.
     pub num_instances: u32,
-    /// Times that each picture is seen in a step, changed differently: 1 or 2.
+    /// Augmented views per image: 1 or 2.
     pub num_views: u32,
-    /// Pictures that batch norm takes its statistics over.
+    /// Images per ghost batch norm group.
     pub ghost_batch_size: u32,
-    /// How parameters follow their gradients.
+    /// Optimizer to use.
     pub optimizer: Rule,
     /// Peak learning rate.
     pub learning_rate: f64,
@@ -82,69 +83,68 @@ pub struct Recipe {
     pub warmup_steps: u32,
     /// Weight decay.
     pub weight_decay: f64,
-    /// How pictures are changed.
+    /// Data augmentation.
     pub augmentation: Changes,
 }
 
-/// Random changes of a picture.
+/// Data augmentation settings.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Changes {
     /// Mirror left to right with probability ½.
     pub horizontal_flip: bool,
     /// Shift by up to this many pixels in each direction.
     pub crop_padding: u32,
-    /// Deviation of the logarithm of each colour's gain.
+    /// Standard deviation of each color channel's log gain.
     pub color_jitter: f64,
     /// Probability that a rectangle is erased.
     pub random_erasing_prob: f64,
 }
 
-/// Where the labels of the training come from.
+/// Source of training labels.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Labels {
-    /// From the names of the pictures.
+    /// Identities parsed from file names.
     GroundTruth,
-    /// From clusters of the features, made anew in each epoch.
+    /// Pseudo-labels from clustering the embeddings each epoch.
     Clusters(Clusters),
 }
 
 /// k-reciprocal Jaccard distance (Zhong et al., *Re-ranking*, 2017, §3) and DBSCAN (Ester et al. 1996).
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Clusters {
-    /// Neighbours that are compared (k₁).
+    /// Size of the k-reciprocal neighborhood (k₁).
     pub k1: u32,
-    /// Neighbours whose sets are averaged (k₂).
+    /// Neighbors for local query expansion (k₂).
     pub k2: u32,
-    /// Largest Jaccard distance of neighbours in a cluster (ε).
+    /// DBSCAN radius (ε), as a Jaccard distance.
     pub eps: f64,
-    /// Neighbours, itself included, that make a picture the core of a cluster.
+    /// Minimum neighbors of a DBSCAN core point, including itself.
     pub min_samples: u32,
-    /// Share of the labels that are replaced by wrong ones, to see what noise does.
+    /// Fraction of labels to corrupt, for label-noise experiments.
     pub label_noise: f64,
 }
 
-/// What is learned from a batch. The triplet loss on the farthest picture of the same person and the
-/// nearest of another always counts once.
+/// Loss settings. The batch-hard triplet loss always has weight 1.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Objective {
     /// Weight of the cross-entropy with the label.
     pub ce_weight: f64,
-    /// Weight of the cross-entropy with what the slow copy of the encoder says about the other view.
+    /// Weight of the distillation loss against the EMA teacher's prediction for the other view.
     pub distill_weight: f64,
-    /// Use a label only where the slow copy says the same.
+    /// Whether to use only labels that the EMA teacher agrees with.
     pub agreement_filter: bool,
-    /// Share of the slow copy that stays in each step.
+    /// Per-step decay of the EMA teacher.
     pub ema_decay: f64,
 }
 
 impl Objective {
-    /// Whether it needs the slow copy.
+    /// Returns whether the loss needs an EMA teacher.
     pub fn has_slow_copy(&self) -> bool {
         self.distill_weight > 0.0 || self.agreement_filter
     }
 
-    /// Whether it needs a classifier.
+    /// Returns whether the loss needs a classifier head.
     pub fn has_classifier(&self) -> bool {
         self.ce_weight > 0.0 || self.has_slow_copy()
     }
@@ -153,45 +153,46 @@ impl Objective {
 /// Argument of [`TRAIN`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TrainCall {
-    /// Pictures.
+    /// Dataset to train and evaluate on.
     pub dataset: People,
-    /// Leave out pictures that cannot be read, instead of failing.
+    /// Whether to skip unreadable images instead of failing.
     pub skip_corrupt: bool,
-    /// File with the weights to begin with, unless an input has them: a path that workers see, or one below
-    /// the folder of their data sets.
+    /// Pretrained weights, used if there is no input blob: a path on the workers, or relative to
+    /// their dataset directory.
     pub weights: Option<String>,
-    /// What is trained.
+    /// Encoder architecture.
     pub encoder: Encoder,
-    /// How.
+    /// Training hyperparameters.
     pub recipe: Recipe,
-    /// On what labels.
+    /// Source of training labels.
     pub labels: Labels,
-    /// To what end.
+    /// Loss settings.
     pub objective: Objective,
-    /// Whether people are looked for, before and after, and a report is written.
+    /// Whether to evaluate before and after training and write a report.
     pub is_scored: bool,
-    /// Whether scores are those after re-ranking.
+    /// Whether to apply re-ranking in evaluation.
     pub rerank: bool,
-    /// Seed of weights, batches and changes.
+    /// Seed of initialization, batch sampling and augmentation.
     pub seed: u64,
-    /// Parts of one step, a power of two; fixes the arithmetic.
+    /// Micro-batches per step, a power of two. Fixes the reduction order.
     pub shards: u32,
     /// Steps between checkpoints.
     pub checkpoint_steps: u32,
 }
 
-/// How well people are found, by the rule of Market-1501 (Zheng et al. 2015, §4): shares from 0 to 1.
+/// Retrieval metrics in `[0, 1]` under the Market-1501 protocol (Zheng et al. 2015, §4).
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
 pub struct Scores {
     /// Mean average precision.
     #[serde(rename = "mAP")]
     pub mean_ap: f32,
-    /// Queries whose first, whose first five, and whose first ten results have the person.
+    /// CMC rank-1, rank-5 and rank-10 accuracy.
     pub cmc: [f32; 3],
-    /// Mean inverse negative penalty (Ye et al. 2021, §4.3): how far down the last picture of a person is.
+    /// Mean inverse negative penalty (Ye et al. 2021, §4.3), which scores the rank of the hardest
+    /// match.
     #[serde(rename = "mINP")]
     pub mean_inp: f32,
-    /// Queries that have an answer.
+    /// Number of queries with a match in the gallery.
     pub queries: u32,
 }
 
@@ -202,20 +203,20 @@ pub struct TrainResult {
     pub weights: Digest,
     /// `history.json`: clusters and losses by epoch, distances.
     pub history: Digest,
-    /// `gallery.png`, if people were looked for.
+    /// `gallery.png`, if evaluation ran.
     pub gallery: Option<Digest>,
-    /// Scores before and after the training, likewise.
+    /// Scores before and after training, if available.
     pub scores: Option<[Scores; 2]>,
 }
 
 /// Argument of [`SEARCH`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SearchCall {
-    /// Folder with the results of a training.
+    /// Results directory of a training job.
     pub model: String,
-    /// A picture.
+    /// Path of the query image.
     pub query: String,
-    /// Folder of pictures.
+    /// Directory of gallery images.
     pub gallery: String,
     /// Results to show.
     pub top_k: u32,
@@ -224,10 +225,10 @@ pub struct SearchCall {
 /// Result of [`SEARCH`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SearchResult {
-    /// `matches.json`: the most similar pictures.
+    /// `matches.json`: the top-ranked gallery images.
     pub matches: Digest,
-    /// `gallery.png`: the same to look at.
+    /// `gallery.png`: a visualization of the matches.
     pub gallery: Digest,
-    /// Pictures that were looked at; those that cannot be read are not.
+    /// Number of readable gallery images.
     pub num_images: u32,
 }

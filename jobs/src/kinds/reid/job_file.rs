@@ -6,29 +6,29 @@ use crate::calls::Rule;
 use crate::job_file::{Section, network, training};
 use crate::network::Backbone;
 
-/// Weight of the slow copy's answers where it confirms the labels, and where it does not.
+/// Default distillation weight with and without the agreement filter.
 const SOFT: [f64; 2] = [0.15, 0.5];
 
-/// Different pictures of a step: the loss compares each with each.
+/// Maximum batch size; the triplet loss is quadratic in it.
 const MOST_PICTURES: u32 = 1 << 13;
-/// Steps of a training before the one that the job is about.
+/// Steps of the pretraining and source-domain stages.
 const BEFORE_STEPS: u32 = 200;
 
-/// How an encoder is trained.
+/// Re-identification training method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Method {
-    /// Clusters of features as labels.
+    /// Pseudo-labels from clustering.
     PseudoLabel,
-    /// The same, and two views of a picture must look alike to a slow copy (Li et al. 2020).
+    /// Pseudo-labels plus two-view consistency with an EMA teacher (Li et al. 2020).
     Scc,
-    /// First on labelled pictures of others; labels count where the slow copy confirms them (Yin et al.
+    /// Source-domain pretraining, then pseudo-labels filtered by EMA teacher agreement (Yin et al.
     /// 2020).
     Sskd,
-    /// Given labels.
+    /// Ground-truth labels.
     Supervised,
 }
 
-/// Reads the whole job: its stages, and how many ranks each may have. `None` where a defect was reported.
+/// Parses the stages and world size range, or reports an error and returns `None`.
 pub(super) fn read(top: &mut Section<'_>) -> Option<(Vec<Stage>, [u32; 2])> {
     let seed = top.integer("seed", 1, 0..=i64::MAX as u64);
     let methods = [
@@ -102,7 +102,7 @@ pub(super) fn read(top: &mut Section<'_>) -> Option<(Vec<Stage>, [u32; 2])> {
     Some((stages, ranks))
 }
 
-/// A short training on labelled pictures before the one that the job is about.
+/// Builds a short supervised stage that precedes the main training.
 fn supervised(call: &TrainCall, dataset: People) -> TrainCall {
     TrainCall {
         dataset,
@@ -110,13 +110,13 @@ fn supervised(call: &TrainCall, dataset: People) -> TrainCall {
         recipe: Recipe {
             epochs: 1,
             steps_per_epoch: BEFORE_STEPS,
-            // Two pictures for each shard at least.
+            // At least two images per shard.
             num_identities: (call.shards / 2).max(16),
             num_instances: 4,
             num_views: 1,
             ghost_batch_size: MOST_PICTURES,
             optimizer: Rule::Adam,
-            // What has learned on ImageNet is not to be forgotten at once.
+            // Use the job's learning rate for pretrained weights, to avoid forgetting.
             learning_rate: match call.weights {
                 Some(_) => call.recipe.learning_rate,
                 None => 3e-3,
@@ -136,7 +136,7 @@ fn supervised(call: &TrainCall, dataset: People) -> TrainCall {
     }
 }
 
-/// `set` or `folder`.
+/// Parses the dataset, `set` or `folder`.
 fn people(section: &mut Section<'_>, world: World, seed: u64) -> Option<People> {
     let (set, folder) = (section.field("set"), section.field("folder"));
     let seed = section.integer("seed", seed, 0..=i64::MAX as u64);
@@ -202,13 +202,13 @@ fn recipe(section: &mut Section<'_>, encoder: &Encoder, shards: u32) -> Recipe {
         section.reader.report(section.line, message);
     } else if !batch.is_multiple_of(shards) || each < 2 {
         let message = format!(
-            "train: num_identities × num_instances: expected a multiple of shards ({shards}) that gives each two pictures at least, got {batch}"
+            "train: num_identities × num_instances: expected a multiple of shards ({shards}) with at least two images per shard, got {batch}"
         );
         section.reader.report(section.line, message);
     } else if each % recipe.ghost_batch_size == 1 {
-        // Batch norm has no variance of one picture.
+        // Batch norm cannot compute a variance from one image.
         let message = format!(
-            "train.ghost_batch_size: a shard has {each} pictures, which leaves one alone; got {}",
+            "train.ghost_batch_size: a shard has {each} images, which leaves a group of one; got {}",
             recipe.ghost_batch_size
         );
         section.reader.report(section.line, message);
@@ -237,7 +237,8 @@ fn num_identities(section: &mut Section<'_>, num_instances: u32) -> u32 {
     identities
 }
 
-/// For real pictures the choice of SpCL (Ge et al. 2020, §4.2); people of the drawn world have 16 pictures.
+/// Parses `[clusters]`. Defaults follow SpCL (Ge et al. 2020, §4.2), or suit the 16 images per
+/// synthetic identity.
 fn clusters(mut section: Section<'_>, is_drawn: bool) -> Clusters {
     let (neighbours, averaged, distance) = if is_drawn {
         (16, 3, 0.45)
@@ -282,8 +283,7 @@ mod tests {
         )
     }
 
-    /// Claim: each method has the trainings and the objective that the docs name, and only the last looks for
-    /// people; weights that are given take the place of the first training.
+    /// Each method has its documented stages and loss; pretrained weights replace pretraining.
     #[test]
     fn methods_differ_in_what_they_train() {
         let source = "[source]\nset = \"drawn\"\n";
@@ -316,8 +316,7 @@ mod tests {
         }
     }
 
-    /// Claim: what cannot run is refused with its field. Method: a batch that shards cannot share, a group of
-    /// one picture, and no pictures at all.
+    /// Invalid settings are rejected with the field name.
     #[test]
     fn what_cannot_run_is_refused() {
         for (rest, expected) in [
@@ -327,7 +326,7 @@ mod tests {
             ),
             (
                 "[train]\nghost_batch_size = 31\n",
-                "train.ghost_batch_size: a shard has 32 pictures",
+                "train.ghost_batch_size: a shard has 32 images",
             ),
             (
                 "[train]\nbatch_size = 66\n",

@@ -1,5 +1,8 @@
-//! Re-identification: `reid.train` trains an encoder that finds people again in pictures of other cameras,
-//! `reid.search` finds them.
+//! Person re-identification: `reid.train` trains an encoder for cross-camera retrieval, and
+//! `reid.search` queries a gallery.
+//!
+//! The `sskd` method follows Yin et al., <https://arxiv.org/abs/2009.05972>. The `scc` method
+//! follows *Unsupervised Person Re-ID via Simultaneous Clustering and Consistency Learning*.
 
 mod driver;
 mod history;

@@ -1,4 +1,4 @@
-//! Files of a job, and what people see of them.
+//! Artifacts and report of a re-identification job.
 
 use super::history::{BIN, Epoch, Found, History};
 use super::job::{Encoder, Scores, TrainResult};
@@ -8,7 +8,7 @@ use crate::report::{
 };
 use serde::{Deserialize, Serialize};
 
-/// `model.json`: what `model.safetensors` is to be loaded into.
+/// Contents of `model.json`: the architecture of `model.safetensors`.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ModelFile {
     format: String,
@@ -25,10 +25,10 @@ impl ModelFile {
         }
     }
 
-    /// The network.
+    /// Returns the encoder architecture.
     ///
     /// # Errors
-    /// If the file is of another format, or says a size that no encoder has.
+    /// Returns an error if the format is unknown or the input size is out of range.
     pub fn encoder(self) -> Result<Encoder, String> {
         let [height, width] = [self.encoder.height, self.encoder.width];
         if self.format != Self::FORMAT {
@@ -64,7 +64,7 @@ fn named(scores: &Scores) -> [(&'static str, f64); 5] {
     .map(|(name, value)| (name, 100.0 * f64::from(value)))
 }
 
-/// Numbers that the job is known by; none where nobody knows who is on the pictures.
+/// Returns the job's summary metrics; empty without identity labels.
 pub(super) fn metrics(trained: &TrainResult) -> Vec<(String, f64)> {
     let Some([before, after]) = &trained.scores else {
         return Vec::new();
@@ -175,7 +175,7 @@ fn clusters(title: &str, history: &History) -> Picture {
 }
 
 fn distances(title: &str, before: &Found, after: &Found) -> Picture {
-    // What is empty on the right is not drawn.
+    // Trim trailing empty bins.
     let all = [
         &before.positive_histogram,
         &after.positive_histogram,

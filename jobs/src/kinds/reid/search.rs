@@ -1,4 +1,4 @@
-//! `reid.search`: pictures that show whom another one shows.
+//! `reid.search`: ranks gallery images by similarity to a query.
 
 use super::job::{SEARCH, SearchCall, SearchResult};
 use crate::command::{JobCommand, JobOption};
@@ -10,40 +10,40 @@ use crate::step::{Gang, Sequence};
 use serde::{Deserialize, Serialize};
 
 const STAGE: &str = "search";
-/// Most ranks of the gang.
+/// Maximum world size.
 const RANKS: u32 = 4;
 
 /// `evoring reid search`.
 const COMMAND: JobCommand = JobCommand {
     name: "reid search",
-    about: "Find the pictures that show whom another picture shows",
+    about: "Rank gallery images by similarity to a query",
     arguments: &[
         JobOption {
             name: "model",
-            help: "Folder with the results of a `reid.train` job",
+            help: "Results directory of a `reid.train` job",
             default: None,
         },
         JobOption {
             name: "query",
-            help: "Picture of somebody",
+            help: "Query image",
             default: None,
         },
         JobOption {
             name: "gallery",
-            help: "Folder of pictures to look in",
+            help: "Directory of gallery images",
             default: None,
         },
     ],
     options: &[JobOption {
         name: "top-k",
-        help: "Pictures to show, the most similar first",
+        help: "Number of matches to show",
         default: Some("10"),
     }],
     job_file: |values| {
         let [model, query, gallery, results] = values else {
             return String::new();
         };
-        // A path may have any character, which TOML wants to be escaped.
+        // Escape the values for TOML.
         let [model, query, gallery] = [model, query, gallery].map(toml_edit::Value::from);
         format!(
             "name = \"search\"\nkind = \"reid.search\"\n\n[search]\nmodel = {model}\nquery = {query}\ngallery = {gallery}\ntop_k = {results}\n"
@@ -51,16 +51,16 @@ const COMMAND: JobCommand = JobCommand {
     },
 };
 
-/// `matches.json`: the most similar pictures.
+/// An entry of `matches.json`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FoundPicture {
-    /// Path below the gallery's folder.
+    /// Path relative to the gallery directory.
     pub file: String,
-    /// Cosine of the angle between the features, from −1 to 1.
+    /// Cosine similarity to the query embedding.
     pub similarity: f64,
 }
 
-/// The driver: one gang.
+/// Driver of a `reid.search` job.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SearchDriver {
     call: SearchCall,

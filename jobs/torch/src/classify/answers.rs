@@ -1,4 +1,4 @@
-//! What a network says about images, computed by all ranks.
+//! Sharded inference and classification metrics.
 
 use crate::data::Images;
 use crate::error::torch_error;
@@ -13,24 +13,24 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use tch::{Kind, Tensor};
 
-/// Wrong answers that are named.
+/// Number of misclassified images to report.
 const MISTAKES: usize = 10;
 
-/// The answer for an image.
+/// The prediction for one image.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Answer {
-    /// Place of the image on its side of the data.
+    /// Index of the image in its split.
     index: u32,
     label: u32,
     prediction: u32,
-    /// Probability that the network gives its prediction.
+    /// Probability of the predicted class.
     probability: f32,
 }
 
-/// Answers for some of the images.
+/// Classifies the images at `indices`, sharded across ranks.
 ///
 /// # Errors
-/// If a script fails, or a member of the gang is gone.
+/// Returns an error if the TorchScript module fails or a rank is lost.
 pub fn answers(
     model: &Model,
     data: &DataSpec,
@@ -62,10 +62,10 @@ pub fn answers(
     Ok(found.map(answer).collect())
 }
 
-/// Of each image the predicted class, as bits of a number, and its probability.
+/// Returns each image's predicted class (bit-cast to `f32`) and its probability.
 ///
 /// # Errors
-/// If a script fails.
+/// Returns an error if the TorchScript module fails.
 pub fn classify(model: &Model, pixels: &[f32], data: &DataSpec) -> Result<Vec<f32>, KernelError> {
     let [channels, height, width] = data.shape.map(i64::from);
     let images = Tensor::from_slice(pixels).view([-1, channels, height, width]);
@@ -79,10 +79,12 @@ pub fn classify(model: &Model, pixels: &[f32], data: &DataSpec) -> Result<Vec<f3
     Ok(flat.collect())
 }
 
-/// Refuses what is no number for each image and class: a script may give anything.
+/// Validates the shape of a model's logits; a TorchScript module may return anything.
+///
+/// `output`: expected to be `[images, classes]`, `f32`.
 ///
 /// # Errors
-/// With what it gives.
+/// Returns an error if the shape differs.
 pub fn check_output(output: &Tensor, images: i64, classes: u32) -> Result<(), KernelError> {
     let expected = [images, i64::from(classes)];
     if output.size() == expected {
@@ -90,11 +92,11 @@ pub fn check_output(output: &Tensor, images: i64, classes: u32) -> Result<(), Ke
     }
     let got = output.size();
     Err(KernelError::Unfit(format!(
-        "the network gives {got:?} for {images} images, expected [images, classes] = {expected:?}"
+        "the network's output has shape {got:?} for {images} images, expected [images, classes] = {expected:?}"
     )))
 }
 
-/// How many answers are right.
+/// Counts the correct predictions.
 pub fn score(answers: &[Answer]) -> Score {
     let right = answers.iter().filter(|each| each.prediction == each.label);
     Score {
@@ -103,7 +105,7 @@ pub fn score(answers: &[Answer]) -> Score {
     }
 }
 
-/// The answers for the test images, as `test_predictions.json` has them. Images without a name have a number.
+/// Builds the content of `test_predictions.json`. Unnamed images are identified by index.
 pub fn summary(answers: &[Answer], names: &[String]) -> Answers {
     let mut counts = BTreeMap::new();
     for each in answers {

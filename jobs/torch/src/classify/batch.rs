@@ -1,4 +1,4 @@
-//! Which images a step sees, and how they are changed: by (seed, step, sample), never by rank.
+//! Batch sampling and augmentation, determined by seed, step and sample, never by rank.
 
 use crate::data::{Images, Loaded, Side, image_values, load, normalised, part_indices};
 use evoring_jobs::calls::TrainCall;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 /// One shard's part of a step.
 #[derive(Debug)]
 pub struct MicroBatch {
-    /// `[image][channel][row][column]`, normalised and augmented.
+    /// `[image][channel][row][column]`, normalized and augmented.
     pub pixels: Vec<f32>,
     /// Class of each image.
     pub labels: Vec<i64>,
@@ -28,18 +28,18 @@ impl MicroBatch {
     }
 }
 
-/// Makes micro-batches of a training.
+/// Makes micro-batches of a training run.
 #[derive(Clone)]
 pub struct BatchMaker {
     call: Arc<TrainCall>,
     loaded: Loaded,
     indices: Vec<u32>,
-    /// Order of the epoch that was asked last.
+    /// Index and sample order of the most recently requested epoch.
     order: (u64, Vec<u32>),
 }
 
 impl BatchMaker {
-    /// Reads the data and checks that the parts fit.
+    /// Loads the data and validates the batch size.
     pub fn new(call: Arc<TrainCall>) -> Result<Self, KernelError> {
         let loaded = load(&call.data, Side::Train)?;
         let indices = part_indices(&call.data, Part::Train, loaded.images.count())?;
@@ -65,22 +65,22 @@ impl BatchMaker {
         })
     }
 
-    /// All images of the training side.
+    /// All images of the training split.
     pub fn images(&self) -> &Images {
         &self.loaded.images
     }
 
-    /// Content of the images.
+    /// Returns the digest of the training images.
     pub fn data(&self) -> Digest {
         self.loaded.digest
     }
 
-    /// Steps of one epoch; the images that do not fill a batch wait for the next order.
+    /// Returns the steps per epoch, dropping the last incomplete batch.
     pub fn steps_per_epoch(&self) -> u64 {
         self.indices.len() as u64 / u64::from(self.call.recipe.batch_size)
     }
 
-    /// Part `shard` of step `step`.
+    /// Builds the micro-batch of `shard` at `step`.
     pub fn micro_batch(&mut self, step: u64, shard: u32) -> MicroBatch {
         let (epoch, step_in_epoch) = (step / self.steps_per_epoch(), step % self.steps_per_epoch());
         if self.order.0 != epoch {
@@ -113,7 +113,7 @@ impl BatchMaker {
         }
     }
 
-    /// Writes `image`, mirrored and shifted as drawn for this sample.
+    /// Writes `image` to `out` with this sample's random flip and shift.
     fn augment(&self, image: &[f32], step: u64, sample: u64, out: &mut [f32]) {
         let recipe = &self.call.recipe;
         if !recipe.horizontal_flip && recipe.crop_padding == 0 {

@@ -1,4 +1,4 @@
-//! Kernel `evaluate.classify`: correct answers and time of a net on the test part, by libtorch.
+//! Kernel `evaluate.classify`: correct answers and time of a network on the test part, by libtorch.
 
 use super::{check_call, check_fits};
 use crate::data;
@@ -13,8 +13,7 @@ use rustix::time::{ClockId, clock_gettime};
 use std::time::{Duration, Instant};
 use tch::Tensor;
 
-/// Forward passes of which the fastest counts, at least and at most, and the time after which no
-/// more are made.
+/// Range of the number of timed forward passes, and their time budget.
 const TIMED_PASSES: std::ops::RangeInclusive<usize> = 5..=31;
 const TIMED: Duration = Duration::from_millis(500);
 
@@ -70,7 +69,7 @@ fn evaluate(work: &Work<'_>, item: &EvaluateItem) -> Result<EvaluateResult, Kern
     })
 }
 
-/// The net to evaluate: full, cut from the full one's weights, or small already.
+/// Returns the network to evaluate: full, pruned from the full weights, or loaded already pruned.
 fn net(
     call: &EvaluateCall,
     item: &EvaluateItem,
@@ -89,9 +88,8 @@ fn net(
     Ok((small, weights))
 }
 
-/// Processor time of the fastest of several passes. Other slots compute at the same time: the
-/// wall clock would count the waiting for a processor, and of all passes the fastest was disturbed
-/// least in the caches. So nets of one shape get about the same number.
+/// Returns the minimum thread CPU time over several passes. Other slots run concurrently, so wall
+/// time would include scheduling delays; the fastest pass had the least cache interference.
 fn least_nanoseconds(mut pass: impl FnMut()) -> u64 {
     let begin = Instant::now();
     let mut least = Duration::MAX;
@@ -107,7 +105,7 @@ fn least_nanoseconds(mut pass: impl FnMut()) -> u64 {
     least.as_nanos() as u64
 }
 
-/// Time for which this thread has had a processor.
+/// Returns this thread's CPU time.
 fn thread_time() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
@@ -117,8 +115,7 @@ fn thread_time() -> Duration {
 mod tests {
     use super::*;
 
-    // Claim: time in which others compute is not counted, and the fastest pass is. Method: passes
-    // that hand a fixed stretch of work to another thread and wait for it.
+    // Time spent waiting for another thread is not measured, but the thread's own work is.
     #[test]
     fn waiting_is_not_measured() {
         let stretch = Duration::from_millis(20);

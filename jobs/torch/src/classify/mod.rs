@@ -1,4 +1,4 @@
-//! Kernels of networks that tell classes of images apart; every kind of job may use them.
+//! Image classification kernels, shared by several job kinds.
 
 mod answers;
 mod batch;
@@ -31,21 +31,21 @@ pub const TRAIN: Kernel = Kernel {
     gpu: GpuUse::ByLibtorch,
 };
 
-/// Correct answers and time per image on the test part.
+/// Correct predictions and time per image on the test part.
 pub const EVALUATE: Kernel = Kernel {
     name: calls::EVALUATE_CLASSIFY,
     run: Run::Map(|| Box::new(NoGrad(evaluate::Evaluate))),
     gpu: GpuUse::Never,
 };
 
-/// What a trained network says about any pictures.
+/// Runs a trained classifier on a directory of images.
 pub const PREDICT: Kernel = Kernel {
     name: evoring_jobs::kinds::classify::PREDICT,
     run: Run::Gang(&predict::Predict),
     gpu: GpuUse::ByLibtorch,
 };
 
-/// Refuses a network that cannot run on its data.
+/// Rejects a network that cannot run on its data.
 pub(crate) fn check_call(network: &NetworkSpec, data: &DataSpec) -> Result<(), KernelError> {
     network
         .validate()
@@ -63,7 +63,7 @@ pub(crate) fn check_call(network: &NetworkSpec, data: &DataSpec) -> Result<(), K
     Ok(())
 }
 
-/// Refuses a chromosome of another network, or one that empties a layer.
+/// Rejects a chromosome of another network, or one that empties a layer.
 pub(crate) fn check_fits(
     network: &NetworkSpec,
     chromosome: &Chromosome,

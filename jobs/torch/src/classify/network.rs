@@ -1,4 +1,4 @@
-//! The network that a call trains, with the weights that it begins with.
+//! Construction and initialization of classifiers.
 
 use super::answers::check_output;
 use super::check_fits;
@@ -12,11 +12,10 @@ use evoring_runtime::KernelError;
 use std::path::{Path, PathBuf};
 use tch::{Device, Kind, Tensor};
 
-/// Values of gradients and batch statistics together. Weights that are missing are missed here, before any
-/// image is read.
+/// Returns the number of gradient and batch-statistic values to all-reduce.
 ///
 /// # Errors
-/// If the network does not fit its images, or cannot be read.
+/// Returns an error if the network does not match the data or its weights are missing.
 pub fn exchanged(call: &TrainCall) -> Result<usize, KernelError> {
     let modules = match &call.network {
         Classifier::Layers(network) => layers(&trained_layers(call, network)?),
@@ -32,10 +31,10 @@ pub fn exchanged(call: &TrainCall) -> Result<usize, KernelError> {
     Ok(values as usize)
 }
 
-/// The network before the first step.
+/// Creates the model with its initial weights.
 ///
 /// # Errors
-/// As for [`exchanged`], and if there are no such weights.
+/// Returns an error if the network does not match the data or its weights cannot be loaded.
 pub fn model(call: &TrainCall, inputs: &[PathBuf]) -> Result<Model, KernelError> {
     match &call.network {
         Classifier::Layers(network) => {
@@ -70,8 +69,8 @@ pub fn model(call: &TrainCall, inputs: &[PathBuf]) -> Result<Model, KernelError>
     }
 }
 
-/// Refuses a script that was traced while training: its batch norm looks at all images of a batch, and
-/// changes in ways that no checkpoint has; its dropout draws numbers that no seed fixes.
+/// Rejects a module traced in training mode, whose batch-norm state is not checkpointed and whose
+/// dropout is unseeded.
 fn check_evaluates(model: &Model, data: &DataSpec, path: &Path) -> Result<(), KernelError> {
     let size = [1, data.shape[0], data.shape[1], data.shape[2]].map(i64::from);
     let image = |value: f64| Tensor::full(size, value, (Kind::Float, Device::Cpu));
@@ -87,14 +86,14 @@ fn check_evaluates(model: &Model, data: &DataSpec, path: &Path) -> Result<(), Ke
     if one.iter().zip(&other).all(is_equal) {
         return Ok(());
     }
-    let message = "the answer for an image depends on chance, or on the other images: call net.eval() before torch.jit.trace";
+    let message = "the module's output is random or depends on other images in the batch: call net.eval() before torch.jit.trace";
     Err(KernelError::corrupt(path, 0, message))
 }
 
-/// The network of this call with the weights that its training left in this file.
+/// Loads the call's network with trained weights from `path`.
 ///
 /// # Errors
-/// As for [`exchanged`], and if its weights cannot be read.
+/// Returns an error if the network does not match the data or the weights cannot be read.
 pub fn trained(call: &TrainCall, path: &Path) -> Result<Model, KernelError> {
     let modules = match &call.network {
         Classifier::Layers(network) => layers(&trained_layers(call, network)?),
@@ -105,7 +104,7 @@ pub fn trained(call: &TrainCall, path: &Path) -> Result<Model, KernelError> {
     Ok(Model::new(modules, &weights))
 }
 
-/// The full network, or what a chromosome leaves of it.
+/// Returns the network specification, pruned if the call has a chromosome.
 fn trained_layers(call: &TrainCall, network: &NetworkSpec) -> Result<NetworkSpec, KernelError> {
     super::check_call(network, &call.data)?;
     let Some(chromosome) = &call.chromosome else {
@@ -115,7 +114,7 @@ fn trained_layers(call: &TrainCall, network: &NetworkSpec) -> Result<NetworkSpec
     Ok(network.pruned(chromosome))
 }
 
-/// A backbone from images to a number for each class; the last layer has torchvision's name.
+/// Returns a backbone with a classification head, named as in torchvision.
 pub fn with_classes(name: Backbone, data: &DataSpec) -> Result<Vec<Module>, KernelError> {
     if ![1, 3].contains(&data.shape[0]) {
         let message = format!(
@@ -138,7 +137,7 @@ pub fn with_classes(name: Backbone, data: &DataSpec) -> Result<Vec<Module>, Kern
     Ok(modules)
 }
 
-/// Weights of a file, but for the last layer: that is new unless the file's has as many classes.
+/// Loads pretrained weights, reinitializing the head if its number of classes differs.
 fn start_weights(path: &Path, modules: &[Module], seed: u64) -> Result<Weights, KernelError> {
     let all = tensors(modules);
     if let Ok(weights) = Weights::load_some(path, all.clone()) {

@@ -1,4 +1,4 @@
-//! Kernel `predict.classify`: what a trained network says about pictures of any folder.
+//! Kernel `predict.classify`: runs a trained classifier on a directory of images.
 
 use super::answers::classify;
 use super::trained::Trained;
@@ -19,14 +19,14 @@ use std::path::{Path, PathBuf};
 
 /// Steps between checkpoints.
 const CHECKPOINT_STEPS: u64 = 20;
-/// Pictures of a step.
+/// Images of a step.
 const STEP: usize = if cfg!(test) { 32 } else { 1 << 10 };
 
 pub(super) struct Predict;
 
 impl GangKernel for Predict {
     fn exchange(&self, _: &Work<'_>) -> Result<Exchange, KernelError> {
-        // It gathers answers and sums nothing.
+        // This kernel only gathers; it needs no all-reduce buffer.
         let (shards, values) = (PREDICT_SHARDS, 1);
         Ok(Exchange { shards, values })
     }
@@ -54,12 +54,13 @@ struct Predicting {
     network: Trained,
     folder: PathBuf,
     pictures: Vec<PathBuf>,
-    /// Class of each picture so far and its probability, below 0 where the picture cannot be read.
+    /// Class and probability of each image so far; the probability is negative for unreadable
+    /// images.
     found: Vec<(u32, f32)>,
 }
 
 impl Predicting {
-    /// Answers for some pictures, as they are gathered.
+    /// Classifies a range of images, encoded for gathering.
     fn answers(&self, own: Range<usize>) -> Result<Vec<f32>, KernelError> {
         let [_, height, width] = self.network.job.data.shape;
         let mut found = Vec::new();

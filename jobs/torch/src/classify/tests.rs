@@ -1,4 +1,4 @@
-//! Training on a small made-up data set, with one process and with threads as ranks.
+//! Training on a small synthetic dataset, with one process and with threads as ranks.
 
 mod networks;
 
@@ -55,7 +55,7 @@ struct Fixture {
     call: TrainCall,
 }
 
-/// A folder with data and a call that takes 20 steps of 32 images.
+/// A directory with data and a call that takes 20 steps of 32 images.
 fn fixture() -> Fixture {
     crate::initialise();
     let folder = tempfile::tempdir().unwrap();
@@ -101,7 +101,7 @@ fn fixture() -> Fixture {
     Fixture { folder, call }
 }
 
-/// Keeps checkpoints, and stops after a step.
+/// Observer that records checkpoints and can stop after a given step.
 #[derive(Default)]
 struct Recorder {
     checkpoints: Vec<(u64, PathBuf)>,
@@ -179,8 +179,8 @@ fn finished(output: Output) -> Result<(TrainResult, Vec<u8>), KernelError> {
     Ok((decode(&output.value)?, bytes))
 }
 
-/// Claim: 1, 2, 3 and 4 ranks write the same bytes and report the same loss as one process.
-/// Method: threads as ranks, a net with every kind of layer, with augmentation and dropout.
+/// 1, 2, 3 and 4 ranks write the same bytes and report the same loss as one process. Method:
+/// threads as ranks, a network with every kind of layer, with augmentation and dropout.
 #[test]
 fn any_number_of_ranks_gives_the_same_bits() {
     let fixture = fixture();
@@ -209,9 +209,8 @@ fn any_number_of_ranks_gives_the_same_bits() {
     }
 }
 
-/// Claim: a gang goes on from the furthest state that a rank has kept of the roster before, whoever else comes,
-/// and ends with the bytes of an undisturbed run; a later checkpoint is preferred.
-/// Method: two ranks are stopped after 8 steps, and one alone after 7; rosters of their states and of newcomers.
+/// A new roster resumes from the most advanced in-memory state, or a later checkpoint, and matches
+/// an uninterrupted run bitwise.
 #[test]
 fn kept_states_are_handed_over() {
     let fixture = fixture();
@@ -219,7 +218,7 @@ fn kept_states_are_handed_over() {
     let (result, bytes) = fixture.run("whole", None, &mut whole).unwrap();
     let payload = encode(&fixture.call);
     let exchange = Train.exchange(&work(&payload, &[], Path::new(""))).unwrap();
-    // Ranks with what each has kept, until a step; the number of steps that each took, and what it leaves.
+    // Runs ranks from their retained states; returns each rank's step count, state and output.
     let run = |kept: Vec<Option<Kept>>, resume: Option<(u64, &Path)>, stop_after: Option<usize>| {
         let ranks = kept.len() as u32;
         let kept = Mutex::new(kept);
@@ -263,9 +262,7 @@ fn kept_states_are_handed_over() {
     }
 }
 
-/// Claim: a training that goes on from any of its checkpoints ends with the same bytes, and so
-/// does one that was stopped in between. Method: stop after 8 steps, resume from step 6; resume
-/// from the later checkpoints too (12 and 18: inside an epoch and with a loss sum under way).
+/// Resuming from any checkpoint, including mid-epoch, gives identical bytes.
 #[test]
 fn resuming_gives_the_same_bits() {
     let fixture = fixture();
@@ -286,7 +283,7 @@ fn resuming_gives_the_same_bits() {
         assert_eq!(other, result);
         assert!(other_bytes == bytes);
     }
-    // A checkpoint of another step than the coordinator says.
+    // The checkpoint's step differs from the coordinator's.
     let error = fixture
         .run(
             "wrong",
@@ -300,7 +297,7 @@ fn resuming_gives_the_same_bits() {
             .contains("checkpoint of step 6, expected step 7"),
         "{error}"
     );
-    // A broken one is refused, and it does not help to try again.
+    // A corrupt checkpoint is a non-retryable error.
     let mut broken = std::fs::read(&whole.checkpoints[0].1).unwrap();
     broken.truncate(broken.len() / 2);
     let path = fixture.folder.path().join("broken");
@@ -314,8 +311,8 @@ fn resuming_gives_the_same_bits() {
     );
 }
 
-/// Claim: training learns, another seed gives other weights, and a small net cut from the trained
-/// one is fine-tuned to an accuracy of its own. Method: three classes of drawn shapes.
+/// Training learns, another seed gives other weights, and a small network cut from the trained one
+/// is fine-tuned to an accuracy of its own. Method: three classes of synthetic shapes.
 #[test]
 fn trained_nets_answer_and_small_nets_are_fine_tuned() {
     let mut fixture = fixture();
@@ -376,7 +373,7 @@ fn trained_nets_answer_and_small_nets_are_fine_tuned() {
     assert!(score.correct >= 34, "{score:?}");
 }
 
-/// Claim: calls that cannot run are refused with what does not fit, and no retry is asked for.
+/// Invalid calls fail with a specific, non-retryable error.
 #[test]
 fn calls_that_cannot_run_are_refused() {
     let fixture = fixture();
@@ -440,8 +437,8 @@ fn calls_that_cannot_run_are_refused() {
     }
 }
 
-/// Claim: a last update that breaks the weights is refused, naming tensor and step, although every
-/// loss was finite. Method: one step of an infinite learning rate; a variance of one value.
+/// A last update that breaks the weights is rejected, naming tensor and step, although every loss
+/// was finite. Method: one step of an infinite learning rate; a variance of one value.
 #[test]
 fn broken_weights_are_refused() {
     let fixture = fixture();
@@ -476,7 +473,7 @@ fn broken_weights_are_refused() {
     );
 }
 
-/// Claim: a training does not go on from a checkpoint that was made with other images.
+/// A training run does not resume from a checkpoint that was made with other images.
 #[test]
 fn checkpoints_of_other_images_are_refused() {
     let fixture = fixture();

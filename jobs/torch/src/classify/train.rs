@@ -1,9 +1,8 @@
 //! Kernel `train.classify`: supervised data-parallel training.
 //!
-//! The global batch is cut into `shards` micro-batches. A rank computes each of its shards by
-//! itself and writes gradients, batch-norm statistics and loss into the shard's buffer; the
-//! gang sums the buffers over all shards by one fixed tree; every rank then takes the same
-//! step. So the bits depend on the job alone: not on the number of ranks, nor on interruptions.
+//! The global batch is split into `shards` micro-batches. Each rank writes its shards' gradients,
+//! batch-norm statistics and loss to buffers, which are all-reduced along a fixed tree; all ranks
+//! then take the same step. Results are bitwise independent of rank count and interruptions.
 
 use super::answers::{Answer, answers, check_output, score, summary};
 use super::batch::{BatchMaker, MicroBatch};
@@ -29,8 +28,8 @@ use tch::Tensor;
 pub(super) struct Train;
 
 impl GangKernel for Train {
-    /// Of each shard gradients, batch statistics and the loss. The images are not read yet: that may take
-    /// longer than the ranks wait for each other.
+    /// Sizes the all-reduce buffer: gradients, batch statistics and loss. Loading images here could
+    /// exceed the rendezvous timeout.
     fn exchange(&self, work: &Work<'_>) -> Result<Exchange, KernelError> {
         let mut call: TrainCall = work.call()?;
         if let Some(left_out) = &call.left_out {
@@ -53,10 +52,10 @@ impl GangKernel for Train {
     }
 }
 
-/// What the images are, and the file with the names of their classes.
+/// Dataset metadata and the content of `classes.json`.
 type Found = (DataFacts, Vec<u8>);
 
-/// The call with what it left out, which the images say.
+/// Decodes the call and infers omitted settings from the dataset.
 fn whole_call(work: &Work<'_>) -> Result<(TrainCall, Option<Found>), KernelError> {
     let mut call: TrainCall = work.call()?;
     let Some(left_out) = &call.left_out else {
@@ -67,11 +66,11 @@ fn whole_call(work: &Work<'_>) -> Result<(TrainCall, Option<Found>), KernelError
     Ok((call, Some(found)))
 }
 
-/// Trains on this rank alone for `steps` steps, whatever the recipe's epochs are. A training that diverges
-/// ends as any other: its weights tell.
+/// Trains on a single rank for `steps` steps, ignoring the recipe's epochs. Divergence is not an
+/// error; check the weights.
 ///
 /// # Errors
-/// As for a gang.
+/// Returns an error if the data or model cannot be loaded or a step fails.
 pub(crate) fn train_alone(
     call: TrainCall,
     steps: u64,
@@ -87,20 +86,20 @@ pub(crate) fn train_alone(
     Ok(training.model)
 }
 
-/// What a step does.
+/// Kind of a task step.
 #[derive(Clone, Copy)]
 enum Step {
     /// Takes this step of the training.
     Train(u64),
-    /// Classifies the selection images, after an epoch.
+    /// Classifies the validation images, after an epoch.
     Select,
     /// Classifies the test images, at the end.
     Test,
 }
 
-/// Images by which a training is scored.
+/// Validation and test images.
 struct ScoredImages {
-    /// On the training side.
+    /// Validation indices into the training split.
     selection: Vec<u32>,
     test: Arc<Images>,
     /// Names of the test images, if they have any.
@@ -126,16 +125,16 @@ struct Training {
     model: Model,
     optimizer: Optimizer,
     maker: BatchMaker,
-    /// From the first step of this process on.
+    /// Batch prefetcher, started at this process's first step.
     batches: Option<Prefetch<Vec<MicroBatch>>>,
     steps: u64,
     /// Sum of the mean losses of this epoch's steps, and their number.
     epoch_loss: (f64, u64),
-    /// Where the training is scored.
+    /// Validation and test data, if the run is evaluated.
     scored_images: Option<ScoredImages>,
     /// Epochs that were scored.
     history: Vec<Epoch>,
-    /// For the test images, after the last step.
+    /// Test predictions, set by the last step.
     answers: Vec<Answer>,
 }
 
@@ -334,7 +333,7 @@ impl Task for Training {
     }
 
     fn finish(self: Box<Self>, work: &Work<'_>) -> Result<Output, KernelError> {
-        // A loss shows what the step before made of the weights; nothing shows what the last made.
+        // No later loss would reveal that the final update diverged.
         if let Some((tensor, value)) = self.model.not_finite() {
             let message = format!(
                 "step {}: tensor {tensor} holds {value}, expected finite numbers; a lower learning_rate may help",

@@ -1,4 +1,4 @@
-//! A network that a `train.classify` job has trained, to be asked.
+//! Loading of `train.classify` results for inference.
 
 use super::network;
 use crate::data::class_names;
@@ -11,24 +11,24 @@ use evoring_runtime::files::read_bounded;
 use serde::de::DeserializeOwned;
 use std::path::Path;
 
-/// Bytes of a JSON file of a job.
+/// Maximum size of a job's JSON result file.
 const JSON_BYTES: u64 = 64 << 20;
 
 /// A trained network.
 pub struct Trained {
-    /// Its training.
+    /// Configuration of the training job.
     pub job: TrainCall,
-    /// Names of its classes.
+    /// Class names by label.
     pub classes: Vec<String>,
-    /// The network.
+    /// Model with the trained weights.
     pub model: Model,
 }
 
 impl Trained {
-    /// From the folder with the results of its job.
+    /// Loads a classifier from a job's results directory.
     ///
     /// # Errors
-    /// If a file is not what such a job writes, or the model is TorchScript and `trust` does not allow it.
+    /// Returns an error if a file is invalid, or the model is TorchScript and `trust` forbids it.
     pub fn open(folder: &Path, trust: Trust) -> Result<Self, KernelError> {
         let report: ReportFile = read(&folder.join("report.json"))?;
         let job = report.job();
@@ -52,10 +52,10 @@ impl Trained {
         })
     }
 
-    /// From the weights that its training left.
+    /// Loads a classifier from a weights file.
     ///
     /// # Errors
-    /// If they are not those of this network.
+    /// Returns an error if the weights do not match the network.
     pub fn new(job: TrainCall, weights: &Path) -> Result<Self, KernelError> {
         Ok(Self {
             model: network::trained(&job, weights)?,
@@ -64,17 +64,17 @@ impl Trained {
         })
     }
 
-    /// Refuses a network that takes no grey or coloured pictures.
+    /// Checks that the network accepts grayscale or RGB images.
     ///
     /// # Errors
-    /// With the channels that it takes.
+    /// Returns an error if it expects another number of channels.
     pub fn check_takes_pictures(&self) -> Result<(), KernelError> {
         let channels = self.job.data.shape[0];
         if [1, 3].contains(&channels) {
             return Ok(());
         }
         Err(KernelError::Unfit(format!(
-            "pictures have 1 channel (grey) or 3 (RGB), the network takes {channels}"
+            "images have 1 channel (gray) or 3 (RGB), but the network expects {channels}"
         )))
     }
 }

@@ -1,4 +1,4 @@
-//! Finding out what a data set holds, before anything is computed with it.
+//! Dataset inspection before training.
 
 use super::{Side, folder, idx, load, npz, place};
 use evoring_jobs::data::{DataFacts, DataSource, DataSpec, LeftOut};
@@ -6,8 +6,8 @@ use evoring_protocol::Digest;
 use evoring_runtime::KernelError;
 use std::collections::BTreeSet;
 
-/// The data with its classes and channels, where a job file leaves them out. No image is decoded: the ranks
-/// of a gang must know the size of their network before they meet.
+/// Infers omitted class and channel counts without decoding images, because ranks need the network
+/// size before rendezvous.
 pub fn complete(data: &DataSpec, left_out: &LeftOut) -> Result<DataSpec, KernelError> {
     let mut data = data.clone();
     if left_out.channels && folder::has_colours(&data)? {
@@ -19,8 +19,8 @@ pub fn complete(data: &DataSpec, left_out: &LeftOut) -> Result<DataSpec, KernelE
     Ok(data)
 }
 
-/// What the images are, and the file with the names of their classes. Both sides are read: a broken test
-/// image would otherwise end a job that has done all its work.
+/// Returns dataset metadata and the class names as JSON. Reads both splits so that a corrupt test
+/// image fails the job before training.
 pub fn find_out(data: &DataSpec, left_out: &LeftOut) -> Result<(DataFacts, Vec<u8>), KernelError> {
     let data = complete(data, left_out)?;
     let train = load(&data, Side::Train)?;
@@ -37,7 +37,7 @@ pub fn find_out(data: &DataSpec, left_out: &LeftOut) -> Result<(DataFacts, Vec<u
     Ok((facts, names))
 }
 
-/// As many as there are class folders, or as the training labels say.
+/// Counts the class directories or distinct training labels.
 fn count_classes(data: &DataSpec) -> Result<u32, KernelError> {
     let place = place(&data.source)?;
     let labels = match &data.source {
@@ -57,7 +57,7 @@ fn count_classes(data: &DataSpec) -> Result<u32, KernelError> {
     Ok(labels.len() as u32)
 }
 
-/// Names by label; numbers where the data set has no names.
+/// Names by label; numbers where the dataset has no names.
 pub fn class_names(data: &DataSpec) -> Result<Vec<String>, KernelError> {
     if let DataSource::Folder(folder) = &data.source {
         return folder::class_names(folder.as_ref());

@@ -1,8 +1,8 @@
-//! A folder of class folders with PNG or JPEG pictures.
+//! Datasets with one directory of PNG or JPEG images per class.
 //!
-//! The sides lie in `train` and `test` (or `val`), or every fifth picture is for testing. Classes are
-//! numbered in the order of their folders' names, which must be the same on both sides. Pictures are
-//! turned to grey or RGB as the network has one channel or three, and resized to its input.
+//! Splits are in `train` and `test` (or `val`); otherwise every fifth image is held out. Classes
+//! are numbered by directory name and must match across splits. Images are converted to grayscale
+//! or RGB and resized to the network's input.
 
 use super::picture::{decode, write_values};
 use super::{Images, Pixels, Side, check_size};
@@ -13,20 +13,20 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-/// Without folders `train` and `test`, every fifth picture of a class is for testing.
+/// Without directories `train` and `test`, every fifth image of a class is for testing.
 const TEST_EVERY: usize = 5;
-/// Folders of the pictures for testing, the first that there is.
+/// Names of the test directory, in order of preference.
 const TEST_FOLDERS: [&str; 4] = ["test", "val", "valid", "validation"];
-/// Pictures of each class that tell whether a set has colours.
+/// Images per class sampled to detect color.
 const LOOKED_AT: usize = 20;
-/// What desktops leave in folders, beside hidden files.
+/// OS metadata files to ignore.
 const NO_PICTURES: [&str; 4] = ["thumbs.db", "ehthumbs.db", "desktop.ini", "__macosx"];
-/// Folders in folders that are looked into.
+/// Maximum recursion depth.
 const DEPTH: usize = 4;
-/// Class folders that a message names.
+/// Maximum class names listed in an error.
 const NAMED: usize = 5;
 
-/// The pictures of one side with their labels, not yet opened.
+/// Lists a split's image paths and labels without opening them.
 pub fn pictures(
     folder: &Path,
     spec: &DataSpec,
@@ -34,7 +34,7 @@ pub fn pictures(
 ) -> Result<Vec<(PathBuf, u16)>, KernelError> {
     if ![1, 3].contains(&spec.shape[0]) {
         let message = format!(
-            "pictures have 1 channel (grey) or 3 (RGB), the network's input has {}",
+            "images have 1 channel (grey) or 3 (RGB), but the network expects {}",
             spec.shape[0]
         );
         return Err(KernelError::Unfit(message));
@@ -60,7 +60,7 @@ pub fn pictures(
         for (index, picture) in entries(class)?.into_iter().enumerate() {
             if picture.is_dir() {
                 return Err(KernelError::Unfit(format!(
-                    "{}: a folder among the pictures of a class: expected {}/CLASS/*.png or .jpg, or the same below train/ and test/",
+                    "{}: unexpected subdirectory in a class directory: expected {}/CLASS/*.png or .jpg, optionally under train/ and test/",
                     picture.display(),
                     folder.display()
                 )));
@@ -73,9 +73,9 @@ pub fn pictures(
     }
     if pictures.is_empty() {
         let message = match is_cut {
-            true => "no pictures in the class folders".to_owned(),
+            true => "no images in the class directories".to_owned(),
             false => format!(
-                "every {TEST_EVERY}th picture of a class is for testing, and no class has as many"
+                "no test images: every {TEST_EVERY}th image of a class is held out, and no class has as many"
             ),
         };
         return Err(KernelError::Unfit(format!("{}: {message}", root.display())));
@@ -84,7 +84,7 @@ pub fn pictures(
     Ok(pictures)
 }
 
-/// Folder of the class folders of a side: one for both where a side has none of its own.
+/// Returns the parent of a split's class directories.
 fn root(folder: &Path, side: Side) -> PathBuf {
     let train = folder.join("train");
     let mut tests = TEST_FOLDERS.iter().map(|name| folder.join(name));
@@ -105,8 +105,7 @@ pub fn class_names(folder: &Path) -> Result<Vec<String>, KernelError> {
     Ok(classes.iter().map(name).collect())
 }
 
-/// Whether one of the first training pictures of a class has colours. One that cannot be read has
-/// none here: it is an error once all are decoded.
+/// Returns whether any sampled training image is in color. Unreadable images are ignored here.
 pub fn has_colours(spec: &DataSpec) -> Result<bool, KernelError> {
     let DataSource::Folder(folder) = &spec.source else {
         return Ok(false);
@@ -128,7 +127,7 @@ pub fn has_colours(spec: &DataSpec) -> Result<bool, KernelError> {
     Ok(false)
 }
 
-/// Reads one side.
+/// Reads one split.
 pub fn load(folder: &Path, spec: &DataSpec, side: Side) -> Result<Images, KernelError> {
     let mut images = Images {
         pixels: Pixels::Bytes(Vec::new()),
@@ -143,13 +142,13 @@ pub fn load(folder: &Path, spec: &DataSpec, side: Side) -> Result<Images, Kernel
     Ok(images)
 }
 
-/// Class folders by name.
+/// Class directories by name.
 fn classes(root: &Path) -> Result<Vec<PathBuf>, KernelError> {
     let mut classes = entries(root)?;
     classes.retain(|path| path.is_dir());
     if classes.len() < 2 {
         return Err(KernelError::Unfit(format!(
-            "{}: expected a folder of PNG or JPEG pictures for each class, two at least, got {}",
+            "{}: expected a directory of PNG or JPEG images for each class, two at least, got {}",
             root.display(),
             classes.len()
         )));
@@ -157,7 +156,7 @@ fn classes(root: &Path) -> Result<Vec<PathBuf>, KernelError> {
     Ok(classes)
 }
 
-/// Each side numbers its own folders, so other names would give other classes the same label.
+/// Checks that both splits have the same classes, since labels are assigned by name order.
 fn check_equal_classes(
     folder: &Path,
     train: &[PathBuf],
@@ -188,18 +187,19 @@ fn check_equal_classes(
     )))
 }
 
-/// PNG and JPEG files below a folder in the order of their names.
+/// PNG and JPEG files below a directory in the order of their names.
 ///
 /// # Errors
-/// If a folder cannot be read, or there are none.
+/// Returns an error if a directory cannot be read, or there are none.
 pub fn pictures_below(folder: &Path) -> Result<Vec<PathBuf>, KernelError> {
     files_below(folder, &["png", "jpg", "jpeg"])
 }
 
-/// Files with one of these endings (in small letters) below a folder, in the order of their names.
+/// Files with one of these endings (in small letters) below a directory, in the order of their
+/// names.
 ///
 /// # Errors
-/// If a folder cannot be read, or there are none.
+/// Returns an error if a directory cannot be read, or there are none.
 pub fn files_below(folder: &Path, endings: &[&str]) -> Result<Vec<PathBuf>, KernelError> {
     let mut found = Vec::new();
     collect(folder, endings, DEPTH, &mut found)?;
@@ -229,7 +229,7 @@ fn collect(
     Ok(())
 }
 
-/// Entries of a folder by name, without hidden ones and what is no picture on any desktop.
+/// Returns a directory's sorted entries, without hidden and OS metadata files.
 pub fn entries(folder: &Path) -> Result<Vec<PathBuf>, KernelError> {
     let read = || -> std::io::Result<Vec<PathBuf>> {
         std::fs::read_dir(folder)?

@@ -23,7 +23,7 @@ pub fn files(folder: &Path, side: Side) -> Result<[PathBuf; 2], KernelError> {
     ])
 }
 
-/// Reads both files of a side.
+/// Reads a split's image and label files.
 pub fn load(folder: &Path, spec: &DataSpec, side: Side) -> Result<Images, KernelError> {
     let [images, labels] = files(folder, side)?;
     let (mut images, mut labels) = (Idx::open(images)?, Idx::open(labels)?);
@@ -59,7 +59,7 @@ pub fn load(folder: &Path, spec: &DataSpec, side: Side) -> Result<Images, Kernel
     })
 }
 
-/// Means of squares of `factor` × `factor` pixels; all images stand below each other, `width` pixels wide.
+/// Downsamples vertically stacked images of width `width` by averaging `factor` × `factor` blocks.
 pub fn reduced(pixels: Vec<u8>, width: usize, factor: usize) -> Vec<u8> {
     if factor == 1 {
         return pixels;
@@ -76,7 +76,7 @@ pub fn reduced(pixels: Vec<u8>, width: usize, factor: usize) -> Vec<u8> {
         .collect()
 }
 
-/// Labels of a side.
+/// Reads a split's labels.
 pub fn labels(folder: &Path, side: Side) -> Result<Vec<i64>, KernelError> {
     let [_, labels] = files(folder, side)?;
     let mut labels = Idx::open(labels)?;
@@ -100,7 +100,7 @@ fn find(folder: &Path, name: &str) -> Result<PathBuf, KernelError> {
         })
 }
 
-/// A file on the way; offsets count uncompressed bytes.
+/// Streaming IDX reader; offsets count uncompressed bytes.
 struct Idx {
     path: PathBuf,
     reader: Box<dyn Read>,
@@ -157,7 +157,7 @@ impl Idx {
 
     /// Exactly `bytes` bytes and the end of the file.
     fn rest(&mut self, bytes: u64) -> Result<Vec<u8>, KernelError> {
-        // `take` bounds what a lying header can make us hold to what the file really has.
+        // `take` limits memory to the actual file size, whatever the header claims.
         let mut data = Vec::new();
         let outcome = self.reader.by_ref().take(bytes).read_to_end(&mut data);
         let end = self.offset + data.len() as u64;

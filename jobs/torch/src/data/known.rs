@@ -1,7 +1,7 @@
-//! Sides of data sets that stay in memory.
+//! In-memory cache of dataset splits.
 //!
-//! A side is taken from memory only while its files are those that it was read from: by name, size,
-//! inode and times. An executor outlives many jobs, and people correct files in between.
+//! Entries are validated by file name, size, inode and timestamps, because executors outlive jobs
+//! and users edit files in between.
 
 use super::{Images, Side, files, place, read};
 use evoring_jobs::data::{DataSource, DataSpec};
@@ -11,19 +11,19 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Sides kept for the process: training and test of one data set.
+/// Number of cached splits: enough for one dataset.
 const KEPT_SIDES: usize = 2;
 
-/// A side of a data set in memory.
+/// A cached split.
 #[derive(Debug, Clone)]
 pub struct Loaded {
-    /// Its images.
+    /// Decoded images.
     pub images: Arc<Images>,
-    /// Their content, as [`Images::digest`] gives it.
+    /// Content digest; see [`Images::digest`].
     pub digest: Digest,
 }
 
-/// What a side was read for and from.
+/// Cache key of a split.
 #[derive(Debug, PartialEq, Eq)]
 struct Origin {
     source: DataSource,
@@ -33,8 +33,7 @@ struct Origin {
     files: Vec<FileState>,
 }
 
-/// What shows that a file was written again: programs that keep the time of the last change keep
-/// neither the inode nor the time of the inode's change.
+/// File metadata for change detection. Tools that preserve mtime still change the inode or ctime.
 #[derive(Debug, PartialEq, Eq)]
 struct FileState {
     path: PathBuf,
@@ -61,7 +60,7 @@ impl FileState {
 }
 
 impl Origin {
-    /// As the files are now.
+    /// Builds the key from the files' current metadata.
     fn now(spec: &DataSpec, side: Side) -> Result<Self, KernelError> {
         let files: Result<_, _> = files(spec, side)?.into_iter().map(FileState::of).collect();
         Ok(Self {
@@ -73,13 +72,13 @@ impl Origin {
         })
     }
 
-    /// Whether both are about the same images, whatever became of the files.
+    /// Returns whether both keys name the same split, ignoring file metadata.
     fn is_of(&self, other: &Self) -> bool {
         self.source == other.source
             && (self.shape, self.classes, self.side) == (other.shape, other.classes, other.side)
     }
 
-    /// Refuses files that were written while they were read; the next attempt reads them again.
+    /// Rejects files that were written while they were read; the next attempt reads them again.
     fn check_unchanged(&self, spec: &DataSpec) -> Result<(), KernelError> {
         let now = Self::now(spec, self.side)?;
         if now == *self {
@@ -89,7 +88,7 @@ impl Origin {
         let changed = both.find(|(before, now)| before != now);
         let path = match changed {
             Some((before, _)) => before.path.clone(),
-            // A picture was added or removed behind all others.
+            // An image was added or removed behind all others.
             None => place(&self.source)?,
         };
         Err(KernelError::Io {
@@ -99,7 +98,7 @@ impl Origin {
     }
 }
 
-/// The side, from memory if its files are those that were read.
+/// Loads a split, from the cache if its files are unchanged.
 pub fn load(spec: &DataSpec, side: Side) -> Result<Loaded, KernelError> {
     static KNOWN: Mutex<Vec<(Origin, Loaded)>> = Mutex::new(Vec::new());
     let origin = Origin::now(spec, side)?;
@@ -107,7 +106,7 @@ pub fn load(spec: &DataSpec, side: Side) -> Result<Loaded, KernelError> {
     if let Some((_, loaded)) = known.iter().find(|(known, _)| *known == origin) {
         return Ok(loaded.clone());
     }
-    // What is dropped first need not be in memory beside what comes.
+    // Evict before loading to limit peak memory.
     known.retain(|(known, _)| !known.is_of(&origin));
     known.truncate(KEPT_SIDES - 1);
     let images = read(spec, side)?;

@@ -1,7 +1,7 @@
-//! Data sets: reading, cutting into parts, normalising.
+//! Dataset loading, splitting and normalization.
 //!
-//! A job's first training reads all images ([`find_out`]). The sides (training and test) read last are kept
-//! for the whole process: the gangs and maps of a job ask for the same ones again and again ([`load`]).
+//! A job's first training run validates all images ([`find_out`]). The most recently used splits
+//! are cached for the process ([`load`]).
 
 mod check;
 pub(crate) mod folder;
@@ -26,21 +26,21 @@ use evoring_protocol::{Digest, named_files};
 use evoring_runtime::KernelError;
 use std::path::{Path, PathBuf};
 
-/// Bytes of pixels that one side of a data set may have in memory.
+/// Maximum in-memory size of one split's pixels.
 pub const MAX_PIXEL_BYTES: u64 = 8 << 30;
 /// Values that are hashed at once.
 const DIGEST_VALUES: usize = 1 << 20;
 
-/// Side of a data set.
+/// A dataset split.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
-    /// Training, fitness and selection images.
+    /// Training, fitness and validation images.
     Train,
     /// The test split.
     Test,
 }
 
-/// Images of one side, as they were read.
+/// Decoded images of one split.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Images {
     /// `[image][channel][row][column]`.
@@ -49,23 +49,23 @@ pub struct Images {
     pub labels: Vec<u16>,
 }
 
-/// Pixel values.
+/// Raw pixel storage.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Pixels {
-    /// 0 to 255.
+    /// Pixels from 0 to 255.
     Bytes(Vec<u8>),
-    /// 0 to 1.
+    /// Pixels from 0 to 1.
     Floats(Vec<f32>),
 }
 
-/// A part of a data set as the network sees it.
+/// A part of a dataset normalized for the network.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Prepared {
-    /// `[image][channel][row][column]`, normalised.
+    /// `[image][channel][row][column]`, normalized.
     pub images: Vec<f32>,
     /// Class of each image.
     pub labels: Vec<u32>,
-    /// Content of the side that the part was cut from.
+    /// Digest of the source split.
     pub digest: Digest,
 }
 
@@ -75,7 +75,7 @@ impl Images {
         self.labels.len()
     }
 
-    /// Writes image `index` as the network sees it; `out` has the length of one image.
+    /// Writes image `index` normalized for the network; `out` has the length of one image.
     pub fn write(&self, index: usize, out: &mut [f32]) {
         let range = index * out.len()..(index + 1) * out.len();
         match &self.pixels {
@@ -92,8 +92,8 @@ impl Images {
 }
 
 impl Images {
-    /// SHA-256 of what was decoded, whatever files it came in: format, shape, number of images, and
-    /// the digests of the values (in pieces, so that no copy of all is made) and of the labels.
+    /// Returns a SHA-256 digest of the decoded content (format, shape, count, pixels and labels),
+    /// independent of the file format.
     pub fn digest(&self, shape: [u32; 3]) -> Digest {
         let (kind, pieces): (&[u8; 4], Vec<Digest>) = match &self.pixels {
             Pixels::Bytes(bytes) => (
@@ -124,19 +124,19 @@ fn digest_of_floats(floats: &[f32]) -> Digest {
     Digest::of(&bytes)
 }
 
-/// What the network sees of a pixel between 0 and 1.
+/// Normalizes a pixel in `[0, 1]`.
 pub fn normalised(pixel: f32) -> f32 {
     (pixel - PIXEL_MEAN) / PIXEL_DEVIATION
 }
 
-/// Values of one image.
+/// Returns the number of values per image.
 pub fn image_values(spec: &DataSpec) -> usize {
     let sides = spec.shape.iter().map(|side| *side as usize);
     sides.fold(1, usize::saturating_mul)
 }
 
-/// A side of a data set, checked; from memory if it was asked for lately and its files are still
-/// the same. The training side must have the content that `spec` names, if it names one.
+/// Loads and validates a split, from the cache if its files are unchanged. The training split must
+/// match the digest in `spec`, if any.
 pub fn load(spec: &DataSpec, side: Side) -> Result<Loaded, KernelError> {
     let loaded = known::load(spec, side)?;
     match spec.digest.filter(|_| side == Side::Train) {
@@ -149,7 +149,7 @@ pub fn load(spec: &DataSpec, side: Side) -> Result<Loaded, KernelError> {
     }
 }
 
-/// File or folder of a source on this machine.
+/// File or directory of a source on this machine.
 fn place(source: &DataSource) -> Result<PathBuf, KernelError> {
     match source {
         DataSource::Named(name) => {
@@ -168,7 +168,7 @@ fn place(source: &DataSource) -> Result<PathBuf, KernelError> {
     }
 }
 
-/// Reads and checks one side of a data set.
+/// Reads and validates a split, bypassing the cache.
 pub fn read(spec: &DataSpec, side: Side) -> Result<Images, KernelError> {
     if let Some(is_by_stripes) = drawn(&spec.source) {
         return Ok(shapes::load(side, is_by_stripes, spec.shape));
@@ -188,7 +188,7 @@ pub fn read(spec: &DataSpec, side: Side) -> Result<Images, KernelError> {
     Ok(images)
 }
 
-/// Of drawn images, whether the stripes are the class; `None` for images of files.
+/// Returns whether a synthetic dataset is labeled by stripes; `None` for datasets on disk.
 pub(crate) fn drawn(source: &DataSource) -> Option<bool> {
     match source {
         DataSource::Named(name) if name == SHAPES => Some(false),
@@ -197,7 +197,7 @@ pub(crate) fn drawn(source: &DataSource) -> Option<bool> {
     }
 }
 
-/// Files that one side is read from.
+/// Returns the files of one split.
 fn files(spec: &DataSpec, side: Side) -> Result<Vec<PathBuf>, KernelError> {
     if drawn(&spec.source).is_some() {
         return Ok(Vec::new());
@@ -213,7 +213,7 @@ fn files(spec: &DataSpec, side: Side) -> Result<Vec<PathBuf>, KernelError> {
     }
 }
 
-/// Files of the images of one side below the folder of the data; none where images are not files.
+/// Returns a split's image paths relative to the dataset directory; empty for other formats.
 pub fn image_names(spec: &DataSpec, side: Side) -> Result<Vec<String>, KernelError> {
     let DataSource::Folder(folder) = &spec.source else {
         return Ok(Vec::new());
@@ -226,7 +226,7 @@ pub fn image_names(spec: &DataSpec, side: Side) -> Result<Vec<String>, KernelErr
     Ok(pictures.iter().map(name).collect())
 }
 
-/// Index of the first label that the network has no class for, and what to say about it.
+/// Returns the index of the first out-of-range label and an error message.
 fn wrong_label(labels: impl IntoIterator<Item = i64>, classes: u32) -> Option<(u64, String)> {
     let classes = i64::from(classes).min(1 << 16);
     let is_wrong = |(_, label): &(u64, i64)| !(0..classes).contains(label);
@@ -238,7 +238,7 @@ fn wrong_label(labels: impl IntoIterator<Item = i64>, classes: u32) -> Option<(u
     Some((index, message))
 }
 
-/// Indices of a train-side part.
+/// Returns the indices of `part` within the training split.
 pub fn part_indices(spec: &DataSpec, part: Part, images: usize) -> Result<Vec<u32>, KernelError> {
     let indices = u32::try_from(images)
         .ok()
@@ -254,7 +254,7 @@ pub fn part_indices(spec: &DataSpec, part: Part, images: usize) -> Result<Vec<u3
         })
 }
 
-/// A part as the network sees it.
+/// Loads and normalizes one part of a dataset.
 pub fn prepare(spec: &DataSpec, part: Part) -> Result<Prepared, KernelError> {
     let side = if part == Part::Test {
         Side::Test
@@ -282,7 +282,7 @@ pub fn prepare(spec: &DataSpec, part: Part) -> Result<Prepared, KernelError> {
     })
 }
 
-/// Refuses `count` images of `spec`'s shape that would take too much memory.
+/// Rejects `count` images of `spec`'s shape that would take too much memory.
 pub(crate) fn check_size(
     path: &Path,
     offset: u64,

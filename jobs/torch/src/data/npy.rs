@@ -8,7 +8,7 @@ const MAX_HEADER_BYTES: usize = 256;
 /// Maximum number of digits in a shape, which keeps the product of its sizes within 64 bits.
 const MAX_SHAPE_DIGITS: usize = 19;
 
-/// Kind of a number.
+/// Element type of an array.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// Unsigned, of this many bytes.
@@ -22,13 +22,13 @@ pub enum Kind {
 /// An array in memory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Array<'a> {
-    /// Kind of its numbers, little-endian.
+    /// Element type, little-endian.
     pub kind: Kind,
-    /// Sizes.
+    /// Size of each dimension.
     pub shape: Vec<u64>,
-    /// The numbers.
+    /// Raw element bytes.
     pub data: &'a [u8],
-    /// Where they begin in the bytes that were parsed.
+    /// Offset of `data` in the parsed input.
     pub start: u64,
 }
 
@@ -61,7 +61,7 @@ impl Kind {
 /// An array of 32-bit floats as a file.
 ///
 /// # Errors
-/// If the number of values does not match `shape`.
+/// Returns an error if the number of values does not match `shape`.
 pub fn write_floats(shape: &[u32], values: &[f32]) -> Result<Vec<u8>, KernelError> {
     let shape: Vec<u64> = shape.iter().copied().map(u64::from).collect();
     let mut bytes = Vec::new();
@@ -121,8 +121,7 @@ impl<'a> Array<'a> {
         })
     }
 
-    /// The numbers as 64-bit integers, the largest of them for those that are larger; `None` for
-    /// floats.
+    /// Returns the elements as `i64`, saturating; `None` for floats.
     pub fn integers(&self) -> Option<Vec<i64>> {
         let numbers = self.data.chunks_exact(self.kind.bytes());
         let number = |bytes: &[u8]| {

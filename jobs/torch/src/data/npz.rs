@@ -12,10 +12,10 @@ use evoring_jobs::data::DataSpec;
 use evoring_runtime::KernelError;
 use std::path::Path;
 
-/// Bytes of an array's header, far above what numpy writes.
+/// Upper bound on an array header's size.
 const HEADER_BYTES: u64 = 64 << 10;
 
-/// Bytes of all labels of a side: a hundred million.
+/// Maximum size of a split's labels.
 const LABEL_BYTES: u64 = 1 << 30;
 
 /// Order of the values of one image.
@@ -25,7 +25,7 @@ enum Order {
     ChannelsLast,
 }
 
-/// Reads one side.
+/// Reads one split.
 pub fn load(path: &Path, spec: &DataSpec, side: Side) -> Result<Images, KernelError> {
     let (x, y) = match side {
         Side::Train => ("x_train.npy", "y_train.npy"),
@@ -78,7 +78,7 @@ pub fn load(path: &Path, spec: &DataSpec, side: Side) -> Result<Images, KernelEr
     })
 }
 
-/// Labels of a side.
+/// Reads a split's labels.
 pub fn labels(path: &Path, side: Side) -> Result<Vec<i64>, KernelError> {
     let name = match side {
         Side::Train => "y_train.npy",

@@ -1,21 +1,22 @@
-//! One picture: decoded within limits, and its values.
+//! Image decoding with memory limits.
 
 use evoring_runtime::KernelError;
 use image::imageops::FilterType;
 use image::{DynamicImage, ImageReader, Limits};
 use std::path::Path;
 
-/// Longest side of a picture that is decoded.
+/// Longest side of an image that is decoded.
 const MAX_PICTURE_SIDE: u32 = 1 << 14;
-/// Bytes that decoding one picture may take, …
+/// Maximum memory for decoding one image.
 const MAX_PICTURE_BYTES: u64 = 1 << 30;
-/// … and for each byte of its file: PNG packs at most 1,032 bytes into one, JPEG some 500 of one colour.
-/// Both decoders take what the header says before they read on.
+/// Maximum decoded bytes per file byte: PNG compresses up to 1,032:1, JPEG about 500:1. Both
+/// decoders allocate from the header.
 const MAX_EXPANSION: u64 = 1_100;
-/// Bytes that any picture may take, however small its file is.
+/// Decoding memory allowed regardless of file size.
 const SMALL_PICTURE_BYTES: u64 = 4 << 20;
 
-/// Reads a PNG or JPEG file; one that would take much more memory than its size suggests is refused.
+/// Reads a PNG or JPEG file; one that would take much more memory than its size suggests is
+/// rejected.
 pub fn decode(path: &Path) -> Result<DynamicImage, KernelError> {
     let corrupt = |message: String| KernelError::corrupt(path, 0, message);
     let reader = ImageReader::open(path).and_then(ImageReader::with_guessed_format);
@@ -33,8 +34,8 @@ pub fn decode(path: &Path) -> Result<DynamicImage, KernelError> {
     reader.decode().map_err(|e| corrupt(e.to_string()))
 }
 
-/// Appends a picture's values, channels first, resized to `[channels, height, width]` with one channel
-/// (grey) or three.
+/// Appends an image's values, channels first, resized to `[channels, height, width]` with one
+/// channel (gray) or three.
 pub fn write_values(picture: &DynamicImage, shape: [u32; 3], pixels: &mut Vec<u8>) {
     let [channels, height, width] = shape;
     let fits = (picture.width(), picture.height()) == (width, height);

@@ -1,5 +1,5 @@
-//! Drawn images of 24 × 24 pixels: a shape somewhere, a striped patch that is louder elsewhere, and noise. One of
-//! the two is the class, so it is known which pixels an answer has to rest on.
+//! Synthetic 24 × 24 images with a shape, a higher-contrast striped patch and noise. One of the two
+//! determines the class, which gives ground truth for attribution.
 
 use super::idx::reduced;
 use super::{Images, Pixels, Side};
@@ -8,19 +8,19 @@ use evoring_jobs::random::{Purpose, Stream};
 
 /// Height and width of an image.
 pub const SIDE: usize = 24;
-/// Images of the training side and of the test side.
+/// Images of the training split and of the test split.
 const IMAGES: [u64; 2] = [4_000, 1_000];
 /// Sides of the box of the shape and of the striped patch, in pixels.
 const BOXES: [usize; 2] = [9, 10];
 /// Kinds of shapes, and directions of stripes.
 const SHAPES: u64 = 6;
 const DIRECTIONS: u64 = 4;
-/// Deviation of the noise, where a shape has 1 and stripes have −1 and 1.
+/// Standard deviation of the noise, relative to a signal of 1.
 const NOISE: f64 = 0.15;
-/// What the network sees of 1: noise is to have room beside it.
+/// Signal amplitude, leaving headroom for noise.
 const LOUDNESS: f64 = 0.6;
 
-/// An image.
+/// A synthetic image with its ground truth.
 pub struct Drawn {
     pixels: Vec<u8>,
     /// Kind of the shape, and direction of the stripes.
@@ -30,7 +30,7 @@ pub struct Drawn {
 }
 
 impl Drawn {
-    /// Draws an image; it depends on its side and its number alone.
+    /// Generates an image, determined by its split and index.
     pub fn new(side: Side, number: u64) -> Self {
         let mut stream = Stream::new(0, Purpose::Shape, side as u64, number);
         let (shape, direction) = (stream.below(SHAPES), stream.below(DIRECTIONS));
@@ -68,7 +68,7 @@ impl Drawn {
         }
     }
 
-    /// Whether a pixel, counted row by row, lies in the box of the shape, and in that of the stripes.
+    /// Returns whether a row-major pixel lies in the shape's box and in the stripes' box.
     pub fn places(&self, pixel: usize) -> [bool; 2] {
         let place = [pixel % SIDE, pixel / SIDE];
         let is_in = |part: usize| {
@@ -79,8 +79,7 @@ impl Drawn {
     }
 }
 
-/// One side of the set: told apart by the shape, or by the stripes. Reduced as other images of grey bytes are, where
-/// a network wants them so.
+/// Generates a split labeled by shape or by stripes, downsampled to `shape` if needed.
 pub fn load(side: Side, is_by_stripes: bool, shape: [u32; 3]) -> Images {
     let factor = reduction([1, SIDE as u32, SIDE as u32], shape).unwrap_or(1);
     let drawn = (0..IMAGES[side as usize]).map(|number| Drawn::new(side, number));
@@ -111,7 +110,7 @@ fn is_in_shape(shape: u64, pixel: [usize; 2]) -> bool {
     }
 }
 
-/// −1 or 1.
+/// Returns the stripe value at a pixel, −1 or 1.
 fn stripe(direction: u64, [x, y]: [usize; 2], offset: usize, period: usize) -> f64 {
     let ramp = match direction {
         0 => x,
@@ -130,8 +129,7 @@ fn stripe(direction: u64, [x, y]: [usize; 2], offset: usize, period: usize) -> f
 mod tests {
     use super::*;
 
-    /// Claim: every class occurs about as often, boxes do not touch, and stripes are louder than shapes. Method:
-    /// all test images.
+    /// Classes are balanced, boxes are disjoint, and stripes have more energy than shapes.
     #[test]
     fn images_are_what_they_say() {
         for (is_by_stripes, classes) in [(false, 6), (true, 4)] {

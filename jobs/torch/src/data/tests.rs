@@ -1,4 +1,4 @@
-//! Reading data sets, sound and broken, and small ones made up for other tests.
+//! Reading datasets, sound and corrupt, and small ones made up for other tests.
 
 use super::*;
 use evoring_jobs::data::LeftOut;
@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 mod content;
 
-/// A made-up data set of three classes.
+/// A synthetic dataset of three classes.
 pub(crate) struct Shapes {
     pub(crate) train: u32,
     pub(crate) test: u32,
@@ -83,7 +83,7 @@ fn text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
-/// A folder with four images of 2 × 3 as IDX files; pixels count up from 0.
+/// A directory with four images of 2 × 3 as IDX files; pixels count up from 0.
 fn idx_folder(is_compressed: bool) -> (TempDir, DataSpec) {
     let folder = tempfile::tempdir().unwrap();
     for (name, dimensions, data) in [
@@ -108,7 +108,7 @@ fn idx_folder(is_compressed: bool) -> (TempDir, DataSpec) {
     (folder, spec)
 }
 
-/// Claim: IDX files are read as they are, plain and gzip, both sides.
+/// IDX files are read as they are, plain and gzip, both splits.
 #[test]
 fn idx_files_are_read() {
     for is_compressed in [false, true] {
@@ -135,7 +135,7 @@ fn idx_files_are_read() {
     }
 }
 
-/// Claim: a broken or unfit IDX file is refused without a retry, naming file and offset.
+/// A corrupt or unfit IDX file is rejected without a retry, naming file and offset.
 #[test]
 fn broken_idx_files_are_refused() {
     let images = idx(&[4, 2, 3], &(0..24).collect::<Vec<u8>>());
@@ -211,7 +211,7 @@ fn broken_idx_files_are_refused() {
     std::fs::write(&path, wrong).unwrap();
     let error = read(&spec, Side::Train).unwrap_err().to_string();
     assert!(error.contains("at byte 40: cannot be read"), "{error}");
-    // A file that is not there may be there elsewhere.
+    // A missing file is retryable: another worker may have it.
     std::fs::remove_file(&path).unwrap();
     assert!(read(&spec, Side::Train).unwrap_err().can_retry());
 }
@@ -294,8 +294,8 @@ fn npz(images: Vec<u8>, labels: Vec<u8>, is_deflated: bool) -> (TempDir, String,
     (folder, text(&path), bytes)
 }
 
-/// Claim: `.npz` files are read, stored and deflated, channels first and last, bytes and floats,
-/// with every kind of integer as label.
+/// `.npz` files are read, stored and deflated, channels first and last, bytes and floats, with
+/// every kind of integer as label.
 #[test]
 fn npz_files_are_read() {
     let bytes: Vec<u8> = (0..12).collect();
@@ -351,7 +351,7 @@ fn npz_files_are_read() {
     }
 }
 
-/// Claim: broken or unfit `.npz` files are refused without a retry, naming file and offset.
+/// Broken or unfit `.npz` files are rejected without a retry, naming file and offset.
 #[test]
 fn broken_npz_files_are_refused() {
     let good = || (npy("|u1", "2, 2, 3", &[7; 12]), npy("|u1", "2,", &[1, 0]));
@@ -429,7 +429,7 @@ fn broken_npz_files_are_refused() {
     };
     assert!(message(&bytes[..bytes.len() - 5]).contains("may be truncated"));
     assert!(message(&[]).contains("may be truncated"));
-    // A pixel changed: the checksum tells.
+    // The checksum detects a changed pixel.
     let mut wrong = bytes.clone();
     let at = bytes
         .windows(12)
@@ -441,7 +441,7 @@ fn broken_npz_files_are_refused() {
         "{}",
         message(&wrong)
     );
-    // Every cut and every changed byte gives an answer, never a panic.
+    // No truncation or corrupted byte causes a panic.
     for at in 0..bytes.len() {
         std::fs::write(&file, &bytes[..at]).unwrap();
         assert!(read(&spec, Side::Train).is_err());
@@ -453,7 +453,7 @@ fn broken_npz_files_are_refused() {
     drop(folder);
 }
 
-/// Writes a picture of one colour.
+/// Writes an image of one color.
 pub(crate) fn picture(path: &Path, width: u32, height: u32, color: [u8; 3]) {
     std::fs::create_dir_all(path.parent().unwrap()).unwrap();
     image::RgbImage::from_pixel(width, height, image::Rgb(color))
@@ -461,8 +461,8 @@ pub(crate) fn picture(path: &Path, width: u32, height: u32, color: [u8; 3]) {
         .unwrap();
 }
 
-/// Claim: class folders are read in the order of names, pictures of both formats are resized, grey
-/// or RGB as the network wants; without `train` and `test` every fifth is for testing.
+/// Class directories are read in the order of names, images of both formats are resized, gray or
+/// RGB as the network wants; without `train` and `test` every fifth is for testing.
 #[test]
 fn folders_are_read() {
     let folder = tempfile::tempdir().unwrap();
@@ -525,9 +525,8 @@ fn folders_are_read() {
     );
 }
 
-/// Claim: one look at a folder of pictures tells classes, colours, sizes and names, passes over what desktops
-/// leave there, and finds a broken picture on either side. Method: a folder with three
-/// classes; then with grey pictures, and with a broken test picture.
+/// Inspection infers classes, channels and names, ignores OS metadata files, and detects corrupt
+/// images in either split.
 #[test]
 fn a_check_finds_out_everything() {
     let folder = tempfile::tempdir().unwrap();
@@ -572,7 +571,7 @@ fn a_check_finds_out_everything() {
     assert_eq!(check().unwrap().0.channels, 1);
 }
 
-/// Claim: folders that do not fit and broken pictures are refused, naming the file.
+/// Directories that do not fit and corrupt images are rejected, naming the file.
 #[test]
 fn broken_folders_are_refused() {
     let folder = tempfile::tempdir().unwrap();
@@ -600,27 +599,27 @@ fn broken_folders_are_refused() {
     assert!(message(&two).contains("b/1.png"), "{}", message(&two));
     std::fs::write(&path, "text").unwrap();
     assert!(message(&two).contains("b/1.png"));
-    // A picture that claims to be huge is refused before memory is taken.
+    // An image that claims to be huge is rejected before memory is taken.
     let mut huge = whole.clone();
     huge[16..24].copy_from_slice(&[0x7f, 0xff, 0xff, 0xff, 0x7f, 0xff, 0xff, 0xff]);
     std::fs::write(&path, huge).unwrap();
     assert!(message(&two).contains("b/1.png"));
 }
 
-/// Claim: pictures that do not lie in class folders are refused with the layout that is expected.
-/// Method: pictures without classes, only a training side, and one folder too many.
+/// Images that do not lie in class directories are rejected with the layout that is expected.
+/// Method: images without classes, only a training split, and one directory too many.
 #[test]
 fn other_layouts_are_explained() {
     for (pictures, expected) in [
         (
             ["1.png", "2.png"],
-            "expected a folder of PNG or JPEG pictures for each class",
+            "expected a directory of PNG or JPEG images for each class",
         ),
         (["train/a/1.png", "train/b/1.png"], "two at least, got 1"),
         (["a/1.png", "b/1.png"], "no class has as many"),
         (
             ["set/a/1.png", "other/a/1.png"],
-            "a folder among the pictures of a class",
+            "unexpected subdirectory in a class directory",
         ),
     ] {
         let folder = tempfile::tempdir().unwrap();
@@ -640,9 +639,8 @@ fn other_layouts_are_explained() {
     }
 }
 
-/// Claim: a picture whose header claims far more than its file can hold is refused before memory is
-/// taken and before pixels are made up; a large picture of one colour, packed 500 to 1, is read.
-/// Method: a JPEG of 16,000 × 16,000 by its header alone; a whole one of 3,000 × 3,000.
+/// An image whose header claims an implausible size is rejected before allocation; a highly
+/// compressible valid one is read.
 #[test]
 fn claimed_sizes_fit_the_file() {
     let folder = tempfile::tempdir().unwrap();
@@ -665,8 +663,8 @@ fn claimed_sizes_fit_the_file() {
     );
 }
 
-/// Claim: the parts are disjoint, have their sizes, and do not overlap with the test side; parts
-/// that do not fit are refused.
+/// The parts are disjoint, have their sizes, and do not overlap with the test split; parts that do
+/// not fit are rejected.
 #[test]
 fn parts_are_disjoint() {
     let folder = tempfile::tempdir().unwrap();

@@ -116,7 +116,7 @@ impl Archive {
 /// Creates an uncompressed archive from names and contents. Equal members give equal bytes.
 ///
 /// # Errors
-/// If a name is too long.
+/// Returns an error if a name is too long.
 pub fn write(members: &[(String, Vec<u8>)]) -> Result<Vec<u8>, KernelError> {
     let write = || -> Result<_, rawzip::Error> {
         let mut archive = ZipArchiveWriter::new(Vec::new());

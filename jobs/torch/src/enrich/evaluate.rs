@@ -1,4 +1,5 @@
-//! Who finds removed objects: the network, simple counts, and the exact posterior where there is a grammar.
+//! Evaluates recovery of removed objects by the network, count baselines and the grammar's exact
+//! posterior.
 
 use super::grammar::Grammar;
 use super::network::Network;
@@ -13,16 +14,16 @@ use evoring_runtime::process_group::{ProcessGroup, by_shard, values_by_shard};
 use std::ops::Range;
 use tch::Kind;
 
-/// Names of those who look for objects.
+/// Method name of the network in reports.
 pub const NETWORK: &str = "graph network";
-/// See [`NETWORK`].
+/// Method name of the co-occurrence baseline.
 pub const COUNTS: &str = "co-occurrence";
-/// See [`NETWORK`].
+/// Method name of the exact posterior.
 pub const EXACT: &str = "exact posterior (upper bound)";
-/// What is shown without proposals: what was left of a scene, and all of it.
+/// Names of the controls without proposals: the masked scene and the complete scene.
 pub const GIVEN: &str = "none (input objects only)";
 const COMPLETE: &str = "none (complete scene)";
-/// Proposals that count.
+/// The `k` of recall@k.
 const PROPOSALS: usize = 3;
 /// Scenes that go through the network at once.
 const AT_ONCE: usize = 64;
@@ -43,7 +44,7 @@ fn recall(puzzles: &[Puzzle], scores: &[Vec<f64>]) -> f64 {
     sum / puzzles.len().max(1) as f64
 }
 
-/// How often classes are in scenes, alone and together.
+/// Class frequency and co-occurrence statistics.
 struct Counts {
     /// Logarithm of the share of scenes with the class.
     alone: Vec<f64>,
@@ -85,10 +86,10 @@ impl Counts {
     }
 }
 
-/// Looks for what was removed from the test scenes, and says how well everybody does.
+/// Evaluates every method on masked test scenes.
 ///
 /// # Errors
-/// If a member of the gang is gone.
+/// Returns an error if a rank is lost.
 pub fn evaluate(
     network: &Network,
     set: &SceneSet,
@@ -162,8 +163,8 @@ pub fn evaluate(
     })
 }
 
-/// Share of test scenes whose room is recognised from the given objects and as many proposals of each way as were
-/// removed; from the given objects alone; from all objects. One member of the gang trains the network for that.
+/// Returns room accuracy for each method's enriched scenes, then for masked and complete scenes.
+/// One rank trains the room classifier.
 fn recognise(
     set: &SceneSet,
     rooms: &[Vec<u64>; 2],
@@ -203,8 +204,8 @@ fn recognise(
     })
 }
 
-/// Of each scene the chances of all classes, then how many of its sampled relations are legal, and how many
-/// there are. `first` is the number of the first scene.
+/// Returns, per scene, the class probabilities and the counts of valid and total sampled relations.
+/// `first` is the first scene's index.
 fn answers(
     network: &Network,
     puzzles: &[Puzzle],
@@ -253,7 +254,7 @@ fn answers(
     all
 }
 
-/// Draws a place of a row of probabilities.
+/// Samples an index from a categorical distribution.
 fn sample(row: &[f32], stream: &mut Stream) -> u32 {
     let mut rest = stream.uniform();
     let place = row.iter().position(|chance| {

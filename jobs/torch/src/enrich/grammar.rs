@@ -1,7 +1,7 @@
-//! Rooms by a grammar with known probabilities: what a network can find at best is known too.
+//! A probabilistic grammar of room scenes, whose exact posterior gives an upper bound.
 //!
-//! Every class is typical of two rooms, so that no object settles the room; of the relations that two objects
-//! can have, each room prefers one.
+//! Every class is typical of two rooms, so no single object determines the room. Each room prefers
+//! one of a pair's valid relations.
 
 use super::scenes::Scene;
 use evoring_jobs::kinds::enrich::Vocabulary;
@@ -43,11 +43,11 @@ const ROOMS: [&str; 6] = [
     "radio television clock telephone table plate sink towel",
     "wardrobe mirror flower basket vase candle sink towel",
 ];
-/// Those of 2k and 2k + 1 are inverse to each other.
+/// Predicates `2k` and `2k + 1` are inverses.
 const PREDICATES: [&str; 8] = [
     "on", "carries", "above", "below", "left of", "right of", "before", "behind",
 ];
-/// Relation that no pair has.
+/// Predicate index that means "no relation".
 pub const NONE: u32 = PREDICATES.len() as u32;
 /// Predicates from an object of one kind to one of the same or a later kind.
 const LEGAL: [(usize, usize, &[u32]); 10] = [
@@ -69,7 +69,7 @@ const UNTYPICAL: f64 = 0.08;
 const RELATED: f64 = 0.5;
 const PREFERRED: f64 = 0.8;
 
-/// The probabilities.
+/// Object and relation probabilities for each room type.
 pub struct Grammar {
     /// `[room][class]`: odds of being in the scene.
     odds: [[f64; 24]; 6],
@@ -90,7 +90,7 @@ impl Grammar {
     /// Number of rooms.
     pub const ROOMS: usize = ROOMS.len();
 
-    /// The one that there is.
+    /// Creates the built-in grammar.
     pub fn new() -> Self {
         let mut odds = [[0.0; 24]; 6];
         let mut relations = vec![[[[0.0; 8]; 24]; 24]; 6];
@@ -118,7 +118,7 @@ impl Grammar {
         Self { odds, relations }
     }
 
-    /// Its words.
+    /// Returns the class and predicate names.
     pub fn vocabulary() -> Vocabulary {
         Vocabulary {
             classes: CLASSES.map(str::to_owned).into(),
@@ -134,7 +134,7 @@ impl Grammar {
     /// Scene `number` of a seed: four to seven objects.
     pub fn scene(&self, seed: u64, number: u64) -> Scene {
         let mut stream = Stream::new(seed, Purpose::Scene, 0, number);
-        // As `room` has it.
+        // Must match the draw in `room`.
         let room = stream.below(ROOMS.len() as u64) as usize;
         let count = 4 + stream.below(4) as usize;
         let mut objects = loop {
@@ -229,8 +229,8 @@ fn symmetric(odds: &[f64], degree: usize) -> Vec<f64> {
 mod tests {
     use super::*;
 
-    /// Claim: the posterior is the definition. Method: all sets of two missing objects, summed one by one, for
-    /// a scene with a relation.
+    /// The posterior is the definition. Method: all sets of two missing objects, summed one by one,
+    /// for a scene with a relation.
     #[test]
     fn posterior_is_the_definition() {
         let grammar = Grammar::new();
@@ -262,7 +262,7 @@ mod tests {
         assert!((found.iter().sum::<f64>() - 2.0).abs() < 1e-9);
     }
 
-    /// Claim: every relation of every scene is legal, from both sides.
+    /// Every relation of every scene is legal, from both splits.
     #[test]
     fn scenes_follow_the_grammar() {
         let grammar = Grammar::new();

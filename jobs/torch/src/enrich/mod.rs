@@ -1,4 +1,7 @@
-//! Kernels of scene enrichment, after *Generated Contents Enrichment* (methods in `docs/methods/enrich.md`).
+//! Scene graph enrichment kernels.
+//!
+//! Paper: *Generated Contents Enrichment*, <https://arxiv.org/abs/2405.03650>. See
+//! `docs/methods/enrich.md`.
 
 mod evaluate;
 mod grammar;

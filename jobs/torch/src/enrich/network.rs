@@ -1,8 +1,8 @@
-//! The graph network: given objects and query nodes exchange messages in layers; then each query says what
-//! class it is, and, told a class, how it stands to each given object.
+//! Message-passing network over input objects and query nodes. Each query predicts a missing
+//! object's class and, given that class, its relation to each input object.
 //!
-//! Messages are relu(A receiver + B relation + C sender), averaged over all other nodes ("no relation" is a
-//! relation), so that no matrix product runs over pairs.
+//! Messages are `relu(A·receiver + B·relation + C·sender)`, averaged over all other nodes ("no
+//! relation" is a relation), so node projections are computed per node, not per pair.
 
 use super::scenes::Puzzle;
 use crate::nn::weights::{FIRST_WEIGHTS, Weights, float_values};
@@ -19,7 +19,7 @@ const HIDDEN: u32 = 64;
 const LAYERS: usize = 3;
 /// Tokens of query nodes: the first, second and third missing object.
 const QUERIES: u32 = super::scenes::REMOVED as u32;
-/// Added to the scores of classes that the scene has already.
+/// Logit penalty for classes already in the scene.
 const TAKEN: f32 = -20.0;
 
 /// The modules, each part run by itself.
@@ -80,7 +80,7 @@ impl Parts {
 /// The network with its parameters.
 pub struct Network {
     parts: Parts,
-    /// The parameters; its modules do not run in a row.
+    /// Parameter storage; the modules are not sequential.
     pub model: Model,
     classes: usize,
     predicates: usize,
@@ -102,25 +102,25 @@ struct Graphs {
     pairs: Vec<[i64; 3]>,
 }
 
-/// A pass whose queries have their scores, and still wait for their classes.
+/// A forward pass paused between class prediction and relation prediction.
 pub struct Asked<'a> {
     pass: Pass<'a>,
     relate: &'a [Module],
     classes: usize,
-    /// `[queries, classes]`: scores of the classes, before the softmax.
+    /// Class logits: `[queries, classes]`, `f32`.
     pub scores: Tensor,
     states: Tensor,
     pairs: Vec<[i64; 3]>,
 }
 
 impl Network {
-    /// Tensors of a network for these words.
+    /// Returns the tensor names and shapes for a vocabulary.
     pub fn tensors(vocabulary: &Vocabulary) -> Vec<Described> {
         let [classes, predicates] = [&vocabulary.classes, &vocabulary.predicates].map(Vec::len);
         tensors(&Parts::new(classes as u32, predicates as u32).all())
     }
 
-    /// With new weights, or given ones.
+    /// Creates a network from `weights`, or with random initialization.
     pub fn new(vocabulary: &Vocabulary, weights: Option<&Weights>, seed: u64) -> Self {
         let [classes, predicates] = [&vocabulary.classes, &vocabulary.predicates].map(Vec::len);
         let parts = Parts::new(classes as u32, predicates as u32);
@@ -134,7 +134,7 @@ impl Network {
         }
     }
 
-    /// Runs scenes up to the scores of the queries' classes; there must be one query at least.
+    /// Computes the class logits of all queries. Requires at least one query.
     pub fn ask(&self, puzzles: &[Puzzle]) -> Asked<'_> {
         let graphs = self.graphs(puzzles);
         let mut pass = self.model.pass();
@@ -215,8 +215,8 @@ impl Network {
 }
 
 impl Asked<'_> {
-    /// Scores of the relations, `[pairs, predicates + 1]`, if each query is of this class: of its first query
-    /// with each given object, of its second, and so on; the last column is "none".
+    /// Returns relation logits, given each query's class: `[pairs, predicates + 1]`, `f32`. Rows
+    /// are ordered by query, then input object; the last column is "no relation".
     pub fn relate(mut self, classes: &[u32]) -> Tensor {
         let rows = |place: usize| {
             let rows: Vec<i64> = self.pairs.iter().map(|pair| pair[place]).collect();
@@ -232,11 +232,11 @@ impl Asked<'_> {
     }
 }
 
-/// Loss of a part of a step, summed: of the removed classes over `queries`, the number in the whole step, and
-/// of their relations over `pairs`.
+/// Returns a shard's scalar loss. The class and relation terms are divided by `queries` and
+/// `pairs`, their counts in the global batch.
 ///
 /// # Errors
-/// If libtorch refuses.
+/// Returns an error if a libtorch operation fails.
 pub fn loss(
     network: &Network,
     puzzles: &[Puzzle],
@@ -271,7 +271,7 @@ pub fn loss(
     })
 }
 
-/// The removed object that each query stands for, so that the whole is likeliest. `logs` has a row for each
+/// Returns the maximum-likelihood assignment of removed objects to queries. `logs` has one row per
 /// query.
 fn likeliest(logs: &[&[f32]], removed: &[u32]) -> Vec<usize> {
     let orders: &[&[usize]] = match removed.len() {
@@ -300,7 +300,7 @@ fn likeliest(logs: &[&[f32]], removed: &[u32]) -> Vec<usize> {
 mod tests {
     use super::*;
 
-    /// Claim: queries stand for the objects that make them likeliest together, not each for its own favourite.
+    /// Queries are matched to objects jointly, not greedily.
     #[test]
     fn queries_are_matched_together() {
         let logs: [&[f32]; 2] = [&[-1.0, -1.1], &[-0.1, -9.0]];

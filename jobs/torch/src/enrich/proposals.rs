@@ -1,4 +1,4 @@
-//! What a network proposes for a scene: objects, and how they stand to the given ones.
+//! Decoding of network outputs into proposed objects and relations.
 
 use super::network::Network;
 use super::scenes::{Puzzle, REMOVED, Scene};
@@ -6,10 +6,10 @@ use crate::nn::weights::float_values;
 use evoring_jobs::kinds::enrich::{Enriched, Vocabulary};
 use tch::Kind;
 
-/// Relations of each proposed object that are told.
+/// Relations reported per proposed object.
 const RELATIONS: usize = 2;
 
-/// Chance of each class that one of a scene's queries is it, by scene; from rows of scores.
+/// Returns, per scene, the probability that at least one query predicts each class.
 pub fn chances(probabilities: &[f32], classes: usize, puzzles: &[Puzzle]) -> Vec<Vec<f64>> {
     let mut rows = probabilities.chunks_exact(classes);
     let chance = |puzzle: &Puzzle| {
@@ -48,7 +48,7 @@ pub fn relations(network: &Network, given: &Scene, class: usize) -> Vec<(usize, 
     let question = [question(given.clone())];
     let asked = network.ask(&question);
     let classes = asked.scores.size()[1] as usize;
-    // Of the query that is most likely this class.
+    // Use the query most likely to have this class.
     let chances = float_values(&asked.scores.softmax(-1, Kind::Float));
     let chances = chances.iter().skip(class).step_by(classes);
     let query = chances.enumerate().max_by(|a, b| a.1.total_cmp(b.1));

@@ -1,4 +1,5 @@
-//! Kernel `enrich.propose`: what a described scene lacks, and which of its objects says so.
+//! Kernel `enrich.propose`: proposes missing objects for a scene, with the input object that best
+//! supports each.
 
 use super::network::Network;
 use super::proposals::{best, chances, enrich, question, relations};
@@ -74,7 +75,8 @@ fn parse(text: &str, words: &Vocabulary) -> Result<Scene, String> {
             let (one, other) = part.split_once(&format!(" {predicate} "))?;
             Some((one, *number, other))
         };
-        // Between two known objects; else the longest predicate, whose sides are then found wrong.
+        // Prefer a split between two known objects; otherwise use the longest predicate, for the
+        // error message.
         let is_known =
             |(one, _, other): &(&str, u32, &str)| class(one).is_ok() && class(other).is_ok();
         let mut splits = predicates.iter().filter_map(split);
@@ -117,7 +119,7 @@ struct Proposing {
     network: Network,
     scene: Scene,
     count: usize,
-    /// After the only step.
+    /// Proposals, set by the only step.
     found: Vec<Proposal>,
     enriched: Enriched,
 }
@@ -204,8 +206,8 @@ mod tests {
     use super::*;
     use crate::enrich::grammar::Grammar;
 
-    /// Claim: a scene is read with its relations from either side; an unknown word is named with the nearest
-    /// known one.
+    /// A scene is read with its relations from either side; an unknown word is named with the
+    /// nearest known one.
     #[test]
     fn scenes_are_read() {
         let words = Grammar::vocabulary();

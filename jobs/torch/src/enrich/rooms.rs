@@ -1,7 +1,8 @@
-//! Whether an enriched scene says more: a small network recognises the room from a picture of the objects.
+//! Downstream evaluation of enrichment: a small CNN classifies the room from a rendering of its
+//! objects.
 //!
-//! Pictures are 16 pixels wide. Each class has a colour, a size and a usual place, which never change; where exactly
-//! an object stands is drawn for each picture. Relations are not painted.
+//! Images are 16 pixels wide. Each class has a fixed color, size and mean position; positions are
+//! jittered per image. Relations are not rendered.
 
 use super::scenes::Scene;
 use crate::nn::weights::{FIRST_WEIGHTS, Weights};
@@ -13,17 +14,17 @@ use evoring_jobs::random::{Purpose, Stream};
 use evoring_runtime::KernelError;
 use tch::{Kind, Reduction, Tensor};
 
-/// Width and height of a picture, and its channels.
+/// Width and height of an image, and its channels.
 const SIDE: usize = 16;
 const CHANNELS: usize = 4;
 /// Standard deviation of an object's place, in pixels.
 const SPREAD: f64 = 1.5;
-/// How the network is trained.
+/// Training hyperparameters.
 const EPOCHS: usize = 12;
 const BATCH: usize = 64;
 const LEARNING_RATE: f64 = 0.002;
 
-/// How a class looks.
+/// Appearance of an object class.
 struct Look {
     colour: [f32; CHANNELS],
     /// Centre, and half of its size, in pixels across and down.
@@ -41,7 +42,7 @@ impl Look {
         }
     }
 
-    /// How much of each pixel of a row or a column the object covers, with soft edges.
+    /// Returns the object's soft coverage of each pixel along one axis.
     fn cover(&self, axis: usize, shift: f64) -> [f32; SIDE] {
         std::array::from_fn(|pixel| {
             let distance = (self.centre[axis] + shift - pixel as f64 - 0.5).abs();
@@ -50,17 +51,17 @@ impl Look {
     }
 }
 
-/// A network that names the room of a picture.
+/// A CNN that predicts the room type from a rendered scene.
 pub struct Recogniser {
     looks: Vec<Look>,
     model: Model,
 }
 
 impl Recogniser {
-    /// Trains it on complete scenes and their rooms.
+    /// Trains a classifier on complete scenes.
     ///
     /// # Errors
-    /// If libtorch refuses.
+    /// Returns an error if a libtorch operation fails.
     pub fn new(
         scenes: &[Scene],
         rooms: &[u64],
@@ -133,7 +134,7 @@ impl Recogniser {
         Ok(())
     }
 
-    /// Pictures of lists of objects, `[pictures, channels, height, width]`.
+    /// Images of lists of objects, `[pictures, channels, height, width]`.
     fn paint<'a>(&self, scenes: impl Iterator<Item = &'a [u32]>, stream: &mut Stream) -> Tensor {
         let mut pixels = Vec::new();
         for objects in scenes {
@@ -153,10 +154,11 @@ impl Recogniser {
         Tensor::from_slice(&pixels).view([-1, channels, side, side])
     }
 
-    /// Share of lists of objects whose room it names. Equal numbers of objects stand in equal places whoever asks.
+    /// Returns the room accuracy on lists of objects. Position jitter is seeded identically for all
+    /// methods.
     ///
     /// # Errors
-    /// If libtorch refuses.
+    /// Returns an error if a libtorch operation fails.
     pub fn accuracy(
         &self,
         scenes: &[Vec<u32>],

@@ -18,7 +18,7 @@ pub const OBJECTS: usize = 30;
 const TEST_EVERY: usize = 5;
 /// Bytes of a file of scenes; Visual Genome's has 700 MB.
 const FILE_BYTES: u64 = 1 << 30;
-/// Ends the names of a file's predicates where they are read from the object to the subject.
+/// Suffix of inverse predicate names.
 pub const INVERSE: &str = " (from the other side)";
 /// Scenes that the grammar draws, to train on and to test.
 const DRAWN: [u64; 2] = [3_000, 1_000];
@@ -34,13 +34,13 @@ pub struct Scene {
 }
 
 impl Scene {
-    /// Objects without relations.
+    /// Creates a scene without relations.
     pub fn new(objects: Vec<u32>, none: u32) -> Self {
         let relations = vec![none; objects.len() * objects.len()];
         Self { objects, relations }
     }
 
-    /// Enters a relation, and its inverse on the other side.
+    /// Sets a relation and its inverse.
     pub fn relate(&mut self, one: usize, other: usize, predicate: u32) {
         let count = self.objects.len();
         self.relations[one * count + other] = predicate;
@@ -52,7 +52,7 @@ impl Scene {
         self.relations[one * self.objects.len() + other]
     }
 
-    /// The same scene with these objects alone.
+    /// Returns the subgraph induced by the objects at `kept`.
     pub fn keep(&self, kept: &[usize]) -> Self {
         let pairs = kept
             .iter()
@@ -66,10 +66,10 @@ impl Scene {
     }
 }
 
-/// What is left of a scene, and what was removed.
+/// A scene with some objects removed, and the prediction targets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Puzzle {
-    /// The rest.
+    /// Remaining objects and relations.
     pub given: Scene,
     /// Classes of the removed objects.
     pub removed: Vec<u32>,
@@ -99,23 +99,23 @@ impl Puzzle {
     }
 }
 
-/// Scenes to train on and to test, and their words.
+/// Training and test scenes with their vocabulary.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SceneSet {
-    /// Words.
+    /// Class and predicate names.
     pub vocabulary: Vocabulary,
-    /// To train on.
+    /// Training scenes.
     pub train: Vec<Scene>,
-    /// To test.
+    /// Test scenes.
     pub test: Vec<Scene>,
-    /// Rooms of both, where they are known.
+    /// Room labels of both splits, if known.
     pub rooms: Option<[Vec<u64>; 2]>,
 }
 
-/// Reads or draws scenes.
+/// Loads or generates scenes.
 ///
 /// # Errors
-/// If a file cannot be read, or has too few scenes with two objects.
+/// Returns an error if a file cannot be read or has too few scenes with two objects.
 pub fn read(scenes: &Scenes, words: [u32; 2]) -> Result<SceneSet, KernelError> {
     let path = match scenes {
         Scenes::Rooms { seed } => {
@@ -260,7 +260,7 @@ fn of_images(images: &[Image], [classes, predicates]: [u32; 2]) -> SceneSet {
 }
 
 impl SceneSet {
-    /// What tells this set from another.
+    /// Returns a digest of the vocabulary and scenes.
     pub fn digest(&self) -> Digest {
         let words = [&self.vocabulary.classes, &self.vocabulary.predicates];
         let mut bytes: Vec<u8> = words
@@ -284,9 +284,9 @@ impl SceneSet {
 mod tests {
     use super::*;
 
-    /// Claim: a file in Visual Genome's format gives scenes with the most frequent words; relations between
-    /// equal classes, rare words and scenes of one object are left out; a file that is none is named. Method:
-    /// six images, of which the fifth is for testing.
+    /// A file in Visual Genome's format gives scenes with the most frequent words; relations
+    /// between equal classes, rare words and scenes of one object are left out; a file that is none
+    /// is named. Method: six images, of which the fifth is for testing.
     #[test]
     fn scenes_of_a_file() {
         let triple = |subject: &str, predicate: &str, object: &str| {

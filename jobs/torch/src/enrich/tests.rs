@@ -23,9 +23,8 @@ fn work<'a>(payload: &'a [u8], scratch: &'a Path) -> Work<'a> {
     }
 }
 
-/// Claim: in twelve epochs the network finds more than the frequencies of classes do (22 %), and is on the way
-/// to co-occurrence; any number of ranks, and a
-/// training that goes on from a checkpoint, give the same result. Method: 276 steps, threads as ranks.
+/// The network beats the frequency baseline (22%), with identical results for any rank count and
+/// after resuming.
 #[test]
 fn any_number_of_ranks_finds_missing_objects() {
     crate::initialise();
@@ -73,8 +72,7 @@ fn any_number_of_ranks_finds_missing_objects() {
     proposals_say_what_they_rest_on(&folder.path().join("1-0"));
 }
 
-/// Claim: a trained network proposes what a scene lacks, with its relations to given objects and the object that
-/// speaks most for it, likeliest first. Method: a bed with a lamp; the folder is that of a training.
+/// Proposals are sorted by probability and include relations and supporting evidence.
 fn proposals_say_what_they_rest_on(model: &Path) {
     let payload = encode(&ProposeCall {
         model: model.display().to_string(),

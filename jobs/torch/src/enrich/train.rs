@@ -1,5 +1,5 @@
-//! Kernel `enrich.gce`: a graph network that learns what is missing from scenes with objects removed. The last
-//! step looks for what was removed from test scenes.
+//! Kernel `enrich.gce`: trains a graph network to predict objects removed from scenes. The last
+//! step evaluates it.
 
 use super::evaluate::{COUNTS, EXACT, GIVEN, NETWORK, evaluate};
 use super::grammar::Grammar;
@@ -17,12 +17,13 @@ use evoring_runtime::checkpoint::State;
 use evoring_runtime::kernel::{Exchange, GangKernel, Output, Task, Work};
 use evoring_runtime::process_group::{ProcessGroup, check_equal, rows_of};
 
-/// Of the removed objects of a step, those of its samples are drawn from streams behind those for tests.
+/// First RNG stream index for training masks; lower ones are used for evaluation.
 const FIRST_STEP: u64 = 2;
 
 pub(super) struct Train;
 
-/// At least as many words as the scenes have: a large file takes longer to read than ranks wait for each other.
+/// Returns an upper bound on the vocabulary without reading the dataset, which could exceed the
+/// rendezvous timeout.
 fn most_words(call: &TrainCall) -> Vocabulary {
     let names = |count: u32| (0..count).map(|name| name.to_string()).collect();
     let [classes, predicates] = call.vocabulary_sizes;
@@ -30,7 +31,7 @@ fn most_words(call: &TrainCall) -> Vocabulary {
         Scenes::Rooms { .. } => Grammar::vocabulary(),
         Scenes::File(_) => Vocabulary {
             classes: names(classes),
-            // Each from either side.
+            // Each predicate has an inverse.
             predicates: names(2 * predicates),
         },
     }
@@ -88,7 +89,7 @@ struct Training {
     grammar: Option<Grammar>,
     network: Network,
     optimizer: Optimizer,
-    /// After the last step.
+    /// Evaluation results, set by the last step.
     scores: Scores,
 }
 
@@ -97,7 +98,7 @@ impl Training {
         self.set.train.len() as u64 / u64::from(self.call.batch_size)
     }
 
-    /// Steps before the last one, which looks for objects.
+    /// Returns the number of steps before evaluation.
     fn training_steps(&self) -> u64 {
         self.steps_per_epoch() * u64::from(self.call.epochs)
     }

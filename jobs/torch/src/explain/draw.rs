@@ -1,4 +1,4 @@
-//! Maps as pictures.
+//! Rendering of attribution heatmaps.
 
 use evoring_jobs::data::{PIXEL_DEVIATION, PIXEL_MEAN};
 use evoring_runtime::KernelError;
@@ -6,19 +6,19 @@ use font8x8::UnicodeFonts;
 use image::{ImageFormat, Rgb, RgbImage, imageops};
 use std::io::Cursor;
 
-/// Colour of the pixels that matter most: vermilion of Okabe and Ito, on dimmed grey.
+/// Color of the pixels that matter most: vermilion of Okabe and Ito, on dimmed gray.
 const HOT: [f32; 3] = [255.0, 120.0, 20.0];
 const DIMMED: f32 = 0.6;
-/// Share of the pixels that a map's scale leaves out: a few very high ones would hide all others.
+/// Fraction of top values clipped so that outliers do not dominate the color scale.
 const CLIPPED: f64 = 0.01;
-/// Shortest side of a picture for people, in pixels.
+/// Minimum side of a rendered image, in pixels.
 const LEAST_SIDE: u32 = 192;
 /// Side of a tile on the sheet, the gap between two, and the height of a line of text.
 const TILE: u32 = 128;
 const GAP: u32 = 8;
 const LINE: u32 = 12;
 
-/// A picture as the network sees it, `[channels, height, width]`.
+/// An image normalized for the network, `[channels, height, width]`.
 pub struct Seen<'a> {
     pub pixels: &'a [f32],
     pub shape: [u32; 3],
@@ -38,7 +38,7 @@ impl Seen<'_> {
         })
     }
 
-    /// The picture, or a map over it, large enough for people.
+    /// Renders the upscaled image, with `map` overlaid if given.
     pub fn over(&self, map: Option<&[f32]>) -> RgbImage {
         let picture = match map {
             None => self.picture(|_, colour| colour),
@@ -62,7 +62,7 @@ impl Seen<'_> {
     }
 }
 
-/// The value that is drawn as the highest.
+/// Returns the upper limit of the color scale.
 fn highest(map: &[f32]) -> f32 {
     let mut sorted = map.to_vec();
     sorted.sort_by(f32::total_cmp);
@@ -75,7 +75,7 @@ fn highest(map: &[f32]) -> f32 {
         .max(f32::MIN_POSITIVE)
 }
 
-/// Rows of pictures under headings, with a line of text below each row.
+/// Rows of images under headings, with a line of text below each row.
 pub fn sheet(headings: &[&str], rows: &[(String, Vec<RgbImage>)]) -> Result<Vec<u8>, KernelError> {
     let [column, row] = [TILE + GAP, TILE + LINE + GAP];
     let size = [
@@ -111,10 +111,10 @@ fn write(sheet: &mut RgbImage, [left, top]: [u32; 2], text: &str) {
     }
 }
 
-/// A picture as a file.
+/// Encodes an image as PNG.
 pub fn png(picture: &RgbImage) -> Result<Vec<u8>, KernelError> {
     let mut png = Cursor::new(Vec::new());
     let written = picture.write_to(&mut png, ImageFormat::Png);
-    written.map_err(|error| KernelError::Unfit(format!("a picture cannot be written: {error}")))?;
+    written.map_err(|error| KernelError::Unfit(format!("cannot encode PNG: {error}")))?;
     Ok(png.into_inner())
 }

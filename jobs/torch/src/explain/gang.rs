@@ -1,4 +1,4 @@
-//! Kernel `attribution.maps`: the maps of all pictures, compared on some of them.
+//! Kernel `attribution.maps`: computes a map for every image and compares methods on a subset.
 
 use super::draw::{Seen, png, sheet};
 use super::maps::{ExplainedBatch, values};
@@ -27,21 +27,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tch::Tensor;
 
-/// Pixels that are explained at once, and pictures: four versions of each go through the network.
+/// Maximum pixels and images per batch; each image is forwarded in four masked variants.
 const PIXELS_AT_ONCE: usize = 1 << 16;
 const AT_ONCE: usize = 64;
-/// Pixels of all maps of a job: they stay in memory until its end.
+/// Maximum total pixels of a job's maps, which stay in memory until it completes.
 const MOST_PIXELS: usize = 1 << 28;
 /// Steps between checkpoints, each of which has all maps so far.
 const CHECKPOINT_STEPS: u64 = if cfg!(test) { 1 } else { 25 };
-/// Pictures on the sheet.
+/// Images on the sheet.
 const SHOWN: usize = 8;
 
 pub(super) struct Explain;
 
 impl GangKernel for Explain {
     fn exchange(&self, _: &Work<'_>) -> Result<Exchange, KernelError> {
-        // It gathers maps, in parts of this size, and sums nothing.
+        // This kernel only gathers maps, in chunks of this size.
         let (shards, values) = (EXPLAIN_SHARDS, 1 << 16);
         Ok(Exchange { shards, values })
     }
@@ -88,7 +88,7 @@ impl GangKernel for Explain {
         let most = MOST_PIXELS / (height * width).max(1);
         if numbers.len() > most {
             return Err(KernelError::Unfit(format!(
-                "attribution.max_images: {} pictures of {height} × {width} pixels, expected at most {most} of this size",
+                "attribution.max_images: {} images of {height} × {width} pixels, expected at most {most} of this size",
                 numbers.len()
             )));
         }
@@ -106,15 +106,16 @@ impl GangKernel for Explain {
     }
 }
 
-/// So many numbers below `count` at equal distances, or all: pictures are often ordered by class.
+/// Returns up to `most` evenly spaced indices below `count`, because images are often sorted by
+/// class.
 fn spread(count: usize, most: usize) -> Vec<usize> {
     let chosen = count.min(most);
     (0..chosen).map(|place| place * count / chosen).collect()
 }
 
-/// Where pictures come from.
+/// Source of the images to attribute.
 enum Pictures {
-    /// Files below a folder.
+    /// Files below a directory.
     Files(PathBuf, Vec<PathBuf>),
     /// The test images of the training, and their names, if they have any.
     Test {
@@ -145,7 +146,7 @@ impl Pictures {
         }
     }
 
-    /// What tells whether all ranks have the same.
+    /// Returns a digest for checking that all ranks have the same images.
     fn digest(&self) -> Digest {
         match self {
             Self::Test { digest, .. } => *digest,
@@ -156,7 +157,7 @@ impl Pictures {
         }
     }
 
-    /// A picture as the network sees it; `None` if its file cannot be read.
+    /// An image normalized for the network; `None` if its file cannot be read.
     fn pixels(&self, number: usize, shape: [u32; 3], values: usize) -> Option<Vec<f32>> {
         match self {
             Self::Test { images, .. } => {
@@ -176,14 +177,14 @@ impl Pictures {
     }
 }
 
-/// What is known about a picture.
+/// Attribution result for one image.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Found {
-    /// Class and probability; `None` if the picture cannot be read.
+    /// Class and probability; `None` if the image cannot be read.
     answer: Option<(u32, f32)>,
-    /// The first map.
+    /// Map from the primary method.
     map: Vec<f32>,
-    /// Of each kind of map, where they are compared.
+    /// Per-method results, if the image is in the comparison subset.
     compared: Vec<Compared>,
 }
 
@@ -193,7 +194,7 @@ struct Compared {
     curves: Curves,
     /// See [`MapScores::relevance_mass`].
     places: Option<[f64; 2]>,
-    /// The map, where it is shown.
+    /// Attribution map, kept only for images in the overview figure.
     map: Vec<f32>,
 }
 
@@ -201,9 +202,9 @@ struct Explaining {
     call: ExplainCall,
     network: Trained,
     pictures: Pictures,
-    /// Those that are explained.
+    /// Indices of the images to attribute.
     numbers: Vec<usize>,
-    /// Places of these on which all maps are compared, and of those on the sheet.
+    /// Positions in `numbers` of the comparison subset and of the overview images.
     compared: Vec<usize>,
     shown: Vec<usize>,
     found: Vec<Found>,
@@ -215,7 +216,7 @@ impl Explaining {
         (PIXELS_AT_ONCE / (height * width).max(1)).clamp(1, AT_ONCE)
     }
 
-    /// Pictures of a step.
+    /// Images of a step.
     fn step_size(&self) -> usize {
         self.at_once() * EXPLAIN_SHARDS as usize
     }
@@ -226,7 +227,7 @@ impl Explaining {
             .pixels(self.numbers[place], data.shape, image_values(data))
     }
 
-    /// Explains pictures at these places in the list.
+    /// Explains images at these places in the list.
     fn explain(&self, places: Range<usize>) -> Result<Vec<Found>, KernelError> {
         let (mut read, mut pixels) = (Vec::new(), Vec::new());
         for place in places.clone() {
@@ -276,7 +277,7 @@ impl Explaining {
         ExplainedBatch::new(&self.network.model, images, numbers.collect())
     }
 
-    /// All kinds of maps of some pictures, of which `first` has the first kind.
+    /// Scores every method on a batch. `first` holds the primary method's maps.
     fn compare(
         &self,
         places: &[usize],
@@ -305,7 +306,7 @@ impl Explaining {
         Ok(all)
     }
 
-    /// Of drawn pictures, the shares of a map that lie on the shape and on the stripes.
+    /// Returns the relevance mass on the shape and on the stripes, for synthetic images.
     fn shares(&self, place: usize, map: &[f32]) -> Option<[f64; 2]> {
         let data = &self.network.job.data;
         let is_drawn = self.call.image_folder.is_none()
@@ -363,7 +364,7 @@ impl Explaining {
         }
     }
 
-    /// Each map over its picture and as numbers, and the sheet.
+    /// Returns the archive of overlays and arrays, and the overview figure.
     fn draw(&self, scores: &Scores) -> Result<(Vec<u8>, Vec<u8>), KernelError> {
         let shape = self.network.job.data.shape;
         let (mut members, mut rows) = (Vec::new(), Vec::new());
@@ -449,7 +450,7 @@ impl Task for Explaining {
     fn finish(self: Box<Self>, work: &Work<'_>) -> Result<Output, KernelError> {
         let scores = self.scores();
         let Some(first) = scores.maps.first() else {
-            let message = "none of the pictures that were to be compared can be read";
+            let message = "cannot read any image of the comparison subset";
             return Err(KernelError::Unfit(message.to_owned()));
         };
         let others = scores

@@ -1,9 +1,8 @@
-//! The learned map: gates at the activations, for each picture its own, that let the signal pass which the answer
-//! rests on.
+//! Learned propagation rules: per-image gates on the gradient at each activation.
 //!
-//! After *Learning Propagation Rules for Attribution Map Generation* (Yang et al. 2020), which learns how a signal
-//! passes an activation backwards, by what becomes of the answer when the map masks the picture. The gates'
-//! shape, the loss and its constants are ours: the paper's could not be recovered.
+//! Follows Yang et al. 2020, <https://arxiv.org/abs/2010.07210>, which optimizes the rules by
+//! masking the input with the map. The gate shape, loss and constants are ours; the paper's could
+//! not be recovered.
 
 use super::maps::{ExplainedBatch, feature_maps, flat};
 use crate::error::torch_error;
@@ -16,15 +15,15 @@ use tch::{Kind, Tensor};
 
 /// Learning rate of Adam.
 const RATE: f64 = 0.2;
-/// Price of the share of the picture that the mask keeps: without it everything would be kept.
+/// Weight of the mask-area penalty, without which the mask would keep everything.
 const AREA: f64 = 3.0;
-/// The mask keeps half of a pixel whose value is so many times the map's mean.
+/// Multiple of the map's mean at which the mask is 0.5.
 const HALF: f64 = 3.0;
 
-/// Learns the gates of each picture and gives its map.
+/// Optimizes each image's gates and returns the maps: `[batch, 1, height, width]`, `f32`.
 ///
-/// A gate θ belongs to a place of an activation and all its channels, and lets `2 σ(θ)` of the gradient's signal
-/// pass; θ = 0 is gradient × input.
+/// A gate θ covers all channels at one position of an activation and scales the gradient by
+/// `2σ(θ)`; θ = 0 gives input × gradient.
 pub fn learned(
     batch: &ExplainedBatch<'_>,
     trace: &Trace,
@@ -59,7 +58,7 @@ pub fn learned(
     Ok(tch::no_grad(|| map(batch, trace, &places, &gates)))
 }
 
-/// For each activation its first gate, height and width; `None` without places.
+/// Returns each activation's gate offset, height and width; `None` if it is not spatial.
 fn places(trace: &Trace) -> Vec<Option<[i64; 3]>> {
     let mut places = vec![None; trace.activations.len()];
     let mut start = 0;
@@ -91,8 +90,8 @@ fn map(
     flat(&(signal * batch.inputs()))
 }
 
-/// Sum over pictures, so that none influences another. What the mask keeps is to give the same answer, what it
-/// leaves is not to show the class, and it is to keep little; for either filling of what is masked.
+/// Returns the loss, summed so that images stay independent. For both baselines, the masked image
+/// should preserve the prediction, its complement should not, and the mask should be small.
 fn loss(batch: &ExplainedBatch<'_>, map: &Tensor) -> Result<Tensor, KernelError> {
     let mean = map.mean_dim(&[2i64, 3][..], true, Kind::Float);
     let mask = map / (map + mean * HALF + 1e-12);
@@ -113,7 +112,7 @@ fn loss(batch: &ExplainedBatch<'_>, map: &Tensor) -> Result<Tensor, KernelError>
     );
     let divergence = (batch.answer.exp() * (&batch.answer - kept)).sum(Kind::Float);
     let shown = (left.exp() * &batch.class).sum_dim_intlist(&[2i64][..], false, Kind::Float);
-    // Away from the logarithm of zero.
+    // The epsilon avoids `log(0)`.
     let showing = -(-shown + (1.0 + 1e-4)).log().sum(Kind::Float);
     let area = mask
         .mean_dim(&[1i64, 2, 3][..], false, Kind::Float)

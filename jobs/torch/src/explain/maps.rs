@@ -1,5 +1,5 @@
-//! Maps `[pictures, 1, height, width]` by fixed rules; all but Grad-CAM, which is smooth, are smoothed alike, without which they name the
-//! important pixels less well.
+//! Gradient-based attribution methods. All maps except Grad-CAM, which is already smooth, get the
+//! same Gaussian smoothing, which improves faithfulness.
 
 use super::learned::learned;
 use crate::error::torch_error;
@@ -11,38 +11,40 @@ use evoring_jobs::random::{Purpose, Stream};
 use evoring_runtime::KernelError;
 use tch::{Kind, Tensor};
 
-/// Points on the way from the mean colour to the picture, and pictures with noise.
+/// Number of Integrated Gradients steps and SmoothGrad samples.
 const SAMPLES: u32 = 32;
-/// Deviation of the noise, where pixels go from −1 to 1.
+/// Standard deviation of SmoothGrad noise, for pixels in `[-1, 1]`.
 const NOISE: f64 = 0.2;
-/// Share of an activation's signals that RectGrad lets pass.
+/// Fraction of gradients that RectGrad keeps at each activation.
 const STRONGEST: f64 = 0.05;
-/// Deviations of the Gaussians that smooth a map and that blur a picture, in parts of its shorter side.
+/// Gaussian sigmas for map smoothing and the blur baseline, as fractions of the shorter side.
 const SMOOTH: f64 = 0.027;
 const BLUR: f64 = 0.125;
 
-/// Pictures, and the answers that are to be explained.
+/// A batch of images and the predictions to attribute.
 pub struct ExplainedBatch<'a> {
     pub model: &'a Model,
-    /// `[pictures, channels, height, width]`, as the network sees them.
+    /// Normalized images: `[batch, channels, height, width]`, `f32`.
     pub images: Tensor,
-    /// Number of each picture; fixes its noise.
+    /// Index of each image, which seeds its noise.
     pub numbers: Vec<u64>,
-    /// Logarithms of the probabilities, `[pictures, classes]`.
+    /// Log-probabilities: `[batch, num_classes]`, `f32`.
     pub answer: Tensor,
-    /// 1 at the predicted class, else 0.
+    /// One-hot predicted class: `[batch, num_classes]`, `f32`.
     pub class: Tensor,
-    /// What replaces pixels: each picture's mean colour, and the picture without its details.
+    /// Mean-color and blurred baselines, shaped like `images`.
     pub fillings: [Tensor; 2],
     /// `None` if the layers cannot be reached, or there are no feature maps.
     trace: Option<Trace>,
 }
 
 impl<'a> ExplainedBatch<'a> {
-    /// Runs the network on them.
+    /// Runs the forward pass.
+    ///
+    /// `images`: `[batch, channels, height, width]`, `f32`.
     ///
     /// # Errors
-    /// If a script fails.
+    /// Returns an error if the TorchScript module fails.
     pub fn new(model: &'a Model, images: Tensor, numbers: Vec<u64>) -> Result<Self, KernelError> {
         let trace = model.trace(&images);
         let output = match &trace {
@@ -62,7 +64,7 @@ impl<'a> ExplainedBatch<'a> {
         })
     }
 
-    /// Maps that this network allows, that by learned rules first.
+    /// Returns the methods that this network supports, learned rules first.
     pub fn kinds(&self) -> Vec<MapKind> {
         let inputs_alone = [MapKind::IntegratedGradients, MapKind::SmoothGrad];
         let gradients = [MapKind::InputXGradient, MapKind::Gradient];
@@ -79,10 +81,13 @@ impl<'a> ExplainedBatch<'a> {
         kinds.concat()
     }
 
-    /// A map of this kind, one of [`ExplainedBatch::kinds`]; `steps` are those of learning.
+    /// Computes maps with one of [`ExplainedBatch::kinds`]. `steps` is the number of optimizer
+    /// steps for learned rules.
+    ///
+    /// Returns `[batch, 1, height, width]`, `f32`.
     ///
     /// # Errors
-    /// If libtorch refuses.
+    /// Returns an error if a libtorch operation fails.
     pub fn map(&self, kind: MapKind, steps: u32) -> Result<Tensor, KernelError> {
         let values = match (kind, &self.trace) {
             (MapKind::LearnedRules, Some(trace)) => return learned(self, trace, steps),
@@ -107,12 +112,12 @@ impl<'a> ExplainedBatch<'a> {
         Ok(flat(&values))
     }
 
-    /// The pictures without their mean colours: by what they differ from the filling.
+    /// Returns the images minus the mean-color baseline: `[batch, channels, height, width]`, `f32`.
     pub fn inputs(&self) -> Tensor {
         &self.images - &self.fillings[0]
     }
 
-    /// Gradient of the predicted class by pictures of the same number and size.
+    /// Returns the gradient of the predicted class's logit with respect to `images`.
     fn gradient(&self, images: &Tensor) -> Result<Tensor, KernelError> {
         let images = images.detach().set_requires_grad(true);
         let score = (self.model.respond(&images)? * &self.class).sum(Kind::Float);
@@ -129,7 +134,7 @@ impl<'a> ExplainedBatch<'a> {
         Ok(sum / f64::from(SAMPLES))
     }
 
-    /// The pictures with other noise for each sample.
+    /// The images with other noise for each sample.
     fn noisy(&self, sample: u32) -> Tensor {
         let each = self.images.numel() / self.numbers.len().max(1);
         let noise = self.numbers.iter().flat_map(|number| {
@@ -140,7 +145,7 @@ impl<'a> ExplainedBatch<'a> {
         &self.images + noise.view_as(&self.images)
     }
 
-    /// What reaches the pixels if `rule` changes the signal above each activation, of whose output it knows.
+    /// Backpropagates to the input, applying `rule(activation, gradient)` at each activation.
     fn by_rule(&self, trace: &Trace, rule: &dyn Fn(&Tensor, &Tensor) -> Tensor) -> Tensor {
         trace.backward(&self.class, &mut |number, r| {
             let activation = &trace.activations[number];
@@ -152,7 +157,7 @@ impl<'a> ExplainedBatch<'a> {
         let last = feature_maps(trace).last().unwrap_or_default();
         let features = &trace.activations[last].output;
         let mut above = features.zeros_like();
-        // What reaches the pixels is not asked for.
+        // Only the gradient at the last feature map is needed.
         let _ = trace.backward(&self.class, &mut |number, r| {
             if number == last {
                 above = r.shallow_clone();
@@ -166,14 +171,14 @@ impl<'a> ExplainedBatch<'a> {
     }
 }
 
-/// Numbers of the activations that have places.
+/// Returns the indices of the spatial activations.
 pub fn feature_maps(trace: &Trace) -> impl Iterator<Item = usize> {
     let all = trace.activations.iter().enumerate();
     all.filter(|(_, activation)| activation.output.dim() == 4)
         .map(|(number, _)| number)
 }
 
-/// Signals whose product with the activation is among the largest of their picture.
+/// Applies the RectGrad rule: keeps each image's largest activation-gradient products.
 fn strongest(output: &Tensor, r: &Tensor) -> Tensor {
     let strength = output * r;
     let all = strength.flatten(1, -1);
@@ -187,7 +192,9 @@ fn strongest(output: &Tensor, r: &Tensor) -> Tensor {
         .to_kind(Kind::Float)
 }
 
-/// One number for each pixel, smoothed.
+/// Sums absolute attributions over channels and smooths them.
+///
+/// `values`: `[batch, channels, height, width]`, `f32`. Returns `[batch, 1, height, width]`, `f32`.
 pub fn flat(values: &Tensor) -> Tensor {
     let sum = values.abs().sum_dim_intlist(&[1i64][..], true, Kind::Float);
     blur(&sum, SMOOTH)
@@ -212,7 +219,9 @@ fn blur(images: &Tensor, part: f64) -> Tensor {
     blurred.view(size.as_slice())
 }
 
-/// The map of each picture.
+/// Returns one row-major vector per map.
+///
+/// `maps`: `[batch, 1, height, width]`, `f32`.
 pub fn values(maps: &Tensor) -> Vec<Vec<f32>> {
     let each = maps.numel() / maps.size()[0].max(1) as usize;
     let all = float_values(&maps.detach());

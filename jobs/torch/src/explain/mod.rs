@@ -1,4 +1,7 @@
-//! Attribution maps: which pixels a network's answer rests on.
+//! Attribution maps: the pixels that a prediction depends on.
+//!
+//! Paper: *Learning Propagation Rules for Attribution Map Generation*,
+//! <https://arxiv.org/abs/2010.07210>.
 
 mod draw;
 mod gang;
@@ -11,7 +14,7 @@ mod tests;
 use evoring_runtime::device::GpuUse;
 use evoring_runtime::kernel::{Kernel, Run};
 
-/// Makes and compares the maps.
+/// Computes attribution maps and compares methods.
 pub const EXPLAIN: Kernel = Kernel {
     name: evoring_jobs::kinds::explain::EXPLAIN,
     run: Run::Gang(&gang::Explain),

@@ -1,4 +1,4 @@
-//! How well a map names the pixels that matter to the network.
+//! Insertion and deletion faithfulness metrics (Petsiuk et al. 2018).
 
 use super::maps::ExplainedBatch;
 use crate::nn::weights::float_values;
@@ -9,10 +9,12 @@ use tch::{Kind, Tensor};
 /// Steps in which all pixels are replaced.
 const STEPS: i64 = 12;
 
-/// Insertion and deletion of each picture, as a mean over both fillings.
+/// Returns each image's insertion and deletion curves, averaged over both baselines.
+///
+/// `map`: `[batch, 1, height, width]`, `f32`.
 ///
 /// # Errors
-/// If a script fails.
+/// Returns an error if the TorchScript module fails.
 pub fn curves(batch: &ExplainedBatch<'_>, map: &Tensor) -> Result<Vec<Curves>, KernelError> {
     let size = batch.images.size();
     let (pictures, pixels) = (size[0], size[2] * size[3]);

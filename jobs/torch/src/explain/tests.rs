@@ -18,7 +18,7 @@ use evoring_runtime::recorder::Recorder;
 use evoring_runtime::step_loop;
 use std::path::{Path, PathBuf};
 
-/// Tells drawn images apart by their stripes.
+/// Job that classifies synthetic images by their stripes.
 const JOB: &str = r#"
 name = "stripes"
 kind = "attribution.maps"
@@ -73,7 +73,7 @@ fn trained(folder: &Path) -> (TrainCall, PathBuf) {
     ((**call).clone(), path)
 }
 
-/// Result of the first rank, its scratch folder, and its checkpoints.
+/// Result of the first rank, its scratch directory, and its checkpoints.
 fn run(
     folder: &Path,
     call: &ExplainCall,
@@ -97,9 +97,8 @@ fn run(
     results.into_iter().next().unwrap()
 }
 
-/// Claim: the map of a network that looks at the stripes lies on the stripes and not on the shape, more so than
-/// gradient × input, and names the pixels better than the gradient; any number of ranks, and one that goes on from
-/// a checkpoint, give the same files. Method: 300 test images on one, three and two threads as ranks.
+/// Learned maps concentrate on the stripes and beat the gradient baselines; outputs are identical
+/// for any rank count and after resuming.
 #[test]
 fn maps_follow_what_the_network_looks_at() {
     let folder = tempfile::tempdir().unwrap();
@@ -132,8 +131,8 @@ fn maps_follow_what_the_network_looks_at() {
     assert_eq!(resumed.0, one);
 }
 
-/// Claim: pictures of any size are explained, and one that cannot be read costs only itself. Method: a folder with
-/// a wide picture and a broken one.
+/// Images of any size are explained, and one that cannot be read costs only itself. Method: a
+/// directory with a wide image and a corrupt one.
 #[test]
 fn a_broken_picture_costs_only_itself() {
     let folder = tempfile::tempdir().unwrap();
@@ -161,8 +160,7 @@ fn a_broken_picture_costs_only_itself() {
     assert_eq!(scores.maps[0].relevance_mass, None);
 }
 
-/// Claim: of a TorchScript file, whose layers cannot be reached, the maps that need input gradients alone are
-/// made. Method: the results of a `train.classify` job with a traced network, as a user has them.
+/// TorchScript models get only the methods based on input gradients.
 #[test]
 fn scripts_have_the_maps_of_input_gradients() {
     let folder = tempfile::tempdir().unwrap();

@@ -1,8 +1,9 @@
-//! Graph attention (Veličković et al. 2018) with a dense path around each layer, and its gradient.
+//! Graph attention (Veličković et al. 2018) with a linear skip connection and a manual backward
+//! pass.
 //!
-//! The scores of both ends of an edge are functions of the layer's input, not of what it sends: the same functions
-//! of it, and one matrix product for all parts of a layer. libtorch does the products; the rest is loops, as in
-//! [`super::links`].
+//! Attention scores are computed from the layer input rather than from the messages, which is
+//! equivalent and needs one matrix product per layer. libtorch computes the products; edge
+//! operations are plain loops.
 
 use super::links::Links;
 use crate::nn::weights::float_values;
@@ -14,35 +15,39 @@ const SLOPE: f32 = 0.2;
 /// Size of a layer.
 #[derive(Debug, Clone, Copy)]
 pub struct Attention {
-    /// Heads.
+    /// Number of attention heads.
     pub heads: usize,
-    /// Features of a head.
+    /// Output features per head.
     pub width: usize,
 }
 
-/// A layer's pass, as its gradient needs it.
+/// Forward values saved for the backward pass.
 #[derive(Debug)]
 pub struct Trace {
     /// `[nodes, inputs]`.
     input: Tensor,
     /// `[nodes, units]`: see [`Attention::units`].
     parts: Vec<f32>,
-    /// Share of each edge in its node, by head.
+    /// Attention coefficient of each edge and head.
     shares: Vec<f32>,
 }
 
 impl Attention {
-    /// Features that it gives.
+    /// Returns the number of output features.
     pub fn outputs(self) -> usize {
         self.heads * self.width
     }
 
-    /// Units of its dense layer: what each head sends, the path around it, and the scores of either end.
+    /// Returns the width of the fused projection: messages, skip connection, and source and target
+    /// scores.
     pub fn units(self) -> usize {
         2 * self.outputs() + 2 * self.heads
     }
 
-    /// From `[nodes, inputs]` to `[nodes, outputs]`; `dense` has weight and bias.
+    /// Runs the layer.
+    ///
+    /// `input`: `[nodes, inputs]`. `dense`: weight `[units, inputs]` and bias `[units]`. Returns
+    /// `[nodes, outputs]`. All `f32`.
     pub fn forward(self, links: &Links, input: &Tensor, dense: &[Tensor]) -> (Tensor, Trace) {
         let parts = float_values(&input.linear(&dense[0], Some(&dense[1])));
         let (units, all, width) = (self.units(), self.outputs(), self.width);
@@ -77,8 +82,11 @@ impl Attention {
         (Tensor::from_slice(&output).view([-1, all as i64]), trace)
     }
 
-    /// Writes the gradients of weight and bias to the front of `buffer`; gives that of the input. `slopes` are those
-    /// of the output.
+    /// Writes the weight and bias gradients to the front of `buffer` and returns the input
+    /// gradient.
+    ///
+    /// `slopes`: output gradient, row-major `[nodes, outputs]`. `weight`: `[units, inputs]`, `f32`.
+    /// Returns `[nodes, inputs]`, `f32`.
     pub fn backward(
         self,
         links: &Links,

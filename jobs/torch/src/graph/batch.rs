@@ -1,26 +1,26 @@
-//! Graphs as networks see them.
+//! Batches of graphs and point clouds.
 
 use super::links::Links;
 use evoring_jobs::random::{Purpose, Stream};
 use tch::Tensor;
 
-/// What numbers of [`Purpose::Graph`] are for.
+/// RNG stream IDs within [`Purpose::Graph`].
 #[derive(Debug, Clone, Copy)]
 #[repr(u64)]
 pub enum Chance {
-    /// What all drawn graphs share.
+    /// Parameters shared by all synthetic graphs.
     World = 0,
-    /// A drawn graph.
+    /// A synthetic graph.
     Graph = 1,
-    /// Nodes for testing.
+    /// Train/test split.
     Test = 2,
     /// Nodes whose labels students see, by batch.
     Labelled = 3,
-    /// The teacher's values in another order, by step.
+    /// Permutation of the teacher's local structure, per step.
     Shuffled = 4,
     /// Seeds of weights and order.
     Seeds = 5,
-    /// Where features that are made from edges begin.
+    /// Initialization of spectral features.
     Features = 6,
     /// Points of a surface, by mesh.
     Points = 7,
@@ -33,36 +33,36 @@ impl Chance {
     }
 }
 
-/// Between which nodes messages pass.
+/// Graph connectivity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Neighbours {
-    /// Edges without loops.
+    /// Fixed edges without self-loops.
     Given(Links),
-    /// Points of clouds, found by the network.
+    /// Dynamic k-NN edges, computed by the network.
     Near {
         /// Points of each cloud.
         points: i64,
     },
 }
 
-/// One graph or several side by side, or several clouds.
+/// A disjoint union of graphs, or a batch of point clouds.
 #[derive(Debug)]
 pub struct Batch {
-    /// `[nodes, features]`.
+    /// Node features: `[nodes, features]`, `f32`.
     pub features: Tensor,
-    /// Edges.
+    /// Edges used for message passing.
     pub neighbours: Neighbours,
     /// `[rows, labels]`, 0 or 1: a row for each node or each cloud.
     pub labels: Tensor,
-    /// Weights of the rows whose labels the teacher sees, `[rows, 1]`; their sum is 1. On the test side of those
-    /// that are scored.
+    /// Teacher's loss weights: `[rows, 1]`, `f32`, summing to 1. In the test split, nonzero for
+    /// evaluated rows.
     pub teacher_weights: Tensor,
-    /// The same for students; all 0 where they see no label of the batch.
+    /// Students' loss weights: `[rows, 1]`, `f32`; all zero if the batch has no labeled row.
     pub student_weights: Tensor,
 }
 
 impl Batch {
-    /// Given edges, and one from each node to itself; none of point clouds.
+    /// Returns the edges with self-loops added; empty for point clouds.
     pub fn with_loops(&self) -> Links {
         match &self.neighbours {
             Neighbours::Given(links) => links.with_loops(),
@@ -71,20 +71,21 @@ impl Batch {
     }
 }
 
-/// Both sides.
+/// Training and test splits.
 #[derive(Debug)]
 pub struct Sides {
-    /// To train on.
+    /// Training batches.
     pub train: Vec<Batch>,
-    /// To be scored.
+    /// Test batches.
     pub test: Vec<Batch>,
-    /// Whether each row has exactly one label: a class.
+    /// Whether the task is single-label rather than multi-label.
     pub has_classes: bool,
-    /// Mean and deviation of each feature before they were made 0 and 1; empty if they are as they came.
+    /// Mean and standard deviation of each feature before standardization; empty if not
+    /// standardized.
     pub scaling: Vec<[f64; 2]>,
 }
 
-/// Equal weights of these rows among `count`.
+/// Returns uniform weights over `rows` and zero elsewhere: `[count, 1]`, `f32`.
 pub fn weights(rows: &[usize], count: usize) -> Tensor {
     let mut weights = vec![0f32; count];
     let each = 1.0 / rows.len().max(1) as f32;
@@ -92,7 +93,7 @@ pub fn weights(rows: &[usize], count: usize) -> Tensor {
     Tensor::from_slice(&weights).unsqueeze(1)
 }
 
-/// A share of `rows`, at least one, by chance.
+/// Samples a fraction `share` of `rows`, at least one.
 pub fn share_of(rows: &[usize], share: f64, mut stream: Stream) -> Vec<usize> {
     let mut drawn = rows.to_vec();
     stream.shuffle(&mut drawn);
@@ -101,7 +102,7 @@ pub fn share_of(rows: &[usize], share: f64, mut stream: Stream) -> Vec<usize> {
     drawn
 }
 
-/// Values in rows of `width`.
+/// Converts row-major values to a tensor: `[values.len() / width, width]`, `f32`.
 pub fn table(values: &[f32], width: usize) -> Tensor {
     Tensor::from_slice(values).view([-1, width as i64])
 }

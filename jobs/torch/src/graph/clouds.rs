@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 /// A cloud and its class.
 pub type Cloud = (Vec<[f64; 3]>, usize);
 
-/// Brings the centre to 0, and the mean squared distance from it to 1.
+/// Centers the points and scales them to unit mean squared norm.
 pub fn normalise(points: &mut [[f64; 3]]) {
     let count = points.len().max(1) as f64;
     for axis in 0..3 {
@@ -21,8 +21,8 @@ pub fn normalise(points: &mut [[f64; 3]]) {
         .for_each(|value| *value /= scale);
 }
 
-/// Batches of clouds, all of as many points: of the training side in an order by chance, so that each has several
-/// classes. Students see the classes of a share of the training side.
+/// Batches equally sized point clouds, shuffling the training split. Students see a fraction
+/// `labelled` of the training labels.
 pub fn sides(
     [mut train, test]: [Vec<Cloud>; 2],
     classes: usize,

@@ -1,4 +1,4 @@
-//! Drawn graphs and point clouds, for which nothing has to be fetched.
+//! Synthetic graphs and point clouds.
 
 use super::batch::{Batch, Chance, Neighbours, Sides, share_of, table, weights};
 use super::links::Links;
@@ -11,11 +11,11 @@ const HIDDEN: usize = 8;
 const LABELS: usize = 10;
 /// Probability of an edge within a community, and between two.
 const EDGES: [f64; 2] = [0.25, 0.03];
-/// Graphs of a side, and of a batch.
+/// Graphs per split and per batch.
 const GRAPHS: u64 = 8;
 const AT_ONCE: u64 = 2;
 
-/// What the graphs of a world share, by community and label.
+/// Generative parameters shared by all graphs of a seed.
 struct World {
     centres: Vec<[f64; HIDDEN]>,
     offsets: Vec<[f64; LABELS]>,
@@ -26,9 +26,9 @@ fn normals<const N: usize>(stream: &mut Stream) -> [f64; N] {
     [(); N].map(|()| stream.normal())
 }
 
-/// Stochastic-block graphs. Labels depend on the community and on hidden features of a node; it shows those with
-/// noise, and its community so faintly that neighbours are needed to tell it. Students see the labels of a share
-/// of the training nodes.
+/// Generates stochastic block model graphs. Labels depend on a node's community and latent
+/// features. Observed features are noisy, so inferring the community requires neighbors. Students
+/// see a fraction `labelled` of the training labels.
 pub fn blocks(seed: u64, labelled: f64) -> Sides {
     let mut stream = Chance::World.stream(seed, 0);
     let world = World {
@@ -97,7 +97,7 @@ fn add_graph(
     }
 }
 
-/// Points of a drawn cloud, and clouds of each solid on either side.
+/// Points of a synthetic cloud, and clouds of each solid on either side.
 const POINTS: usize = 128;
 const CLOUDS: [usize; 2] = [20, 50];
 /// Clouds of a training batch.

@@ -25,7 +25,7 @@ fn file(folder: &Path, name: &str, bytes: &[u8]) -> std::path::PathBuf {
     path
 }
 
-/// The message of what must be refused.
+/// The message of what must be rejected.
 fn refusal<T>(result: Result<T, KernelError>) -> String {
     match result {
         Ok(_) => panic!("a wrong file is accepted"),
@@ -33,8 +33,9 @@ fn refusal<T>(result: Result<T, KernelError>) -> String {
     }
 }
 
-/// Claim: a graph is the same from an archive, from arrays either way round, and from a text with both directions,
-/// loops, weights and comments; a node without edges and features made from edges are no harm. Method: six nodes.
+/// A graph is the same from an archive, from arrays either way round, and from a text with both
+/// directions, loops, weights and comments; a node without edges and features made from edges are
+/// no harm. Method: six nodes.
 #[test]
 fn graphs_are_read_from_files() {
     crate::initialise();
@@ -102,7 +103,8 @@ fn graphs_are_read_from_files() {
     }
 }
 
-/// Claim: what does not fit in a graph's files is refused with its place. Method: one wrong file after another.
+/// What does not fit in a graph's files is rejected with its place. Method: one wrong file after
+/// another.
 #[test]
 fn wrong_graphs_are_refused() {
     crate::initialise();
@@ -164,8 +166,8 @@ fn line_of_points(count: usize) -> String {
     format!("ply\nformat ascii 1.0\nelement vertex {count}\n{axes}end_header\n{points}")
 }
 
-/// Claim: meshes become points on their surface, clouds stay clouds; the folder says class and side; 256 points
-/// come of every file. Method: a cube as OFF and 300 points as PLY.
+/// Meshes become points on their surface, clouds stay clouds; the directory says class and side;
+/// 256 points come of every file. Method: a cube as OFF and 300 points as PLY.
 #[test]
 fn point_clouds_are_read_from_folders() {
     crate::initialise();
@@ -205,7 +207,7 @@ fn point_clouds_are_read_from_folders() {
     assert!(least > 0.75 * most && least > 0.4, "{least} {most}");
 }
 
-/// Claim: what is no mesh is refused by name, also a file outside any class. Method: one after another.
+/// What is no mesh is rejected by name, also a file outside any class. Method: one after another.
 #[test]
 fn wrong_meshes_are_refused() {
     crate::initialise();
@@ -268,8 +270,9 @@ fn wrong_meshes_are_refused() {
     }
 }
 
-/// Claim: clouds in an array go to both sides with the points that they have; students see the classes of a share
-/// of the whole training side, whatever the batches; a number that is none, and classes that are too few, are refused.
+/// Clouds in an array go to both splits with the points that they have; students see the classes of
+/// a share of the whole training split, whatever the batches; a number that is none, and classes
+/// that are too few, are rejected.
 #[test]
 fn point_clouds_are_read_from_arrays() {
     crate::initialise();

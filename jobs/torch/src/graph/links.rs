@@ -7,17 +7,17 @@ use evoring_jobs::kinds::graph::Distillation;
 use evoring_jobs::random::Stream;
 use std::ops::Range;
 
-/// Edges by the node that they lead to.
+/// Incoming edges of each node in CSR format.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Links {
-    /// First edge of each node, and the number of edges.
+    /// Offset of each node's first edge, followed by the edge count.
     starts: Vec<usize>,
-    /// Node that each edge comes from.
+    /// Source node of each edge.
     sources: Vec<u32>,
 }
 
 impl Links {
-    /// From the neighbours of each node to it.
+    /// Creates an adjacency from each node's source neighbors.
     pub fn of<N: IntoIterator<Item = u32>>(neighbours: impl IntoIterator<Item = N>) -> Self {
         let (mut starts, mut sources) = (vec![0], Vec::new());
         for own in neighbours {
@@ -37,23 +37,23 @@ impl Links {
         self.sources.len()
     }
 
-    /// Edges that lead to a node.
+    /// Returns the index range of a node's incoming edges.
     pub fn incoming(&self, node: usize) -> Range<usize> {
         self.starts[node]..self.starts[node + 1]
     }
 
-    /// Nodes that edges come from.
+    /// Returns the source nodes of a range of edges.
     pub fn sources(&self, edges: Range<usize>) -> &[u32] {
         &self.sources[edges]
     }
 
-    /// With an edge from each node to itself.
+    /// Returns a copy with self-loops added.
     pub fn with_loops(&self) -> Self {
         let own = |node: usize| self.sources(self.incoming(node)).iter().copied();
         Self::of((0..self.nodes()).map(|node| own(node).chain([node as u32])))
     }
 
-    /// All edges of both, each once.
+    /// Returns the deduplicated union of two edge sets.
     pub fn union(&self, other: &Self) -> Self {
         Self::of((0..self.nodes()).map(|node| {
             let both = [self, other].map(|links| links.sources(links.incoming(node)));
@@ -69,11 +69,11 @@ impl Links {
         (0..self.nodes()).for_each(|node| stream.shuffle(&mut values[self.incoming(node)]));
     }
 
-    /// Local structure: logarithm of how alike each edge's ends are, among all edges into the same node (Yang et
-    /// al., *Distilling Knowledge from Graph Convolutional Networks*, 2020, §3.2, with a radial basis function).
-    /// `features` has rows of `width`.
+    /// Returns the local structure: the log-softmax of RBF similarities over each node's incoming
+    /// edges (Yang et al. 2020, §3.2). `features` is row-major `[nodes, width]`.
     ///
-    /// Distances are divided by their mean, so that a wide teacher and a narrow student are on one scale.
+    /// Distances are divided by their mean so that teachers and students of different widths are
+    /// comparable.
     pub fn structure(&self, features: &[f32], width: usize, settings: &Distillation) -> Vec<f32> {
         self.alike(features, width, settings).logs
     }
@@ -97,7 +97,7 @@ impl Links {
         for node in 0..self.nodes() {
             let own = &mut logs[self.incoming(node)];
             let sum: f32 = own.iter().map(|value| libm::expf(value - sharpness)).sum();
-            // At most the sharpness, so that nothing overflows; no edge, no sum.
+            // Values are at most `sharpness`, so subtracting it prevents overflow.
             let log = sharpness + libm::logf(sum);
             own.iter_mut().for_each(|value| *value -= log);
         }
@@ -122,7 +122,7 @@ impl Links {
     ) -> (f32, Vec<f32>) {
         let found = self.alike(features, width, settings);
         let each = 1.0 / self.nodes().max(1) as f32;
-        // By the value of each edge before the softmax, times that value.
+        // Gradient with respect to each pre-softmax similarity, times that similarity.
         let mut slopes = vec![0f32; found.logs.len()];
         let mut divergence = 0.0;
         for node in 0..self.nodes() {
@@ -163,15 +163,15 @@ impl Links {
     }
 }
 
-/// How alike the ends of edges are.
+/// Per-edge similarities and their intermediate values.
 struct Alike {
     /// Squared distances.
     distances: Vec<f32>,
-    /// What they are multiplied by.
+    /// Factor applied to distances in the RBF kernel.
     scale: f32,
     /// Similarities.
     values: Vec<f32>,
-    /// Logarithm of their softmax over the edges into each node.
+    /// Log-softmax of the similarities over each node's incoming edges.
     logs: Vec<f32>,
 }
 
@@ -188,8 +188,9 @@ mod tests {
         sigma: 0.8,
     };
 
-    /// Claim: neighbours at equal distances have equal shares, a lonely node has none, equal features do not
-    /// diverge, and the gradient is that of the divergence. Method: a path and a lonely node; differences of f(x ± h).
+    /// Neighbors at equal distances have equal shares, a lonely node has none, equal features do
+    /// not diverge, and the gradient is that of the divergence. Method: a path and a lonely node;
+    /// differences of f(x ± h).
     #[test]
     fn gradient_is_that_of_the_divergence() {
         let links = Links::of([vec![1], vec![0, 2], vec![1], vec![]]);
@@ -217,7 +218,7 @@ mod tests {
         assert!(gradient[0].abs() > 0.01, "{gradient:?}");
     }
 
-    /// Claim: a union has each edge once, and shuffling keeps the values of each node. Method: by hand.
+    /// A union has each edge once, and shuffling keeps the values of each node. Method: by hand.
     #[test]
     fn edges_are_put_together() {
         let links = Links::of([vec![2, 1], vec![0]]);

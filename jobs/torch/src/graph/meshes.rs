@@ -13,22 +13,22 @@ use ply_rs_bw::ply::{Property, PropertyAccess, PropertyAccessResult};
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// Most points of a cloud that networks see. Neighbours are looked for among all pairs, in each layer of each step.
+/// Maximum points per cloud. The k-NN search is quadratic and runs in every layer.
 const POINTS: usize = 256;
 /// Clouds of a batch.
 const AT_ONCE: usize = 16;
 /// Bytes of all clouds, and of one mesh.
 const FILE_BYTES: u64 = 4 << 30;
 const MESH_BYTES: u64 = 256 << 20;
-/// Most classes.
+/// Maximum number of classes.
 const MOST_CLASSES: i64 = 10_000;
-/// Of clouds without a side of their own, one in so many is for testing.
+/// Without a predefined split, one in this many clouds is held out for testing.
 const TEST_EVERY: usize = 4;
 
 /// Clouds of an array `[clouds, points, 3]` with the classes of another.
 ///
 /// # Errors
-/// If they do not fit, or a number is not finite.
+/// Returns an error if they do not fit, or a number is not finite.
 pub fn arrays(
     [points, labels]: [&Path; 2],
     seed: u64,
@@ -93,11 +93,11 @@ pub fn arrays(
     sides([train, clouds], points, seed, labelled)
 }
 
-/// Clouds of `.off` and `.ply` files in a folder for each class. Those below a folder `test` are for testing, as in
-/// ModelNet; without one, some by chance.
+/// Loads `.off` and `.ply` files from class directories. Files under `test` form the test split, as
+/// in ModelNet; otherwise the split is random.
 ///
 /// # Errors
-/// If a file cannot be read, with its name.
+/// Returns an error if a file cannot be read.
 pub fn folder(folder: &Path, seed: u64, labelled: f64) -> Result<Sides, KernelError> {
     let paths = files_below(folder, &["off", "ply"])?;
     let (mut names, mut found) = (BTreeSet::new(), Vec::new());
@@ -167,7 +167,7 @@ struct Mesh {
     corners: Vec<[u32; 3]>,
 }
 
-/// [`POINTS`] of a mesh's surface, or of a cloud, if it has so many.
+/// Samples up to [`POINTS`] normalized points from a mesh surface or point cloud.
 fn seen(mesh: &Mesh, mut stream: Stream) -> Vec<[f64; 3]> {
     let corner = |number: u32| mesh.points[number as usize];
     let mut sums = Vec::with_capacity(mesh.corners.len());
@@ -286,7 +286,7 @@ fn off(text: &str) -> Result<Mesh, String> {
     }
     for _ in 0..faces as usize {
         let values = line("faces")?;
-        // Colours may follow.
+        // Colors may follow.
         let corners = values
             .split_first()
             .and_then(|(count, rest)| rest.get(..*count as usize));
@@ -299,10 +299,10 @@ fn off(text: &str) -> Result<Mesh, String> {
     Ok(mesh)
 }
 
-/// What a vertex or a face of a PLY file says.
+/// A PLY vertex or face.
 struct Element {
     point: [f64; 3],
-    /// `None` if they are no numbers of points.
+    /// Vertex indices of a face; `None` if invalid.
     corners: Option<Vec<u32>>,
 }
 

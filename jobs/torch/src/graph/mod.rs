@@ -1,8 +1,10 @@
-//! Kernel of `graph.lsp`: for one seed, a teacher and its students.
+//! Kernel of `graph.lsp`: trains a teacher and its students for one seed.
 //!
-//! [`batch`] says how networks see graphs; [`drawn`] makes them, [`tables`] and [`meshes`]
-//! read a user's, which [`clouds`] puts together. [`links`] has edges and the local
-//! structure, [`network`] the networks, [`train`] what students learn.
+//! Paper: *Distilling Knowledge from Graph Convolutional Networks*,
+//! <https://arxiv.org/abs/2003.10477>.
+//!
+//! [`batch`] defines network inputs, which are generated or loaded by [`tables`] and [`meshes`].
+//! [`network`] defines the models and [`train`] the distillation losses.
 
 pub mod attention;
 pub mod batch;
@@ -95,7 +97,7 @@ fn sides(call: &DistilCall, seed: u64) -> Result<Sides, KernelError> {
     }
 }
 
-/// Content of all graphs and clouds, in whatever order and on whichever side a seed has them.
+/// Returns a digest of all graphs and point clouds, independent of order and split.
 fn digest(sides: &Sides) -> Digest {
     let bytes = |values: &[f32]| -> Vec<u8> {
         let values = values.iter();
@@ -127,7 +129,7 @@ fn digest(sides: &Sides) -> Digest {
     Digest::of(parts.concat().as_bytes())
 }
 
-/// Writes the networks and the picture.
+/// Writes the networks and the image.
 fn keep(
     call: &DistilCall,
     sides: &Sides,

@@ -13,7 +13,7 @@ use tch::{Device, Kind, Tensor};
 
 /// Slope of EdgeConv's leaky ReLU below 0.
 const SLOPE: f32 = 0.2;
-/// Neighbours of a point.
+/// Neighbors of a point.
 const NEIGHBOURS: i64 = 8;
 /// Gain of the first weights.
 const GAIN: f64 = 2.0;
@@ -21,7 +21,7 @@ const GAIN: f64 = 2.0;
 /// A network with its parameters.
 #[derive(Debug)]
 pub struct Network {
-    /// The parameters; its modules do not run in a row.
+    /// Parameter storage; the modules are not sequential.
     pub model: Model,
     body: Body,
     /// Learned beside the network to compare its features with the teacher's.
@@ -36,23 +36,23 @@ enum Body {
     EdgeConv(Vec<([Module; 2], i64)>, [Module; 1]),
 }
 
-/// What a pass gives.
+/// Outputs of a forward pass.
 #[derive(Debug)]
 pub struct NetworkOutput {
     /// `[rows, labels]`, a row for each node or each cloud.
     pub logits: Tensor,
     /// Features of the last hidden layer, `[nodes, features]`; with graph attention before the activation.
     pub hidden: Tensor,
-    /// The same through the adapter.
+    /// `hidden` projected by the FitNet adapter, if there is one.
     pub adapted: Tensor,
-    /// Of point clouds the edges of the last layer.
+    /// The last layer's k-NN edges, for point clouds.
     pub links: Option<Links>,
     statistics: Vec<Tensor>,
-    /// Of graph attention, with the output of each layer.
+    /// Saved values and output of each graph attention layer.
     traces: Vec<(Trace, Tensor)>,
 }
 
-/// Tensors of an adapter have this name; they are no part of the network.
+/// Name prefix of the adapter's tensors, which are not exported.
 pub const ADAPTER: &str = "adapter";
 
 fn dense(name: String, inputs: usize, units: usize) -> Module {
@@ -64,8 +64,8 @@ fn dense(name: String, inputs: usize, units: usize) -> Module {
 }
 
 impl Network {
-    /// With new weights, for nodes of so many features. `adapted`: features that an adapter gives, if there is to
-    /// be one.
+    /// Creates a randomly initialized network. `adapted` is the output width of an optional FitNet
+    /// adapter.
     pub fn new(
         size: &NetworkSize,
         [features, labels]: [usize; 2],
@@ -117,14 +117,14 @@ impl Network {
         }
     }
 
-    /// Runs a batch, of which `links` has the given edges with loops, in training or in evaluation.
+    /// Runs a forward pass. `links` holds the batch's edges with self-loops.
     pub fn run(&self, batch: &Batch, links: &Links, is_training: bool) -> NetworkOutput {
         match &self.body {
             Body::Attention(layers) => {
                 let output = self.attend(layers, batch, links);
                 match is_training {
                     true => output,
-                    // Gradients alone need them, and they are large.
+                    // Drop the traces, which are large and needed only for gradients.
                     false => NetworkOutput {
                         traces: Vec::new(),
                         ..output
@@ -141,7 +141,8 @@ impl Network {
         }
     }
 
-    /// Logits and hidden features are leaves for libtorch; [`Network::write_gradients`] knows the way on from them.
+    /// Runs graph attention. Logits and hidden features are autograd leaves;
+    /// [`Network::write_gradients`] continues from them manually.
     fn attend(&self, layers: &[Attention], batch: &Batch, links: &Links) -> NetworkOutput {
         let parameters = self.model.learned();
         let mut traces: Vec<(Trace, Tensor)> = Vec::new();
@@ -175,8 +176,8 @@ impl Network {
         }
     }
 
-    /// EdgeConv (Wang et al., *Dynamic Graph CNN*, 2019, §3) with one dense layer: the largest of A x + B y over the
-    /// neighbours y of x is A x plus the largest of B y. Neighbours are found anew in the features of each layer.
+    /// Runs EdgeConv (Wang et al., *Dynamic Graph CNN*, 2019, §3) with one linear layer, using
+    /// `max(Ax + By) = Ax + max(By)` over neighbors `y`. Neighbors are recomputed in each layer.
     fn convolve(
         &self,
         mut pass: Pass<'_>,
@@ -217,10 +218,12 @@ impl Network {
         }
     }
 
-    /// Writes the gradients of `loss`, a function of what `seen` has, and then the statistics of the batch.
+    /// Writes the gradients of `loss`, then the batch statistics, to `buffer`.
+    ///
+    /// `loss`: scalar, `f32`, computed from `seen`.
     ///
     /// # Errors
-    /// If libtorch refuses.
+    /// Returns an error if the backward pass fails.
     pub fn write_gradients(
         &self,
         loss: &Tensor,
@@ -268,7 +271,7 @@ impl Network {
                 .iter_mut()
                 .zip(float_values(&seen.traces[number - 1].1))
             {
-                // The exponential linear unit's own.
+                // ELU derivative.
                 *slope *= if value < 0.0 { libm::expf(value) } else { 1.0 };
             }
             if number + 1 == layers.len() {

@@ -1,4 +1,4 @@
-//! The picture of a test graph: a part of it that people can look over, laid out by its edges.
+//! Plot data for a small test subgraph with a force-directed layout.
 
 use super::batch::{Batch, Chance, Neighbours};
 use super::links::Links;
@@ -13,7 +13,7 @@ const NODES: usize = 140;
 /// Rounds of the layout.
 const ROUNDS: u32 = 300;
 
-/// Nodes of the first test graph, and how far each student agrees with the teacher.
+/// Returns the layout of a test subgraph and each student's per-node agreement with the teacher.
 pub fn picture(
     study: &Study<'_>,
     teacher: &Network,
@@ -71,7 +71,7 @@ pub fn picture(
     }
 }
 
-/// The node with the most neighbours, those, their neighbours, and so on.
+/// Selects nodes by breadth-first search from the highest-degree node.
 fn around(links: &Links) -> Vec<usize> {
     let most = (0..links.nodes())
         .rev()
@@ -104,7 +104,7 @@ fn edges_among(nodes: &[usize], links: &Links) -> Vec<[u32; 2]> {
     edges.into_iter().collect()
 }
 
-/// Places by forces (Fruchterman and Reingold 1991, §2): edges pull, all nodes push, and steps get shorter.
+/// Computes a force-directed layout (Fruchterman and Reingold 1991, §2).
 fn laid_out(count: usize, edges: &[[u32; 2]]) -> Vec<[f64; 2]> {
     let mut stream = Chance::World.stream(0, 1);
     let mut places: Vec<[f64; 2]> = (0..count)
@@ -138,7 +138,7 @@ fn laid_out(count: usize, edges: &[[u32; 2]]) -> Vec<[f64; 2]> {
     fitted(places)
 }
 
-/// Places from 0 to 1.
+/// Rescales positions to the unit square.
 fn fitted(mut places: Vec<[f64; 2]>) -> Vec<[f64; 2]> {
     let all = |axis: usize| places.iter().map(move |place| place[axis]);
     let lows = [0, 1].map(|axis| all(axis).fold(f64::INFINITY, f64::min));

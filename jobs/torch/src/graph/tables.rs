@@ -12,9 +12,9 @@ use tch::Tensor;
 
 /// Bytes of one array or text.
 const FILE_BYTES: u64 = 4 << 30;
-/// Numbers that an array may have, and all labels or all features of a graph.
+/// Maximum elements in an array, or in a graph's labels or features.
 const MOST_NUMBERS: usize = 1 << 29;
-/// Most classes or labels.
+/// Maximum number of classes or labels.
 const MOST_LABELS: usize = 10_000;
 /// Features made from the edges, beside the logarithm of the degree, and rounds of their iteration.
 const SPECTRAL: usize = 64;
@@ -26,7 +26,7 @@ struct Source<'a> {
     /// `edges`, `labels` or `features`.
     what: &'static str,
     bytes: Vec<u8>,
-    /// Where the bytes begin in the file.
+    /// Offset of `bytes` in the file.
     start: u64,
 }
 
@@ -57,10 +57,10 @@ impl<'a> Source<'a> {
     }
 }
 
-/// Graph of an archive with `edges`, `labels` and perhaps `features`.
+/// Loads a graph from an archive with `edges`, `labels` and optional `features`.
 ///
 /// # Errors
-/// If one is missing or wrong, with its place.
+/// Returns an error if a member is missing or malformed.
 pub fn archive(path: &Path, seed: u64, labelled: f64) -> Result<Sides, KernelError> {
     let archive = Archive::open(path)?;
     let member = |what: &'static str| {
@@ -88,10 +88,10 @@ pub fn archive(path: &Path, seed: u64, labelled: f64) -> Result<Sides, KernelErr
     sides(&edges, &labels, features.as_ref(), seed, labelled)
 }
 
-/// The same from files of their own.
+/// Loads a graph from separate files.
 ///
 /// # Errors
-/// As for [`archive`].
+/// Returns an error if a file is missing or malformed.
 pub fn files(
     [edges, labels]: [&Path; 2],
     features: Option<&Path>,
@@ -108,8 +108,8 @@ pub fn files(
     )
 }
 
-/// Half of the nodes are for testing, by chance; networks see the features and edges of all, as is usual for one
-/// graph (Kipf and Welling 2017, §3).
+/// Holds out a random half of the nodes. Training is transductive: networks see all features and
+/// edges (Kipf and Welling 2017, §3).
 fn sides(
     edges: &Source<'_>,
     labels: &Source<'_>,
@@ -260,7 +260,7 @@ fn read_edges(source: &Source<'_>, nodes: usize) -> Result<Links, KernelError> {
             if ends.peek().is_none() {
                 continue;
             }
-            // What follows, such as weights and times, has no part in it.
+            // Further columns, such as weights or timestamps, are ignored.
             let mut end = || ends.next()?.parse::<i64>().ok();
             let (Some(one), Some(other)) = (end(), end()) else {
                 let message = format!("line {number}: expected two numbers of nodes, got {line:?}");
@@ -304,8 +304,8 @@ fn read_features(source: &Source<'_>, nodes: usize) -> Result<(Vec<f32>, usize),
     Ok((values, columns))
 }
 
-/// Where a node lies in the graph: the logarithm of its degree, and the leading eigenvectors of the adjacency
-/// divided by the roots of the degrees, by subspace iteration.
+/// Computes spectral features: the leading eigenvectors of the normalized adjacency, by subspace
+/// iteration, and the log degree.
 fn made_features(links: &Links) -> (Vec<f32>, usize) {
     let nodes = links.nodes();
     let columns = SPECTRAL.min(nodes / 2);
@@ -339,7 +339,8 @@ fn made_features(links: &Links) -> (Vec<f32>, usize) {
     (rows.collect(), columns + 1)
 }
 
-/// Brings each column to mean 0 and deviation 1, one without differences to 0; gives what they were.
+/// Standardizes each column (constant ones become 0) and returns the original means and standard
+/// deviations.
 fn standardise(values: &mut [f32], columns: usize) -> Vec<[f64; 2]> {
     let rows = values.len() / columns;
     let column = |column: usize| {

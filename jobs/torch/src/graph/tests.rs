@@ -27,8 +27,9 @@ fn run(lines: &str, folder: &Path) -> Result<DistilResult, KernelError> {
     Ok(decode(&output.value).unwrap())
 }
 
-/// Claim: a short training teaches the teacher, LSP brings the student's local structure closer to the teacher's
-/// than labels alone, and the same item gives the same bytes again. Method: 80 of the 240 steps.
+/// A short training teaches the teacher, LSP brings the student's local structure closer to the
+/// teacher's than labels alone, and the same item gives the same bytes again. Method: 80 of the 240
+/// steps.
 #[test]
 fn students_learn_structure() {
     let folder = tempfile::tempdir().unwrap();
@@ -54,8 +55,9 @@ fn students_learn_structure() {
     assert_eq!(run(lines, folder.path()).unwrap(), found);
 }
 
-/// Claim: networks on point clouds, and on a graph whose nodes have one class each, learn as well; on a picture a
-/// node agrees with the teacher or does not. Method: drawn solids; two cliques of 40 nodes as a user's file.
+/// Networks on point clouds, and on a graph whose nodes have one class each, learn as well; on an
+/// image a node agrees with the teacher or does not. Method: synthetic solids; two cliques of 40
+/// nodes as a user's file.
 #[test]
 fn clouds_and_classes_are_learned() {
     let folder = tempfile::tempdir().unwrap();
@@ -98,8 +100,8 @@ fn clouds_and_classes_are_learned() {
     );
 }
 
-/// Claim: gradients of graph attention are those of the loss, through logits, hidden features and the adapter.
-/// Method: every 7th parameter of a small network is moved up and down.
+/// Gradients of graph attention are those of the loss, through logits, hidden features and the
+/// adapter. Method: every 7th parameter of a small network is moved up and down.
 #[test]
 fn gradients_of_attention_are_those_of_the_loss() {
     crate::initialise();

@@ -11,30 +11,30 @@ use evoring_jobs::random::{Purpose, Stream};
 use evoring_runtime::KernelError;
 use tch::{Kind, Reduction, Tensor};
 
-/// Classes are compared at this temperature (Hinton et al. 2015, §2).
+/// Softmax temperature for logit distillation (Hinton et al. 2015, §2).
 const TEMPERATURE: f64 = 2.0;
 
-/// What the students of one seed have in common.
+/// Data and teacher outputs shared by the students of one seed.
 pub struct Study<'a> {
     call: &'a DistilCall,
     sides: &'a Sides,
     seed: u64,
     /// The teacher's output for each training batch, once it is trained.
     train_outputs: Vec<TeacherOutput>,
-    /// And for each test batch.
+    /// The teacher's output for each test batch.
     test_outputs: Vec<TeacherOutput>,
 }
 
 /// The teacher's output for a batch. It is computed once, as batches stay the same.
 struct TeacherOutput {
     seen: NetworkOutput,
-    /// Its features in one row, and how many a node has.
+    /// Row-major hidden features and their width.
     hidden: (Vec<f32>, usize),
-    /// Its local structure on given edges; point clouds have new edges in each step.
+    /// Local structure on fixed edges; `None` for point clouds, whose edges change every step.
     structure: Option<Vec<f32>>,
 }
 
-/// Runs a network as in evaluation.
+/// Runs a network in eval mode without gradients.
 pub fn evaluate(network: &Network, batch: &Batch) -> NetworkOutput {
     tch::no_grad(|| network.run(batch, &batch.with_loops(), false))
 }
@@ -43,7 +43,7 @@ fn rows(hidden: &Tensor) -> (Vec<f32>, usize) {
     (float_values(&hidden.detach()), hidden.size()[1] as usize)
 }
 
-/// Loss of a row's answers, weighted by `weights`.
+/// Returns the supervised loss, weighted per row.
 fn label_loss(sides: &Sides, logits: &Tensor, batch: &Batch, weights: &Tensor) -> Tensor {
     let labels = batch.labels.size()[1] as f64;
     match sides.has_classes {
@@ -62,10 +62,10 @@ fn label_loss(sides: &Sides, logits: &Tensor, batch: &Batch, weights: &Tensor) -
 }
 
 impl<'a> Study<'a> {
-    /// Trains the teacher, and asks it about all graphs.
+    /// Trains the teacher and caches its output for every batch.
     ///
     /// # Errors
-    /// If the weights become no numbers, or libtorch refuses.
+    /// Returns an error if training diverges or a libtorch operation fails.
     pub fn new(
         call: &'a DistilCall,
         sides: &'a Sides,
@@ -100,10 +100,11 @@ impl<'a> Study<'a> {
         Ok((study, teacher))
     }
 
-    /// Trains a network. All students begin with the same weights and see batches in the same order.
+    /// Trains a network. All students begin with the same weights and see batches in the same
+    /// order.
     ///
     /// # Errors
-    /// As for [`Study::new`].
+    /// Returns the same errors as [`Study::new`].
     pub fn trained(&self, method: Method) -> Result<Network, KernelError> {
         let mut seeds = Chance::Seeds.stream(self.seed, 0);
         let [teacher, student] = [(); 2].map(|()| seeds.bits());
@@ -170,7 +171,7 @@ impl<'a> Study<'a> {
         Ok(())
     }
 
-    /// What a method adds to the loss of the labels.
+    /// Returns a method's distillation term.
     fn distillation_loss(
         &self,
         method: Method,
@@ -184,7 +185,7 @@ impl<'a> Study<'a> {
         let logits = || weights.kd_weight * self.answer_loss(&seen.logits, &teacher.logits);
         let lsp = |is_shuffled: bool| {
             let (_, gradient) = self.divergence(batch, output, seen, is_shuffled.then_some(step));
-            // A function with this gradient.
+            // Surrogate loss with the manually computed gradient.
             let gradient = Tensor::from_slice(&gradient).view_as(&seen.hidden);
             weights.lsp_weight * (&seen.hidden * gradient).sum(Kind::Float)
         };
@@ -215,8 +216,8 @@ impl<'a> Study<'a> {
         student.binary_cross_entropy_with_logits(&teacher.sigmoid(), none, none, Reduction::Mean)
     }
 
-    /// How far a student's local structure is from the teacher's, and the gradient by its features. `shuffled`:
-    /// step for which the teacher's values go to the wrong neighbours.
+    /// Returns the LSP loss and its gradient with respect to the student's features. `shuffled` is
+    /// the step that seeds the shuffled-structure control.
     fn divergence(
         &self,
         batch: &Batch,
@@ -229,7 +230,7 @@ impl<'a> Study<'a> {
         let (links, mut teacher) = match (&batch.neighbours, &output.structure) {
             (Neighbours::Given(links), Some(structure)) => (links, structure.clone()),
             _ => {
-                // Neighbours differ between teacher and student: both are compared on all of them.
+                // Neighbors differ between teacher and student: both are compared on all of them.
                 let found = [&output.seen, seen].map(|seen| seen.links.as_ref());
                 let [Some(one), Some(other)] = found else {
                     panic!("a pass over point clouds finds edges");
@@ -248,7 +249,8 @@ impl<'a> Study<'a> {
         links.divergence(&hidden, width, settings, &teacher)
     }
 
-    /// Score in percent and divergence from the teacher's local structure, on the test side.
+    /// Returns the test micro-F1 (accuracy if single-label) in percent and the KL divergence from
+    /// the teacher's local structure.
     pub fn score(&self, network: &Network) -> [f64; 2] {
         let (mut hits, mut answers, mut divergence) = (0.0, 0.0, 0.0);
         for (batch, teacher) in self.sides.test.iter().zip(&self.test_outputs) {
@@ -264,7 +266,10 @@ impl<'a> Study<'a> {
         [100.0 * hits / f64::max(answers, 1.0), divergence / batches]
     }
 
-    /// Share of the labels of each row on which two networks agree, `[rows]`; where a row has one class, 0 or 1.
+    /// Returns the fraction of labels on which two predictions agree, per row.
+    ///
+    /// `one`, `other`: logits, `[rows, labels]`, `f32`. Returns `[rows]`, `f32`; 0 or 1 if
+    /// single-label.
     pub fn agreement(&self, one: &Tensor, other: &Tensor) -> Tensor {
         let [one, other] = [one, other].map(|logits| self.answers(logits));
         let is_same = one.eq_tensor(&other);
@@ -274,7 +279,7 @@ impl<'a> Study<'a> {
         }
     }
 
-    /// 1 for each label that a row is given, `[rows, labels]`.
+    /// Converts logits to 0/1 predictions, `[rows, labels]`.
     fn answers(&self, logits: &Tensor) -> Tensor {
         match self.sides.has_classes {
             true => logits.ge_tensor(&logits.amax(1, true)).to_kind(Kind::Float),
@@ -283,7 +288,7 @@ impl<'a> Study<'a> {
     }
 }
 
-/// Mean square of each node's features, the whole brought to length 1 (Zagoruyko and Komodakis 2017, §3.1).
+/// Returns the L2-normalized attention map (Zagoruyko and Komodakis 2017, §3.1).
 fn energy(hidden: &Tensor) -> Tensor {
     let energy = hidden.square().mean_dim(&[1i64][..], false, Kind::Float);
     &energy / energy.norm().clamp_min(1e-12)

@@ -134,7 +134,7 @@ impl Collector {
     }
 }
 
-/// Colour of an image: bright in the channel of its class, and a little different each time.
+/// Color of an image: bright in the channel of its class, and a little different each time.
 fn color(class: u8, index: u8) -> [u8; 3] {
     let mut color = [30 + 3 * index, 60 + index, 90];
     color[usize::from(class)] = 220 - 5 * index;
@@ -172,7 +172,7 @@ fn write_npz(path: &Path, relabel: impl Fn(usize, u8) -> u8) {
     std::fs::rename(temporary, path).unwrap();
 }
 
-/// The same images as pictures in class folders.
+/// The same images as images in class directories.
 fn write_folder(folder: &Path) {
     for (side, count) in [("train", TRAIN), ("test", TEST)] {
         for class in 0..CLASSES {
@@ -184,9 +184,9 @@ fn write_folder(folder: &Path) {
     }
 }
 
-/// Claim: jobs on an `.npz` file and on a folder of pictures go through all four stages, and what
-/// comes out depends on the images alone, not on the files that they came in. Method: the same
-/// images in both forms, every file but for the source in `result.json` compared.
+/// Jobs on an `.npz` file and on a directory of images go through all four stages, and what comes
+/// out depends on the images alone, not on the files that they came in. Method: the same images in
+/// both forms, every file but for the source in `result.json` compared.
 #[test]
 fn equal_images_give_equal_results() {
     let room = tempfile::tempdir().unwrap();
@@ -211,7 +211,7 @@ fn equal_images_give_equal_results() {
         result["job"]["data"]["source"].take();
     }
     assert_eq!(one, other);
-    // Only a folder has names.
+    // Only a directory has names.
     let names = [&mut first, &mut second].map(|job| job.artifacts.remove("classes.json"));
     assert!(names[0].is_some() && names[1].is_some() && names[0] != names[1]);
     assert_eq!(first.artifacts, second.artifacts);
@@ -223,8 +223,8 @@ fn equal_images_give_equal_results() {
     );
 }
 
-/// Claim: a job on a corrected file is answered for the corrected images, although path, job file
-/// and weights of the full net are those of the job before. Method: the labels of the fitness
+/// A job on a corrected file is answered for the corrected images, although path, job file and
+/// weights of the full network are those of the job before. Method: the labels of the fitness
 /// images, which no gradient sees, are corrected between two jobs of one process.
 #[test]
 fn a_corrected_file_is_another_job() {
@@ -263,8 +263,8 @@ fn a_corrected_file_is_another_job() {
     assert_ne!(measured(&collector)["evaluated"], 0);
 }
 
-/// Claim: vgg-small trains on RGB images and its chromosomes are scored as the masked net scores
-/// them. Method: a few steps on random images, the full net and a random half of its filters.
+/// Vgg-small trains on RGB images and its chromosomes are scored as the masked network scores them.
+/// Method: a few steps on random images, the full network and a random half of its filters.
 #[test]
 fn vgg_small_trains_and_is_evaluated() {
     let room = tempfile::tempdir().unwrap();

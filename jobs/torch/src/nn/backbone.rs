@@ -1,10 +1,10 @@
-//! Backbones by name, with torchvision's names for their tensors, so that ordinary weights load.
+//! Named backbones. Tensor names follow torchvision so that pretrained weights load.
 
 use super::Module;
 use evoring_jobs::network::Backbone;
 
-/// The modules of a backbone: from images to `[images, features]`. `last_stride` is that of a ResNet's last
-/// stage: 2 as published, or 1 for finer features.
+/// Returns the modules of a backbone, which map images to `[batch, embedding_dim]`. `last_stride`
+/// is the stride of a ResNet's last stage: 2 as published, or 1 for finer feature maps.
 pub fn backbone(backbone: Backbone, last_stride: u32) -> Vec<Module> {
     let mut modules = match backbone {
         Backbone::Small => small(),
@@ -16,7 +16,7 @@ pub fn backbone(backbone: Backbone, last_stride: u32) -> Vec<Module> {
     modules
 }
 
-/// A convolution without bias; the border keeps the size at stride 1.
+/// Creates a convolution without bias and with "same" padding.
 fn conv(name: String, [inputs, filters]: [u32; 2], kernel: u32, stride: u32) -> Module {
     Module::Conv {
         name,
@@ -34,7 +34,7 @@ fn norm(name: String, channels: u32) -> Module {
     Module::BatchNorm { name, channels }
 }
 
-/// Four convolutions of 3 × 3, for pictures of a few dozen pixels.
+/// Four convolutions of 3 × 3, for images of a few dozen pixels.
 fn small() -> Vec<Module> {
     let mut modules = Vec::new();
     let mut inputs = 3;
@@ -50,7 +50,8 @@ fn small() -> Vec<Module> {
     modules
 }
 
-/// A residual block: name, input channels, width and stride; gives its modules and output channels.
+/// Residual block builder: takes name, input channels, width and stride; returns modules and output
+/// channels.
 type Block = fn(&str, u32, u32, u32) -> (Vec<Module>, u32);
 
 /// He et al., *Deep Residual Learning*, 2015, table 1.

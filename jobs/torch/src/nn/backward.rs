@@ -1,25 +1,25 @@
-//! A network's backward pass written as forward operations, with a rule of one's own at each activation. What
-//! reaches the pixels can then be differentiated by what the rules do.
+//! A backward pass built from differentiable operations, with a custom propagation rule at each
+//! activation. The input attribution can thus be differentiated with respect to the rules.
 
 use super::{BATCH_NORM_EPSILON, Module, Pass};
 use evoring_jobs::data::PIXEL_DEVIATION;
 use evoring_jobs::network::IMAGENET_DEVIATION;
 use tch::{Kind, Tensor};
 
-/// What a backward pass needs of a forward pass in evaluation.
+/// A recorded eval-mode forward pass.
 pub struct Trace {
-    /// What the last module gave.
+    /// Network output: `[batch, outputs]`, `f32`.
     pub output: Tensor,
-    /// In the order of the forward pass.
+    /// Activations in forward order.
     pub activations: Vec<Activation>,
     steps: Vec<Step>,
 }
 
 /// Values at an activation function.
 pub struct Activation {
-    /// What it gave, `[images, channels, height, width]` or `[images, features]`.
+    /// Activation output: `[batch, channels, height, width]`, `f32`, or `[batch, features]`.
     pub output: Tensor,
-    /// 1 where its derivative is 1, else 0.
+    /// Derivative of the activation (0 or 1), shaped like `output`.
     pub is_open: Tensor,
 }
 
@@ -27,13 +27,13 @@ pub struct Activation {
 enum Step {
     Conv {
         weight: Tensor,
-        /// Stride, padding, groups.
+        /// Stride, padding and groups.
         geometry: [i64; 3],
-        /// Height and width of what went in.
+        /// Input height and width.
         size: [i64; 2],
     },
     Dense(Tensor),
-    /// Each channel times a number.
+    /// Per-channel scaling.
     Scale(Tensor),
     ImageNet {
         channels: i64,
@@ -45,19 +45,21 @@ enum Step {
         /// Side, stride, padding.
         window: [i64; 3],
     },
-    /// Means over windows of this side.
+    /// Average pooling with this kernel size.
     AverageWindows {
         input: Tensor,
         size: i64,
     },
-    /// Mean over so many places.
+    /// Global average pooling over this height and width.
     AveragePool([i64; 2]),
     Flatten(Vec<i64>),
     Sum(Vec<Step>, Vec<Step>),
 }
 
 impl Trace {
-    /// Runs images through modules, in the order of `pass`, which is one in evaluation.
+    /// Runs and records `modules`. `pass` must be in eval mode.
+    ///
+    /// `images`: `[batch, channels, height, width]`, `f32`.
     pub fn new(mut pass: Pass<'_>, modules: &[Module], images: &Tensor) -> Self {
         let mut activations = Vec::new();
         let (output, steps) = forward(&mut pass, modules, images, &mut activations);
@@ -68,8 +70,11 @@ impl Trace {
         }
     }
 
-    /// What reaches the images of a signal at the output. `rule` gets the number of an activation and the signal
-    /// above it, and gives that below; [`Activation::is_open`] times the signal is the gradient.
+    /// Propagates `signal` from the output to the input. `rule` maps an activation's index and
+    /// output gradient to its input gradient; multiplying by [`Activation::is_open`] gives ordinary
+    /// backpropagation.
+    ///
+    /// `signal`: `[batch, outputs]`, `f32`. Returns `[batch, channels, height, width]`, `f32`.
     pub fn backward(
         &self,
         signal: &Tensor,
@@ -168,7 +173,7 @@ fn transpose(pass: &Pass<'_>, module: &Module, x: &Tensor) -> Option<Step> {
         },
         Module::AveragePool => Step::AveragePool([size[2], size[3]]),
         Module::Flatten => Step::Flatten(size),
-        // It does nothing in evaluation.
+        // Dropout is the identity in eval mode.
         Module::Dropout { .. } => return None,
         Module::Sum(..) | Module::MaxPool { .. } | Module::Relu | Module::Relu6 => {
             unreachable!("not linear, or made of others")
@@ -246,8 +251,9 @@ mod tests {
     use evoring_jobs::network::{Backbone, NetworkSpec};
     use tch::Device;
 
-    /// Claim: with the rule of gradients, the pass gives what autograd gives. Method: residual blocks, grouped
-    /// convolutions, pooling with overlap, batch norm, dense layers; images whose size no stride divides.
+    /// With the rule of gradients, the pass gives what autograd gives. Method: residual blocks,
+    /// grouped convolutions, pooling with overlap, batch norm, dense layers; images whose size no
+    /// stride divides.
     #[test]
     fn backward_is_the_gradient() {
         crate::initialise();

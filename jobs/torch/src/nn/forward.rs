@@ -1,4 +1,4 @@
-//! Runs a network that is described as data.
+//! Functional forward pass over a network specification.
 
 use crate::nn::BATCH_NORM_EPSILON;
 use crate::nn::weights::Weights;
@@ -6,7 +6,10 @@ use evoring_jobs::network::{Layer, NetworkSpec};
 use std::ops::Range;
 use tch::Tensor;
 
-/// Applies layers `range` of `spec` to `x` as in evaluation (running statistics, no dropout).
+/// Applies layers `range` of `spec` in eval mode.
+///
+/// `x` and the result: `[batch, channels, height, width]`, `f32`, or `[batch, features]` after
+/// flattening.
 pub fn evaluate_layers(
     spec: &NetworkSpec,
     weights: &Weights,
@@ -20,7 +23,10 @@ pub fn evaluate_layers(
     x
 }
 
-/// Applies one layer as in evaluation.
+/// Applies one layer in eval mode.
+///
+/// `x` and the result: `[batch, channels, height, width]`, `f32`, or `[batch, features]` after
+/// flattening.
 pub fn evaluate_layer(layer: &Layer, index: usize, weights: &Weights, x: &Tensor) -> Tensor {
     match *layer {
         Layer::BatchNorm => x.batch_norm(
@@ -38,10 +44,14 @@ pub fn evaluate_layer(layer: &Layer, index: usize, weights: &Weights, x: &Tensor
     }
 }
 
-/// Applies a layer that does the same in training and evaluation.
+/// Applies a layer that behaves identically in training and eval mode. `tensor` looks up its
+/// parameters by name.
+///
+/// `x` and the result: `[batch, channels, height, width]`, `f32`, or `[batch, features]` after
+/// flattening.
 ///
 /// # Panics
-/// For batch norm and dropout.
+/// Panics for batch norm and dropout.
 pub fn apply<'a>(layer: &Layer, x: &Tensor, tensor: impl Fn(&str) -> &'a Tensor) -> Tensor {
     match *layer {
         Layer::Conv { padding, .. } => x.conv2d(
@@ -65,13 +75,18 @@ pub fn apply<'a>(layer: &Layer, x: &Tensor, tensor: impl Fn(&str) -> &'a Tensor)
     }
 }
 
-/// Means over windows of this side.
+/// Applies non-overlapping average pooling.
+///
+/// `x`: `[batch, channels, height, width]`, `f32`. Returns
+/// `[batch, channels, height / size, width / size]`, `f32`.
 pub fn average(x: &Tensor, size: u32) -> Tensor {
     let size = i64::from(size);
     x.avg_pool2d(size, size, 0, false, true, None)
 }
 
-/// Number of rows whose largest logit is at the label.
+/// Counts correct top-1 predictions.
+///
+/// `logits`: `[batch, num_classes]`, `f32`. `labels`: `[batch]`, `i64`.
 pub fn count_correct(logits: &Tensor, labels: &Tensor) -> u32 {
     let correct = logits
         .argmax(1, false)
@@ -81,7 +96,7 @@ pub fn count_correct(logits: &Tensor, labels: &Tensor) -> u32 {
     u32::try_from(correct).unwrap_or_default()
 }
 
-/// Consecutive ranges of at most `batch` that cover `0..total`.
+/// Splits `0..total` into `(start, length)` pairs of at most `batch` items.
 pub fn batches(total: i64, batch: u32) -> impl Iterator<Item = (i64, i64)> {
     let batch = i64::from(batch.max(1));
     (0..total)

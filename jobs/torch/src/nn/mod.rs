@@ -1,5 +1,5 @@
-//! Networks that train: what they are made of ([`Module`]), those that have a name ([`backbone()`]), and
-//! how they run ([`Pass`]) and answer for their input ([`Trace`]).
+//! Neural network building blocks: layers ([`Module`]), named backbones ([`backbone()`]), forward
+//! passes ([`Pass`]) and custom backward passes ([`Trace`]).
 
 mod backbone;
 mod backward;

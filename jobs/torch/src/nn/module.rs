@@ -1,79 +1,80 @@
-//! What a network is made of.
+//! Layer definitions.
 
 use evoring_jobs::network::{Layer, NetworkSpec, Shape, Tensor as Described};
 
-/// A part of a network. Those with parameters have the name that PyTorch gives them.
+/// A network layer. Layers with parameters use PyTorch's names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Module {
-    /// Pixels from −1 to 1, of one channel or three, to those that torchvision's weights expect.
+    /// Converts 1- or 3-channel pixels in `[-1, 1]` to the ImageNet normalization that
+    /// torchvision's weights expect.
     ImageNet,
     /// Convolution with a square kernel.
     Conv {
-        /// Name in the file of weights.
+        /// Parameter name prefix in the weights file.
         name: String,
         /// Input channels.
         inputs: u32,
         /// Output channels.
         filters: u32,
-        /// Side of the kernel.
+        /// Kernel size.
         kernel: u32,
-        /// Pixels between two windows.
+        /// Stride in pixels.
         stride: u32,
-        /// Zeros on each side.
+        /// Zero padding on each side.
         padding: u32,
-        /// Groups of channels that see only themselves.
+        /// Number of channel groups.
         groups: u32,
-        /// Whether a learned number is added to each channel.
+        /// Whether the convolution has a bias.
         has_bias: bool,
     },
-    /// Batch normalisation with learned scale and shift.
+    /// Batch normalization with learned scale and shift.
     BatchNorm {
-        /// Name in the file of weights.
+        /// Parameter name prefix in the weights file.
         name: String,
-        /// Channels.
+        /// Number of channels.
         channels: u32,
     },
     /// max(x, 0).
     Relu,
     /// min(max(x, 0), 6).
     Relu6,
-    /// Maximum over square windows.
+    /// Max pooling.
     MaxPool {
-        /// Side of the window.
+        /// Kernel size.
         size: u32,
-        /// Pixels between two windows.
+        /// Stride in pixels.
         stride: u32,
-        /// Border that counts as less than everything.
+        /// Negative-infinity padding on each side.
         padding: u32,
     },
-    /// Mean over square windows side by side.
+    /// Non-overlapping average pooling.
     AverageWindows {
-        /// Side of the window.
+        /// Kernel size and stride.
         size: u32,
     },
-    /// Mean of each channel over all places: `[images, channels]`.
+    /// Global average pooling to `[batch, channels]`.
     AveragePool,
     /// `[images, channels, height, width]` to `[images, channels · height · width]`.
     Flatten,
     /// Fully connected, with bias.
     Dense {
-        /// Name in the file of weights.
+        /// Parameter name prefix in the weights file.
         name: String,
         /// Input features.
         inputs: u32,
         /// Output features.
         units: u32,
     },
-    /// Zeroes each value with this probability while training, in percent.
+    /// Dropout, active only in training mode.
     Dropout {
-        /// 0 to 90.
+        /// Drop probability in percent, 0 to 90.
         percent: u32,
     },
-    /// The sum of two ways; one without modules leaves its input as it is.
+    /// Sum of two branches, as in a residual block. An empty branch is the identity.
     Sum(Vec<Module>, Vec<Module>),
 }
 
-/// Tensors of these modules, in the order in which a pass uses them.
+/// Returns the names and shapes of the modules' tensors in forward order.
 pub fn tensors(modules: &[Module]) -> Vec<Described> {
     let mut all = Vec::new();
     for module in modules {
@@ -132,7 +133,7 @@ pub fn tensors(modules: &[Module]) -> Vec<Described> {
     all
 }
 
-/// The modules of a network that is described layer by layer; it must have passed `validate`.
+/// Converts a network specification, which must have passed `validate`, to modules.
 pub fn layers(spec: &NetworkSpec) -> Vec<Module> {
     let shapes = spec.input_shapes();
     let layers = spec.layers.iter().zip(shapes).enumerate();

@@ -1,4 +1,4 @@
-//! A network at work: one forward pass, in training or in evaluation.
+//! A forward pass in training or eval mode.
 
 use super::Module;
 use crate::nn::forward::average;
@@ -10,9 +10,8 @@ use tch::Tensor;
 
 /// Added to the variance by batch norm.
 pub const BATCH_NORM_EPSILON: f64 = 1e-5;
-/// Up to this many input channels, the windows of a convolution of the input are laid out as rows
-/// and multiplied: libtorch's convolution wastes most of its vectors on so few channels (on one
-/// thread, 1 channel: 16 ms against 7 ms for gradients of 128 images).
+/// Input convolutions with at most this many channels use im2col, because libtorch vectorizes them
+/// poorly (gradients of 128 one-channel images on one thread: 7 ms instead of 16 ms).
 const FEW_CHANNELS: u32 = 4;
 
 /// One forward pass. Modules take their tensors in the order of [`super::tensors`].
@@ -22,7 +21,7 @@ pub struct Pass<'a> {
 }
 
 enum Mode<'a> {
-    /// Batch norm takes the mean and variance of the batch, and notes them.
+    /// Batch norm uses and records batch statistics.
     Training {
         statistics: Vec<Tensor>,
         /// Random numbers for dropout, one stream for each image.
@@ -33,7 +32,9 @@ enum Mode<'a> {
 }
 
 impl<'a> Pass<'a> {
-    /// In training, with a stream of random numbers for each image where there is dropout.
+    /// Starts a training-mode pass. `streams` holds one dropout RNG per image.
+    ///
+    /// `parameters`: `f32`, ordered and shaped as [`super::tensors`] lists them.
     pub fn training(parameters: &'a [Tensor], streams: Vec<Stream>) -> Self {
         Self {
             parameters: parameters.iter(),
@@ -44,7 +45,10 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// In evaluation.
+    /// Starts an eval-mode pass.
+    ///
+    /// `parameters`: `f32`, ordered and shaped as [`super::tensors`] lists them. `running`: mean
+    /// and variance per batch norm, each `[channels]`, `f32`.
     pub fn evaluation(parameters: &'a [Tensor], running: &'a [Tensor]) -> Self {
         Self {
             parameters: parameters.iter(),
@@ -54,8 +58,8 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Means and (unbiased) variances of the batch, in the order of running statistics; none in
-    /// evaluation.
+    /// Returns the batch means and unbiased variances, each `[channels]`, `f32`, in the order of
+    /// the running statistics. Empty in eval mode.
     pub fn into_statistics(self) -> Vec<Tensor> {
         match self.mode {
             Mode::Training { statistics, .. } => statistics,
@@ -63,10 +67,13 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Runs modules one after the other.
+    /// Runs `modules` sequentially.
+    ///
+    /// `x` and the result: `[batch, channels, height, width]`, `f32`, or `[..., features]` for
+    /// linear layers.
     ///
     /// # Panics
-    /// If there are fewer tensors than the modules have.
+    /// Panics if the pass has fewer tensors than the modules need.
     pub fn run(&mut self, modules: &[Module], x: &Tensor) -> Tensor {
         let mut x = x.shallow_clone();
         for module in modules {
@@ -75,12 +82,13 @@ impl<'a> Pass<'a> {
         x
     }
 
-    /// The parameter that the next module takes first, if there is one.
+    /// Peeks at the next parameter: `f32`, shaped as [`super::tensors`] lists it.
     pub(super) fn next_parameter(&self) -> Option<&'a Tensor> {
         self.parameters.as_slice().first()
     }
 
-    /// The mean and variance that the next batch norm takes in evaluation.
+    /// Peeks at the next running mean and variance, each `[channels]`, `f32`. `None` in training
+    /// mode.
     pub(super) fn next_statistics(&self) -> Option<&'a [Tensor]> {
         match &self.mode {
             Mode::Evaluation { running } => running.as_slice().get(..2),
@@ -123,7 +131,7 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// A convolution with channels last in memory, which pooling and convolutions take fastest.
+    /// Applies a convolution in channels-last memory format, which is fastest.
     fn convolve(&mut self, module: &Module, x: &Tensor) -> Tensor {
         let Module::Conv {
             inputs,
@@ -168,7 +176,7 @@ impl<'a> Pass<'a> {
                 Some(mean),
                 Some(variance),
                 is_training,
-                // The running values become the batch's own.
+                // Momentum 1 stores the batch statistics in the buffers.
                 1.0,
                 BATCH_NORM_EPSILON,
                 false,
@@ -188,7 +196,7 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Zeroes values with the job's own random numbers and scales the rest.
+    /// Applies inverted dropout using the job's RNG streams.
     fn drop_out(&mut self, x: &Tensor, percent: u32) -> Tensor {
         let Mode::Training { streams, .. } = &mut self.mode else {
             return x.shallow_clone();

@@ -1,4 +1,4 @@
-//! Parameters and batch-norm statistics of a network: files, initial values, cutting.
+//! Network weights: safetensors I/O, initialization and pruning.
 
 use evoring_jobs::evolution::Chromosome;
 use evoring_jobs::network::{NetworkSpec, Tensor as Described};
@@ -11,11 +11,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use tch::Tensor;
 
-/// Bytes of a weights file that will be read.
+/// Maximum size of a weights file.
 const MAX_FILE_BYTES: u64 = 8 << 30;
 
-/// Gain of the first weights of a backbone, PyTorch's default: beside He's larger ones Adam's steps are too
-/// small.
+/// Initialization gain for backbones, PyTorch's default. Adam's steps are too small relative to
+/// He-initialized weights.
 pub const FIRST_WEIGHTS: f64 = 1.0;
 
 /// Tensors by name, as [`NetworkSpec::tensors`] names and shapes them; 32-bit floats.
@@ -23,15 +23,15 @@ pub const FIRST_WEIGHTS: f64 = 1.0;
 pub struct Weights(BTreeMap<String, Tensor>);
 
 impl Weights {
-    /// Wraps tensors that follow `spec`.
+    /// Wraps `f32` tensors, named and shaped as in PyTorch's `state_dict`.
     pub fn new(tensors: BTreeMap<String, Tensor>) -> Self {
         Self(tensors)
     }
 
-    /// Tensor `name` of layer `layer`.
+    /// Returns tensor `name` of layer `layer`: `f32`, shaped as [`NetworkSpec::tensors`] lists it.
     ///
     /// # Panics
-    /// If the network has none, which a spec that passed `validate` rules out.
+    /// Panics if there is no such tensor.
     pub fn tensor(&self, layer: usize, name: &str) -> &Tensor {
         let key = format!("{layer}.{name}");
         self.0
@@ -39,23 +39,23 @@ impl Weights {
             .unwrap_or_else(|| panic!("weights have no {key}"))
     }
 
-    /// All tensors by name.
+    /// Returns all tensors by name: `f32`, shaped as in PyTorch's `state_dict`.
     pub fn tensors(&self) -> &BTreeMap<String, Tensor> {
         &self.0
     }
 
-    /// All tensors by name, to change them.
+    /// Unwraps the tensors: `f32`, shaped as in PyTorch's `state_dict`.
     pub fn into_tensors(self) -> BTreeMap<String, Tensor> {
         self.0
     }
 
-    /// Initial weights of a network; see [`Weights::initial_of`].
+    /// Creates He-initialized weights; see [`Weights::initial_of`].
     pub fn initial(spec: &NetworkSpec, seed: u64) -> Self {
         Self::initial_of(spec.tensors(), seed, 6.0)
     }
 
-    /// Initial weights from the job's generator, uniform with bound √(`gain` / inputs): 6 is He's (He et al.
-    /// 2015, §2.2), 1 PyTorch's default. Biases are 0, scales 1.
+    /// Creates seeded weights, uniform within `±√(gain / fan_in)`. Gain 6 is He initialization (He
+    /// et al. 2015, §2.2), 1 is PyTorch's default. Biases are 0 and batch-norm scales 1.
     pub fn initial_of(tensors: Vec<Described>, seed: u64, gain: f64) -> Self {
         let tensors = tensors.into_iter().enumerate().map(|(index, tensor)| {
             let values = tensor.values() as usize;
@@ -88,7 +88,7 @@ impl Weights {
         Self::read(path, expected, None)
     }
 
-    /// `whole`: name of a network, of which the file must hold all tensors and no other.
+    /// Reads `expected` from a file. If `whole` names a network, extra tensors are an error.
     fn read(
         path: &Path,
         expected: Vec<Described>,
@@ -124,7 +124,7 @@ impl Weights {
         Ok(Self(tensors))
     }
 
-    /// The bytes of a safetensors file; equal weights give equal bytes.
+    /// Serializes the weights as safetensors, deterministically.
     pub fn to_bytes(&self) -> Result<Vec<u8>, KernelError> {
         let data: Vec<(&String, Vec<usize>, Vec<u8>)> = self
             .0
@@ -136,7 +136,7 @@ impl Weights {
         }))
     }
 
-    /// The same weights, with those of convolutions in libtorch's usual order in memory.
+    /// Returns the weights in contiguous (channels-first) memory format.
     pub fn with_channels_first(&self) -> Self {
         Self(
             self.0
@@ -146,8 +146,7 @@ impl Weights {
         )
     }
 
-    /// The same weights, with those of convolutions in an order in memory that makes libtorch
-    /// compute with channels last, and their outputs be so.
+    /// Returns the weights with convolutions in channels-last memory format.
     pub fn with_channels_last(&self) -> Self {
         let last = |tensor: &Tensor| match tensor.dim() {
             4 => tensor
@@ -164,7 +163,7 @@ impl Weights {
         )
     }
 
-    /// The small net's weights: kept filters, and of those that follow the kept inputs.
+    /// Returns the weights of the pruned network: the kept filters and their kept input channels.
     pub fn cut(&self, spec: &NetworkSpec, chromosome: &Chromosome) -> Self {
         let mut tensors = BTreeMap::new();
         for cut in spec.cuts(chromosome) {
@@ -186,11 +185,11 @@ impl Weights {
     }
 }
 
-/// The file of weights that a job names: one that travelled with the job, a whole path, or one below the folder of
-/// named data sets.
+/// Resolves a job's pretrained weights file: an upload, an absolute path, or a path in the
+/// named-datasets directory.
 ///
 /// # Errors
-/// If it is not there, with what to do.
+/// Returns an error if the file does not exist.
 pub fn given(path: &str) -> Result<PathBuf, KernelError> {
     let path = named_files::path(path);
     match path.exists() {
@@ -209,7 +208,7 @@ fn index_tensor(indices: &[u32]) -> Tensor {
     )
 }
 
-/// Little-endian 32-bit floats.
+/// Decodes little-endian `f32` values.
 pub fn floats(bytes: &[u8]) -> Vec<f32> {
     bytes
         .chunks_exact(4)
@@ -225,7 +224,9 @@ fn float_bytes(tensor: &Tensor) -> Vec<u8> {
         .collect()
 }
 
-/// The values of a 32-bit tensor.
+/// Copies a tensor to a vector in row-major order.
+///
+/// `tensor`: any shape, `f32`.
 pub fn float_values(tensor: &Tensor) -> Vec<f32> {
     let mut values = vec![0f32; tensor.numel()];
     tensor.contiguous().copy_data(&mut values, tensor.numel());

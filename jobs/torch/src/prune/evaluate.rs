@@ -14,16 +14,16 @@ use evoring_runtime::KernelError;
 use evoring_runtime::kernel::{MapKernel, Output, Work};
 use std::path::Path;
 
-/// Engines that are kept: for the fitness and the selection images of one job.
+/// Engines that are kept: for the fitness and the validation images of one job.
 const KEPT_ENGINES: usize = 2;
 
-/// Keeps, for the networks evaluated last, their weights and what chromosomes share ([`Engine`]).
+/// LRU cache of one [`Engine`] per recently evaluated network.
 #[derive(Debug, Default)]
 pub(super) struct Evaluate {
     engines: Vec<(EngineKey, Engine)>,
 }
 
-/// What an engine was made for. `data` names the content of the images.
+/// Cache key of an engine. `data` includes the dataset digest.
 #[derive(Debug, Clone, PartialEq)]
 struct EngineKey {
     network: NetworkSpec,
@@ -44,7 +44,7 @@ impl Evaluate {
         let (path, weights) = work.input(0)?;
         let mut data = call.data;
         if data.digest.is_none() {
-            // Such a call means what the files hold now.
+            // Without a digest, use the files' current content.
             check_call(&call.network, &data)?;
             data.digest = Some(data::load(&data, Side::Train)?.digest);
         }

@@ -1,5 +1,5 @@
-//! The obvious way to evaluate a chromosome: the full net with the outputs of removed filters set
-//! to zero. Reference for tests and benchmarks.
+//! The obvious way to evaluate a chromosome: the full network with the outputs of removed filters
+//! set to zero. Reference for tests and benchmarks.
 
 use crate::nn::forward::{batches, count_correct, evaluate_layer};
 use crate::nn::weights::Weights;
@@ -8,10 +8,12 @@ use evoring_jobs::evolution::Chromosome;
 use evoring_jobs::network::{Layer, NetworkSpec, Shape};
 use tch::Tensor;
 
-/// Logits `[images, classes]` of the full net with removed filters masked.
+/// Returns the logits of the full network with pruned filters zeroed.
 ///
-/// The mask is applied in front of the next layer with weights, so behind every batch norm, whose
-/// shift would leak through otherwise, and behind pooling, where fewest values are left.
+/// `x`: `[batch, channels, height, width]`, `f32`. Returns `[batch, num_classes]`, `f32`.
+///
+/// The mask is applied just before the next weighted layer: after batch norm, whose shift would
+/// otherwise leak, and after pooling, where it is cheapest.
 pub fn logits(
     spec: &NetworkSpec,
     weights: &Weights,
@@ -51,7 +53,9 @@ pub fn logits(
     x
 }
 
-/// Correct answers of the masked full net.
+/// Counts the correct predictions of the masked network, `batch` images at a time.
+///
+/// `images`: `[num_images, channels, height, width]`, `f32`. `labels`: `[num_images]`, `i64`.
 pub fn score(
     spec: &NetworkSpec,
     weights: &Weights,

@@ -1,7 +1,9 @@
 //! Kernels of `evolve.prune`.
 //!
-//! [`engine`] computes fitness, fast and without libtorch; [`masked`] is the slow and obvious way,
-//! against which it is tested and measured.
+//! Paper: *Towards Evolutionary Compression*, <https://arxiv.org/abs/1707.08005>.
+//!
+//! [`engine`] computes fitness without libtorch; [`masked`] is the reference implementation for
+//! tests and benchmarks.
 
 pub mod engine;
 mod evaluate;
@@ -23,14 +25,14 @@ pub const RANK: Kernel = Kernel {
     gpu: GpuUse::Never,
 };
 
-/// Short trainings of pruned networks.
+/// Briefly fine-tunes pruned networks.
 pub const TUNE: Kernel = Kernel {
     name: calls::TUNE,
     run: Run::Map(|| Box::new(NoGrad(tune::Tune))),
     gpu: GpuUse::Never,
 };
 
-/// Correct answers of a pruned network.
+/// Correct predictions of a pruned network.
 pub const EVALUATE: Kernel = Kernel {
     name: calls::EVALUATE,
     run: Run::Map(|| Box::new(NoGrad(evaluate::Evaluate::default()))),

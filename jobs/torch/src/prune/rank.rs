@@ -68,7 +68,7 @@ fn ranks(weights: &[f32], filters: usize) -> Vec<u16> {
 mod tests {
     use super::*;
 
-    /// Claim: the largest norm has rank 0, signs do not matter, equal norms go by index.
+    /// The largest norm has rank 0, signs do not matter, equal norms go by index.
     #[test]
     fn largest_first_ties_by_index() {
         assert_eq!(

@@ -139,7 +139,7 @@ fn map_kernels() -> MapKernels {
     MapKernels::new(&[KERNELS])
 }
 
-/// Claim: scores are those of the masked full net, whatever was evaluated before and on which part.
+/// Scores are those of the masked full network, whatever was evaluated before and on which part.
 /// Method: the same chromosomes forwards and backwards, both parts in turn, against libtorch.
 #[test]
 fn scores_are_those_of_the_masked_net() {
@@ -181,7 +181,7 @@ fn scores_are_those_of_the_masked_net() {
     }
 }
 
-/// Claim: an evaluator that lives on answers for the files as they are now, where the call names no
+/// An evaluator that lives on answers for the files as they are now, where the call names no
 /// content. Method: all labels are wrong after the first call; the scores add up to all images
 /// whose answer is one of both.
 #[test]
@@ -209,7 +209,7 @@ fn a_living_evaluator_sees_corrected_files() {
     assert!(before.correct + after.correct <= before.total);
 }
 
-/// Claim: a net cut from the full weights and the same net as a file of its own have the same
+/// A network cut from the full weights and the same network as a file of its own have the same
 /// score on the test part, and a time is measured.
 #[test]
 fn cut_and_small_nets_score_alike() {
@@ -262,8 +262,8 @@ fn cut_and_small_nets_score_alike() {
     assert_eq!(results[1].score, results[2].score);
 }
 
-/// Claim: a pruned net learns in a few steps; without steps it is scored as it was cut; the same item has the same
-/// result again; a learning rate that is too high costs the candidate, not the job.
+/// A pruned network learns in a few steps; without steps it is scored as it was cut; the same item
+/// has the same result again; a learning rate that is too high costs the candidate, not the job.
 #[test]
 fn pruned_nets_learn() {
     let fixture = fixture();
@@ -318,7 +318,7 @@ fn pruned_nets_learn() {
     assert!(diverged[1].scores[0].loss.is_infinite(), "{diverged:?}");
 }
 
-/// Claim: ranks of a layer's filters come in pieces that fit together, 0 = largest L1 norm.
+/// Ranks of a layer's filters come in pieces that fit together, 0 = largest L1 norm.
 #[test]
 fn ranks_come_in_pieces() {
     let fixture = fixture();
@@ -352,7 +352,7 @@ fn ranks_come_in_pieces() {
     assert_eq!(ranks[2].len(), 9);
 }
 
-/// Claim: an item that cannot run says why and does not stop the others.
+/// An item that cannot run says why and does not stop the others.
 #[test]
 fn items_that_cannot_run_are_refused_one_by_one() {
     let fixture = fixture();
@@ -391,7 +391,7 @@ fn items_that_cannot_run_are_refused_one_by_one() {
     });
     let result = run(&mut kernels, EVALUATE, &elsewhere, inputs, &items[3..]);
     let error = result[0].as_ref().unwrap_err();
-    assert!(error.cause.can_retry() && error.message.contains("that the job began with"));
+    assert!(error.cause.can_retry() && error.message.contains("when the job started"));
 
     let mut other = PruneEvaluateCall {
         network: fixture.network.clone(),
@@ -412,7 +412,7 @@ fn items_that_cannot_run_are_refused_one_by_one() {
     assert!(message(EVALUATE, &payload, &[]).contains("no input 0, there are 0"));
     assert!(
         message(TRAIN_CLASSIFY, &payload, inputs)
-            .contains("has no kernel train.classify/2 of a map")
+            .contains("has no kernel train.classify/2 for a map")
     );
     // Weights of another network.
     let wrong = fixture.folder.path().join("wrong.safetensors");

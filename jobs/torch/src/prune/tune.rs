@@ -1,4 +1,4 @@
-//! Kernel `prune.tune`: what a pruned network learns in a few steps.
+//! Kernel `prune.tune`: briefly fine-tunes and evaluates a pruned network.
 
 use crate::classify::train_alone;
 use crate::data::{self, Prepared};
@@ -23,7 +23,7 @@ impl MapKernel for Tune {
         call.chromosome = Some(item.chromosome);
         call.seed = item.seed;
         let data = call.data.clone();
-        // Maps compute without gradients unless they say so.
+        // Map kernels run under `no_grad` by default.
         let model = tch::with_grad(|| train_alone(call, item.steps.into(), work.inputs))?;
         let scores = item.parts.iter().map(|part| score(&model, &data, *part));
         let scores = scores.collect::<Result<_, _>>()?;
@@ -36,7 +36,7 @@ impl MapKernel for Tune {
     }
 }
 
-/// Correct answers and mean cross-entropy on a part of the data.
+/// Correct predictions and mean cross-entropy on a part of the data.
 fn score(model: &Model, data: &DataSpec, part: Part) -> Result<Tuned, KernelError> {
     let Prepared { images, labels, .. } = data::prepare(data, part)?;
     let [channels, height, width] = data.shape.map(i64::from);

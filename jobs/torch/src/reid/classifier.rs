@@ -1,4 +1,4 @@
-//! Tells labels apart by features of a whole batch. It exists on every rank, which all compute the same.
+//! Linear classifier head over the gathered embeddings, replicated on every rank.
 
 use super::encoder::unit;
 use crate::nn::BATCH_NORM_EPSILON;
@@ -9,7 +9,10 @@ use evoring_runtime::KernelError;
 use evoring_runtime::checkpoint::State;
 use tch::{Kind, Tensor};
 
-/// The mean of each label's features (`[pictures, features]`, length 1 each), of length 1 too.
+/// Returns the L2-normalized centroid of each label. `members` lists each label's rows.
+///
+/// `features`: `[num_images, embedding_dim]`, `f32`, L2-normalized. Returns
+/// `[num_labels, embedding_dim]`, `f32`.
 pub fn means(features: &Tensor, members: &[Vec<usize>]) -> Tensor {
     let mean = |members: &Vec<usize>| {
         let members: Vec<i64> = members.iter().map(|member| *member as i64).collect();
@@ -20,14 +23,16 @@ pub fn means(features: &Tensor, members: &[Vec<usize>]) -> Tensor {
     unit(&Tensor::stack(&means, 0))
 }
 
-/// One row for each label, `[labels, features]`, beside an optimizer of its own.
+/// A linear classifier without bias, and its optimizer.
 pub struct Classifier {
     rows: Tensor,
     optimizer: Optimizer,
 }
 
 impl Classifier {
-    /// Begins with these rows.
+    /// Creates a classifier initialized from centroids.
+    ///
+    /// `rows`: `[num_labels, embedding_dim]`, `f32`.
     pub fn new(rows: Tensor, weight_decay: f64) -> Self {
         Self {
             optimizer: Optimizer::new(Rule::Adam, weight_decay, rows.numel()),
@@ -35,13 +40,14 @@ impl Classifier {
         }
     }
 
-    /// The rows, to take a gradient of.
+    /// Returns the weight: `[num_labels, embedding_dim]`, `f32`, an autograd leaf.
     pub fn rows(&self) -> &Tensor {
         &self.rows
     }
 
-    /// What it says about a batch of the backbone's features, each of which is given mean 0 and deviation 1
-    /// over the batch.
+    /// Standardizes the embeddings over the batch and returns logits.
+    ///
+    /// `features`: `[batch, embedding_dim]`, `f32`. Returns `[batch, num_labels]`, `f32`.
     pub fn logits(&self, features: &Tensor) -> Tensor {
         let mean = features.mean_dim(&[0i64][..], false, Kind::Float);
         let variance = features.var_dim(&[0i64][..], false, false);
@@ -49,7 +55,9 @@ impl Classifier {
         even.matmul(&self.rows.tr())
     }
 
-    /// One step down a gradient of the rows.
+    /// Takes one Adam step.
+    ///
+    /// `gradient`: `[num_labels, embedding_dim]`, `f32`.
     pub fn step(&mut self, gradient: &Tensor, rate: f64) {
         let mut values = float_values(&self.rows);
         let every = [(0..values.len(), true)];
@@ -58,7 +66,7 @@ impl Classifier {
         self.set(&values);
     }
 
-    /// Moves towards another one: the share `keep` stays.
+    /// Applies an EMA update toward `other` with decay `keep`.
     pub fn follow(&mut self, other: &Self, keep: f64) {
         let rows = tch::no_grad(|| keep * &self.rows + (1.0 - keep) * &other.rows);
         self.set(&float_values(&rows));
@@ -69,17 +77,17 @@ impl Classifier {
         tch::no_grad(|| self.rows.copy_(&values));
     }
 
-    /// Adds it to a state, under `name`.
+    /// Adds the weight and optimizer state to a checkpoint under `name`.
     pub fn save(&self, name: &str, state: &mut State) {
         let rows = float_values(&self.rows);
         state.insert(&format!("{name}.rows"), &rows);
         self.optimizer.save(name, state);
     }
 
-    /// Takes it back; there are as many labels as before.
+    /// Restores the weight and optimizer state from a checkpoint.
     ///
     /// # Errors
-    /// If the state has another one.
+    /// Returns an error if the checkpoint has a different number of labels.
     pub fn restore(&mut self, name: &str, state: &mut State) -> Result<(), KernelError> {
         let rows = state.take(&format!("{name}.rows"), self.rows.numel())?;
         self.set(&rows);

@@ -1,6 +1,6 @@
-//! Clusters of features: k-reciprocal Jaccard distance (Zhong et al., *Re-ranking Person Re-identification
-//! with k-reciprocal Encoding*, 2017, §3) and DBSCAN (Ester et al. 1996), exact, without a table of all
-//! pairs: two rows whose sets have nothing in common have distance 1, and are never looked at.
+//! Embedding clustering with the k-reciprocal Jaccard distance (Zhong et al., *Re-ranking Person
+//! Re-identification with k-reciprocal Encoding*, 2017, §3) and DBSCAN (Ester et al. 1996). Exact
+//! but sparse: pairs with disjoint neighbor sets have distance 1 and are never visited.
 
 use super::neighbours::Neighbours;
 use evoring_jobs::kinds::reid::Clusters;
@@ -9,14 +9,14 @@ use evoring_runtime::process_group::{ProcessGroup, by_shard};
 use std::ops::Range;
 use tch::Tensor;
 
-/// Squared distances are divided by this before they become weights. Zhong et al. divide by the largest of
-/// each column, which is about as large; without it people fall apart by camera more often.
+/// Divisor of squared distances in the neighbor weights. Zhong et al. use the column maximum, which
+/// is similar; without it, identities split by camera more often.
 pub const SPREAD: f32 = 3.0;
 
-/// Rows with few values other than 0.
+/// A sparse matrix in CSR format.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Sparse {
-    /// Where each row ends.
+    /// End offset of each row in `entries`.
     ends: Vec<usize>,
     /// Columns, ascending within a row, and values.
     entries: Vec<(u32, f32)>,
@@ -33,13 +33,13 @@ impl Sparse {
         &self.entries[start..self.ends[row]]
     }
 
-    /// Lets each shard make its rows.
+    /// Builds the rows shard by shard and all-gathers them.
     fn by_shard(
         rows: usize,
         gang: &mut dyn ProcessGroup,
         mut make: impl FnMut(Range<usize>, &mut Self),
     ) -> Result<Self, KernelError> {
-        // On the way a row is its length, its columns, its values.
+        // Wire format of a row: length, columns, values.
         let flat = by_shard(rows, gang, |own| {
             let (mut part, length) = (Self::default(), own.len());
             make(own, &mut part);
@@ -63,7 +63,7 @@ impl Sparse {
         Ok(all)
     }
 
-    /// Columns as rows.
+    /// Returns the transpose.
     fn transposed(&self) -> Self {
         let rows = self.ends.len();
         let mut ends = vec![0; rows];
@@ -86,7 +86,7 @@ impl Sparse {
     }
 }
 
-/// Sums over a few of many columns.
+/// Sparse accumulator for one row.
 struct Sums {
     values: Vec<f32>,
     touched: Vec<u32>,
@@ -119,18 +119,20 @@ impl Sums {
     }
 }
 
-/// The sets that the Jaccard distance compares: of each row its neighbours with weights that sum to 1.
+/// The k-reciprocal encoding: each row's neighbors, with weights that sum to 1.
 pub struct Sets {
     rows: Sparse,
-    /// Which rows have a neighbour.
+    /// Inverted index from neighbors to rows.
     transposed: Sparse,
 }
 
 impl Sets {
-    /// Of each row of `features` (`[rows, features]`, length 1 each).
+    /// Computes the encoding. `neighbours` and `averaged` are the paper's `k1` and `k2`.
+    ///
+    /// `features`: `[num_images, embedding_dim]`, `f32`, L2-normalized.
     ///
     /// # Errors
-    /// If a member of the gang is gone.
+    /// Returns an error if a rank is lost.
     pub fn new(
         features: &Tensor,
         neighbours: u32,
@@ -168,8 +170,7 @@ impl Sets {
         })
     }
 
-    /// Jaccard distances of the rows `own` from all rows with which they have something in common; from all
-    /// others it is 1.
+    /// Calls `see` with the Jaccard distances of each row in `own`. Omitted pairs have distance 1.
     pub fn distances(
         &self,
         own: Range<usize>,
@@ -192,7 +193,7 @@ impl Sets {
     }
 }
 
-/// Mutual neighbours of a row, and those of a mutual neighbour that are mostly among them.
+/// Returns the expanded k-reciprocal neighbor set of a row.
 fn members(found: &Neighbours, narrow: &[Vec<u32>], row: usize, wide: usize) -> Vec<u32> {
     let own: Vec<u32> = found.mutual(row, wide).collect();
     let mut members = own.clone();
@@ -223,10 +224,12 @@ fn weights(features: &Tensor, row: usize, members: &[u32]) -> Vec<(u32, f32)> {
     members.iter().copied().zip(weights).collect()
 }
 
-/// Number of the cluster of each row, from 0 in the order of their first cores; `None` for outliers.
+/// Returns each row's cluster, numbered by first core point, or `None` for outliers.
+///
+/// `features`: `[num_images, embedding_dim]`, `f32`, L2-normalized.
 ///
 /// # Errors
-/// If a member of the gang is gone.
+/// Returns an error if a rank is lost.
 pub fn cluster(
     features: &Tensor,
     settings: &Clusters,

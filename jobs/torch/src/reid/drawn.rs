@@ -1,20 +1,20 @@
-//! Drawn people and drawn patterns, from a seed alone: re-identification without a download.
+//! Seeded synthetic re-identification datasets.
 //!
-//! A person has a head tone, a shirt with a pattern, trousers, perhaps a bag, and a build. A camera has a
-//! colour cast, brightness, blur, background and framing. Pictures are 32 × 16 RGB.
+//! An identity has a skin tone, a patterned shirt, trousers, an optional bag and a build. A camera
+//! has a color cast, brightness, blur, background and framing. Images are 32 × 16 RGB.
 
 use super::pictures::Person;
 use evoring_jobs::kinds::reid::World;
 use evoring_jobs::random::{Purpose, Stream};
 use std::f64::consts::TAU;
 
-/// Height and width of a drawn picture.
+/// Height and width of a synthetic image.
 pub const SIZE: [usize; 2] = [32, 16];
-/// People on either side of a world.
+/// Identities per split.
 const PEOPLE: usize = 40;
-/// Pictures of a person by each camera.
+/// Images of a person by each camera.
 const SHOTS: usize = 4;
-/// Patterns, and pictures of each.
+/// Patterns, and images of each.
 const PATTERNS: usize = 64;
 const PATTERN_SHOTS: usize = 24;
 
@@ -22,27 +22,27 @@ type Colour = [f64; 3];
 /// Row by row, three values for each pixel.
 type Canvas = Vec<Colour>;
 
-/// A labelled picture: `[channel][row][column]`.
+/// A labelled image: `[channel][row][column]`.
 pub struct Drawn {
-    /// Who is on it, and which camera saw it.
+    /// Identity and camera.
     pub person: Person,
     /// Values from 0 to 255.
     pub pixels: Vec<u8>,
 }
 
-/// What sets one world apart from another.
+/// Appearance parameters of a synthetic domain.
 struct Look {
-    /// Start of the clothes' colours on the colour circle.
+    /// Start of the clothes' colors on the color circle.
     hue: f64,
     /// Saturation of clothes.
     saturation: [f64; 2],
     cameras: usize,
-    /// Strength of a camera's colour cast, in logarithm of the gain, and where the casts begin.
+    /// Log-gain strength of the cameras' color casts, and their starting hue.
     cast: f64,
     first_cast: f64,
-    /// Spread of the cameras' brightness, likewise.
+    /// Log-gain spread of the cameras' brightness.
     gain: f64,
-    /// Largest weight of neighbouring pixels.
+    /// Largest weight of neighboring pixels.
     blur: f64,
     /// Spread of the background's brightness.
     scene: f64,
@@ -75,7 +75,7 @@ impl Look {
     }
 }
 
-/// What a person looks like.
+/// Appearance of an identity.
 struct Outfit {
     head: Colour,
     shirt: Colour,
@@ -97,7 +97,7 @@ struct Camera {
     shift: [i64; 2],
 }
 
-/// Colour of a hue, saturation and value from 0 to 1.
+/// Color of a hue, saturation and value from 0 to 1.
 fn colour(hue: f64, saturation: f64, value: f64) -> Colour {
     let hue = 6.0 * (hue - hue.floor());
     [5.0, 3.0, 1.0].map(|offset| {
@@ -106,7 +106,7 @@ fn colour(hue: f64, saturation: f64, value: f64) -> Colour {
     })
 }
 
-/// Pictures of people: of those to train on, or of the others.
+/// Generates the training or test images of a domain.
 pub fn people(world: World, seed: u64, is_training: bool) -> Vec<Drawn> {
     let look = Look::of(world);
     let world = world as u64;
@@ -120,7 +120,7 @@ pub fn people(world: World, seed: u64, is_training: bool) -> Vec<Drawn> {
                 let mut stream = Stream::new(seed, Purpose::Picture, world, picture);
                 drawn.push(Drawn {
                     person: Person {
-                        // 0 is nobody in the names of Market-1501.
+                        // ID 0 marks distractors in Market-1501.
                         id: (first + number) as i32 + 1,
                         camera: place as u32 + 1,
                     },
@@ -132,7 +132,7 @@ pub fn people(world: World, seed: u64, is_training: bool) -> Vec<Drawn> {
     drawn
 }
 
-/// Clothes come from small palettes, so that people share colours; no two share the whole outfit.
+/// Clothes come from small palettes, so that people share colors; no two share the whole outfit.
 fn outfits(look: &Look, world: u64, seed: u64) -> Vec<Outfit> {
     let mut outfits: Vec<u64> = (0..5 * 4 * 4).collect();
     Stream::new(seed, Purpose::Person, world, u64::MAX).shuffle(&mut outfits);
@@ -255,7 +255,7 @@ fn draw(stream: &mut Stream, person: &Outfit, camera: &Camera) -> Canvas {
     with_noise(canvas, stream)
 }
 
-/// Gives each pixel this much of its two neighbours in a direction; the border goes round.
+/// Blurs along one axis, giving each neighbor weight `share`. Borders wrap.
 fn blur(canvas: &Canvas, share: f64, [down, right]: [usize; 2]) -> Canvas {
     let [height, width] = SIZE;
     let at = |row: usize, column: usize| canvas[row % height * width + column % width];
@@ -287,7 +287,7 @@ fn pixels(canvas: &Canvas) -> Vec<u8> {
     (0..3).flat_map(channel).collect()
 }
 
-/// Stripes of two colours above a third one, seen in changing light.
+/// Stripes of two colors above a third one, seen in changing light.
 pub fn patterns(seed: u64) -> Vec<Drawn> {
     let [height, width] = SIZE;
     let mut drawn = Vec::new();

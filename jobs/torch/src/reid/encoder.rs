@@ -1,4 +1,4 @@
-//! The encoder at work: features of many pictures, by shard.
+//! Sharded embedding extraction.
 
 use super::pictures::Pictures;
 use super::views::plain;
@@ -13,19 +13,21 @@ use evoring_runtime::process_group::{ProcessGroup, by_shard};
 use std::ops::Range;
 use tch::{Kind, Tensor};
 
-/// Pictures over which batch norm takes its statistics anew.
+/// Batch size for batch-norm recalibration.
 const NORM_PICTURES: usize = 160;
 
-/// The modules of an encoder: from pictures to features. The last stage of a ResNet keeps its size (Luo et
-/// al., *Bag of Tricks*, 2019, §3.5).
+/// Returns the encoder's modules. ResNets use last stride 1 (Luo et al., *Bag of Tricks*, 2019,
+/// §3.5).
 pub fn modules(encoder: &Encoder) -> Vec<Module> {
     backbone(encoder.backbone, 1)
 }
 
-/// Rows of length 1, as pictures are compared: by the angle between their features. They are not
-/// normalised one by one before that, as the usual "neck" does (Luo et al., *Bag of Tricks*, 2019, §3.6):
-/// it gives back their weight to features that the triplet loss has made small, such as a camera's
-/// colours (docs/methods/reid.md has the numbers).
+/// L2-normalizes embeddings for cosine similarity.
+///
+/// `rows` and the result: `[num_images, embedding_dim]`, `f32`.
+///
+/// No BNNeck (Luo et al. 2019, §3.6) precedes this: it would amplify features that the triplet loss
+/// suppressed, such as camera color casts. See `docs/methods/reid.md`.
 pub fn unit(rows: &Tensor) -> Tensor {
     let length = rows
         .square()
@@ -34,19 +36,19 @@ pub fn unit(rows: &Tensor) -> Tensor {
     rows / length.clamp_min(1e-12)
 }
 
-/// Features of pictures, as the backbone gives them.
+/// Unnormalized embeddings of the readable images of a set.
 pub struct Features {
-    /// `[pictures, features]`, of those that could be read.
+    /// Embeddings: `[num_images, embedding_dim]`, `f32`.
     pub rows: Tensor,
-    /// Their indices, ascending.
+    /// Image index of each row, ascending.
     pub pictures: Vec<usize>,
 }
 
-/// Features of all pictures; each shard computes those of its part. Pictures that cannot be read are an
-/// error, or left out.
+/// Computes the embeddings of all images, sharded across ranks. `skip_corrupt` omits unreadable
+/// images.
 ///
 /// # Errors
-/// If a picture cannot be read, the features are no numbers, or a member of the gang is gone.
+/// Returns an error if an image cannot be read, the embeddings are NaN, or a rank is lost.
 pub fn features(
     model: &Model,
     pictures: &Pictures,
@@ -89,7 +91,7 @@ pub fn features(
     if read.is_empty() || !skip_corrupt {
         let first = pictures.file(0).display();
         let message = format!(
-            "none of {count} pictures has features ({first} is the first): either none can be read, or the encoder's weights are no numbers, where a lower train.learning_rate may help"
+            "no valid embeddings for {count} images (first: {first}): the images are unreadable or the encoder's weights are NaN; a lower train.learning_rate may help"
         );
         return Err(KernelError::Unfit(message));
     }
@@ -99,18 +101,18 @@ pub fn features(
     })
 }
 
-/// Gives batch norm the statistics of these pictures, which are others than the encoder was trained on: a
-/// camera's colours are in them.
+/// Recomputes batch-norm statistics on the target domain, whose cameras differ from those used in
+/// pretraining.
 ///
 /// # Errors
-/// As for [`features`].
+/// Returns an error if an image cannot be read or a rank is lost.
 pub fn recalibrate(
     model: &mut Model,
     pictures: &Pictures,
     skip_corrupt: bool,
     gang: &mut dyn ProcessGroup,
 ) -> Result<(), KernelError> {
-    // Neighbours in the list often show one person.
+    // Shuffle because consecutive images often show the same identity.
     let mut order: Vec<usize> = (0..pictures.count()).collect();
     Stream::new(0, Purpose::Order, 0, 0).shuffle(&mut order);
     let length = model.statistics().len();
@@ -124,13 +126,13 @@ pub fn recalibrate(
                     picture => values.extend(picture.unwrap_or_default()),
                 }
             }
-            // The variance of one picture may be none.
+            // Batch variance needs at least two images.
             if values.len() < 2 * picture_values(pictures) {
                 continue;
             }
             let forward = tch::no_grad(|| model.forward(&images(&values, pictures), Vec::new()))?;
             let statistics = forward.statistics.iter().flat_map(float_values);
-            // The last batch of a round may be small.
+            // Weight by batch size; the last batch may be smaller.
             let count = (values.len() / picture_values(pictures)) as f32;
             for (sum, value) in sums.iter_mut().zip(statistics.chain([1.0])) {
                 *sum += count * value;
@@ -151,7 +153,7 @@ fn picture_values(pictures: &Pictures) -> usize {
     pictures.shape().iter().map(|side| *side as usize).product()
 }
 
-/// Values of pictures as a network takes them.
+/// Converts normalized pixels to a tensor: `[batch, channels, height, width]`, `f32`.
 pub fn images(values: &[f32], pictures: &Pictures) -> Tensor {
     let [channels, height, width] = pictures.shape().map(i64::from);
     Tensor::from_slice(values).view([-1, channels, height, width])

@@ -1,4 +1,4 @@
-//! Labels of an epoch: given ones or clusters, and how well they agree with who is on the pictures.
+//! Per-epoch ground-truth labels or pseudo-labels, and their quality.
 
 use super::pictures::Pictures;
 use evoring_jobs::kinds::reid::Labels;
@@ -6,17 +6,17 @@ use evoring_jobs::random::{Purpose, Stream};
 use evoring_runtime::KernelError;
 use std::collections::BTreeMap;
 
-/// Pictures of each label.
+/// Image indices grouped by label.
 pub type Members = Vec<Vec<usize>>;
 
-/// Labels by the people on these pictures, numbered in their order.
+/// Returns ground-truth labels for `rows`, numbered by ascending identity.
 ///
 /// # Errors
-/// If the names of the pictures do not say who is on them.
+/// Returns an error if the file names do not encode identities.
 pub fn given(pictures: &Pictures, rows: &[usize]) -> Result<Vec<Option<usize>>, KernelError> {
     let Some(people) = pictures.people() else {
         let message = format!(
-            "{}: method \"labels\" needs names like 0002_c1s1_000451_03.jpg, which say who is on a picture; \"clusters\" does without",
+            "{}: method \"supervised\" needs file names that encode the identity, like 0002_c1s1_000451_03.jpg; use \"pseudo-label\" for unlabeled images",
             pictures.file(0).display()
         );
         return Err(KernelError::Unfit(message));
@@ -31,7 +31,7 @@ pub fn given(pictures: &Pictures, rows: &[usize]) -> Result<Vec<Option<usize>>, 
         .collect())
 }
 
-/// Replaces a share of the labels by wrong ones.
+/// Replaces a fraction `share` of the labels with random wrong ones.
 pub fn flipped(
     mut labels: Vec<Option<usize>>,
     share: f64,
@@ -55,7 +55,7 @@ pub fn flipped(
     labels
 }
 
-/// Rows of each label; labels without any are passed over.
+/// Groups rows by label, omitting empty labels.
 pub fn members(labels: &[Option<usize>]) -> Members {
     let mut members = BTreeMap::<usize, Vec<usize>>::new();
     for (row, label) in labels.iter().enumerate() {
@@ -66,26 +66,26 @@ pub fn members(labels: &[Option<usize>]) -> Members {
     members.into_values().collect()
 }
 
-/// Why nothing can be learned from these labels, of which there are less than two.
+/// Returns the error for an epoch with fewer than two distinct labels.
 pub fn useless(labels: &[Option<usize>], source: &Labels) -> KernelError {
     let (pictures, labelled) = (labels.len(), labels.iter().flatten().count());
     KernelError::Unfit(match source {
         Labels::GroundTruth => {
-            format!("expected pictures of two people at least, all {pictures} show the same one")
+            format!("expected at least two identities, but all {pictures} images show the same one")
         }
         Labels::Clusters(settings) if 2 * labelled < pictures => format!(
-            "only {labelled} of {pictures} pictures are in a cluster: raise clusters.eps (now {}), or lower clusters.min_samples (now {})",
+            "only {labelled} of {pictures} images were clustered: raise clusters.eps (now {}) or lower clusters.min_samples (now {})",
             settings.eps, settings.min_samples
         ),
         Labels::Clusters(settings) => format!(
-            "{labelled} of {pictures} pictures are in one cluster: lower clusters.eps (now {}) or clusters.k1 (now {})",
+            "{labelled} of {pictures} images form a single cluster: lower clusters.eps (now {}) or clusters.k1 (now {})",
             settings.eps, settings.k1
         ),
     })
 }
 
-/// Adjusted Rand index (Hubert and Arabie 1985): 1 where labels and people cut the pictures alike, about 0
-/// where they have nothing to do with each other. A picture without a label counts as one of its own.
+/// Returns the adjusted Rand index (Hubert and Arabie 1985) between labels and identities: 1 for
+/// identical partitions, about 0 for independent ones. Outliers count as singleton clusters.
 pub fn agreement(labels: &[Option<usize>], people: &[i32]) -> f64 {
     let pairs = |count: &u64| (count * count.saturating_sub(1) / 2) as f64;
     let (mut both, mut ours, mut theirs) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
@@ -111,7 +111,7 @@ pub fn agreement(labels: &[Option<usize>], people: &[i32]) -> f64 {
 mod tests {
     use super::*;
 
-    /// Claim: the index is 1 for equal cuts whatever their names, and scikit-learn's number for others.
+    /// The index is 1 for equal cuts whatever their names, and scikit-learn's number for others.
     #[test]
     fn agreement_is_the_adjusted_rand_index() {
         let labels = |labels: &[usize]| labels.iter().map(|label| Some(*label)).collect::<Vec<_>>();
@@ -121,7 +121,7 @@ mod tests {
         assert!((got - 0.571_428_571_428_571_4).abs() < 1e-12, "{got}");
     }
 
-    /// Claim: as many labels are flipped as asked, each to another one, and the same ones for one seed.
+    /// As many labels are flipped as asked, each to another one, and the same ones for one seed.
     #[test]
     fn a_share_is_flipped() {
         let labels: Vec<Option<usize>> = (0..100)

@@ -1,4 +1,4 @@
-//! What an encoder finds after all: scores, and rows for a sheet.
+//! Encoder evaluation: retrieval metrics and example rankings.
 
 use super::encoder::{Features, features, unit};
 use super::pictures::{PeopleSet, Person};
@@ -9,15 +9,15 @@ use evoring_jobs::kinds::reid::{Found, TrainCall};
 use evoring_runtime::KernelError;
 use evoring_runtime::process_group::ProcessGroup;
 
-/// Rows of the sheet, evenly from the whole list of queries, and results of each.
+/// Number of example queries, evenly spaced, and matches shown for each.
 const ROWS: usize = 8;
 const RESULTS: usize = 8;
 
-/// Looks for the people of a set. Where nobody knows who they are there are no scores, and similar pictures
-/// are shown of those that the encoder was trained on.
+/// Evaluates retrieval on the query and gallery sets. Unlabeled datasets get no metrics, only
+/// example rankings of training images.
 ///
 /// # Errors
-/// If a picture cannot be read, or a member of the gang is gone.
+/// Returns an error if an image cannot be read or a rank is lost.
 pub fn look<'a>(
     model: &Model,
     set: &'a PeopleSet,
@@ -26,7 +26,7 @@ pub fn look<'a>(
 ) -> Result<(Found, Vec<Row<'a>>), KernelError> {
     let rows = |count: usize| {
         let shown = ROWS.min(count);
-        // One further in each row of a long list, since lists often go round all cameras.
+        // Offset each row by one, because query lists often cycle through the cameras.
         let turn = usize::from(count >= ROWS * ROWS);
         (0..shown).map(move |row| row * count / shown + turn * row)
     };

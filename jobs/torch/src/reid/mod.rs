@@ -1,4 +1,7 @@
-//! Kernels of re-identification: finding pictures of one person by several cameras.
+//! Person re-identification kernels: matching identities across cameras.
+//!
+//! Papers: SSKD, <https://arxiv.org/abs/2009.05972>, and *Unsupervised Person Re-ID via
+//! Simultaneous Clustering and Consistency Learning* (2021). See `docs/methods/reid.md`.
 
 mod classifier;
 mod clusters;
@@ -33,7 +36,7 @@ pub const TRAIN: Kernel = Kernel {
     gpu: GpuUse::ByLibtorch,
 };
 
-/// Finds people with a trained encoder.
+/// Ranks gallery images by similarity to a query.
 pub const SEARCH: Kernel = Kernel {
     name: reid::SEARCH,
     run: Run::Gang(&search::Search),

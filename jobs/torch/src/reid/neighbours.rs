@@ -1,32 +1,33 @@
-//! The nearest rows of each row, exact, in blocks: the only step whose time grows with the square of the
-//! pictures times the features.
+//! Exact blocked k-nearest-neighbor search, the only step that costs `O(images² · embedding_dim)`.
 
 use evoring_runtime::KernelError;
 use evoring_runtime::process_group::ProcessGroup;
 use tch::Tensor;
 
-/// Rows of a block of products: smaller ones multiply at half the speed.
+/// Rows per matrix block; smaller blocks halve the throughput.
 const BLOCK: usize = 1_024;
-/// Pairs of blocks that each shard looks at between two exchanges.
+/// Block pairs per shard between barriers.
 const ROUND: usize = if cfg!(test) { 3 } else { 256 };
-/// Values that are compared at once with the farthest neighbour so far.
+/// Values that are compared at once with the farthest neighbor so far.
 const LANES: usize = 16;
 
-/// The nearest rows of each row, itself among them, nearest first; of equally near ones the earlier first.
+/// The nearest neighbors of each row, including itself, sorted by distance and then index.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Neighbours {
-    /// How many of each.
+    /// Neighbors per row.
     each: usize,
     /// `[row][neighbour]`.
     all: Vec<u32>,
 }
 
 impl Neighbours {
-    /// Of each row of `features` (`[rows, features]`, length 1 each), at most `count`. The product of two
-    /// rows is computed once, for both; each shard takes a part of all pairs.
+    /// Finds up to `count` neighbors per row. Each dot product is computed once, and pairs are
+    /// sharded across ranks.
+    ///
+    /// `features`: `[num_images, embedding_dim]`, `f32`, L2-normalized.
     ///
     /// # Errors
-    /// If a member of the gang is gone.
+    /// Returns an error if a rank is lost.
     pub fn find(
         features: &Tensor,
         count: usize,
@@ -45,11 +46,11 @@ impl Neighbours {
                 let own = (round + shard as usize..pairs.count()).step_by(shards as usize);
                 own.take(ROUND).for_each(|pair| pairs.enter(pair, lists));
             }
-            // The ranks wait for each other, and not for long.
+            // A barrier per round keeps each wait short.
             gang.gather(&vec![Vec::new(); found.len()])
                 .map_err(|lost| KernelError::lost(0, lost))?;
         }
-        // Of each row its number of neighbours so far, their rows, their products.
+        // Wire format of a row: neighbor count, indices, similarities.
         let flat = |list: &Nearest| {
             let length = f32::from_bits(list.indices.len() as u32);
             let indices = list.indices.iter().map(|index| f32::from_bits(*index));
@@ -91,12 +92,12 @@ impl Neighbours {
         self.all.len() / self.each.max(1)
     }
 
-    /// The first `count` neighbours of a row.
+    /// The first `count` neighbors of a row.
     pub fn of(&self, row: usize, count: usize) -> &[u32] {
         &self.all[row * self.each..][..count.min(self.each)]
     }
 
-    /// Of the first `count` neighbours of a row those that have it among theirs (Zhong et al. 2017, §3.2).
+    /// Returns the k-reciprocal neighbors of a row for `k = count` (Zhong et al. 2017, §3.2).
     pub fn mutual(&self, row: usize, count: usize) -> impl Iterator<Item = u32> {
         let is_mutual = move |other: &u32| self.of(*other as usize, count).contains(&(row as u32));
         self.of(row, count).iter().copied().filter(is_mutual)
@@ -109,7 +110,7 @@ struct Pairs<'a> {
     /// Rows of a block.
     side: usize,
     all: Vec<(usize, usize)>,
-    /// Where the products of two blocks are read.
+    /// Scratch buffer for the similarities of two blocks.
     products: Vec<f32>,
 }
 
@@ -132,7 +133,7 @@ impl<'a> Pairs<'a> {
         self.all.len()
     }
 
-    /// Enters what a pair of blocks says about the neighbours of its rows.
+    /// Updates the neighbor lists from one pair of blocks.
     fn enter(&mut self, pair: usize, lists: &mut [Nearest]) {
         let (one, other) = self.all[pair];
         let rows = self.features.size()[0] as usize;
@@ -160,7 +161,7 @@ impl<'a> Pairs<'a> {
     }
 }
 
-/// The rows of the largest products so far.
+/// Running top-k by similarity.
 #[derive(Debug, Clone)]
 struct Nearest {
     count: usize,
@@ -187,14 +188,14 @@ impl Nearest {
                 .fold(false, |any, product| any | (*product >= least))
             {
                 for (lane, product) in lanes.iter().enumerate() {
-                    // Rows of length 1 are no nearer than equal; rounding says so at times.
+                    // Rounding can push a cosine similarity above 1.
                     self.insert(product.min(1.0), first + (LANES * place + lane) as u32);
                 }
             }
         }
     }
 
-    /// Products below this one change nothing.
+    /// Returns the minimum similarity needed to enter the list.
     fn least(&self) -> f32 {
         match self.products.len() < self.count {
             true => f32::NEG_INFINITY,

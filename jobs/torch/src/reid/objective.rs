@@ -1,22 +1,24 @@
-//! What is learned from a batch, on features of all its pictures.
+//! Training loss over the global batch: triplet, cross-entropy and distillation terms.
 
 use evoring_jobs::kinds::reid::Objective;
 use tch::{Kind, Reduction, Tensor};
 
-/// Share of the cross-entropy that goes to all labels alike (Szegedy et al. 2016, §7).
+/// Label smoothing (Szegedy et al. 2016, §7).
 const SMOOTHING: f64 = 0.1;
-/// Farther than any two features are.
+/// Distance offset that masks a pair out of hard mining.
 const FAR: f64 = 1e6;
 
-/// What an encoder says about one view of each picture of a batch.
+/// Encoder outputs for one augmented view of a batch.
 pub struct View {
-    /// `[pictures, features]`, as the backbone gives them.
+    /// Unnormalized embeddings: `[batch, embedding_dim]`, `f32`.
     pub features: Tensor,
-    /// `[pictures, labels]`, where there is a classifier.
+    /// Classifier logits, if there is a classifier: `[batch, num_labels]`, `f32`.
     pub logits: Option<Tensor>,
 }
 
-/// The loss on the views that the encoder and its slow copy see, averaged over pictures and views.
+/// Returns the loss, averaged over images and views. `slow` holds the EMA teacher's outputs.
+///
+/// `labels`: `[batch]`, `i64`. Returns a scalar, `f32`.
 pub fn loss(objective: &Objective, views: &[View], slow: &[View], labels: &Tensor) -> Tensor {
     let answers: Vec<Tensor> = slow
         .iter()
@@ -42,7 +44,7 @@ pub fn loss(objective: &Objective, views: &[View], slow: &[View], labels: &Tenso
             if let Some(trusted) = &trusted {
                 each *= trusted.to_kind(Kind::Float);
             }
-            // The slow copy saw the other view, where there are two.
+            // With two views, distill from the teacher's prediction for the other view.
             if objective.distill_weight > 0.0
                 && let Some(answer) = answers.get(views.len() - 1 - number)
             {
@@ -59,8 +61,8 @@ pub fn loss(objective: &Objective, views: &[View], slow: &[View], labels: &Tenso
     sum / views.len() as f64
 }
 
-/// ln(1 + exp(farthest of the same label − nearest of another)) for each picture (Hermans et al., *In
-/// Defense of the Triplet Loss*, 2017, §2). Pictures that are not trusted serve nobody.
+/// Returns the per-image soft-margin batch-hard triplet loss (Hermans et al., *In Defense of the
+/// Triplet Loss*, 2017, §2). Only `trusted` images serve as positives or negatives.
 fn triplet(features: &Tensor, labels: &Tensor, trusted: Option<&Tensor>) -> Tensor {
     let distances = Tensor::cdist(features, features, 2.0, None);
     let same = labels.unsqueeze(1).eq_tensor(&labels.unsqueeze(0));

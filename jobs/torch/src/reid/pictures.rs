@@ -1,8 +1,8 @@
-//! Pictures of people: where they lie, who is on them, and their values, decoded when they are needed.
+//! Re-identification datasets with lazily decoded images.
 //!
-//! Names are read as all peers do: `0002_c1s1_000451_03.jpg` is person 2 before camera 1 (Market-1501,
-//! DukeMTMC-reID); in the lists of MSMT17 the third part of a name is the camera. Person −1 is junk and
-//! left out, person 0 is nobody and stays in the gallery as a wrong answer.
+//! `0002_c1s1_000451_03.jpg` is identity 2, camera 1 (Market-1501, DukeMTMC-reID); in MSMT17 lists
+//! the third field is the camera. Identity −1 is junk and is dropped; identity 0 is a distractor
+//! and stays in the gallery.
 
 use super::drawn::{self, Drawn};
 use crate::data::MAX_PIXEL_BYTES;
@@ -19,32 +19,32 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// Nobody that anyone looks for.
+/// Identity of distractor images.
 const NOBODY: i32 = 0;
 /// Bytes of a list of MSMT17, of which the longest has 4 MB.
 const LIST_BYTES: u64 = 64 * JOB_FILE_BYTES as u64;
 
-/// Who is on a picture, and which camera saw it.
+/// Identity and camera of an image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Person {
-    /// As the data set counts them.
+    /// Person ID.
     pub id: i32,
-    /// Likewise.
+    /// Camera ID.
     pub camera: u32,
 }
 
-/// Pictures of one purpose.
+/// The images of one split.
 pub struct Pictures {
     /// `[3, height, width]` that they are resized to.
     shape: [u32; 3],
     files: Vec<PathBuf>,
     people: Option<Vec<Person>>,
-    /// Values of those that were decoded, as long as there is room.
+    /// Decoded pixels, cached until `room` bytes are used.
     decoded: Vec<OnceLock<Arc<[u8]>>>,
     room: AtomicU64,
 }
 
-/// Values `[channel][row][column]` as a picture of this height and width.
+/// Converts channels-first pixels to an RGB image.
 pub fn picture_of(pixels: &[u8], [height, width]: [u32; 2]) -> RgbImage {
     let plane = (height * width) as usize;
     RgbImage::from_fn(width, height, |x, y| {
@@ -53,20 +53,20 @@ pub fn picture_of(pixels: &[u8], [height, width]: [u32; 2]) -> RgbImage {
     })
 }
 
-/// What one trains on, and what one looks for where. Without names of people, only the first has any.
+/// Training, query and gallery splits. Unlabeled datasets have only training images.
 pub struct PeopleSet {
-    /// Pictures to train on.
+    /// Images to train on.
     pub train: Arc<Pictures>,
-    /// Pictures of people to find, who are not in `train`.
+    /// Query images, whose identities do not occur in `train`.
     pub query: Pictures,
-    /// Pictures among which they are to be found.
+    /// Gallery images to rank for each query.
     pub gallery: Pictures,
 }
 
 type Named = (PathBuf, Option<Person>);
 
 impl Pictures {
-    /// Pictures in files.
+    /// Images in files.
     fn new(encoder: &Encoder, named: Vec<Named>) -> Self {
         let people: Option<Vec<Person>> = named.iter().map(|(_, person)| *person).collect();
         let files: Vec<PathBuf> = named.into_iter().map(|(path, _)| path).collect();
@@ -105,43 +105,43 @@ impl Pictures {
         }
     }
 
-    /// A single picture.
+    /// A single image.
     pub fn one(file: &Path, encoder: &Encoder) -> Self {
         Self::new(encoder, vec![(file.to_owned(), None)])
     }
 
-    /// Every picture below a folder, whoever is on it.
+    /// Lists all images under a directory, recursively.
     ///
     /// # Errors
-    /// If there is none.
+    /// Returns an error if there are no images.
     pub fn below(folder: &Path, encoder: &Encoder) -> Result<Self, KernelError> {
         Ok(Self::new(encoder, named_below(folder)?))
     }
 
-    /// How many there are.
+    /// Returns the number of images.
     pub fn count(&self) -> usize {
         self.files.len()
     }
 
-    /// `[3, height, width]`.
+    /// Returns the image shape, `[3, height, width]`.
     pub fn shape(&self) -> [u32; 3] {
         self.shape
     }
 
-    /// Who is on them, if their names say so.
+    /// Returns each image's identity and camera, if the file names encode them.
     pub fn people(&self) -> Option<&[Person]> {
         self.people.as_deref()
     }
 
-    /// The file of a picture.
+    /// The file of an image.
     pub fn file(&self, index: usize) -> &Path {
         &self.files[index]
     }
 
-    /// Values from 0 to 255, `[channel][row][column]`.
+    /// Returns an image's channels-first pixels, from 0 to 255.
     ///
     /// # Errors
-    /// If the file cannot be read.
+    /// Returns an error if the file cannot be read.
     pub fn pixels(&self, index: usize) -> Result<Arc<[u8]>, KernelError> {
         if let Some(known) = self.decoded[index].get() {
             return Ok(known.clone());
@@ -161,7 +161,7 @@ impl Pictures {
         Ok(pixels)
     }
 
-    /// What tells this set from another: names, people and cameras, in their order.
+    /// Returns a digest of the file names, identities and cameras, in order.
     pub fn digest(&self) -> Digest {
         let mut text = Vec::new();
         for (index, file) in self.files.iter().enumerate() {
@@ -174,17 +174,16 @@ impl Pictures {
 }
 
 impl PeopleSet {
-    /// What tells this set from another.
+    /// Returns a digest of all three splits.
     pub fn digest(&self) -> Digest {
         let parts = [&*self.train, &self.query, &self.gallery].map(|part| part.digest().0);
         Digest::of(parts.as_flattened())
     }
 
-    /// Refuses people of whom no other camera has a picture: nothing could be said about an encoder. Without
-    /// anybody to look for there is nothing to refuse.
+    /// Checks that the dataset can be evaluated, unless query and gallery are both empty.
     ///
     /// # Errors
-    /// With what is missing.
+    /// Returns an error if identities are unknown or no query has a cross-camera match.
     pub fn check_answers(&self) -> Result<(), KernelError> {
         let (query, gallery) = (&self.query, &self.gallery);
         if query.count() + gallery.count() == 0 {
@@ -194,7 +193,7 @@ impl PeopleSet {
         let place = place.unwrap_or(Path::new("")).display();
         let (Some(wanted), Some(seen)) = (query.people(), gallery.people()) else {
             return Err(KernelError::Unfit(format!(
-                "beside {place}: expected names like 0002_c1s1_000451_03.jpg (person, camera) for all pictures to look for and to look in"
+                "dataset of {place}: query and gallery file names must encode identity and camera, like 0002_c1s1_000451_03.jpg"
             )));
         };
         let seen: BTreeSet<&Person> = seen.iter().collect();
@@ -206,16 +205,16 @@ impl PeopleSet {
             return Ok(());
         }
         Err(KernelError::Unfit(format!(
-            "beside {place}: none of the {} people that are looked for was seen by two cameras, so nobody could be found",
+            "dataset of {place}: cannot evaluate: none of the {} queries has an identity seen by two cameras",
             wanted.len()
         )))
     }
 }
 
-/// Reads the lists of a source; no picture is opened.
+/// Lists a dataset's files without opening any image.
 ///
 /// # Errors
-/// If there are no pictures where they should be, or nobody could be found among them.
+/// Returns an error if the layout is invalid or a split has no images.
 pub fn read(people: &People, encoder: &Encoder) -> Result<PeopleSet, KernelError> {
     let none = || Pictures::new(encoder, Vec::new());
     let folder = match people {
@@ -255,7 +254,7 @@ pub fn read(people: &People, encoder: &Encoder) -> Result<PeopleSet, KernelError
     };
     if train.is_empty() {
         let message = format!(
-            "{}: one person alone, of whom nothing is left to train on",
+            "{}: only one identity, which leaves no training images",
             folder.display()
         );
         return Err(KernelError::Unfit(message));
@@ -268,7 +267,7 @@ pub fn read(people: &People, encoder: &Encoder) -> Result<PeopleSet, KernelError
     })
 }
 
-/// The first picture of each person by each camera, and all others.
+/// Splits off the first image of each identity and camera as queries.
 fn cut<T>(all: Vec<T>, person: impl Fn(&T) -> Person) -> (Vec<T>, Vec<T>) {
     let mut seen = BTreeSet::new();
     let is_first = |picture: &T| {
@@ -278,7 +277,7 @@ fn cut<T>(all: Vec<T>, person: impl Fn(&T) -> Person) -> (Vec<T>, Vec<T>) {
     all.into_iter().partition(is_first)
 }
 
-/// A folder without parts: every second person is for testing.
+/// Splits a flat directory, holding out every second identity for testing.
 fn halves(named: Vec<Named>) -> [Vec<Named>; 3] {
     let person = |named: &Named| {
         named.1.unwrap_or(Person {
@@ -294,12 +293,13 @@ fn halves(named: Vec<Named>) -> [Vec<Named>; 3] {
         id == NOBODY || tested.contains(&id)
     };
     let (test, train): (Vec<Named>, Vec<Named>) = named.into_iter().partition(is_tested);
-    // What is looked for may be the only answer for another camera; the same camera is passed over anyway.
+    // Queries stay in the gallery: one may be another camera's only match, and same-camera matches
+    // are ignored.
     let (query, _) = cut(test.clone(), person);
     [train, query, test]
 }
 
-/// Pictures below a folder in the order of their names, without junk.
+/// Images below a directory in the order of their names, without junk.
 fn named_below(folder: &Path) -> Result<Vec<Named>, KernelError> {
     let pictures = pictures_below(folder)?.into_iter();
     let named = pictures.map(|path| {
@@ -311,7 +311,10 @@ fn named_below(folder: &Path) -> Result<Vec<Named>, KernelError> {
         .filter(|(_, person)| !person.is_some_and(is_junk))
         .collect();
     if named.is_empty() {
-        let message = format!("{}: no pictures but junk (-1_c….jpg)", folder.display());
+        let message = format!(
+            "{}: contains only junk images (-1_c….jpg)",
+            folder.display()
+        );
         return Err(KernelError::Unfit(message));
     }
     Ok(named)
@@ -399,8 +402,8 @@ mod tests {
             .collect()
     }
 
-    /// Claim: each layout gives people and cameras as its publishers mean them; junk is left out, nobody
-    /// stays. Method: empty files with real names.
+    /// Each layout yields the published identities and cameras; junk is dropped and distractors are
+    /// kept.
     #[test]
     fn layouts_are_understood() {
         let folder = tempfile::tempdir().unwrap();
@@ -458,7 +461,7 @@ mod tests {
             "{error}"
         );
 
-        // One folder: people 2 and 4 are tested; the first picture of each camera is looked for.
+        // One directory: people 2 and 4 are tested; the first image of each camera is looked for.
         let names = [1, 2, 3, 4]
             .map(|id| ["c1_1", "c1_2", "c2_1"].map(|rest| format!("flat/deep/{id:04}_{rest}.png")));
         let names: Vec<&str> = names.iter().flatten().map(String::as_str).collect();
@@ -480,7 +483,7 @@ mod tests {
         assert_eq!(set.query.count() + set.gallery.count(), 0);
     }
 
-    /// Claim: what nobody could be found in is refused before anything runs, with the folder.
+    /// Datasets without cross-camera matches are rejected up front, naming the directory.
     #[test]
     fn sets_without_an_answer_are_refused() {
         let folder = tempfile::tempdir().unwrap();
@@ -505,8 +508,8 @@ mod tests {
         }
     }
 
-    /// Claim: workers that have other files notice it. Method: two ranks with a folder each, of which one has
-    /// a picture more.
+    /// Workers that have other files notice it. Method: two ranks with a directory each, of which
+    /// one has an image more.
     #[test]
     fn other_files_are_noticed() {
         let folder = tempfile::tempdir().unwrap();
@@ -525,8 +528,7 @@ mod tests {
         }
     }
 
-    /// Claim: a drawn world has the people and cameras that it says, those of training and test differ, and
-    /// another seed is another world.
+    /// Synthetic domains have disjoint training and test identities and depend on the seed.
     #[test]
     fn drawn_worlds() {
         let world = |seed| {

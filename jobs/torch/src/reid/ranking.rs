@@ -1,8 +1,8 @@
-//! How well people are found, by the rule of Market-1501 (Zheng et al. 2015, §4): pictures of the person
-//! by the same camera are passed over, other people by that camera are not. Of equally near pictures the
-//! earlier in the gallery comes first. Queries without an answer are left out.
+//! Retrieval metrics (mAP, CMC, mINP) under the Market-1501 protocol (Zheng et al. 2015, §4).
+//! Gallery images with the query's identity and camera are ignored, ties go to the lower index, and
+//! queries without a match are skipped.
 //!
-//! No list is sorted: the place of an answer is the number of pictures that are nearer.
+//! Nothing is sorted: the rank of a match is the number of closer images.
 
 use super::clusters::Sets;
 use super::pictures::Person;
@@ -13,34 +13,34 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use tch::Tensor;
 
-/// Queries whose distances are computed at once, at most, and the distances: 64 MB.
+/// Maximum queries and distances (64 MB) per chunk.
 const QUERIES: usize = 1_024;
 const DISTANCES: usize = 1 << 24;
-/// Queries whose distances are counted, about: enough for a picture.
+/// Approximate number of queries sampled for the distance histograms.
 const COUNTED: usize = 500;
-/// Ranks at which a hit is counted.
+/// CMC ranks.
 const RANKS: [usize; 3] = [1, 5, 10];
-/// Share of the Jaccard distance in re-ranked distances, and its neighbours (Zhong et al. 2017, §4.2).
+/// Weight of the Jaccard distance in re-ranking, and its `k1` and `k2` (Zhong et al. 2017, §4.2).
 const RERANKED: f32 = 0.7;
 const RERANK_NEIGHBOURS: [u32; 2] = [20, 6];
 
-/// People to find, and where.
+/// Query and gallery embeddings with their identities.
 #[derive(Clone, Copy)]
 pub struct Ranking<'a> {
-    /// `[queries, features]`, length 1 each.
+    /// Query embeddings: `[num_queries, embedding_dim]`, `f32`, L2-normalized.
     pub queries: &'a Tensor,
-    /// Who they are.
+    /// Identity and camera of each query.
     pub wanted: &'a [Person],
-    /// `[pictures, features]`, likewise.
+    /// Gallery embeddings: `[gallery_size, embedding_dim]`, `f32`, L2-normalized.
     pub gallery: &'a Tensor,
-    /// Who is on them.
+    /// Identity and camera of each gallery image.
     pub seen: &'a [Person],
 }
 
-/// Scores and distances; each shard looks for its part of the people.
+/// Computes retrieval metrics and distance histograms, sharding queries across ranks.
 ///
 /// # Errors
-/// If a member of the gang is gone.
+/// Returns an error if a rank is lost.
 pub fn score(
     ranking: Ranking<'_>,
     rerank: bool,
@@ -56,8 +56,7 @@ pub fn score(
         by_person.entry(person.id).or_default().push(picture);
     }
     let every = ranking.wanted.len().div_ceil(COUNTED);
-    // Pairs of one person and of two, by distance; and of each query that has an answer its precision, the
-    // first place, and hits by the last place.
+    // Each shard returns both histograms, then AP, first-match rank and INP for each valid query.
     let found = by_shard(ranking.wanted.len(), gang, |own| {
         let (mut found, mut pairs) = (Vec::new(), [[0u32; BINS]; 2]);
         distances(ranking, sets.as_ref(), own, |query, distances| {
@@ -65,7 +64,7 @@ pub fn score(
             if query.is_multiple_of(every) {
                 for (seen, distance) in ranking.seen.iter().zip(distances.iter()) {
                     let bin = (f64::from(*distance) / BIN) as usize;
-                    // By one camera both pictures may be of one moment.
+                    // Same-camera pairs may be near duplicates.
                     if seen.camera != wanted.camera {
                         pairs[usize::from(seen.id != wanted.id)][bin.min(BINS - 1)] += 1;
                     }
@@ -116,8 +115,8 @@ pub fn score(
     })
 }
 
-/// Hands out the distances of each query of a range from the whole gallery: 2 − 2 cos, re-ranked where
-/// there are sets (of the queries and then the gallery).
+/// Calls `see` with the gallery distances (`2 − 2·cos`) of each query in `own`. Re-ranks if given
+/// `sets`, which encodes the queries followed by the gallery.
 pub fn distances(
     ranking: Ranking<'_>,
     sets: Option<&Sets>,
@@ -156,10 +155,10 @@ pub fn distances(
     }
 }
 
-/// Pictures of each person.
+/// Images of each person.
 type ByPerson = BTreeMap<i32, Vec<usize>>;
 
-/// Places of the pictures that show the person by another camera, ascending from 0.
+/// Returns the zero-based ranks of the cross-camera matches, ascending.
 fn places_of_answers(
     wanted: Person,
     seen: &[Person],
@@ -173,7 +172,7 @@ fn places_of_answers(
     let place = |answer: &usize| {
         let (before, behind) = distances.split_at(*answer);
         let distance = distances[*answer];
-        // Of equally near pictures the earlier comes first. 32 bits each: twice as many at once.
+        // Ties go to the lower index. Counting in `u32` doubles the SIMD width.
         let count = |all: &[f32], is_ahead: fn(f32, f32) -> bool| {
             let ahead = all
                 .iter()
@@ -197,7 +196,7 @@ mod tests {
     use super::*;
     use evoring_runtime::process_group::SingleProcess;
 
-    /// Claim: scores are those of the definition, with junk of the same camera, ties, and queries without
+    /// Scores are those of the definition, with junk of the same camera, ties, and queries without
     /// an answer. Method: by hand, with distances that are exact.
     #[test]
     fn scores_by_hand() {
@@ -208,7 +207,7 @@ mod tests {
             (1.0, person(1, 1)), // the same camera: passed over
             (0.8, person(2, 1)), // wrong
             (0.8, person(1, 2)), // right, behind its equal
-            (0.6, person(0, 2)), // nobody
+            (0.6, person(0, 2)), // distractor
             (0.0, person(1, 3)), // right, last
         ];
         let values = |x: f32| [x, (1.0 - x * x).sqrt()];

@@ -1,4 +1,4 @@
-//! Kernel `reid.search`: pictures that show whom another one shows.
+//! Kernel `reid.search`: ranks gallery images by similarity to a query.
 
 use super::encoder::{features, modules, unit};
 use super::pictures::Pictures;
@@ -16,14 +16,14 @@ use evoring_runtime::kernel::{Exchange, GangKernel, Output, Task, Work};
 use evoring_runtime::process_group::ProcessGroup;
 use std::path::Path;
 
-/// Parts that the gallery is cut into.
+/// Number of gallery shards.
 const SHARDS: u32 = 4;
 
 pub(super) struct Search;
 
 impl GangKernel for Search {
     fn exchange(&self, _: &Work<'_>) -> Result<Exchange, KernelError> {
-        // It gathers features and sums nothing.
+        // This kernel only gathers; it needs no all-reduce buffer.
         let (shards, values) = (SHARDS, 1);
         Ok(Exchange { shards, values })
     }
@@ -57,9 +57,9 @@ struct Searching {
     model: Model,
     query: Pictures,
     gallery: Pictures,
-    /// Pictures that could be read, after the only step, …
+    /// Number of readable gallery images.
     looked_at: u32,
-    /// … and the most similar ones: index in the gallery, similarity.
+    /// Top matches as gallery index and similarity.
     found: Vec<(usize, f32)>,
 }
 
@@ -82,7 +82,7 @@ impl Task for Searching {
         gang: &mut dyn ProcessGroup,
     ) -> Result<Vec<(&'static str, f64)>, KernelError> {
         let query = features(&self.model, &self.query, false, gang)?;
-        // A broken picture among many is no reason to find nothing.
+        // Skip corrupt gallery images rather than fail the search.
         let all = features(&self.model, &self.gallery, true, gang)?;
         let judge = |row: usize| match self.gallery.file(all.pictures[row]) == self.query.file(0) {
             true => Judgement::PassedOver,

@@ -1,4 +1,4 @@
-//! A sheet of pictures that a person can judge: each row has someone to find, and the most similar pictures.
+//! Ranking visualization: one row per query, followed by its top matches.
 
 use super::pictures::{Pictures, picture_of};
 use crate::nn::weights::float_values;
@@ -7,39 +7,42 @@ use image::{ImageFormat, Rgb, RgbImage, imageops};
 use std::io::Cursor;
 use tch::Tensor;
 
-/// Height of a picture on the sheet, and the width of its frame, in pixels.
+/// Height of an image on the sheet, and the width of its frame, in pixels.
 const HEIGHT: u32 = 128;
 const FRAME: u32 = 4;
-/// Between two pictures, and between the one to find and the others.
+/// Gaps in pixels between matches, and after the query.
 const GAP: u32 = 6;
 const FIRST_GAP: u32 = 24;
-/// Okabe and Ito's colours, which people with colour-blindness can tell apart.
+/// The colorblind-safe Okabe-Ito palette.
 const BLUE: Rgb<u8> = Rgb([0x00, 0x72, 0xB2]);
 const GREEN: Rgb<u8> = Rgb([0x00, 0x9E, 0x73]);
 const ORANGE: Rgb<u8> = Rgb([0xD5, 0x5E, 0x00]);
 const GREY: Rgb<u8> = Rgb([0xB0, 0xB0, 0xB0]);
 
-/// A similar picture.
+/// A retrieved gallery image.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Similar {
-    /// Its row among the features.
+    /// Row in the gallery embeddings.
     pub row: usize,
-    /// Cosine of the angle between the features, from −1 to 1.
+    /// Cosine similarity to the query.
     pub similarity: f32,
-    /// Whether it shows who is looked for; `None` where nobody knows.
+    /// Whether the identity matches the query's; `None` if unlabeled.
     pub is_right: Option<bool>,
 }
 
-/// What is known about a picture.
+/// Status of a gallery image for one query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Judgement {
-    /// It is no answer, right or wrong.
+    /// Excluded from the ranking.
     PassedOver,
     /// See [`Similar::is_right`].
     Shown(Option<bool>),
 }
 
-/// The `count` rows of `gallery` that are most similar to `query` (`[features]`), all of length 1.
+/// Returns the top `count` gallery rows by cosine similarity.
+///
+/// `query`: `[embedding_dim]`. `gallery`: `[gallery_size, embedding_dim]`. Both `f32`,
+/// L2-normalized.
 pub fn most_similar(
     query: &Tensor,
     gallery: &Tensor,
@@ -65,22 +68,22 @@ pub fn most_similar(
     all
 }
 
-/// A row of the sheet: whom to find, and what was found, as pictures and whether they are right.
+/// A query and its matches in the figure.
 pub struct Row<'a> {
-    /// Where the first picture is from, and which it is.
+    /// Image set and index of the query.
     pub query: (&'a Pictures, usize),
-    /// The others.
+    /// Image set, index and correctness of each match.
     pub found: Vec<(&'a Pictures, usize, Option<bool>)>,
 }
 
-/// The sheet as PNG: blue frames for those to find, green for right answers, orange for wrong ones, grey
-/// where nobody knows.
+/// Renders the figure as PNG. Frames are blue for queries, green for correct matches, orange for
+/// wrong ones and gray if unlabeled.
 ///
 /// # Errors
-/// If a picture cannot be read.
+/// Returns an error if an image cannot be read.
 pub fn sheet(rows: &[Row<'_>]) -> Result<Vec<u8>, KernelError> {
     let Some(first) = rows.first() else {
-        return Err(KernelError::Unfit("no pictures to show".to_owned()));
+        return Err(KernelError::Unfit("no images to show".to_owned()));
     };
     let [_, height, width] = first.query.0.shape();
     let width = (HEIGHT * width).div_ceil(height.max(1));
@@ -122,7 +125,7 @@ pub fn sheet(rows: &[Row<'_>]) -> Result<Vec<u8>, KernelError> {
     Ok(png.into_inner())
 }
 
-/// A picture as the network sees it, large enough for people.
+/// Returns an image resized for display.
 fn scaled(pictures: &Pictures, index: usize, width: u32) -> Result<RgbImage, KernelError> {
     let pixels = pictures.pixels(index)?;
     let [_, height, own_width] = pictures.shape();

@@ -1,4 +1,4 @@
-//! Whole trainings on the drawn world, and clusters against their definition.
+//! Whole trainings on the synthetic world, and clusters against their definition.
 
 use super::clusters::{SPREAD, Sets, cluster};
 use super::train::Train;
@@ -113,8 +113,9 @@ fn dense(features: &Tensor, settings: &Clusters) -> (Vec<Vec<f32>>, Vec<Option<u
     (distances, labels)
 }
 
-/// Claim: sparse distances and labels are those of the definition, ties included, however many ranks
-/// compute them. Method: 300 rows whose products are exact, so that nearly every neighbour has equals.
+/// Sparse distances and labels are those of the definition, ties included, however many ranks
+/// compute them. Method: 300 rows whose products are exact, so that nearly every neighbor has
+/// equals.
 #[test]
 fn clusters_are_those_of_the_definition() {
     crate::initialise();
@@ -151,7 +152,7 @@ fn clusters_are_those_of_the_definition() {
     }
 }
 
-/// A job with the slow copy and a classifier: two epochs of three steps on drawn people.
+/// A job with the EMA teacher and a classifier: two epochs of three steps on synthetic people.
 fn call() -> TrainCall {
     let text = "name = \"x\"\nkind = \"reid.train\"\nmethod = \"scc\"\n[data]\nset = \"drawn\"\n[train]\nepochs = 2\nsteps_per_epoch = 3\ncheckpoint_steps = 2\n[clusters]\neps = 0.6\n";
     let spec = evoring_jobs::job_file::parse("x.toml", text).unwrap();
@@ -187,7 +188,8 @@ fn work<'a>(payload: &'a [u8], scratch: &'a Path) -> Work<'a> {
     }
 }
 
-/// Runs a training on so many ranks; gives the output of each, with the first one's checkpoints.
+/// Runs a training run on so many ranks; gives the output of each, with the first one's
+/// checkpoints.
 fn run(
     call: &TrainCall,
     ranks: u32,
@@ -219,9 +221,9 @@ fn run(
     Ok((outputs, first.unwrap_or_default()))
 }
 
-/// Claim: 1, 2, 3 and 4 ranks give the same weights, history and picture, and so does a training that goes
-/// on from a checkpoint in the middle of an epoch with other ranks. Method: threads as ranks, the objective
-/// that uses every part.
+/// 1, 2, 3 and 4 ranks give the same weights, history and image, and so does a training run that
+/// resumes from a checkpoint in the middle of an epoch with other ranks. Method: threads as ranks,
+/// the objective that uses every part.
 #[test]
 fn ranks_and_interruptions_leave_the_same_bytes() {
     let folder = tempfile::tempdir().unwrap();
@@ -257,7 +259,7 @@ fn ranks_and_interruptions_leave_the_same_bytes() {
     assert!(matches!(error, KernelError::OtherData { .. }), "{error}");
 }
 
-/// Claim: the gate works with and without what else the slow copy is asked for.
+/// The agreement filter works with and without distillation.
 #[test]
 fn labels_may_count_only_where_they_are_confirmed() {
     let folder = tempfile::tempdir().unwrap();
@@ -275,8 +277,8 @@ fn labels_may_count_only_where_they_are_confirmed() {
     assert_ne!(weights[0], weights[1]);
 }
 
-/// Claim: a broken picture ends the job with its name before anything is trained, or is left out where the
-/// job allows it. Method: a small folder with one truncated file.
+/// A corrupt image ends the job with its name before anything is trained, or is left out where the
+/// job allows it. Method: a small directory with one truncated file.
 #[test]
 fn broken_pictures_are_named_or_left_out() {
     let folder = tempfile::tempdir().unwrap();

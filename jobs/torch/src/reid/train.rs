@@ -1,12 +1,11 @@
-//! Kernel `reid.train`: an encoder that finds people again.
+//! Kernel `reid.train`: trains a re-identification encoder.
 //!
-//! Step 0 looks at the pictures and says how well people are found before the training; the last step says
-//! how well they are found after it. In between each epoch makes labels from clusters of the features (or
-//! takes the given ones) and trains on them.
+//! The first and last steps evaluate retrieval. Each epoch in between trains on pseudo-labels from
+//! clustering, or on ground-truth labels.
 //!
-//! Each shard runs its pictures through the backbone; their features are gathered, and every rank computes
-//! the loss of the whole batch from them, so that the hardest pairs are found over all shards. The
-//! gradient of its own features then goes back through each shard. So the bits depend on the job alone.
+//! Embeddings are all-gathered and every rank computes the global loss, so hard mining spans all
+//! shards. Each shard then backpropagates its own embeddings' gradient. Results are bitwise
+//! independent of the number of ranks.
 
 use super::classifier::{Classifier, means};
 use super::clusters::cluster;
@@ -61,27 +60,27 @@ type Prepared = (Batch, Vec<Vec<f32>>);
 struct Training {
     call: TrainCall,
     set: PeopleSet,
-    /// Whether an earlier training of the job learned from other pictures.
+    /// Whether the encoder was pretrained on another dataset in an earlier stage.
     has_start: bool,
     model: Model,
     optimizer: Optimizer,
-    /// Follows the model slowly, where the objective needs it.
+    /// EMA teacher, if the objective uses one.
     slow: Option<Model>,
-    /// Of the model and of its slow copy, where the objective needs them.
+    /// Student and teacher classifier heads, as the objective requires.
     classifiers: Vec<Classifier>,
-    /// Of this epoch, from the first step of this process on.
+    /// Prefetcher for the remainder of the epoch.
     batches: Option<Prefetch<Prepared>>,
     rest: Rest,
-    /// After the last step.
+    /// Ranking figure as PNG, set by the last step.
     gallery: Option<Vec<u8>>,
 }
 
-/// What else the next step depends on.
+/// Checkpointed state other than models and optimizers.
 #[derive(Default, Serialize, Deserialize)]
 struct Rest {
-    /// Content of the lists of pictures.
+    /// Digest of the dataset.
     data: [u8; 32],
-    /// Pictures of each label in this epoch.
+    /// Images of each label in this epoch.
     members: Members,
     history: History,
 }
@@ -163,12 +162,12 @@ impl Training {
         self.classifiers = classifiers.collect();
     }
 
-    /// Steps between the first and the last.
+    /// Returns the number of training steps, excluding both evaluations.
     fn training_steps(&self) -> u64 {
         u64::from(self.call.recipe.epochs) * u64::from(self.call.recipe.steps_per_epoch)
     }
 
-    /// How well people are found with the encoder as it is; after the training also a picture of it.
+    /// Evaluates retrieval; the last evaluation also renders the ranking figure.
     fn look(&mut self, is_last: bool, gang: &mut dyn ProcessGroup) -> Result<Found, KernelError> {
         if !self.call.is_scored {
             return Ok(Found::default());
@@ -180,7 +179,8 @@ impl Training {
         Ok(found)
     }
 
-    /// Labels for an epoch. They follow from the encoder, so that a step that is taken again makes the same.
+    /// Assigns an epoch's labels. They depend only on the encoder, so a retried step reproduces
+    /// them.
     fn label(&mut self, epoch: u64, gang: &mut dyn ProcessGroup) -> Result<(), KernelError> {
         let call = &self.call;
         let own = features(&self.model, &self.set.train, call.skip_corrupt, gang)?;
@@ -208,7 +208,7 @@ impl Training {
             loss: 0.0,
         });
         if members.len() < 2 {
-            // Those of the epoch before still serve.
+            // Keep the previous epoch's labels.
             return match self.rest.members.is_empty() {
                 true => Err(labels::useless(&found, &call.labels)),
                 false => Ok(()),
@@ -256,7 +256,7 @@ impl Training {
         };
         let lost = |lost| KernelError::lost(step, lost);
 
-        // Forward, by shard: features of the encoder, and then those of its slow copy.
+        // Forward, by shard: features of the encoder, and then those of its EMA teacher.
         let (mut passes, mut own) = (Vec::new(), Vec::new());
         for values in &values {
             let images = images(values, &self.set.train);
@@ -297,7 +297,7 @@ impl Training {
             None => Vec::new(),
         };
         let loss = loss(&self.call.objective, &seen, &slow, &labels);
-        // Where only the gate uses it, it learns nothing.
+        // A classifier used only by the agreement filter gets no gradient.
         let goal = &self.call.objective;
         let learns = goal.ce_weight > 0.0 || goal.distill_weight > 0.0;
         let classifier = self.classifiers.first().filter(|_| learns);
@@ -337,7 +337,7 @@ impl Training {
         Ok(loss.double_value(&[]))
     }
 
-    /// Moves the slow copies; in the first steps they are the newest.
+    /// Updates the EMA teacher. The decay ramps up from 0.
     fn follow(&mut self, step: u64) {
         let Some(slow) = &mut self.slow else {
             return;
@@ -350,7 +350,7 @@ impl Training {
     }
 }
 
-/// Scores as they are shown while the job runs, in percent.
+/// Returns progress metrics in percent.
 fn shown(found: &Found) -> Vec<(&'static str, f64)> {
     let Some(scores) = found.scores else {
         return Vec::new();

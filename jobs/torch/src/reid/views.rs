@@ -1,4 +1,4 @@
-//! Which pictures a step sees, and how they are changed: by (seed, step, sample), never by rank.
+//! Batch sampling and augmentation, determined by seed, step and sample, never by rank.
 
 use super::pictures::Pictures;
 use evoring_jobs::kinds::reid::{Changes, Recipe};
@@ -8,20 +8,19 @@ use evoring_runtime::KernelError;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Sides of an erased rectangle, as shares of the picture's.
+/// Range of side lengths for random erasing, as fractions of the image.
 const ERASED: [f64; 2] = [0.1, 0.5];
 
-/// Pictures of a step, of which each shard computes an equal part.
+/// Images of a step, of which each shard computes an equal part.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Batch {
-    /// Index of each picture.
+    /// Index of each image.
     pub pictures: Vec<usize>,
-    /// Its label.
+    /// Label of each image.
     pub labels: Vec<i64>,
 }
 
-/// Draws people (or clusters) and pictures of each, without looking at cameras. Pictures of one person are
-/// as far from each other as there is room, so that every shard sees many people.
+/// Samples a PK batch, ignoring cameras. Identities are interleaved so that every shard sees many.
 pub fn batch(recipe: &Recipe, members: &[Vec<usize>], seed: u64, step: u64) -> Batch {
     let mut stream = Stream::new(seed, Purpose::Batch, step, 0);
     let [people, pictures] =
@@ -42,7 +41,7 @@ pub fn batch(recipe: &Recipe, members: &[Vec<usize>], seed: u64, step: u64) -> B
     Batch { pictures, labels }
 }
 
-/// `count` of `all` numbers, none twice unless there are too few.
+/// Samples `count` indices below `all`, with replacement only if there are too few.
 fn draw(stream: &mut Stream, all: usize, count: usize) -> Vec<usize> {
     if all < count {
         return (0..count)
@@ -58,10 +57,10 @@ fn draw(stream: &mut Stream, all: usize, count: usize) -> Vec<usize> {
     numbers
 }
 
-/// Values of a picture that a network is given, `[channel][row][column]`.
+/// Returns an image's normalized channels-first pixels without augmentation.
 ///
 /// # Errors
-/// If it cannot be read.
+/// Returns an error if the image cannot be read.
 pub fn plain(pictures: &Pictures, index: usize) -> Result<Vec<f32>, KernelError> {
     let [_, height, width] = pictures.shape().map(|side| side as usize);
     let pixels = pictures.pixels(index)?;
@@ -79,25 +78,25 @@ fn normalised(value: f32, channel: usize) -> f32 {
     (value / 255.0 - IMAGENET_MEAN[channel]) / IMAGENET_DEVIATION[channel]
 }
 
-/// Makes the views of a step's pictures.
+/// Generates augmented views of a batch.
 #[derive(Clone)]
 pub struct ViewMaker {
-    /// The pictures.
+    /// Source images.
     pub pictures: Arc<Pictures>,
-    /// How they are changed.
+    /// Augmentation settings.
     pub changes: Changes,
-    /// Views of each.
+    /// Views per image.
     pub views: u32,
-    /// Seed of the changes.
+    /// Augmentation seed.
     pub seed: u64,
 }
 
 impl ViewMaker {
-    /// Views of the pictures at `places` of a batch, as [`plain`] gives values: first all of them in their
-    /// first view, then in the second.
+    /// Returns augmented, normalized pixels for the batch positions `places`, as
+    /// `[view][image][channel][row][column]`.
     ///
     /// # Errors
-    /// If a picture cannot be read.
+    /// Returns an error if an image cannot be read.
     pub fn make(
         &self,
         step: u64,
@@ -141,12 +140,12 @@ impl ViewMaker {
         };
         for (channel, plane) in pixels.chunks_exact(height * width).enumerate() {
             for row in 0..height {
-                // The border is repeated outside.
+                // Replicate padding.
                 let line = &plane[near(row, down, height) * width..][..width];
                 let is_erased = is_erased && rows.contains(&row);
                 values.extend((0..width).map(|column| {
                     if is_erased && columns.contains(&column) {
-                        // The mean of all pictures.
+                        // Zero is the mean after normalization.
                         return 0.0;
                     }
                     let from = near(column, right, width);

@@ -1,5 +1,5 @@
-//! A network in training: its parameters and running statistics, each in one flat row, for sums over
-//! shards, optimizers and checkpoints.
+//! A trainable model. Parameters and batch-norm buffers are each stored in a flat vector, for
+//! all-reduce, optimizers and checkpoints.
 
 use crate::device::device;
 use crate::error::torch_error;
@@ -16,26 +16,26 @@ use std::ops::Range;
 use std::path::Path;
 use tch::{CModule, Device, Kind, TchError, Tensor};
 
-/// Weight of the newest batch in running statistics.
+/// Batch-norm momentum: weight of the newest batch in the running statistics.
 const STATISTICS_MOMENTUM: f32 = 0.1;
 
-/// Bytes of a TorchScript file that will be read.
+/// Maximum size of a TorchScript file.
 const MAX_SCRIPT_BYTES: u64 = 8 << 30;
-/// Images that go through a network at once in evaluation, at most, and their pixels: larger tensors are new
-/// memory each time, which the system clears first.
+/// Maximum images and pixels per evaluation batch on a CPU. Larger tensors get freshly zeroed
+/// memory from the OS on every allocation.
 const AT_ONCE: u32 = 64;
 const PIXELS_AT_ONCE: u32 = 1 << 18;
-/// A GPU takes so many times as many.
+/// Multiplier of the evaluation batch size on a GPU.
 const ON_GPU: u32 = 16;
 
-/// How many images of this height and width go through a network at once in evaluation.
+/// Returns the evaluation batch size for images of this height and width.
 pub fn images_at_once([height, width]: [u32; 2]) -> usize {
     let pixels = height.saturating_mul(width).max(1);
     let times = if device().is_cuda() { ON_GPU } else { 1 };
     (times * PIXELS_AT_ONCE / pixels).clamp(1, times * AT_ONCE) as usize
 }
 
-/// Values on their way to libtorch that stay in the processor's cache.
+/// Values copied to libtorch per chunk, sized to fit the CPU cache.
 const SHOWN_AT_ONCE: usize = 1 << 16;
 
 /// A network with its parameters.
@@ -49,26 +49,26 @@ pub struct Model {
 #[derive(Debug)]
 enum Body {
     Modules(Vec<Module>),
-    /// And the digest of its file.
+    /// A TorchScript module and the digest of its file.
     Script(CModule, Digest),
 }
 
-/// Tensors in one row, and the same for libtorch.
+/// Tensors stored in one flat host vector and mirrored in libtorch.
 #[derive(Debug)]
 struct Flat {
     described: Vec<Described>,
     values: Vec<f32>,
-    /// `values` for libtorch, on its device; the tensors are views into it.
+    /// Device copy of `values`; `tensors` are views into it.
     mirror: Tensor,
     tensors: Vec<Tensor>,
 }
 
-/// What a forward pass in training gives.
+/// Result of a forward pass in training mode.
 #[derive(Debug)]
 pub struct Forward {
-    /// What the last module gives.
+    /// Output of the last module, `f32`, on the host.
     pub output: Tensor,
-    /// Means and variances of the batch, in the order of the running statistics.
+    /// Batch means and variances, each `[channels]`, `f32`, in the order of the running statistics.
     pub statistics: Vec<Tensor>,
 }
 
@@ -99,7 +99,7 @@ impl Flat {
         }
     }
 
-    /// Shows libtorch the values as they are now.
+    /// Copies `values` to the libtorch mirror.
     fn show(&mut self) {
         tch::no_grad(|| {
             let mut start = 0;
@@ -111,7 +111,7 @@ impl Flat {
         });
     }
 
-    /// Each tensor's name, sizes and place in the row.
+    /// Returns each tensor's description and its range in `values`.
     fn ranges(&self) -> impl Iterator<Item = (&Described, Range<usize>)> {
         let mut start = 0;
         self.described.iter().map(move |tensor| {
@@ -131,13 +131,13 @@ fn run_script(script: &CModule, images: &Tensor) -> Result<Tensor, KernelError> 
     })
 }
 
-/// Where callers want an answer; its gradients find their way back.
+/// Moves a tensor to the host, preserving autograd history.
 fn on_processor(answer: Tensor) -> Tensor {
     answer.to_device(Device::Cpu)
 }
 
 impl Model {
-    /// Starts from `weights`, which have every tensor of the modules.
+    /// Creates a model from `weights`, which must contain every tensor of `modules`.
     pub fn new(modules: Vec<Module>, weights: &Weights) -> Self {
         let (learned, running) = tensors(&modules)
             .into_iter()
@@ -149,13 +149,13 @@ impl Model {
         }
     }
 
-    /// A TorchScript file. Parameters that it has frozen stay as they are, and so do running statistics:
-    /// batch norm works as in evaluation.
+    /// Loads a TorchScript module in eval mode. Frozen parameters and running statistics are never
+    /// updated.
     ///
     /// # Errors
-    /// If libtorch cannot read it, or nothing in it can be trained.
+    /// Returns an error if the file cannot be loaded or has no trainable parameters.
     pub fn script(path: &Path) -> Result<Self, KernelError> {
-        // What is compiled after a few passes has other bits than what ran before.
+        // JIT optimization starts after a few passes and would change the results bitwise.
         tch::jit::f_set_graph_executor_optimize(false).map_err(torch_error)?;
         tch::jit::f_set_profiling_mode(false).map_err(torch_error)?;
         let bytes = read_bounded(path, MAX_SCRIPT_BYTES)?;
@@ -191,36 +191,39 @@ impl Model {
         })
     }
 
-    /// Values that [`Model::write_gradients`] writes: gradients and statistics.
+    /// Returns the number of values that [`Model::write_gradients`] writes: gradients and batch
+    /// statistics.
     pub fn exchanged(&self) -> usize {
         self.learned.values.len() + self.running.values.len()
     }
 
-    /// All parameters in one row.
+    /// Returns all parameters as a flat slice.
     pub fn parameters(&self) -> &[f32] {
         &self.learned.values
     }
 
-    /// The parameters as tensors, in the order in which a pass uses them.
+    /// Returns the parameters in forward order: `f32`, shaped as in PyTorch's `state_dict`.
     pub fn learned(&self) -> &[Tensor] {
         &self.learned.tensors
     }
 
-    /// All running statistics in one row.
+    /// Returns all batch-norm running statistics as a flat slice.
     pub fn statistics(&self) -> &[f32] {
         &self.running.values
     }
 
-    /// A training pass for a network whose modules do not run in a row, and has no dropout.
+    /// Starts a training-mode pass for a non-sequential network without dropout.
     pub fn pass(&self) -> Pass<'_> {
         Pass::training(&self.learned.tensors, Vec::new())
     }
 
-    /// Runs images through the network as in training, with a stream of random numbers for each where
-    /// the network has dropout.
+    /// Runs a forward pass in training mode. `streams` holds one dropout RNG per image.
+    ///
+    /// `images`: `[batch, channels, height, width]`, `f32`. The output is `[batch, outputs]`,
+    /// `f32`.
     ///
     /// # Errors
-    /// If a script fails.
+    /// Returns an error if the TorchScript module fails.
     pub fn forward(&self, images: &Tensor, streams: Vec<Stream>) -> Result<Forward, KernelError> {
         let modules = match &self.body {
             Body::Modules(modules) => modules,
@@ -236,18 +239,24 @@ impl Model {
         })
     }
 
-    /// Runs images through the network as in evaluation.
+    /// Runs a forward pass in eval mode without gradients.
+    ///
+    /// `images`: `[batch, channels, height, width]`, `f32`. Returns `[batch, outputs]`, `f32`, on
+    /// the host.
     ///
     /// # Errors
-    /// If a script fails.
+    /// Returns an error if the TorchScript module fails.
     pub fn evaluate(&self, images: &Tensor) -> Result<Tensor, KernelError> {
         tch::no_grad(|| self.respond(images))
     }
 
-    /// As [`Model::evaluate`], but the output can be differentiated by the images.
+    /// Runs a forward pass in eval mode with autograd enabled, for input gradients.
+    ///
+    /// `images`: `[batch, channels, height, width]`, `f32`. Returns `[batch, outputs]`, `f32`, on
+    /// the host.
     ///
     /// # Errors
-    /// If a script fails.
+    /// Returns an error if the TorchScript module fails.
     pub fn respond(&self, images: &Tensor) -> Result<Tensor, KernelError> {
         match &self.body {
             Body::Modules(modules) => {
@@ -258,8 +267,10 @@ impl Model {
         }
     }
 
-    /// A forward pass in evaluation that can be gone back by any rule; `None` for scripts, whose layers cannot
-    /// be reached.
+    /// Records an eval-mode forward pass for a custom backward pass. Returns `None` for TorchScript
+    /// modules, whose layers are opaque.
+    ///
+    /// `images`: `[batch, channels, height, width]`, `f32`.
     pub fn trace(&self, images: &Tensor) -> Option<Trace> {
         match &self.body {
             Body::Modules(modules) => Some(tch::no_grad(|| {
@@ -269,15 +280,18 @@ impl Model {
         }
     }
 
-    /// A pass in evaluation.
+    /// Starts an eval-mode pass.
     pub fn evaluation(&self) -> Pass<'_> {
         Pass::evaluation(&self.learned.tensors, &self.running.tensors)
     }
 
-    /// Writes the gradients of `loss`, and then `statistics`, to the front of `buffer`; gives the rest.
+    /// Writes the gradients of `loss`, then `statistics`, to the front of `buffer`, and returns the
+    /// remainder.
+    ///
+    /// `loss`: scalar, `f32`. `statistics`: each `[channels]`, `f32`.
     ///
     /// # Errors
-    /// If libtorch refuses.
+    /// Returns an error if the backward pass fails.
     pub fn write_gradients<'b>(
         &self,
         loss: &Tensor,
@@ -306,8 +320,8 @@ impl Model {
         Ok(rest)
     }
 
-    /// Changes the parameters; `change` gets their row, and where in it weights are that decay: those of
-    /// convolutions and dense layers.
+    /// Updates the parameters in place. `change` receives the flat parameters and the parameter
+    /// groups, flagged `true` where weight decay applies (convolution and linear weights).
     pub fn update(&mut self, change: impl FnOnce(&mut [f32], &[(Range<usize>, bool)])) {
         let stretches: Vec<(Range<usize>, bool)> = self
             .learned
@@ -318,7 +332,8 @@ impl Model {
         self.learned.show();
     }
 
-    /// Moves the running statistics a tenth of the way to the mean of `batches` batches with these sums.
+    /// Updates the running statistics with momentum 0.1, from the summed statistics of `batches`
+    /// batches.
     pub fn move_statistics(&mut self, sums: &[f32], batches: u32) {
         let each = 1.0 / batches as f32;
         for (value, sum) in self.running.values.iter_mut().zip(sums) {
@@ -327,13 +342,16 @@ impl Model {
         self.running.show();
     }
 
-    /// Takes over other running statistics, as many as there are.
+    /// Replaces the running statistics with a slice of the same length.
     pub fn set_statistics(&mut self, statistics: &[f32]) {
         self.running.values.copy_from_slice(statistics);
         self.running.show();
     }
 
-    /// Moves parameters and statistics towards those of `other`: the share `keep` stays.
+    /// Applies an EMA update to parameters and batch-norm buffers:
+    /// `θ ← keep·θ + (1 − keep)·θ_other`.
+    ///
+    /// Mean Teacher, <https://arxiv.org/abs/1703.01780>.
     pub fn follow(&mut self, other: &Self, keep: f32) {
         for (own, other) in [
             (&mut self.learned, &other.learned),
@@ -346,7 +364,7 @@ impl Model {
         }
     }
 
-    /// The first tensor with a value that is infinite or no number, and that value.
+    /// Returns the first infinite or NaN value and the name of its tensor.
     pub fn not_finite(&self) -> Option<(&str, f32)> {
         [&self.learned, &self.running].into_iter().find_map(|flat| {
             flat.ranges().find_map(|(tensor, range)| {
@@ -356,7 +374,7 @@ impl Model {
         })
     }
 
-    /// The weights as they are now.
+    /// Returns a host copy of the current weights.
     pub fn weights(&self) -> Weights {
         let mut tensors = BTreeMap::new();
         for flat in [&self.learned, &self.running] {
@@ -368,11 +386,11 @@ impl Model {
         Weights::new(tensors)
     }
 
-    /// Writes the network to a file: TorchScript if it came as that, else safetensors. Equal networks give
-    /// equal bytes.
+    /// Writes the model as TorchScript if it was loaded from that, otherwise as safetensors. The
+    /// output is deterministic.
     ///
     /// # Errors
-    /// If it cannot be written.
+    /// Returns an error if the file cannot be written.
     pub fn write(&self, path: &Path) -> Result<(), KernelError> {
         match &self.body {
             Body::Modules(_) => {
@@ -381,7 +399,7 @@ impl Model {
             Body::Script(script, _) => {
                 script.save(path).map_err(torch_error)?;
                 if device().is_cuda() {
-                    // For machines without a GPU.
+                    // Save again with CPU tensors so that the file loads without a GPU.
                     CModule::load_on_device(path, Device::Cpu)
                         .and_then(|script| script.save(path))
                         .map_err(torch_error)?;
@@ -391,7 +409,7 @@ impl Model {
         }
     }
 
-    /// Adds the parameters and the statistics to a state, under `name`.
+    /// Adds the parameters and running statistics to a checkpoint under `name`.
     pub fn save(&self, name: &str, state: &mut State) {
         state.insert(&format!("{name}.parameters"), &self.learned.values);
         state.insert(&format!("{name}.statistics"), &self.running.values);
@@ -400,10 +418,10 @@ impl Model {
         }
     }
 
-    /// Takes them back.
+    /// Restores the parameters and running statistics from a checkpoint.
     ///
     /// # Errors
-    /// If the state has others.
+    /// Returns an error if the checkpoint belongs to a different model.
     pub fn restore(&mut self, name: &str, state: &mut State) -> Result<(), KernelError> {
         for (part, flat) in [
             ("parameters", &mut self.learned),
@@ -431,8 +449,8 @@ mod tests {
     use evoring_jobs::network::{Layer, NetworkSpec};
     use evoring_jobs::random::Purpose;
 
-    /// Claim: gradients are those of libtorch's ordinary convolutions. Method: LeNet with one input
-    /// channel (windows as rows) and a net with five, against autograd on [`evaluate_layers`].
+    /// Gradients are those of libtorch's ordinary convolutions. Method: LeNet with one input
+    /// channel (windows as rows) and a network with five, against autograd on [`evaluate_layers`].
     #[test]
     fn gradients_are_those_of_ordinary_convolutions() {
         crate::initialise();
@@ -483,8 +501,7 @@ mod tests {
         }
     }
 
-    /// Claim: running statistics move a tenth of the way, weights alone are said to decay, and what is
-    /// saved comes back. Method: a small net, by hand.
+    /// Running statistics use momentum 0.1, only weights are decayed, and checkpoints round-trip.
     #[test]
     fn statistics_move_and_come_back() {
         crate::initialise();

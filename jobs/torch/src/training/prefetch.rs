@@ -1,21 +1,21 @@
-//! Batches that are made beside the training thread.
+//! Background batch preparation.
 
 use evoring_runtime::KernelError;
 use std::ops::Range;
 use std::sync::mpsc::{Receiver, sync_channel};
 
-/// Steps whose batches wait to be taken.
+/// Number of prefetched steps.
 const AHEAD: usize = 2;
 
-/// Makes what each step needs on a thread of its own, some steps ahead. Pictures are decoded and changed
-/// there; nothing in it may compute with libtorch, whose settings belong to a thread.
+/// Prepares batches (decoding, augmentation) on a background thread, a few steps ahead. The
+/// producer must not call libtorch, whose settings are thread-local.
 #[derive(Debug)]
 pub struct Prefetch<T> {
     ready: Receiver<Result<T, KernelError>>,
 }
 
 impl<T: Send + 'static> Prefetch<T> {
-    /// Begins with the first of `steps`.
+    /// Spawns a thread that calls `make` for each of `steps`.
     pub fn new(
         steps: Range<u64>,
         mut make: impl FnMut(u64) -> Result<T, KernelError> + Send + 'static,
@@ -24,7 +24,7 @@ impl<T: Send + 'static> Prefetch<T> {
         std::thread::spawn(move || {
             for step in steps {
                 let made = make(step);
-                // Nobody takes it where the training has ended.
+                // Sending fails once training has dropped the receiver.
                 if made.is_err() | sender.send(made).is_err() {
                     break;
                 }
@@ -33,12 +33,12 @@ impl<T: Send + 'static> Prefetch<T> {
         Self { ready }
     }
 
-    /// What the next step needs.
+    /// Returns the next batch, blocking until it is ready.
     ///
     /// # Errors
-    /// The one of its making; one more step than were asked for is an error too.
+    /// Returns an error if preparing the batch failed or all steps have been consumed.
     pub fn take(&mut self) -> Result<T, KernelError> {
-        let ended = |_| KernelError::Unfit("the thread that makes batches has ended".to_owned());
+        let ended = |_| KernelError::Unfit("the prefetch thread has exited".to_owned());
         self.ready.recv().map_err(ended)?
     }
 }
@@ -47,8 +47,8 @@ impl<T: Send + 'static> Prefetch<T> {
 mod tests {
     use super::*;
 
-    /// Claim: what is made comes in its order up to the first error, which is passed on; the thread ends
-    /// when nobody takes anything any more.
+    /// Batches arrive in order up to the first error, and the thread exits when the receiver is
+    /// dropped.
     #[test]
     fn steps_come_in_order() {
         let mut batches = Prefetch::new(3..9, |step| match step {

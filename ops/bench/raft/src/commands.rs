@@ -1,4 +1,4 @@
-//! Durable commands per second: rounds that take turns, each on a fresh cluster.
+//! Throughput benchmark: durable commands per second, in alternating rounds on fresh clusters.
 
 use crate::figures::median;
 use crate::load::{self, Load, Outcome};
@@ -7,19 +7,19 @@ use crate::target::{Cluster, Programs};
 use anyhow::{Context, Result};
 use std::sync::Arc;
 
-/// Outcomes of one system, round by round.
+/// Results of one system at one connection count.
 #[derive(Debug)]
 pub struct Rounds {
-    /// Which system.
+    /// Name of the system.
     pub name: &'static str,
-    /// Connections of its clients, all together.
+    /// Total number of client connections.
     pub connections: usize,
-    /// One a round.
+    /// Result of each round.
     pub outcomes: Vec<Outcome>,
 }
 
 impl Rounds {
-    /// None yet.
+    /// Creates an empty set of results.
     pub fn new(name: &'static str, connections: usize) -> Self {
         Self {
             name,
@@ -28,18 +28,18 @@ impl Rounds {
         }
     }
 
-    /// The median of a figure over all rounds.
+    /// Returns the median of a metric over all rounds.
     pub fn median(&self, figure: impl Fn(&Outcome) -> f64) -> f64 {
         median(self.outcomes.iter().map(figure))
     }
 
-    /// Commands in a second; the median.
+    /// Returns the median throughput in commands per second.
     pub fn per_second(&self) -> f64 {
         self.median(|outcome| outcome.per_second)
     }
 }
 
-/// One round on a fresh cluster, which is gone afterwards. Prints a line.
+/// Runs one round on a fresh cluster, prints its result and removes the cluster.
 pub async fn round<C: Cluster>(
     programs: &Programs,
     scratch: &Scratch,
@@ -85,15 +85,15 @@ fn line(outcome: &Outcome) -> String {
         cluster_us,
     } = outcome;
     format!(
-        "{per_second:7.0}/s   p50 {:6.1} ms   p99 {:6.1} ms   max {:6.1} ms   failed {failed}   processor time of a command: client {client_us:.0} us, cluster {cluster_us:.0} us",
+        "{per_second:7.0}/s   p50 {:6.1} ms   p99 {:6.1} ms   max {:6.1} ms   failed {failed}   CPU time per command: client {client_us:.0} us, cluster {cluster_us:.0} us",
         latencies.percentile_ms(0.5),
         latencies.percentile_ms(0.99),
         latencies.max_ms(),
     )
 }
 
-/// Medians of both systems side by side, and their ratios. Each list has one entry for each number
-/// of connections; a system that was not measured has no rounds.
+/// Prints the medians of both systems side by side, and their ratios. Each slice has one entry per
+/// connection count; a system that was not measured has no rounds.
 pub fn print(rival: &[Rounds], ours: &[Rounds]) {
     let both: Vec<&Rounds> = rival
         .iter()
@@ -115,7 +115,7 @@ pub fn print(rival: &[Rounds], ours: &[Rounds]) {
     }
 }
 
-/// What a row of the table shows.
+/// Extracts the metric of one table row from a round's result.
 type Figure = fn(&Outcome) -> f64;
 
 fn print_table(all: &[&Rounds]) {
@@ -134,10 +134,10 @@ fn print_table(all: &[&Rounds]) {
         ("durable commands per second", 0, |o| o.per_second),
         ("p50, ms", 1, |o| o.latencies.percentile_ms(0.5)),
         ("p99, ms", 1, |o| o.latencies.percentile_ms(0.99)),
-        ("longest, ms", 1, |o| o.latencies.max_ms()),
-        ("failed and repeated", 0, |o| o.failed as f64),
-        ("client's processor, us each", 0, |o| o.client_us),
-        ("cluster's processor, us each", 0, |o| o.cluster_us),
+        ("max, ms", 1, |o| o.latencies.max_ms()),
+        ("failed and retried", 0, |o| o.failed as f64),
+        ("client CPU, us per command", 0, |o| o.client_us),
+        ("cluster CPU, us per command", 0, |o| o.cluster_us),
     ];
     for (name, digits, figure) in rows {
         let row = columns(all, |rounds| format!("{:.digits$}", rounds.median(figure)));
@@ -152,7 +152,7 @@ fn columns(all: &[&Rounds], text: impl Fn(&Rounds) -> String) -> String {
         .collect()
 }
 
-/// Ratio of the medians, and the range of the ratios of rounds that followed each other.
+/// Prints the ratio of the median throughputs and the range of the per-round ratios.
 fn print_ratio(rival: &Rounds, ours: &Rounds) {
     let pairs = rival.outcomes.iter().zip(&ours.outcomes);
     let ratios: Vec<f64> = pairs.map(|(a, b)| b.per_second / a.per_second).collect();
@@ -160,7 +160,7 @@ fn print_ratio(rival: &Rounds, ours: &Rounds) {
         return;
     }
     println!(
-        "{} connections: {} makes {:.2} times the commands of {} (round by round {:.2} to {:.2})",
+        "{} connections: {} has {:.2} times the throughput of {} (per round {:.2} to {:.2})",
         ours.connections,
         ours.name,
         ours.per_second() / rival.per_second(),

@@ -1,11 +1,11 @@
-//! Processor time, as the kernel counts it.
+//! CPU time of processes, read from `/proc`.
 
 use std::time::Duration;
 
-/// Counts in a second of the times in `/proc/PID/stat`; fixed on Linux.
+/// Clock ticks per second in `/proc/PID/stat`; fixed on Linux.
 const TICKS: u64 = 100;
 
-/// Processor time of some processes from now on.
+/// Stopwatch for the total CPU time of a set of processes.
 #[derive(Debug)]
 pub struct Clock {
     processes: Vec<u32>,
@@ -13,7 +13,7 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// Starts.
+    /// Starts measuring the given PIDs.
     pub fn start(processes: &[u32]) -> Self {
         Self {
             processes: processes.to_vec(),
@@ -21,7 +21,7 @@ impl Clock {
         }
     }
 
-    /// Since the start, of the processes that still live.
+    /// Returns the CPU time used since the start by the processes that are still alive.
     pub fn used(&self) -> Duration {
         Duration::from_millis(sum(&self.processes).saturating_sub(self.before) * 1000 / TICKS)
     }
@@ -31,7 +31,8 @@ fn sum(processes: &[u32]) -> u64 {
     processes.iter().filter_map(|&process| ticks(process)).sum()
 }
 
-/// User and system time: fields 14 and 15. The second field is a name that may hold anything.
+/// Returns user plus system time (fields 14 and 15) in ticks. The second field is a name that may
+/// contain any character.
 fn ticks(process: u32) -> Option<u64> {
     let text = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
     let mut fields = text.rsplit_once(')')?.1.split_whitespace().skip(11);
@@ -40,7 +41,7 @@ fn ticks(process: u32) -> Option<u64> {
     Some(user + system)
 }
 
-/// Whether a process still runs; one that ended and was not yet reaped does not.
+/// Returns whether a process is alive; a zombie is not.
 pub fn lives(process: u32) -> bool {
     std::fs::read_to_string(format!("/proc/{process}/stat")).is_ok_and(|text| {
         text.rsplit_once(')')
@@ -52,8 +53,7 @@ pub fn lives(process: u32) -> bool {
 mod tests {
     use super::*;
 
-    // Claim: time that a process spends is counted, and a process that never was does not live.
-    // Method: this process computes until it shows.
+    // This process's CPU time is counted, and a nonexistent process is not alive.
     #[test]
     fn own_time_counts() {
         let own = std::process::id();

@@ -1,4 +1,4 @@
-//! Three etcd servers with their default settings, on free ports of the loopback interface.
+//! A cluster of three etcd servers with default settings on free loopback ports.
 
 mod grpc;
 
@@ -12,20 +12,20 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::process::Child;
 
-/// Bound on a cluster's coming up.
+/// Time limit for cluster startup.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-/// Bound on the question for a node's state.
+/// Time limit for a node's status request.
 const STATE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time that a failover's client gives one node.
+/// Time limit for one write attempt on one node in the failover benchmark.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(100);
-/// Wait before the next node is tried.
+/// Delay before trying the next node.
 const BETWEEN_ATTEMPTS: Duration = Duration::from_millis(10);
-/// Time between two looks at a state that is waited for.
+/// Polling interval while waiting for the cluster.
 const LOOK: Duration = Duration::from_millis(50);
-/// Log entries that a node which has caught up may be behind: the writer goes on all the time.
+/// Maximum lag in log entries at which a node counts as caught up, since writes never stop.
 const CAUGHT_UP: u64 = 50;
 
-/// Three servers.
+/// A running etcd cluster.
 #[derive(Debug)]
 pub struct Etcd {
     program: PathBuf,
@@ -45,7 +45,7 @@ impl Node {
     fn process(&self) -> Result<u32> {
         self.child
             .id()
-            .with_context(|| format!("{} has ended; {}", self.name, process::log_end(&self.log)))
+            .with_context(|| format!("{} has exited; {}", self.name, process::log_end(&self.log)))
     }
 }
 
@@ -83,7 +83,7 @@ impl Cluster for Etcd {
             program: programs.etcd.clone(),
             nodes,
         };
-        until("etcd's start", START_TIMEOUT, LOOK, async || {
+        until("etcd startup", START_TIMEOUT, LOOK, async || {
             cluster.all_caught_up().await
         })
         .await
@@ -128,7 +128,7 @@ impl Cluster for Etcd {
             .with_context(|| format!("no node {}", killed.name))?;
         node.child.wait().await?;
         node.child = process::start(&self.program, &node.arguments, &node.log)?;
-        until("etcd's recovery", START_TIMEOUT, LOOK, async || {
+        until("etcd recovery", START_TIMEOUT, LOOK, async || {
             self.all_caught_up().await
         })
         .await
@@ -150,7 +150,7 @@ impl Etcd {
                 return Ok(node);
             }
         }
-        bail!("none of etcd's nodes leads")
+        bail!("etcd has no leader")
     }
 
     async fn all_caught_up(&self) -> Result<()> {
@@ -162,7 +162,7 @@ impl Etcd {
         let behind = applied.clone().max().unwrap_or(0) - applied.min().unwrap_or(0);
         let leader = states[0].leader;
         if leader == 0 || behind > CAUGHT_UP || states.iter().any(|state| state.leader != leader) {
-            bail!("its nodes are {states:?}");
+            bail!("the nodes have not converged: {states:?}");
         }
         Ok(())
     }
@@ -173,10 +173,10 @@ async fn state(node: &Node) -> Result<State> {
     let ask = async { Link::connect(&node.url).await?.state().await };
     tokio::time::timeout(STATE_TIMEOUT, ask)
         .await
-        .map_err(|_| anyhow!("{} does not answer", node.name))?
+        .map_err(|_| anyhow!("{} is not responding", node.name))?
 }
 
-/// Defaults, but for names and places.
+/// Returns the arguments of one server: defaults except for names, paths and addresses.
 fn arguments(name: &str, data: &Path, client: &str, peer: &str, everybody: &str) -> Vec<OsString> {
     let pairs: [(&str, &dyn AsRef<std::ffi::OsStr>); 10] = [
         ("--name", &name),
@@ -196,7 +196,7 @@ fn arguments(name: &str, data: &Path, client: &str, peer: &str, everybody: &str)
         .collect()
 }
 
-/// Ports that were free a moment ago: etcd takes no open sockets.
+/// Returns ports that were just free, since etcd cannot inherit open sockets.
 fn free_ports(count: usize) -> Result<Vec<u16>> {
     let listeners: Vec<TcpListener> = (0..count)
         .map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))
@@ -207,7 +207,7 @@ fn free_ports(count: usize) -> Result<Vec<u16>> {
         .collect()
 }
 
-/// Clients over gRPC.
+/// Load-generating gRPC clients.
 pub struct EtcdTarget {
     links: Vec<Link>,
 }
@@ -218,7 +218,7 @@ impl Target for EtcdTarget {
     }
 }
 
-/// One client that knows all nodes. A follower hands its request on to the leader.
+/// A failover client that knows all nodes. Followers forward its requests to the leader.
 pub struct EtcdWriter {
     urls: Vec<String>,
     links: Vec<Option<Link>>,
@@ -240,7 +240,7 @@ impl Writer for EtcdWriter {
     async fn attempt(&mut self, key: &str, value: &str) -> Result<()> {
         let outcome = match tokio::time::timeout(ATTEMPT_TIMEOUT, self.put(key, value)).await {
             Ok(outcome) => outcome,
-            Err(_) => Err(anyhow!("{} did not answer in time", self.urls[self.at])),
+            Err(_) => Err(anyhow!("{} timed out", self.urls[self.at])),
         };
         if outcome.is_err() {
             self.links[self.at] = None;

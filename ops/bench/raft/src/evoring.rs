@@ -1,5 +1,5 @@
-//! `evoring local` with three coordinators and no worker. A command is a label on a job, sent over
-//! QUIC with mutual TLS; each client keeps one stream and sends its commands on it one by one.
+//! An `evoring local` cluster with three coordinators and no workers. A command sets a label on a
+//! job, over QUIC with mutual TLS; each client sends its commands one at a time on one stream.
 
 mod access;
 pub mod jobs;
@@ -23,18 +23,18 @@ use tokio::sync::{Mutex, RwLock};
 
 pub use access::Access;
 
-/// What `evoring local` writes for its clients.
+/// Name of the connection file that `evoring local` writes for clients.
 const CLUSTER_FILE: &str = "cluster.json";
-/// Bound on a cluster's coming up or coming back.
+/// Time limit for cluster startup or recovery.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
-/// Time between two looks at a state that is waited for.
+/// Polling interval while waiting for the cluster.
 const LOOK: Duration = Duration::from_millis(50);
-/// Log entries that a coordinator which has caught up may be behind: the writer goes on.
+/// Maximum lag in log entries at which a coordinator counts as caught up, since writes never stop.
 const CAUGHT_UP: u64 = 50;
-/// Clients whose labels are on one job, which takes 32.
+/// Number of clients that set labels on the same job, which can have 32 labels.
 const CLIENTS_PER_JOB: usize = 10;
 
-/// A local cluster.
+/// A running `evoring local` cluster.
 #[derive(Debug)]
 pub struct Evoring {
     program: PathBuf,
@@ -44,7 +44,7 @@ pub struct Evoring {
 }
 
 impl Evoring {
-    /// Starts `evoring local` in a folder, fresh or used before, and does not wait for it.
+    /// Spawns `evoring local` in a new or existing directory, without waiting for it to be ready.
     pub fn spawn(programs: &Programs, folder: &Path) -> Result<Self> {
         let log = folder.with_extension("log");
         let mut evoring = Self {
@@ -57,25 +57,25 @@ impl Evoring {
         Ok(evoring)
     }
 
-    /// How clients reach it now; another start makes other certificates.
+    /// Returns the current addresses and credentials. Certificates change on every start.
     pub fn access(&self) -> Result<Access> {
         Access::read(&self.folder.join(CLUSTER_FILE))
     }
 
-    /// Fails with the end of the log if the process has ended.
+    /// Returns an error with the tail of the log if the process has exited.
     fn check(&mut self) -> Result<()> {
         match self.local.try_wait()? {
             None => Ok(()),
             Some(status) => bail!(
-                "{} local has ended ({status}); {}",
+                "{} local has exited ({status}); {}",
                 self.program.display(),
                 process::log_end(&self.log)
             ),
         }
     }
 
-    /// Every coordinator has a process that lives, is in the group and has caught up; `gone` is a
-    /// process that was killed.
+    /// Checks that every coordinator is alive, in the group and caught up. `gone` is a killed PID
+    /// that must not count as alive.
     async fn all_caught_up(&self, gone: Option<u32>) -> Result<()> {
         let access = self.access()?;
         let announced = access.announced();
@@ -90,7 +90,7 @@ impl Evoring {
             let process = process_at(&announced, &member.address)?;
             ensure!(
                 cpu::lives(process) && Some(process) != gone,
-                "{} is not there again",
+                "{} has not restarted",
                 member.name
             );
             let leads = Some(member.id) == view.leader;
@@ -108,16 +108,16 @@ impl Evoring {
         Ok(())
     }
 
-    /// Kills everything. `evoring local` stands still meanwhile: it would start coordinators again, and
-    /// they would end in an orderly way if it ended first.
+    /// Kills all processes. `evoring local` is suspended first, because it would restart the
+    /// coordinators, and they would shut down gracefully if it exited before them.
     pub async fn kill_all(mut self) -> Result<()> {
         let coordinators = self.processes().await?;
-        process::stop(self.local.id().context("evoring local has ended")?)?;
+        process::stop(self.local.id().context("evoring local has exited")?)?;
         for &process in &coordinators {
             process::kill(process)?;
         }
         self.local.kill().await?;
-        until("the coordinators' end", START_TIMEOUT, LOOK, async || {
+        until("coordinator exit", START_TIMEOUT, LOOK, async || {
             ensure!(!coordinators.iter().any(|&process| cpu::lives(process)));
             Ok(())
         })
@@ -132,7 +132,7 @@ impl Cluster for Evoring {
 
     async fn start(programs: &Programs, folder: &Path) -> Result<Self> {
         let mut evoring = Self::spawn(programs, folder)?;
-        until("evoring's start", START_TIMEOUT, LOOK, async || {
+        until("evoring startup", START_TIMEOUT, LOOK, async || {
             evoring.all_caught_up(None).await
         })
         .await
@@ -210,16 +210,16 @@ fn arguments(folder: &Path) -> Vec<OsString> {
         .collect()
 }
 
-/// The process that listens at a member's address.
+/// Returns the PID of the coordinator that listens at `address`.
 fn process_at(announced: &[Announcement], address: &str) -> Result<u32> {
     announced
         .iter()
         .find(|one| one.listen.to_string() == address)
         .map(|one| one.process)
-        .with_context(|| format!("nobody has announced itself at {address}"))
+        .with_context(|| format!("no coordinator announced at {address}"))
 }
 
-/// The request to attach a label; each has a key that no other has.
+/// Builds a label request with a unique idempotency key.
 fn label(job: JobId, key: &str, value: &str) -> ClientRequest {
     static LABELLED: AtomicU64 = AtomicU64::new(0);
     let number = LABELLED.fetch_add(1, Ordering::Relaxed);
@@ -231,25 +231,25 @@ fn label(job: JobId, key: &str, value: &str) -> ClientRequest {
     }
 }
 
-/// Attaches a label.
+/// Sends a label request and waits for the acknowledgment.
 async fn attach(stream: &mut Stream, request: &ClientRequest) -> Result<()> {
     let (sender, receiver) = stream;
     sender.send(request).await?;
     let reply = receiver.receive::<ClientReply>().await?;
-    match reply.context("the coordinator ended the stream without an answer")? {
+    match reply.context("the coordinator closed the stream without a reply")? {
         ClientReply::Done => Ok(()),
         other => Err(refusal(&other)),
     }
 }
 
-/// A client's stream.
+/// Both halves of a client's QUIC stream.
 type Stream = (Sender, Receiver);
 
-/// Clients over QUIC; each connection carries the streams of its clients.
+/// Load-generating QUIC clients, whose streams share the connections.
 pub struct EvoringTarget {
     access: Access,
     links: Vec<RwLock<Connection>>,
-    /// By client, once it has sent something.
+    /// Stream of each client, opened on first use.
     streams: Vec<Mutex<Option<Stream>>>,
     jobs: Vec<JobId>,
 }
@@ -258,7 +258,7 @@ impl Target for EvoringTarget {
     async fn put(&self, client: usize, key: &str, value: &str) -> Result<()> {
         let link = &self.links[client % self.links.len()];
         let job = self.jobs[client % self.jobs.len()];
-        // A client sends one command after the other, so nobody waits here.
+        // The lock is uncontended: each client sends one command at a time.
         let mut stream = self.streams[client].lock().await;
         let opened = match &mut *stream {
             Some(opened) => opened,
@@ -267,7 +267,7 @@ impl Target for EvoringTarget {
         let outcome = attach(opened, &label(job, key, value)).await;
         if outcome.is_err() {
             *stream = None;
-            // One that leads now; of many clients that fail, each does this, which is rare.
+            // Reconnect to the current leader. Every failing client does so, but failures are rare.
             if let Ok((leading, _)) = self.access.leader().await {
                 *link.write().await = leading;
             }
@@ -276,7 +276,7 @@ impl Target for EvoringTarget {
     }
 }
 
-/// The client that commands are.
+/// A failover client that uses the same code as the `evoring` CLI.
 pub struct EvoringWriter {
     client: Client,
     job: JobId,
@@ -292,7 +292,7 @@ impl Writer for EvoringWriter {
     }
 }
 
-/// Attaches a label to `job` with the coordinator that leads.
+/// Sets a label on `job` through the current leader.
 pub async fn write_once(access: &Access, job: JobId) -> Result<()> {
     let (connection, _) = access.leader().await?;
     let mut stream = connection.open().await?;

@@ -1,4 +1,4 @@
-//! How long a client waits when the leader is killed.
+//! Failover benchmark: the write downtime that a client sees when the leader is killed.
 
 use crate::cpu;
 use crate::figures::Latencies;
@@ -11,35 +11,35 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-/// Bound on one failover.
+/// Time limit for one failover.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Deaths of one process within [`WINDOW`] that `evoring local` takes; it gives up at the next.
+/// Maximum restarts of one process within [`WINDOW`] before `evoring local` gives up on it.
 const MOST_DEATHS: usize = 4;
-/// Older deaths do not count.
+/// Window in which `evoring local` counts restarts.
 const WINDOW: Duration = Duration::from_secs(61);
-/// Commands that may wait to be looked at.
+/// Capacity of the queue of acknowledged writes.
 const BACKLOG: usize = 1 << 16;
 
-/// What to do.
+/// Parameters of the failover benchmark.
 #[derive(Debug, Clone, Copy)]
 pub struct Kills {
-    /// How many.
+    /// Number of times that the leader is killed.
     pub count: u32,
     /// Bytes of each value that the client writes.
     pub value_bytes: usize,
-    /// Time of writing between a recovery and the next kill.
+    /// Duration of normal writes between a recovery and the next kill.
     pub pause: Duration,
 }
 
-/// One acknowledged attempt.
+/// Start and end time of an acknowledged write.
 #[derive(Debug, Clone, Copy)]
 struct Acknowledged {
     began: Instant,
     ended: Instant,
 }
 
-/// Kills the leader again and again on one cluster; times from the signal to the end of the first
-/// write that was sent after the leader's end and acknowledged.
+/// Repeatedly kills the leader of one cluster, and measures the time from SIGKILL to the
+/// acknowledgment of the first write sent after the leader died.
 pub async fn run<C: Cluster>(programs: &Programs, scratch: &Scratch, kills: Kills) -> Result<()> {
     let folder = scratch.fresh(&format!("{}-failover", C::NAME))?;
     let mut cluster = C::start(programs, &folder).await?;
@@ -55,7 +55,7 @@ pub async fn run<C: Cluster>(programs: &Programs, scratch: &Scratch, kills: Kill
         tokio::time::sleep(kills.pause).await;
         let leader = cluster.leader().await?;
         pace.wait_for(&leader).await;
-        // The wait may have been long enough for another to lead.
+        // The leader may have changed during the wait.
         let leader = cluster.leader().await?;
         let took = kill(&leader, &mut acknowledged)
             .await
@@ -64,7 +64,7 @@ pub async fn run<C: Cluster>(programs: &Programs, scratch: &Scratch, kills: Kill
         times_us.push(u32::try_from(took.as_micros()).unwrap_or(u32::MAX));
         cluster.restored(&leader).await?;
         println!(
-            "{:8} kill {number:3}/{}: {} written again after {:6.1} ms",
+            "{:8} kill {number:3}/{}: {} killed, writes resumed after {:6.1} ms",
             C::NAME,
             kills.count,
             leader.name,
@@ -76,7 +76,7 @@ pub async fn run<C: Cluster>(programs: &Programs, scratch: &Scratch, kills: Kill
     scratch.forget(&folder);
     let times = Latencies::new(times_us);
     println!(
-        "\n{}: {} kills of the leader; signal to the next acknowledged write: p50 {:.0} ms, p99 {:.0} ms, longest {:.0} ms\n",
+        "\n{}: {} leader kills; SIGKILL to the next acknowledged write: p50 {:.0} ms, p99 {:.0} ms, max {:.0} ms\n",
         C::NAME,
         times.count(),
         times.percentile_ms(0.5),
@@ -96,17 +96,17 @@ async fn kill(
     while cpu::lives(leader.process) {
         tokio::task::yield_now().await;
         if signal.elapsed() > TIMEOUT {
-            bail!("process {} survives SIGKILL", leader.process);
+            bail!("process {} survived SIGKILL", leader.process);
         }
     }
-    // What the killed one acknowledged with its last breath does not count.
+    // Ignore writes that the old leader may have acknowledged just before it died.
     let dead = Instant::now();
     let first = async {
         loop {
             match acknowledged.recv().await {
                 Some(write) if write.began >= dead => return Ok(write.ended - signal),
                 Some(_) => {}
-                None => bail!("the client has ended"),
+                None => bail!("the client exited"),
             }
         }
     };
@@ -115,7 +115,7 @@ async fn kill(
         .with_context(|| format!("nothing was acknowledged within {TIMEOUT:?}"))?
 }
 
-/// The client: writes all the time, and each value until it is acknowledged.
+/// Writes continuously, retrying each value until it is acknowledged.
 async fn write<W: Writer>(
     mut writer: W,
     value_bytes: usize,
@@ -131,7 +131,7 @@ async fn write<W: Writer>(
             }
             let ended = Instant::now();
             match acknowledged.try_send(Acknowledged { began, ended }) {
-                // Nobody looks between two kills; the newest are of no interest then.
+                // The queue is not read between kills, so dropping entries is harmless.
                 Ok(()) | Err(mpsc::error::TrySendError::Full(_)) => break,
                 Err(mpsc::error::TrySendError::Closed(_)) => return,
             }
@@ -139,7 +139,7 @@ async fn write<W: Writer>(
     }
 }
 
-/// Ends the client with the run.
+/// Guard that aborts the client task on drop.
 struct Stop(JoinHandle<()>);
 
 impl Drop for Stop {
@@ -148,7 +148,7 @@ impl Drop for Stop {
     }
 }
 
-/// Keeps one process from dying so often that `evoring local` gives it up.
+/// Spaces out the kills of each process to stay within the restart limit of `evoring local`.
 #[derive(Debug, Default)]
 struct Pace {
     deaths: VecDeque<(String, Instant)>,

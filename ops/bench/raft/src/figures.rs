@@ -1,19 +1,20 @@
 //! Medians and percentiles.
 
-/// Times in microseconds, sorted.
+/// Sorted latency samples in microseconds.
 #[derive(Debug, Clone)]
 pub struct Latencies {
     sorted_us: Vec<u32>,
 }
 
 impl Latencies {
-    /// Sorts them.
+    /// Creates a distribution from unsorted samples in microseconds.
     pub fn new(mut us: Vec<u32>) -> Self {
         us.sort_unstable();
         Self { sorted_us: us }
     }
 
-    /// The smallest time that `share` (0 to 1) of all do not exceed, in milliseconds; 0 of none.
+    /// Returns the nearest-rank percentile for `share` (0 to 1) in milliseconds, or 0 without
+    /// samples.
     pub fn percentile_ms(&self, share: f64) -> f64 {
         let count = self.sorted_us.len();
         let rank = (share * count as f64).ceil().max(1.0) as usize;
@@ -22,18 +23,18 @@ impl Latencies {
             .map_or(0.0, |&us| f64::from(us) / 1e3)
     }
 
-    /// The longest, in milliseconds.
+    /// Returns the maximum latency in milliseconds.
     pub fn max_ms(&self) -> f64 {
         self.percentile_ms(1.0)
     }
 
-    /// How many.
+    /// Returns the number of samples.
     pub fn count(&self) -> usize {
         self.sorted_us.len()
     }
 }
 
-/// The middle one; of an even number the mean of both; 0 of none.
+/// Returns the median, or 0 without values.
 pub fn median(values: impl IntoIterator<Item = f64>) -> f64 {
     let mut values: Vec<f64> = values.into_iter().collect();
     values.sort_by(f64::total_cmp);
@@ -49,7 +50,7 @@ pub fn median(values: impl IntoIterator<Item = f64>) -> f64 {
 mod tests {
     use super::*;
 
-    // Claim: percentiles are times that occurred, and of none there is 0. Method: 1 to 100 ms.
+    // Percentiles are actual samples, or 0 without samples.
     #[test]
     fn percentiles_of_a_hundred() {
         let latencies = Latencies::new((1..=100).rev().map(|ms| ms * 1000).collect());
@@ -60,7 +61,7 @@ mod tests {
         assert_eq!(Latencies::new(Vec::new()).max_ms(), 0.0);
     }
 
-    // Claim: the median of an even number lies between both. Method: three, four, none.
+    // The median of an even number of values is the mean of the middle two.
     #[test]
     fn medians() {
         assert_eq!(median([3.0, 1.0, 2.0]), 2.0);

@@ -1,4 +1,4 @@
-//! Many clients in a closed loop: each sends its next command when the last is durable.
+//! Closed-loop load generator: each client sends its next command once the previous one is durable.
 
 use crate::cpu::Clock;
 use crate::figures::Latencies;
@@ -9,51 +9,51 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-/// Wait of a client after a failed command, so that a cluster without a leader is not flooded.
+/// Delay after a failed command, so that a leaderless cluster is not flooded.
 const AFTER_FAILURE: Duration = Duration::from_millis(10);
-/// Failed commands in sequence after which a client gives up the run.
+/// Consecutive failures after which a client aborts the run.
 const MOST_FAILURES: u32 = 500;
 
 const WARM_UP: u8 = 0;
 const MEASURE: u8 = 1;
 const END: u8 = 2;
 
-/// How much load, and for how long.
+/// Parameters of a load run.
 #[derive(Debug, Clone, Copy)]
 pub struct Load {
-    /// Clients at once.
+    /// Number of concurrent clients.
     pub clients: usize,
     /// Bytes of each value.
     pub value_bytes: usize,
-    /// Not measured.
+    /// Duration of the unmeasured warm-up.
     pub warm_up: Duration,
-    /// Measured.
+    /// Duration of the measurement.
     pub measure: Duration,
 }
 
-/// What came out.
+/// Result of a load run.
 #[derive(Debug, Clone)]
 pub struct Outcome {
-    /// Commands acknowledged in a second.
+    /// Acknowledged commands per second.
     pub per_second: f64,
-    /// Of the commands acknowledged in the measured time.
+    /// Latencies of the commands acknowledged during the measurement.
     pub latencies: Latencies,
-    /// Commands that failed and were sent again.
+    /// Number of commands that failed.
     pub failed: u64,
-    /// Processor time of this process for a command, in microseconds.
+    /// CPU time of the load generator per command, in microseconds.
     pub client_us: f64,
-    /// Processor time of the cluster for a command, in microseconds.
+    /// CPU time of the cluster per command, in microseconds.
     pub cluster_us: f64,
 }
 
-/// What one client saw in the measured time.
+/// Latencies and failures recorded by one client.
 #[derive(Debug, Default)]
 struct Seen {
     latencies_us: Vec<u32>,
     failed: u64,
 }
 
-/// Runs the load against `target`, whose cluster is these processes.
+/// Runs the load against `target`. `processes` are the cluster's PIDs, for measuring CPU time.
 pub async fn run<T: Target>(target: Arc<T>, load: Load, processes: &[u32]) -> Result<Outcome> {
     let phase = Arc::new(AtomicU8::new(WARM_UP));
     let mut clients = JoinSet::new();
@@ -120,7 +120,7 @@ async fn client_loop<T: Target>(
                 failures += 1;
                 seen.failed += 1;
                 if failures == MOST_FAILURES {
-                    return Err(error.context(format!("{failures} commands of a client failed")));
+                    return Err(error.context(format!("{failures} consecutive commands of a client failed")));
                 }
                 tokio::time::sleep(AFTER_FAILURE).await;
             }
@@ -129,12 +129,12 @@ async fn client_loop<T: Target>(
     Ok(seen)
 }
 
-/// The key that client `client` writes.
+/// Returns the key that `client` writes.
 pub fn key(client: usize) -> String {
     format!("bench-{client:04}")
 }
 
-/// The `number`th value: each another, all of `bytes` characters.
+/// Returns a distinct value of `bytes` characters for each `number`.
 pub fn value(number: u64, bytes: usize) -> String {
     format!("{number:0>bytes$}")
 }

@@ -1,5 +1,5 @@
-//! Evoring's coordinators beside etcd, both as three processes on this machine.
-//! docs/benchmarks.md says what is measured and how; ops/bench/raft/etcd.sh fetches the rival.
+//! Benchmarks Evoring's coordinators against etcd, each as three processes on this machine.
+//! docs/benchmarks.md describes the method; ops/bench/raft/etcd.sh downloads etcd.
 
 mod commands;
 mod cpu;
@@ -36,10 +36,10 @@ struct Cli {
 
 #[derive(Debug, Args)]
 struct Common {
-    /// The program etcd, as ops/bench/raft/etcd.sh prints it
+    /// Path of the etcd binary, as printed by ops/bench/raft/etcd.sh
     #[arg(long, global = true, default_value = "etcd", value_name = "FILE")]
     etcd: PathBuf,
-    /// The program evoring, of a release build
+    /// Path of a release build of the evoring binary
     #[arg(
         long,
         global = true,
@@ -47,7 +47,7 @@ struct Common {
         value_name = "FILE"
     )]
     evoring: PathBuf,
-    /// Folder for the data of all clusters: on the file system that is to be measured
+    /// Directory for cluster data, on the file system to be measured
     #[arg(
         long,
         global = true,
@@ -58,38 +58,38 @@ struct Common {
     /// Keep data and logs
     #[arg(long, global = true)]
     keep: bool,
-    /// Only one of both
+    /// Benchmark only this system
     #[arg(long, global = true, value_name = "SYSTEM")]
     only: Option<System>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum System {
-    /// The rival
+    /// The etcd baseline
     Etcd,
-    /// Ours
+    /// Evoring's coordinators
     Evoring,
 }
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// Durable commands per second, round by round
+    /// Measure durable commands per second
     Commands {
         #[command(flatten)]
         load: LoadArgs,
-        /// Rounds of each system, taking turns
+        /// Number of rounds per system, run alternately
         #[arg(long, default_value_t = 5, value_name = "N")]
         rounds: u32,
-        /// Connections of all clients together, for both; each number is a column
+        /// Total client connections; each value is measured for both systems
         #[arg(long, value_delimiter = ',', default_values_t = [10, 50, 500], value_name = "N,…")]
         connections: Vec<usize>,
     },
-    /// Kill the leader again and again
+    /// Measure write downtime by repeatedly killing the leader
     Failover {
-        /// Kills of Evoring's leader
+        /// Number of times to kill Evoring's leader
         #[arg(long, default_value_t = 100, value_name = "N")]
         kills: u32,
-        /// Kills of etcd's leader
+        /// Number of times to kill etcd's leader
         #[arg(long, default_value_t = 20, value_name = "N")]
         etcd_kills: u32,
         /// Bytes of each value
@@ -99,12 +99,12 @@ enum What {
         #[arg(long, default_value_t = 2.0, value_name = "SECONDS", value_parser = seconds)]
         pause: f64,
     },
-    /// Store ended jobs, kill all of Evoring's coordinators and start them again
+    /// Measure the recovery time after killing all Evoring coordinators with many stored jobs
     Restart {
-        /// Jobs
+        /// Number of ended jobs to store
         #[arg(long, default_value_t = 100_000, value_name = "N")]
         jobs: u64,
-        /// Restarts
+        /// Number of restarts
         #[arg(long, default_value_t = 3, value_name = "N")]
         times: u32,
     },
@@ -112,16 +112,16 @@ enum What {
 
 #[derive(Debug, Args)]
 struct LoadArgs {
-    /// Clients at once, each with one command at a time
+    /// Number of concurrent clients, each with one command in flight
     #[arg(long, default_value_t = 500, value_name = "N")]
     clients: usize,
     /// Bytes of each value
     #[arg(long, default_value_t = 256, value_name = "N")]
     value_bytes: usize,
-    /// Seconds that are not measured
+    /// Warm-up time in seconds
     #[arg(long, default_value_t = 3.0, value_name = "SECONDS", value_parser = seconds)]
     warm_up: f64,
-    /// Seconds that are measured
+    /// Measurement time in seconds
     #[arg(long, default_value_t = 10.0, value_name = "SECONDS", value_parser = seconds)]
     measure: f64,
 }
@@ -137,7 +137,7 @@ impl LoadArgs {
     }
 }
 
-/// A time of at most an hour.
+/// Parses a duration in seconds, up to one hour.
 fn seconds(text: &str) -> Result<f64, String> {
     text.parse()
         .ok()
@@ -188,7 +188,7 @@ async fn run(Cli { what, common }: Cli) -> Result<()> {
             What::Restart { jobs, times } => restart::run(&programs, &scratch, jobs, times).await,
         }
     };
-    // Leaving drops the clusters, which kills their processes.
+    // Returning drops the clusters, which kills their processes.
     tokio::select! {
         outcome = run => outcome,
         _ = tokio::signal::ctrl_c() => bail!("interrupted"),
@@ -200,18 +200,18 @@ impl Common {
         self.only.is_none_or(|only| only == system)
     }
 
-    /// The programs, if those that are wanted can run.
+    /// Checks that the required binaries run, and returns their paths.
     fn programs(&self, what: &What) -> Result<Programs> {
         if self.wants(System::Etcd) && !matches!(what, What::Restart { .. }) {
             runs(
                 &self.etcd,
-                "name the one that ops/bench/raft/etcd.sh prints with --etcd",
+                "pass the path that ops/bench/raft/etcd.sh prints with --etcd",
             )?;
         }
         if self.wants(System::Evoring) {
             runs(
                 &self.evoring,
-                "build it (cargo build --release --bins), or name it with --evoring",
+                "build it (cargo build --release --bins), or pass its path with --evoring",
             )?;
         }
         Ok(Programs {
@@ -221,7 +221,7 @@ impl Common {
     }
 }
 
-/// Fails with what to do if a program cannot say its version.
+/// Checks that `program --version` succeeds; the error includes the hint `otherwise`.
 fn runs(program: &Path, otherwise: &str) -> Result<()> {
     let answer = std::process::Command::new(program)
         .arg("--version")
@@ -237,7 +237,7 @@ fn runs(program: &Path, otherwise: &str) -> Result<()> {
     )
 }
 
-/// Rounds of both systems with each number of connections, then the table.
+/// Runs the rounds of both systems for each connection count and prints the table.
 async fn compare(
     common: &Common,
     programs: &Programs,

@@ -1,4 +1,4 @@
-//! Child processes that end with this one, and the folder of a run.
+//! Child processes that die with their parent, and scratch directories.
 
 use anyhow::{Context, Result};
 use rustix::process::{Pid, Signal, kill_process};
@@ -9,8 +9,8 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::{Child, Command};
 
-/// Starts `program`, its output appended to `log`. The kernel kills it when this process ends,
-/// even if this one is killed.
+/// Starts `program` with its output appended to `log`. The kernel kills it when this process exits,
+/// even on SIGKILL.
 pub fn start(program: &Path, arguments: &[OsString], log: &Path) -> Result<Child> {
     let output = OpenOptions::new()
         .create(true)
@@ -29,7 +29,7 @@ pub fn start(program: &Path, arguments: &[OsString], log: &Path) -> Result<Child
         .with_context(|| format!("setpriv (util-linux) {}", program.display()))
 }
 
-/// The last lines of a log, for messages.
+/// Returns the last lines of a log, for error messages.
 pub fn log_end(log: &Path) -> String {
     let text = std::fs::read_to_string(log).unwrap_or_default();
     let lines: Vec<&str> = text.lines().collect();
@@ -51,12 +51,11 @@ fn signal(process: u32, signal: Signal) -> Result<()> {
     let id = i32::try_from(process)
         .ok()
         .and_then(Pid::from_raw)
-        .with_context(|| format!("{process} is no process id"))?;
+        .with_context(|| format!("{process} is not a valid PID"))?;
     kill_process(id, signal).with_context(|| format!("{signal:?} to process {process}"))
 }
 
-/// Asks `condition` every `pause` until it holds, for at most `limit`. The last answer that it does
-/// not hold, or the last error, is the reason of a failure.
+/// Polls `condition` every `pause` until it succeeds. After `limit`, fails with its last error.
 pub async fn until<T>(
     what: &str,
     limit: Duration,
@@ -68,14 +67,14 @@ pub async fn until<T>(
         match condition().await {
             Ok(value) => return Ok(value),
             Err(error) if tokio::time::Instant::now() >= end => {
-                return Err(error.context(format!("{what}: not within {limit:?}")));
+                return Err(error.context(format!("{what}: timed out after {limit:?}")));
             }
             Err(_) => tokio::time::sleep(pause).await,
         }
     }
 }
 
-/// A fresh folder for the data of one run, removed with everything in it unless it is kept.
+/// Scratch directory of one run, removed on drop unless `keep` is set.
 #[derive(Debug)]
 pub struct Scratch {
     path: PathBuf,
@@ -83,24 +82,24 @@ pub struct Scratch {
 }
 
 impl Scratch {
-    /// Makes a folder below `parent`.
+    /// Creates a scratch directory under `parent`.
     pub fn new(parent: &Path, keep: bool) -> Result<Self> {
         let path = parent.join(format!("run-{}", std::process::id()));
-        std::fs::create_dir_all(&path).with_context(|| format!("folder {}", path.display()))?;
+        std::fs::create_dir_all(&path).with_context(|| format!("cannot create directory {}", path.display()))?;
         Ok(Self {
             path: path.canonicalize()?,
             keep,
         })
     }
 
-    /// A folder in it.
+    /// Creates a subdirectory.
     pub fn fresh(&self, name: &str) -> Result<PathBuf> {
         let path = self.path.join(name);
-        std::fs::create_dir(&path).with_context(|| format!("folder {}", path.display()))?;
+        std::fs::create_dir(&path).with_context(|| format!("cannot create directory {}", path.display()))?;
         Ok(path)
     }
 
-    /// Removes a folder in it that is no longer needed.
+    /// Removes a subdirectory, unless data is being kept.
     pub fn forget(&self, path: &Path) {
         if !self.keep && path.starts_with(&self.path) {
             let _ = std::fs::remove_dir_all(path);

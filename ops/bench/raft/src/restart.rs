@@ -1,4 +1,5 @@
-//! How long a cluster with many ended jobs needs to come back when all of it was killed.
+//! Restart benchmark: the recovery time of a cluster with many ended jobs after all its processes
+//! are killed.
 
 use crate::evoring::{self, Evoring, jobs};
 use crate::process::{Scratch, until};
@@ -7,12 +8,13 @@ use anyhow::{Result, ensure};
 use evoring_protocol::JobId;
 use std::time::{Duration, Instant};
 
-/// Bound on coming back.
+/// Time limit for one recovery.
 const TIMEOUT: Duration = Duration::from_secs(300);
-/// Time between two tries to write.
+/// Interval between write attempts.
 const LOOK: Duration = Duration::from_millis(5);
 
-/// Stores jobs, kills every process, starts them again and times until a write is acknowledged.
+/// Stores `count` jobs, then repeatedly kills and restarts all processes and measures the time to
+/// the first acknowledged write.
 pub async fn run(programs: &Programs, scratch: &Scratch, count: u64, times: u32) -> Result<()> {
     let folder = scratch.fresh("evoring-restart")?;
     let mut cluster = Evoring::start(programs, &folder).await?;
@@ -46,7 +48,7 @@ async fn fill(cluster: &Evoring, count: u64) -> Result<()> {
     jobs::store_ended(&connections, count).await
 }
 
-/// The first and the last job are there and have ended.
+/// Checks that the first and the last job still exist and have ended.
 async fn check(cluster: &Evoring, count: u64) -> Result<()> {
     let (connection, _) = cluster.access()?.leader().await?;
     for job in [JobId(1), JobId(count)] {

@@ -1,66 +1,65 @@
-//! What is measured: a cluster of three, as the programs here need it.
+//! Traits that abstract over the three-node clusters under test.
 
 use anyhow::Result;
 use std::future::Future;
 use std::path::{Path, PathBuf};
 
-/// Nodes of each cluster.
+/// Number of nodes in each cluster.
 pub const NODES: usize = 3;
 
-/// The programs.
+/// Paths of the binaries under test.
 #[derive(Debug, Clone)]
 pub struct Programs {
-    /// `etcd`.
+    /// Path of `etcd`.
     pub etcd: PathBuf,
-    /// `evoring`; the coordinator's program lies beside it.
+    /// Path of `evoring`; the coordinator binary is in the same directory.
     pub evoring: PathBuf,
 }
 
 /// One process of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// Its name in the cluster.
+    /// Name of the member in the cluster.
     pub name: String,
-    /// Its process.
+    /// PID of the member.
     pub process: u32,
 }
 
-/// Three processes on this machine. Dropping it kills them.
+/// A cluster of three local processes. Dropping it kills them.
 pub trait Cluster: Sized {
-    /// For people.
+    /// Display name of the system.
     const NAME: &'static str;
-    /// Many clients of it.
+    /// Load-generating clients of this system.
     type Target: Target;
-    /// One client of it that survives its leaders.
+    /// Client of this system that survives leader changes.
     type Writer: Writer;
 
-    /// Starts three processes with their data below `folder`; returns once a leader answers.
+    /// Starts three processes with their data under `folder`, and returns once there is a leader.
     async fn start(programs: &Programs, folder: &Path) -> Result<Self>;
-    /// The processes that hold the cluster up, for their processor time.
+    /// Returns the PIDs of the cluster's nodes, for measuring CPU time.
     async fn processes(&self) -> Result<Vec<u32>>;
-    /// Who leads now.
+    /// Returns the current leader.
     async fn leader(&self) -> Result<Member>;
-    /// Clients `0..clients` over so many connections, all of them to the leader.
+    /// Creates clients `0..clients`, which share `connections` connections to the leader.
     async fn target(&self, clients: usize, connections: usize) -> Result<Self::Target>;
-    /// A client for failovers.
+    /// Creates a client for the failover benchmark.
     async fn writer(&self) -> Result<Self::Writer>;
-    /// Waits until every process is there again, one in the place of `killed`, and all have
-    /// caught up; starts it where nobody else does.
+    /// Waits until `killed` is replaced and all nodes have caught up, restarting it if the system
+    /// does not.
     async fn restored(&mut self, killed: &Member) -> Result<()>;
-    /// Ends every process.
+    /// Stops all processes.
     async fn stop(self) -> Result<()>;
 }
 
-/// Many clients, each with one request at a time.
+/// A set of clients, each with one request in flight.
 pub trait Target: Send + Sync + 'static {
     /// Stores `value`; returns once a majority has it on disk. A failure may be retried.
     fn put(&self, client: usize, key: &str, value: &str)
     -> impl Future<Output = Result<()>> + Send;
 }
 
-/// One client that knows all nodes.
+/// A client that knows all nodes and can fail over between them.
 pub trait Writer: Send + 'static {
-    /// Tries to store `value`, by a node or several; after a failure the next attempt may go to another
-    /// one.
+    /// Makes one attempt to store `value`. After a failure the next attempt may use another node.
     fn attempt(&mut self, key: &str, value: &str) -> impl Future<Output = Result<()>> + Send;
 }

@@ -1,4 +1,4 @@
-//! Who gets a connection, and what everybody else is told.
+//! Tests of which peers are accepted, and of the errors for rejected ones.
 
 use super::*;
 use crate::client::{ClientReply, ClientRequest};
@@ -8,7 +8,7 @@ use std::net::UdpSocket;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Both sides know each other's role, name and cluster, for each role that connects.
+/// For every client role, both sides see the other's role, name and cluster.
 #[tokio::test]
 async fn both_sides_know_each_other() {
     let (mut listener, authority) = coordinator();
@@ -26,8 +26,7 @@ async fn both_sides_know_each_other() {
     }
 }
 
-/// Claim: a certificate is renewed for the key that is there, and a listener shows its new one.
-/// Method: a coordinator that answers as the real one does; the worker listens, and is asked who it is.
+/// Renewal keeps the existing key, and a listener presents the renewed certificate.
 #[tokio::test]
 async fn certificates_are_renewed() {
     let (mut listener, authority) = coordinator();
@@ -65,7 +64,7 @@ async fn certificates_are_renewed() {
     assert_eq!(chain[0], kept.chain().unwrap()[0]);
 }
 
-/// A certificate of another cluster is refused, and both sides' sentences say so.
+/// A certificate of another cluster is rejected, with an explanatory error on both sides.
 #[tokio::test]
 async fn another_cluster_is_refused_and_told_so() {
     let (mut listener, _) = coordinator();
@@ -76,8 +75,7 @@ async fn another_cluster_is_refused_and_told_so() {
     assert_eq!(
         connected.to_string(),
         format!(
-            "the coordinator at {} refused this certificate: it belongs to another cluster \
-             ({OTHER_CLUSTER}); use the identity made by the cluster that runs there",
+            "the coordinator at {} refused this certificate: it belongs to another cluster ({OTHER_CLUSTER}); use an identity issued by the cluster that runs there",
             listener.local_addr()
         )
     );
@@ -85,15 +83,14 @@ async fn another_cluster_is_refused_and_told_so() {
     assert!(sentence.starts_with("refused 127.0.0.1:"), "{sentence}");
     assert!(
         sentence.ends_with(&format!(
-            ": its certificate belongs to another cluster, this one is {CLUSTER}; \
-             it must use an identity made by this cluster"
+            ": its certificate belongs to another cluster, this one is {CLUSTER}; it must use an identity issued by this cluster"
         )),
         "{sentence}"
     );
 }
 
-/// An authority that claims the same cluster number is not the cluster's: each side refuses it
-/// by itself, also when the other side would go on.
+/// A different CA with the same cluster ID is not trusted. Each side rejects it independently of
+/// the other.
 #[tokio::test]
 async fn the_key_counts_not_the_number() {
     let (mut listener, real) = coordinator();
@@ -131,8 +128,7 @@ async fn the_key_counts_not_the_number() {
     );
 }
 
-/// Without a client certificate there is no connection: a raw client of the same library that
-/// presents none is cut off, and the listener says why.
+/// A raw Quinn client without a certificate is disconnected, and the listener reports why.
 #[tokio::test]
 async fn no_certificate_no_connection() {
     let (mut listener, authority) = coordinator();
@@ -157,7 +153,7 @@ async fn no_certificate_no_connection() {
         )
         .unwrap();
     let (accepted, ended) = tokio::join!(listener.accept(), async {
-        // The client's handshake ends before the server has missed the certificate.
+        // The client's handshake completes before the server notices the missing certificate.
         match connecting.await {
             Ok(connection) => connection.closed().await,
             Err(error) => error,
@@ -174,8 +170,8 @@ async fn no_certificate_no_connection() {
     );
 }
 
-/// Who has a token of the cluster may ask for a certificate, and becomes who it says; a token of another
-/// authority, though it claims the same cluster, is refused by the newcomer itself; a worker lets none in.
+/// A valid token yields a certificate for the requested name. The client rejects a server whose CA
+/// differs from the token's, even with the same cluster ID. Workers do not accept join requests.
 #[tokio::test]
 async fn newcomers_know_the_cluster_by_its_token() {
     let (mut listener, authority) = coordinator();
@@ -232,7 +228,7 @@ async fn newcomers_know_the_cluster_by_its_token() {
     refused.unwrap_err();
 }
 
-/// A worker's listener is not taken for a coordinator, although its certificate is good.
+/// A worker is rejected when a coordinator is expected, although its certificate is valid.
 #[tokio::test]
 async fn another_role_is_refused() {
     let authority = authority(CLUSTER);
@@ -246,7 +242,7 @@ async fn another_role_is_refused() {
     );
 }
 
-/// Certificates outside of their lifetime are refused, and both sides are told to look at it.
+/// Expired certificates are rejected, and both sides report whose certificate it was.
 #[tokio::test]
 async fn expired_certificates_are_refused() {
     let authority = authority(CLUSTER);
@@ -265,7 +261,7 @@ async fn expired_certificates_are_refused() {
         "{connected}"
     );
     assert!(
-        accepted.contains("the other side's certificate has expired"),
+        accepted.contains("the peer's certificate has expired"),
         "{accepted}"
     );
 
@@ -276,7 +272,7 @@ async fn expired_certificates_are_refused() {
         connected.unwrap_err().to_string(),
     );
     assert!(
-        connected.contains("the other side's certificate has expired"),
+        connected.contains("the peer's certificate has expired"),
         "{connected}"
     );
     assert!(
@@ -285,7 +281,7 @@ async fn expired_certificates_are_refused() {
     );
 }
 
-/// A submitter's process cannot listen at all.
+/// A submitter's identity cannot be used to listen.
 #[tokio::test]
 async fn people_do_not_listen() {
     let identity = issue(&authority(CLUSTER), Role::Submitter, "me");
@@ -296,7 +292,7 @@ async fn people_do_not_listen() {
     );
 }
 
-/// A taken port is named, with what to do.
+/// The error for a port in use names the port and suggests a fix.
 #[tokio::test]
 async fn taken_port_is_named() {
     let (listener, authority) = coordinator();
@@ -308,14 +304,13 @@ async fn taken_port_is_named() {
         "{error}"
     );
     let expected = format!(
-        "UDP port {} of 127.0.0.1 is taken: stop the process",
+        "UDP port {} of 127.0.0.1 is already in use: stop the process",
         address.port()
     );
     assert!(error.to_string().starts_with(&expected), "{error}");
 }
 
-/// Where nobody answers (a socket that nobody reads), connecting ends at its limit and may be
-/// tried again.
+/// Connecting to an unresponsive socket times out with a retryable error.
 #[tokio::test]
 async fn silence_ends() {
     let silent = UdpSocket::bind(ANY_PORT).unwrap();
@@ -335,9 +330,8 @@ async fn silence_ends() {
     );
 }
 
-/// Handshakes that hang hold up nobody: a hundred clients that stop after their first packet are
-/// followed by one that is served at once. They live in a runtime that runs only while the
-/// listener's stands still, so they never see an answer.
+/// A hundred clients that stall after their first packet do not delay the next client. They live in
+/// a runtime that only runs while the listener's is blocked, so they never see a response.
 #[tokio::test]
 async fn hanging_handshakes_delay_nobody() {
     let (mut listener, authority) = coordinator();
@@ -376,9 +370,9 @@ fn hang(identity: &Identity, address: SocketAddr) -> tokio::runtime::Runtime {
     runtime
 }
 
-/// After the death of a listening process without a word (its runtime is dropped, so no packet
-/// that closes it leaves), a new one at the same address under the same identity tells peers at
-/// their next sign of life, long before the idle timeout, and serves them.
+/// After a server dies without closing its connections (its runtime is dropped), a new one with the
+/// same address and identity resets them at the next keep-alive, well before the idle timeout, and
+/// accepts reconnects.
 #[test]
 fn restart_is_noticed_before_the_idle_timeout() {
     let authority = authority(CLUSTER);
@@ -403,7 +397,7 @@ fn restart_is_noticed_before_the_idle_timeout() {
         (address, served)
     });
     let connection = rest.block_on(connect(&client, address)).unwrap();
-    // Dropping a connection tells its peer; killing its runtime first does not.
+    // Dropping a connection notifies its peer, unless the runtime is shut down first.
     first_life.shutdown_background();
     drop(served);
 
@@ -428,7 +422,7 @@ fn restart_is_noticed_before_the_idle_timeout() {
     });
 }
 
-/// A listener that closes tells all peers why, and no longer accepts.
+/// Closing a listener sends the reason to all peers and stops accepting.
 #[tokio::test]
 async fn closing_listener_tells_everybody() {
     let pair = Pair::new().await;

@@ -1,4 +1,4 @@
-//! Authorities, identities and their files.
+//! Tests of certificate authorities, identities and identity files.
 
 use super::*;
 use crate::transport::{
@@ -10,7 +10,7 @@ use rustls::server::ParsedCertificate;
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
-/// A certificate says role, name and cluster, for each role; the longest name still fits.
+/// A certificate encodes role, name and cluster, for every role and up to the longest name.
 #[test]
 fn certificate_names_its_holder() {
     let authority = authority(CLUSTER);
@@ -26,7 +26,7 @@ fn certificate_names_its_holder() {
     }
 }
 
-/// A name that could change the meaning of the certificate's DNS names, or not be one, is refused.
+/// Names that are not DNS labels, and could alter the certificate's DNS names, are rejected.
 #[test]
 fn unfit_names_are_refused() {
     let authority = authority(CLUSTER);
@@ -53,8 +53,7 @@ fn unfit_names_are_refused() {
     }
 }
 
-/// Certificates begin and end when the documentation says, to the second. The verifier that both
-/// sides use is asked on both sides of each end.
+/// Certificates are valid for exactly the documented period, to the second.
 #[test]
 fn lifetime_is_what_is_documented() {
     let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_800_000_000);
@@ -74,7 +73,7 @@ fn lifetime_is_what_is_documented() {
     }
 }
 
-/// Machines whose clocks differ by hours know each other: one made the certificate, the other looks at it.
+/// A certificate is valid on a machine whose clock differs from the issuer's by hours.
 #[test]
 fn clocks_may_differ_by_hours() {
     let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_800_000_000);
@@ -86,7 +85,7 @@ fn clocks_may_differ_by_hours() {
     }
 }
 
-/// An identity never outlives its authority, whatever the clock said when it was issued.
+/// An identity never outlives its CA, regardless of when it was issued.
 #[test]
 fn identity_ends_with_its_authority() {
     let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_800_000_000);
@@ -98,8 +97,8 @@ fn identity_ends_with_its_authority() {
     verify_server(&identity, &identity, end + Duration::from_secs(1)).unwrap_err();
 }
 
-/// An authority whose key was kept is the same one: who was admitted before a restart trusts who was
-/// admitted after it, and is trusted. Another folder makes another authority.
+/// A CA reloaded from its directory is the same CA: identities issued before and after a restart
+/// trust each other. Another directory gives another CA.
 #[test]
 fn kept_authority_stays() {
     let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
@@ -116,8 +115,8 @@ fn kept_authority_stays() {
     verify_server(&before, &other, now).unwrap_err();
 }
 
-/// Only coordinators and workers can be servers: the usage is in the certificate, so that a
-/// stolen submitter's certificate cannot pose as one even with a changed program.
+/// Only coordinator and worker certificates allow server authentication, so a stolen submitter
+/// certificate cannot impersonate a server even with a modified binary.
 #[test]
 fn only_some_roles_can_be_servers() {
     let authority = authority(CLUSTER);
@@ -128,7 +127,7 @@ fn only_some_roles_can_be_servers() {
     }
 }
 
-/// A clock before 1970, or beyond what certificates can say, is an error and no panic.
+/// A clock before 1970 or beyond the range of certificates gives an error instead of a panic.
 #[test]
 fn impossible_clocks_are_errors() {
     let before_1970 = SystemTime::UNIX_EPOCH - Duration::from_secs(1);
@@ -139,8 +138,8 @@ fn impossible_clocks_are_errors() {
     }
 }
 
-/// Saving and loading gives the same identity; the key is for its owner only, also where a
-/// file with other rights stood before.
+/// An identity round-trips through its files. The key has mode 0600, even if it replaces a file
+/// with other permissions.
 #[test]
 fn files_round_trip() {
     let directory = tempfile::tempdir().unwrap();
@@ -165,7 +164,7 @@ fn files_round_trip() {
     assert_eq!(std::fs::read_dir(&directory).unwrap().count(), 3);
 }
 
-/// Whatever is wrong with a file, the error names it or says what is broken.
+/// Errors for malformed, oversized and missing identity files name the file.
 #[test]
 fn broken_files_are_named() {
     let authority = authority(CLUSTER);
@@ -195,7 +194,7 @@ fn broken_files_are_named() {
     }
 }
 
-/// Debug output goes into logs: it must not hold the key.
+/// Debug output is logged, so it must not contain the private key.
 #[test]
 fn debug_output_hides_the_key() {
     let identity = issue(&authority(CLUSTER), Role::Worker, "w1");
@@ -203,8 +202,7 @@ fn debug_output_hides_the_key() {
     assert!(text.contains("w1") && !text.contains("PRIVATE"), "{text}");
 }
 
-/// The authority's name constraint: even its own key cannot speak for another cluster. A
-/// certificate for another cluster is forged with the authority's key and verified.
+/// The name constraint stops a CA from issuing valid certificates for another cluster.
 #[test]
 fn authority_is_bound_to_its_cluster() {
     let now = SystemTime::now();
@@ -216,7 +214,7 @@ fn authority_is_bound_to_its_cluster() {
     assert!(error.to_string().contains("NameConstraint"), "{error}");
 }
 
-/// Verifies a server as a connector with `own` identity would at `time`.
+/// Verifies `server`'s certificate as a connector with identity `own` would at `time`.
 fn verify_server(own: &Identity, server: &Identity, time: SystemTime) -> Result<(), rustls::Error> {
     let since_1970 = time.duration_since(SystemTime::UNIX_EPOCH).unwrap();
     let time = UnixTime::since_unix_epoch(since_1970);

@@ -1,4 +1,4 @@
-//! Messages, their limits, and the ends of streams.
+//! Tests of message delivery, size limits and stream termination.
 
 use super::*;
 use crate::client::{ClientReply, ClientRequest};
@@ -6,13 +6,13 @@ use crate::codec::{CodecError, FRAME_VERSION, FrameKind};
 use crate::limits;
 use crate::worker::{WorkerCommand, WorkerReport};
 
-/// A message of `bytes` bytes of content.
+/// Creates a message with a payload of `bytes` bytes.
 fn chunk(bytes: usize) -> ClientReply {
     let content = (0..bytes).map(|index| (index * 31 % 251) as u8).collect();
     ClientReply::BlobChunk(content)
 }
 
-/// Requests and replies go through one stream in order, and its end is seen as such.
+/// Requests and replies arrive in order, followed by a clean end of stream.
 #[tokio::test]
 async fn request_and_reply() {
     let pair = Pair::new().await;
@@ -49,7 +49,7 @@ async fn the_listening_side_opens_too() {
     assert_eq!(receiver.receive().await.unwrap(), Some(command));
 }
 
-/// Messages of 2 MiB (the stream's window) and just below the limit of their kind pass whole.
+/// Messages of 2 MiB (the stream window) and just below their kind's limit arrive intact.
 #[tokio::test]
 async fn large_messages_pass() {
     let pair = Pair::new().await;
@@ -66,11 +66,11 @@ async fn large_messages_pass() {
         }
     };
     let (received, ()) = tokio::join!(receive, send);
-    // Without the bytes in the failure's text.
+    // Not `assert_eq!`, which would print all the bytes on failure.
     assert!(received == messages);
 }
 
-/// A message above its limit is refused where it would be sent; the stream goes on.
+/// An oversized message is rejected by the sender, and the stream remains usable.
 #[tokio::test]
 async fn oversized_message_is_not_sent() {
     let pair = Pair::new().await;
@@ -80,7 +80,9 @@ async fn oversized_message_is_not_sent() {
         .await
         .unwrap_err();
     assert!(
-        error.to_string().contains("a ClientReply may have 4194304"),
+        error
+            .to_string()
+            .contains("the ClientReply limit of 4194304"),
         "{error}"
     );
     sender.send(&ClientReply::Done).await.unwrap();
@@ -88,8 +90,8 @@ async fn oversized_message_is_not_sent() {
     assert_eq!(receiver.receive().await.unwrap(), Some(ClientReply::Done));
 }
 
-/// What `receive` says to `bytes` on a stream that stays open: an answer proves that it did not
-/// wait for, or take memory for, a body.
+/// Writes raw `bytes` to a stream that stays open and returns the error from `receive`. That it
+/// returns at all proves that it did not wait for a body.
 async fn receive_raw(bytes: &[u8]) -> TransportError {
     let pair = Pair::new().await;
     let (mut raw, _keep) = pair.worker.inner().open_bi().await.unwrap();
@@ -104,8 +106,8 @@ fn header(bytes: u32, kind: u8, version: u8) -> Vec<u8> {
     header
 }
 
-/// A header that announces too much, another kind or another version is refused at once, and
-/// the error names the peer.
+/// A header with an excessive length, wrong kind or wrong version is rejected immediately, and the
+/// error names the peer.
 #[tokio::test]
 async fn hostile_headers_are_refused_at_once() {
     let kind = FrameKind::WorkerReport as u8;
@@ -132,7 +134,7 @@ async fn hostile_headers_are_refused_at_once() {
     assert!(error.to_string().contains("version 99"), "{error}");
 }
 
-/// A stream that ends inside of a header or a body is an error, not an end.
+/// A stream that finishes inside a header or body gives an error instead of a clean end of stream.
 #[tokio::test]
 async fn half_a_frame_is_an_error() {
     let header = header(100, FrameKind::WorkerReport as u8, FRAME_VERSION);
@@ -160,8 +162,8 @@ async fn half_a_frame_is_an_error() {
     }
 }
 
-/// A reading queue gives the messages in order, then ends with the stream; a writing queue
-/// finishes the stream when it is dropped.
+/// A receive queue yields messages in order and closes with the stream. Dropping a send queue
+/// finishes the stream.
 #[tokio::test]
 async fn queues_carry_and_end() {
     let pair = Pair::new().await;
@@ -192,7 +194,7 @@ async fn queues_carry_and_end() {
     assert_eq!(received, sent);
 }
 
-/// Dropping a reading queue ends its task: the other side is told to stop, also while it waits.
+/// Dropping a receive queue stops its task, even while it is waiting, and stops the sender.
 #[tokio::test]
 async fn dropped_queue_stops_the_sender() {
     let pair = Pair::new().await;
@@ -210,7 +212,7 @@ async fn dropped_queue_stops_the_sender() {
     assert!(matches!(error, TransportError::Abandoned { .. }), "{error}");
 }
 
-/// After its first error a reading queue ends.
+/// A receive queue closes after its first error.
 #[tokio::test]
 async fn queue_ends_after_an_error() {
     let pair = Pair::new().await;
@@ -224,8 +226,8 @@ async fn queue_ends_after_an_error() {
     assert!(queue.recv().await.is_none());
 }
 
-/// A closed connection ends what waits on it, on both sides, with who closed it and why; a long
-/// reason is cut.
+/// Closing a connection fails pending operations on both sides, reporting who closed it and why. A
+/// long reason is truncated.
 #[tokio::test]
 async fn close_ends_everything() {
     let pair = Pair::new().await;

@@ -1,21 +1,21 @@
-//! One service at several addresses.
+//! Tests of connecting to a service with several addresses.
 
 use super::*;
 use crate::transport::{IDLE_TIMEOUT, WATCHED_IDLE_TIMEOUT};
 use std::time::{Duration, Instant};
 
-/// Far longer than any of these tests may take.
+/// Connect timeout, far longer than any of these tests should take.
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// A port at which nobody answers and that nobody else takes.
+/// Reserves a UDP port that never responds.
 fn silent() -> (std::net::UdpSocket, SocketAddr) {
     let socket = std::net::UdpSocket::bind(ANY_PORT).unwrap();
     let address = socket.local_addr().unwrap();
     (socket, address)
 }
 
-/// Claim: dead addresses cost their head start, not their time limit, and the first that answers
-/// is taken. Method: two sockets that nobody reads before a coordinator, with a limit of 30 s.
+/// Each dead address costs only the stagger delay instead of the full timeout, and the first
+/// responsive address wins.
 #[tokio::test]
 async fn the_first_that_answers_is_taken() {
     let (mut listener, authority) = coordinator();
@@ -33,7 +33,7 @@ async fn the_first_that_answers_is_taken() {
     assert!(begin.elapsed() < LIMIT / 2, "{:?}", begin.elapsed());
 }
 
-/// Claim: if nobody answers, each address is told of. Method: two silent ones, and none at all.
+/// If no address responds, there is one error per address.
 #[tokio::test]
 async fn every_failure_is_told() {
     let authority = authority(CLUSTER);
@@ -56,8 +56,8 @@ async fn every_failure_is_told() {
     assert!(none.is_empty());
 }
 
-/// Claim: a coordinator that freezes is given up after the watchful connector's idle timeout, before
-/// the common one. Method: a listener in a runtime that is not driven any more once it is connected.
+/// With fast failover, a frozen coordinator is detected before the default idle timeout. The test
+/// freezes it by no longer driving its runtime.
 #[tokio::test]
 async fn a_frozen_coordinator_is_left() {
     let authority = authority(CLUSTER);
@@ -86,8 +86,11 @@ async fn a_frozen_coordinator_is_left() {
     assert!(!connection.is_closed());
     freeze.send(()).unwrap();
     let lost = tokio::time::timeout(IDLE_TIMEOUT - WATCHED_IDLE_TIMEOUT, connection.closed());
-    let reason = lost.await.expect("it is left in time").to_string();
-    assert!(reason.contains("no sign of life"), "{reason}");
+    let reason = lost
+        .await
+        .expect("the connection times out early")
+        .to_string();
+    assert!(reason.contains("idle timeout"), "{reason}");
     assert!(connection.is_closed());
     drop(end);
     coordinator.join().unwrap();

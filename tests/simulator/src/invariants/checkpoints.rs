@@ -1,5 +1,6 @@
-//! 7: a checkpoint counts once it is stored, whole and of the step that it names; the next roster
-//! resumes from the newest that counts, and its ranks are given the very same.
+//! Invariant 7: a checkpoint is committed only after it is fully stored and matches its step. The
+//! next roster resumes from the latest committed checkpoint, and all its ranks receive that
+//! checkpoint.
 
 use super::rosters::Gang;
 use super::{Checked, Violation};
@@ -11,31 +12,32 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const NAME: &str = "checkpoints";
 
-/// Checkpoints of gangs.
+/// Checker for the checkpoints of all gangs.
 #[derive(Debug, Default)]
 pub(in super::super) struct Checkpoints {
-    /// What a worker stored.
+    /// Digests of the checkpoint files that workers have stored.
     stored: BTreeSet<Digest>,
-    /// The newest of each gang that is committed.
+    /// Latest committed checkpoint of each gang.
     committed: BTreeMap<Gang, Checkpoint>,
-    /// Where a roster resumes, as it was committed.
+    /// Checkpoint that each committed roster must resume from.
     resumes: BTreeMap<(Gang, RosterNumber), Option<Checkpoint>>,
 }
 
-/// The file of a step: a training repeats bit for bit, whoever runs it.
+/// Returns the digest of a gang's checkpoint at `step`. Training is deterministic, so it does not
+/// depend on the worker.
 pub(in super::super) fn file(gang: Gang, step: Step) -> Digest {
     Digest::of(format!("{gang:?} {step:?}").as_bytes())
 }
 
 impl Checkpoints {
-    /// A worker has stored the file of this step.
+    /// Records that a worker stored the checkpoint of `step`, and returns its digest.
     pub(in super::super) fn stored(&mut self, gang: Gang, step: Step) -> Digest {
         let digest = file(gang, step);
         self.stored.insert(digest);
         digest
     }
 
-    /// An entry was applied for the first time.
+    /// Checks a log entry when it is first applied.
     pub(super) fn applied(&mut self, commands: &[Command], applied: &Applied) -> Checked {
         for effect in &applied.effects {
             let Effect::Event(event) = effect else {
@@ -57,8 +59,7 @@ impl Checkpoints {
                     let expected = newest.map_or(0, |newest| newest.step.0);
                     if *resume_step != expected {
                         let what = format!(
-                            "roster {roster} of gang {gang:?} resumes at step {resume_step}, the newest \
-                             checkpoint is of {expected}"
+                            "roster {roster} of gang {gang:?} resumes at step {resume_step}, but the latest checkpoint is at step {expected}"
                         );
                         return Err(Violation::new(NAME, what));
                     }
@@ -84,22 +85,23 @@ impl Checkpoints {
             checkpoint.digest == file(gang, step) && self.stored.contains(&checkpoint.digest)
         });
         let Some(checkpoint) = named.filter(|_| is_whole) else {
-            let what =
-                format!("{named:?} of gang {gang:?} counts for step {step:?}: not stored so");
+            let what = format!(
+                "checkpoint {named:?} of gang {gang:?} was committed for step {step:?}, but no matching file was stored"
+            );
             return Err(Violation::new(NAME, what));
         };
         self.committed.insert(gang, checkpoint);
         Ok(())
     }
 
-    /// A worker is told to run a rank of a roster.
+    /// Checks that a roster sent to a worker resumes from the committed checkpoint.
     pub(in super::super) fn resumes(&self, gang: Gang, roster: &Roster) -> Checked {
         let committed = self.resumes.get(&(gang, roster.number));
         if committed == Some(&roster.resume) {
             return Ok(());
         }
         let what = format!(
-            "a rank of roster {} of gang {gang:?} is to resume from {:?}, committed was {committed:?}",
+            "a rank of roster {} of gang {gang:?} resumes from {:?}, expected {committed:?}",
             roster.number, roster.resume
         );
         Err(Violation::new(NAME, what))
@@ -151,9 +153,8 @@ mod tests {
         checkpoints.applied(&[], &told(event))
     }
 
-    // Claim: what is not stored, or is of another step, does not count; a roster that resumes elsewhere
-    // than at the newest, and a rank that is given something else, are found.
-    // Method: each once, beside what is right.
+    // The checker rejects a checkpoint that is not stored or has the wrong step, a roster that does
+    // not resume from the latest checkpoint, and a rank that receives a different checkpoint.
     #[test]
     fn bad_histories_are_found() {
         let mut checkpoints = Checkpoints::default();

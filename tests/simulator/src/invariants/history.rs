@@ -1,4 +1,4 @@
-//! 9: clients see one copy that does one thing at a time; no read is stale.
+//! Invariant 9: the client history is linearizable, so no read is stale.
 
 use super::super::clients::Request;
 use super::{Checked, Violation};
@@ -12,10 +12,10 @@ use evoring_protocol::client::{self, JobView};
 use std::collections::BTreeMap;
 
 const NAME: &str = "history";
-/// Attempts to place an operation; a few for each suffice.
+/// Step budget of the linearizability search per key. A few steps per operation usually suffice.
 const STEPS: u64 = 2_000_000;
 
-/// What clients asked and were told.
+/// History of client requests and responses.
 #[derive(Default)]
 pub(in super::super) struct History {
     jobs: Operations<u64, JobInput, JobOutput>,
@@ -31,7 +31,7 @@ struct Open {
 }
 
 impl History {
-    /// A client asks; gives the operation's name.
+    /// Records the invocation of a request and returns its operation ID.
     pub(in super::super) fn asks(&mut self, client: usize, request: &Request, now: u64) -> usize {
         self.asked += 1;
         let client = client as u64;
@@ -61,7 +61,7 @@ impl History {
         self.open.remove(&operation);
     }
 
-    /// It was certainly not done.
+    /// Records that an operation definitely did not take effect.
     pub(in super::super) fn failed(&mut self, operation: usize) {
         let open = self.open.remove(&operation).unwrap_or_default();
         if let Some(handle) = open.job {
@@ -88,7 +88,7 @@ impl History {
                 Outcome::Done => JobOutput::Cancelled,
                 Outcome::Refused { .. } => JobOutput::CancelRefused,
                 Outcome::MemberAdded { .. } => {
-                    let what = "a job's request was answered with a member".to_owned();
+                    let what = "a job request received a `MemberAdded` response".to_owned();
                     return Err(Violation::new(NAME, what));
                 }
             };
@@ -98,7 +98,7 @@ impl History {
             match outcome {
                 Outcome::Done => self.labels.complete(handle, LabelOutput::Put, now),
                 other => {
-                    let what = format!("a label was answered with {other:?}");
+                    let what = format!("a label request received unexpected response {other:?}");
                     return Err(Violation::new(NAME, what));
                 }
             }
@@ -131,7 +131,7 @@ impl History {
         Ok(())
     }
 
-    /// At the end: whether there is an order that explains everything.
+    /// Checks at the end of a run that the job and label histories are linearizable.
     pub(in super::super) fn explained(&self) -> Checked {
         let model = JobModel {
             clients_resend: false,
@@ -144,7 +144,7 @@ impl History {
 fn judged<K: std::fmt::Debug>(verdict: Verdict<K>) -> Checked {
     match verdict {
         Verdict::Linearizable => Ok(()),
-        // A run that cannot be judged proves nothing.
+        // An undecided history proves nothing, so it also counts as a violation.
         verdict => Err(Violation::new(NAME, verdict.to_string())),
     }
 }

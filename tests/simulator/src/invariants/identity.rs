@@ -1,13 +1,14 @@
-//! 12: what a worker says about work that is not its own changes nothing.
+//! Invariant 12: a worker's reports about another worker's work have no effect.
 
 use super::super::rogue::FORGED;
 use super::{Checked, Violation};
 
-/// An entry was applied for the first time.
+/// Checks that a newly applied log entry contains no forged data.
 pub(super) fn applied(index: u64, data: &[u8]) -> Checked {
     match data.windows(FORGED.len()).any(|part| part == FORGED) {
         true => {
-            let what = format!("entry {index} holds what a worker made up about another's work");
+            let what =
+                format!("entry {index} contains a forged report about another worker's work");
             Err(Violation::new("identity", what))
         }
         false => Ok(()),

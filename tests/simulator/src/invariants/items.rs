@@ -1,5 +1,5 @@
-//! 4: each item of a map gets its result once; what comes later changes nothing, and nothing with a
-//! result is handed out again.
+//! Invariant 4: each map item's result is recorded exactly once. Later reports have no effect, and
+//! a completed item is not granted again.
 
 use super::super::counters::{Counters, Sometimes};
 use super::super::trace::of_bytes;
@@ -14,7 +14,7 @@ const NAME: &str = "items";
 
 type Item = (JobId, DemandId, ItemIndex);
 
-/// Results, as they were first.
+/// Checker that tracks the first recorded result of each item.
 #[derive(Debug, Default)]
 pub(in super::super) struct Items {
     recorded: BTreeMap<Item, Option<u64>>,
@@ -29,7 +29,7 @@ fn result(state: &State, (job, demand, item): Item) -> Option<u64> {
 }
 
 impl Items {
-    /// An entry was applied for the first time; `state` is after it.
+    /// Checks a log entry when it is first applied. `state` already includes the entry.
     pub(super) fn applied(
         &mut self,
         commands: &[Command],
@@ -47,7 +47,7 @@ impl Items {
                 continue;
             };
             for report in outcomes {
-                // The scheduler's own words: the log has no other sign of it.
+                // Match the scheduler's error text, the only evidence of lease expiry in the log.
                 if matches!(&report.outcome, Err(error) if error.message.contains("expired after"))
                 {
                     counters.hit(Sometimes::LeaseExpired);
@@ -59,7 +59,7 @@ impl Items {
                 counters.hit(Sometimes::DuplicateReport);
                 let now = result(state, item);
                 if known.is_some() && now.is_some() && *known != now {
-                    let what = format!("item {item:?} has another result than at first");
+                    let what = format!("result of item {item:?} changed after it was recorded");
                     return Err(Violation::new(NAME, what));
                 }
             }
@@ -74,7 +74,7 @@ impl Items {
         }
         let reopens = commands.iter().any(|it| is_distrust(it) || is_retract(it));
         for effect in &applied.effects {
-            // What a worker answered that was found to be wrong is computed again.
+            // Items computed by a faulty worker are recomputed.
             if let Effect::Event(EventKind::ItemsRetried {
                 job, demand, items, ..
             }) = effect
@@ -103,7 +103,7 @@ impl Items {
         Ok(())
     }
 
-    /// A coordinator with this state hands something out.
+    /// Checks that a coordinator in `state` does not grant a completed item.
     pub(super) fn commands(&self, command: &WorkerCommand, state: &State) -> Checked {
         let WorkerCommand::Grant { lease, .. } = command else {
             return Ok(());
@@ -115,7 +115,7 @@ impl Items {
                 .and_then(|demand| demand.map()?.attempt(item.index));
             if known.is_some() && open.is_none() {
                 let what = format!(
-                    "item {} of job {} is granted in term {} although it has its result",
+                    "item {} of job {} was granted in term {} although it already has a result",
                     item.index, lease.job, lease.term
                 );
                 return Err(Violation::new(NAME, what));

@@ -1,4 +1,5 @@
-//! 3: an acknowledged job exists for ever, in one state; one key is one job, and its end is final.
+//! Invariant 3: an acknowledged job is never lost, each submission key maps to one job, and a
+//! terminal status never changes.
 
 use super::super::counters::{Counters, Sometimes};
 use super::super::made_up::submission_key;
@@ -9,7 +10,7 @@ use std::collections::BTreeMap;
 
 const NAME: &str = "jobs";
 
-/// Jobs that clients were told of, and how they ended.
+/// Checker that tracks acknowledged jobs and their terminal statuses.
 #[derive(Debug, Default)]
 pub(in super::super) struct Jobs {
     acknowledged: BTreeMap<u64, JobId>,
@@ -31,16 +32,18 @@ impl Jobs {
         if known == job {
             return Ok(());
         }
-        let what = format!("key {key} is job {known}, and now job {job}");
+        let what = format!("submission key {key} maps to both job {known} and job {job}");
         Err(Violation::new(NAME, what))
     }
 
-    /// The committed state has changed.
+    /// Checks the invariant after the committed state has changed.
     pub(super) fn changed(&mut self, state: &State, counters: &mut Counters) -> Checked {
         for (key, job) in &self.acknowledged {
             let found = state.submission(&submission_key(*key));
             if found != Some(*job) || !state.jobs().contains_key(job) {
-                let what = format!("key {key} was acknowledged as job {job}; it is {found:?} now");
+                let what = format!(
+                    "submission key {key} was acknowledged as job {job} but now maps to {found:?}"
+                );
                 return Err(Violation::new(NAME, what));
             }
         }
@@ -54,7 +57,8 @@ impl Jobs {
                     }
                 }
                 (Some(known), end) if Some(*known) != end => {
-                    let what = format!("job {id} had {known}, now it is {end:?}");
+                    let what =
+                        format!("terminal status of job {id} changed from {known} to {end:?}");
                     return Err(Violation::new(NAME, what));
                 }
                 _ => {}

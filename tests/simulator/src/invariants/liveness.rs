@@ -1,4 +1,5 @@
-//! 14: once nothing fails any more, there is a leader, everybody catches up, and all work ends.
+//! Invariant 14 (liveness): once faults stop, a leader is elected, all members catch up, and all
+//! work completes.
 
 use super::super::hosts::Absence;
 use super::super::process::Process;
@@ -6,20 +7,19 @@ use super::super::world::{SECOND, World};
 use super::{Checked, Violation};
 
 const NAME: &str = "liveness";
-/// Whoever asked for so long in vain while nothing failed was forgotten.
+/// Maximum time that a client request may stay pending during the recovery phase.
 const TIMEOUT_US: u64 = 30 * SECOND;
 
 fn fails(what: String) -> Checked {
     Err(Violation::new(NAME, what))
 }
 
-/// How all processes stand, for people.
+/// Formats the Raft and storage status of every process for diagnostics.
 fn standing(world: &World) -> String {
     let line = |process: &Process| {
         let consensus = &process.consensus;
         format!(
-            "\n  member {} in term {} with a log up to {}, committed {}, applied {}, leads {}, \
-             membership {:?}, store {:?}, {} writes wait",
+            "\n  member {}: term {}, last index {}, committed {}, applied {}, leader {}, membership {:?}, store {:?}, {} pending writes",
             process.birth.id,
             consensus.term(),
             consensus.last_index(),
@@ -35,7 +35,8 @@ fn standing(world: &World) -> String {
     processes.map(line).collect()
 }
 
-/// A leader has forgotten no work. At the end that would seldom show: the next leader looks at everything anew.
+/// Checks that the leader's scheduler tracks every active demand. This runs periodically because a
+/// new leader rebuilds its scheduler, which would hide the bug by the end of the run.
 pub(in super::super) fn now(world: &World) -> Checked {
     let processes = world.hosts.iter().filter_map(|host| host.process.as_ref());
     let leaders = processes.filter_map(|it| Some((it.leader.scheduler()?, it.leader.state())));
@@ -43,7 +44,7 @@ pub(in super::super) fn now(world: &World) -> Checked {
         for (job, _, work) in state.active_jobs() {
             if let Some(demand) = work.demands.keys().find(|it| !scheduler.knows(job, **it)) {
                 return fails(format!(
-                    "the leader has forgotten demand {demand} of job {job}"
+                    "the leader's scheduler lost demand {demand} of job {job}"
                 ));
             }
         }
@@ -51,7 +52,7 @@ pub(in super::super) fn now(world: &World) -> Checked {
     Ok(())
 }
 
-/// At the end of a run whose last part was calm.
+/// Checks liveness at the end of the recovery phase.
 pub(super) fn at_end(world: &World) -> Checked {
     let state = world.watch.log.reference();
     let processes = || world.hosts.iter().filter_map(|host| host.process.as_ref());
@@ -60,7 +61,10 @@ pub(super) fn at_end(world: &World) -> Checked {
         .map(|process| process.birth.id)
         .collect();
     if leaders.len() != 1 {
-        return fails(format!("{leaders:?} lead:{}", standing(world)));
+        return fails(format!(
+            "expected exactly one leader, found {leaders:?}:{}",
+            standing(world)
+        ));
     }
     for (&id, member) in state.members() {
         let host = world.host_of(id).and_then(|index| world.hosts.get(index));
@@ -71,7 +75,7 @@ pub(super) fn at_end(world: &World) -> Checked {
             .process
             .as_ref()
             .map_or(0, |p| p.leader.state().applied());
-        // The last entries may be on their way.
+        // The last few entries may still be in flight.
         if applied + 8 < world.watch.log.last() {
             let last = world.watch.log.last();
             return fails(format!(
@@ -82,7 +86,7 @@ pub(super) fn at_end(world: &World) -> Checked {
     if let Some(host) = world.hosts.iter().find(|host| host.is_suspect) {
         let name = &host.name;
         return fails(format!(
-            "the damage of {name} was neither found nor harmless"
+            "corruption on {name} was neither detected nor shown to be harmless"
         ));
     }
     let corrupt = |host: &&super::super::hosts::Host| {
@@ -90,12 +94,12 @@ pub(super) fn at_end(world: &World) -> Checked {
         host.absence == Absence::Corrupt && is_member
     };
     if let Some(host) = world.hosts.iter().find(corrupt) {
-        return fails(format!("{} is damaged and was not replaced", host.name));
+        return fails(format!("{} is corrupt and was not replaced", host.name));
     }
     if let Some((id, job, work)) = state.active_jobs().next() {
         let demands: Vec<&str> = work.demands.values().map(|d| d.title.as_str()).collect();
         return fails(format!(
-            "job {id} did not end; it is in stage {} with {demands:?}",
+            "job {id} did not complete; it is in stage {} with demands {demands:?}",
             job.stage
         ));
     }
@@ -109,18 +113,21 @@ pub(super) fn at_end(world: &World) -> Checked {
         }
     }
     if state.version() < world.plan.final_records() {
-        return fails(format!("the records stay at version {}", state.version()));
+        return fails(format!(
+            "records version is still {} after the upgrade",
+            state.version()
+        ));
     }
     for client in &world.clients {
         if let Some(task) = client.tasks.front() {
-            return fails(format!("{task:?} was not done"));
+            return fails(format!("request {task:?} is still queued"));
         }
         let waits_us = world
             .now
             .saturating_sub(client.since_us.max(world.plan.calm_us));
         if let Some((request, _)) = client.asking.as_ref().filter(|_| waits_us > TIMEOUT_US) {
             return fails(format!(
-                "{request:?} has been asked for {} s",
+                "request {request:?} has been pending for {} s",
                 waits_us / SECOND
             ));
         }

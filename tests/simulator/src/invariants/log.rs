@@ -1,5 +1,6 @@
-//! 2 and 8: what is applied is the same everywhere, index by index; what is committed stays so; and
-//! a state that came from a snapshot and the entries after it is the one that came from all entries.
+//! Invariants 2 and 8: all members apply the same entry at each index, committed entries stay
+//! committed, and a snapshot plus the entries after it yields the same state as replaying the full
+//! log.
 
 use super::super::trace::of_bytes;
 use super::{Checked, Violation};
@@ -11,32 +12,33 @@ use std::collections::BTreeMap;
 
 const NAME: &str = "log";
 
-/// Index of the snapshot with which a group begins.
+/// Log index of a group's initial snapshot.
 pub(in super::super) const FIRST_INDEX: u64 = 1;
-/// States at this distance are compared byte by byte.
+/// Interval, in log entries, at which full state encodings are compared.
 const COMPARED_EVERY: u64 = 64;
 
-/// What is known of an entry that was applied.
+/// Record of an applied log entry.
 struct AppliedEntry {
     term: u64,
-    /// Of its command.
+    /// Hash of the entry's data.
     digest: u64,
-    /// Of the state after it.
+    /// Hash of the state after the entry.
     state: Digest,
-    /// A term in which it was committed for certain: that of the first process that applied it, then.
+    /// Term by which the entry was certainly committed: the current term of the first process that
+    /// applied it.
     committed_in: u64,
 }
 
-/// The one log, and a state that has applied all of it.
+/// The canonical log and a reference state that has applied all of it.
 pub(in super::super) struct AppliedLog {
-    /// From [`FIRST_INDEX`] on.
+    /// Applied entries, starting at [`FIRST_INDEX`].
     entries: Vec<AppliedEntry>,
-    /// Encodings of the state at some indices, as digests.
+    /// Hash of the encoded state at selected log indices.
     whole: BTreeMap<u64, u64>,
     reference: State,
-    /// Committed index of each process.
+    /// Commit index of each host's process.
     committed: BTreeMap<usize, u64>,
-    /// Filled with what the newest entry led to.
+    /// Index, data and effects of newly applied entries that the other checkers have not seen yet.
     pub news: Vec<(u64, Vec<u8>, Applied)>,
 }
 
@@ -56,12 +58,12 @@ impl AppliedLog {
         }
     }
 
-    /// The state after everything that was ever committed.
+    /// Returns the reference state, which includes every committed entry.
     pub(in super::super) fn reference(&self) -> &State {
         &self.reference
     }
 
-    /// Index of the last committed entry.
+    /// Returns the index of the last committed entry.
     pub(in super::super) fn last(&self) -> u64 {
         FIRST_INDEX + self.entries.len() as u64 - 1
     }
@@ -81,14 +83,15 @@ impl AppliedLog {
     pub(super) fn committed(&mut self, host: usize, index: u64) -> Checked {
         let known = self.committed.entry(host).or_default();
         if index < *known {
-            let what = format!("host {host} committed {known}, now only {index}");
+            let what = format!("commit index of host {host} went back from {known} to {index}");
             return Err(Violation::new(NAME, what));
         }
         *known = index;
         Ok(())
     }
 
-    /// A process in this term is about to apply an entry; gives its digest.
+    /// Checks an entry that a process in `term` is about to apply against the canonical log, and
+    /// returns its hash.
     pub(super) fn applies(
         &mut self,
         host: usize,
@@ -117,12 +120,12 @@ impl AppliedLog {
             }
             other => {
                 let what = format!(
-                    "host {host} applies entry {} of term {} with digest {digest:x}; others {}",
+                    "host {host} applied entry {} of term {} with digest {digest:x}, but other hosts {}",
                     entry.index,
                     entry.term,
                     match other {
                         Some(Some(known)) => format!(
-                            "applied one of term {} with digest {:x} there",
+                            "applied an entry of term {} with digest {:x} at that index",
                             known.term, known.digest
                         ),
                         _ => format!("have applied entries up to {}", self.last()),
@@ -133,12 +136,12 @@ impl AppliedLog {
         }
     }
 
-    /// A process has this state.
+    /// Checks a process's state against the reference state at the same index.
     pub(super) fn state(&mut self, host: usize, state: &State) -> Checked {
         let index = state.applied();
         let known = Self::position(index).and_then(|position| self.entries.get(position));
         if known.is_none_or(|known| known.state != state.hash()) {
-            let what = format!("host {host} has another state at index {index}");
+            let what = format!("state of host {host} diverged at index {index}");
             return Err(Violation::new(NAME, what));
         }
         if index.is_multiple_of(COMPARED_EVERY) {
@@ -151,7 +154,7 @@ impl AppliedLog {
         self.encoding(host, index, data)
     }
 
-    /// A snapshot is on a disk; its index is applied somewhere.
+    /// Checks that a stored snapshot has the term of the log entry at its index.
     pub(super) fn stored(&self, host: usize, snapshot: &SnapshotRecord) -> Checked {
         let position = Self::position(snapshot.index);
         let known = position.and_then(|position| self.entries.get(position));
@@ -159,24 +162,25 @@ impl AppliedLog {
             return Ok(());
         }
         let what = format!(
-            "host {host} stored a snapshot at {} of term {}, whose entry is of another",
+            "host {host} stored a snapshot at index {} with term {}, but that entry has a different term",
             snapshot.index, snapshot.term
         );
         Err(Violation::new(NAME, what))
     }
 
-    /// Whoever comes first to an index decides, as its hash over all entries is right.
+    /// Checks that all hosts encode the state at `index` identically. The first encoding is the
+    /// reference, since its state hash was already verified.
     fn encoding(&mut self, host: usize, index: u64, data: &[u8]) -> Checked {
         let digest = of_bytes(data);
         if *self.whole.entry(index).or_insert(digest) == digest {
             return Ok(());
         }
-        let what = format!("host {host} encodes its state at index {index} in another way");
+        let what = format!("state encoding of host {host} diverged at index {index}");
         Err(Violation::new(NAME, what))
     }
 
-    /// Whoever leads has everything that was committed in earlier terms. It may come to lead late, when
-    /// later terms have committed more: its own leadership is over by then.
+    /// Checks leader completeness: a new leader has every entry committed in earlier terms. Entries
+    /// committed in later terms are excluded, because a delayed leader may already be deposed.
     pub(super) fn elected(&mut self, host: usize, consensus: &Consensus) -> Checked {
         let is_earlier = |entry: &AppliedEntry| entry.committed_in < consensus.term();
         let last = self.entries.iter().rposition(is_earlier);
@@ -185,23 +189,27 @@ impl AppliedLog {
             return Ok(());
         }
         let what = format!(
-            "host {host} leads in term {} with a log up to {}, while {last} was committed before",
+            "host {host} became leader in term {} with last index {}, but index {last} was already committed",
             consensus.term(),
             consensus.last_index(),
         );
         Err(Violation::new(NAME, what))
     }
 
-    /// At the end: a state that is as far as the reference equals it.
+    /// Checks at the end of a run that a fully caught-up state equals the reference state.
     pub(in super::super) fn equals(&self, host: usize, state: &State) -> Checked {
-        // What an encoding lacks, it lacks on both sides.
+        // Also compare fields directly: a field missing from the encoding would be missing on both
+        // sides.
         let is_equal = state.encode() == self.reference.encode()
             && state.owners() == self.reference.owners()
             && state.distrusted() == self.reference.distrusted();
         if state.applied() != self.last() || is_equal {
             return Ok(());
         }
-        let what = format!("host {host} ended with another state at {}", self.last());
+        let what = format!(
+            "final state of host {host} diverged at index {}",
+            self.last()
+        );
         Err(Violation::new(NAME, what))
     }
 }

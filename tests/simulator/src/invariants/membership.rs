@@ -1,5 +1,6 @@
-//! 10: a configuration always has voters, its majorities meet those of the one before, no id comes
-//! back, and at the end the group is what was asked for, and not joint.
+//! Invariant 10: every configuration has voters, consecutive configurations have overlapping
+//! quorums, member IDs are never reused, and the final configuration is the requested one and not
+//! joint.
 
 use super::super::counters::{Counters, Sometimes};
 use super::super::process::Birth;
@@ -10,15 +11,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const NAME: &str = "membership";
 
-/// What each process has seen.
+/// Checker that tracks the Raft configurations seen by each process.
 #[derive(Debug, Default)]
 pub(in super::super) struct Membership {
     seen: BTreeMap<usize, Seen>,
-    /// Voters of all configurations that any process came to.
+    /// Voter sets of every configuration that any process has reached.
     known: BTreeSet<Vec<BTreeSet<u64>>>,
-    /// Ids that machines have taken.
+    /// Member IDs that hosts have claimed.
     taken: BTreeSet<u64>,
-    /// Terms whose leaders became the leader in a joint configuration.
+    /// Terms whose leader was elected in a joint configuration.
     inherited: BTreeSet<u64>,
 }
 
@@ -27,7 +28,7 @@ struct Seen {
     boot: u64,
     present: BTreeSet<u64>,
     learners: BTreeSet<u64>,
-    /// Voters of its configuration, or of both that are in force together.
+    /// Voter set of the process's configuration, or both sets if it is joint.
     voters: Vec<BTreeSet<u64>>,
     gone: BTreeSet<u64>,
 }
@@ -42,7 +43,7 @@ fn nodes(membership: &ConfState) -> BTreeSet<u64> {
     nodes.into_iter().flatten().copied().collect()
 }
 
-/// The voters whose majorities decide: each of these sets must have one.
+/// Returns the voter sets of a configuration. A quorum needs a majority of each.
 fn voters_of(membership: &ConfState) -> Vec<BTreeSet<u64>> {
     let sets = [&membership.voters, &membership.voters_outgoing];
     let sets = sets.into_iter().filter(|voters| !voters.is_empty());
@@ -50,30 +51,31 @@ fn voters_of(membership: &ConfState) -> Vec<BTreeSet<u64>> {
         .collect()
 }
 
-/// Whether no two groups of nodes can decide alone, one by each configuration. If both have a set in
-/// common, its majorities meet; so do those of sets of which one has at most one node more.
+/// Returns whether the quorums of two configurations always intersect. They do if a voter set of
+/// one equals a voter set of the other, or differs from it by one node.
 fn overlap(before: &[BTreeSet<u64>], after: &[BTreeSet<u64>]) -> bool {
     let meet = |a: &BTreeSet<u64>, b: &BTreeSet<u64>| a.symmetric_difference(b).count() <= 1;
     before.iter().any(|a| after.iter().any(|b| meet(a, b)))
 }
 
 impl Membership {
-    /// A machine with an empty disk takes an id; nobody had it before.
+    /// Checks that the ID claimed by a host with an empty disk has never been used.
     pub(in super::super) fn taken(&mut self, id: u64) -> Checked {
         match self.taken.insert(id) {
             true => Ok(()),
-            false => Err(Violation::new(NAME, format!("id {id} is taken twice"))),
+            false => Err(Violation::new(NAME, format!("member ID {id} was reused"))),
         }
     }
 
-    /// Somebody leads from now on, in this configuration as far as its disk knows.
+    /// Records the election of a leader with the given stored configuration.
     pub(super) fn elected(&mut self, term: u64, membership: &ConfState) {
         if !membership.voters_outgoing.is_empty() {
             self.inherited.insert(term);
         }
     }
 
-    /// A leader comes to this configuration; before [`Membership::changed`].
+    /// Updates coverage counters when a leader changes configuration. Must be called before
+    /// [`Membership::changed`].
     pub(super) fn led(
         &mut self,
         birth: &Birth,
@@ -105,17 +107,18 @@ impl Membership {
         seen.gone.extend(gone);
         if membership.voters.is_empty() || seen.gone.intersection(&present).next().is_some() {
             let what = format!(
-                "member {} sees {membership:?} after {:?} had left",
+                "member {} has configuration {membership:?}, which has no voters or includes one of the removed members {:?}",
                 birth.id, seen.gone
             );
             return Err(Violation::new(NAME, what));
         }
-        // Whoever comes to it first comes from the one before; others may skip some by a snapshot.
+        // Only the first process to reach a configuration must come from its predecessor; others
+        // may skip ahead via a snapshot.
         let voters = voters_of(membership);
         let is_new = self.known.insert(voters.clone());
         if is_new && !seen.voters.is_empty() && !overlap(&seen.voters, &voters) {
             let what = format!(
-                "member {} sees {membership:?} after the voters {:?}: both can decide alone",
+                "member {} changed to {membership:?} from voters {:?}: the quorums do not overlap",
                 birth.id, seen.voters
             );
             return Err(Violation::new(NAME, what));
@@ -127,12 +130,12 @@ impl Membership {
     }
 }
 
-/// At the end: what is in force is what was asked for.
+/// Checks at the end of a run that the active configuration is the requested one.
 pub(super) fn at_end(world: &World) -> Checked {
     let members = world.watch.log.reference().members();
     let wanted: BTreeSet<u64> = members.keys().copied().collect();
     for host in &world.hosts {
-        // One that was removed before it ever took part is never told.
+        // A member removed before it ever participated is never notified.
         let is_wanted = host.id.is_some_and(|id| wanted.contains(&id));
         let Some(process) = host.process.as_ref().filter(|_| is_wanted) else {
             continue;
@@ -142,7 +145,7 @@ pub(super) fn at_end(world: &World) -> Checked {
         let is_joint = !membership.voters_outgoing.is_empty();
         if is_joint || voters != wanted || !membership.learners.is_empty() {
             let what = format!(
-                "member {} ends with {membership:?}, while the members are {wanted:?}",
+                "member {} ended with configuration {membership:?}, expected voters {wanted:?}",
                 process.birth.id
             );
             return Err(Violation::new(NAME, what));

@@ -1,7 +1,7 @@
-//! What must hold, whatever fails: one file for each of the invariants.
+//! Invariants that must hold under any faults, one per file.
 //!
-//! Each is told what happens and says at once what is wrong. `start`, `apply` and `store` are the
-//! names of violations that the cores themselves report.
+//! Each checker observes simulation events and reports a violation immediately. Violations named
+//! `start`, `apply` and `store` are errors returned by the cores themselves.
 
 pub(super) mod bounds;
 pub(super) mod checkpoints;
@@ -32,13 +32,13 @@ use evoring_coordinator::storage::{LogWrite, Stored};
 use evoring_protocol::worker::WorkerCommand;
 use raft::eraftpb::{ConfState, Message};
 
-/// Something that must not happen.
+/// An invariant violation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{invariant}: {what}")]
 pub struct Violation {
-    /// Which invariant.
+    /// Name of the violated invariant.
     pub invariant: &'static str,
-    /// What happened.
+    /// Description of the violation.
     pub what: String,
 }
 
@@ -48,10 +48,10 @@ impl Violation {
     }
 }
 
-/// Whether an invariant holds.
+/// Result of an invariant check.
 pub(super) type Checked = Result<(), Violation>;
 
-/// All invariants, and what else is told of every event.
+/// All invariant checkers, plus the trace hash and coverage counters.
 pub(super) struct Watch {
     pub trace: Trace,
     pub counters: Counters,
@@ -65,7 +65,7 @@ pub(super) struct Watch {
     pub stores: stores::Stores,
     pub history: history::History,
     pub trust: trust::Trust,
-    /// Whether a worker makes things up.
+    /// Whether the run has a compromised worker that forges reports.
     has_rogue: bool,
     version: u16,
     time: time::Time,
@@ -102,7 +102,8 @@ impl Watch {
         self.log.committed(birth.host, consensus.committed())
     }
 
-    /// Whether the state will have changed after this event.
+    /// Checks an event before the leader core handles it. Returns whether it changes the replicated
+    /// state.
     pub(super) fn before_leader(
         &mut self,
         birth: &Birth,
@@ -158,7 +159,7 @@ impl Watch {
     }
 
     pub(super) fn rejected(&mut self, birth: &Birth, rejection: &Rejection) -> Checked {
-        let what = format!("member {} refused a message: {rejection}", birth.id);
+        let what = format!("member {} rejected a Raft message: {rejection}", birth.id);
         Err(Violation::new("rejected", what))
     }
 
@@ -176,7 +177,7 @@ impl Watch {
         self.membership.changed(birth, membership)
     }
 
-    /// A process has ended; `written` may be on its disk or not.
+    /// Records that a process exited. The in-flight write `written` may or may not be on its disk.
     pub(super) fn ended(&mut self, host: usize, written: Option<LogWrite>) {
         self.stores.ended(host, written);
     }
@@ -207,7 +208,7 @@ impl Watch {
         self.items.commands(command, state)
     }
 
-    /// Looks at what the entries led to that were applied for the first time just now.
+    /// Runs the checkers on entries that were just applied for the first time.
     pub(super) fn news(&mut self) -> Checked {
         if self.log.news.is_empty() {
             return Ok(());
@@ -221,9 +222,10 @@ impl Watch {
                 identity::applied(index, &data)?;
             }
             let batch = Batch::decode(&data, TEST_NEXT_RECORDS).map_err(|error| {
-                Violation::new("log", format!("entry {index} does not decode: {error}"))
+                Violation::new("log", format!("cannot decode entry {index}: {error}"))
             })?;
-            // The state is that after the last of them: what is asked of it is true from then on.
+            // This is the state after the last new entry. The checked properties still hold in
+            // later states.
             let state = self.log.reference();
             self.items
                 .applied(&batch.commands, &applied, state, counters)?;
@@ -243,7 +245,7 @@ impl Watch {
     }
 }
 
-/// What must be true when all is over.
+/// Runs the end-of-run checks.
 pub(super) fn at_end(world: &World) -> Checked {
     for (index, host) in world.hosts.iter().enumerate() {
         if let Some(process) = &host.process {

@@ -1,5 +1,5 @@
-//! 5: a gang has one roster at a time, with growing numbers; once one is voided, nothing of it counts,
-//! and a worker that knows a newer one soon stops its ranks.
+//! Invariant 5: a gang has one roster at a time and roster numbers increase. Reports from a voided
+//! roster are ignored, and a worker promptly stops its old ranks after receiving a newer roster.
 
 use super::super::counters::{Counters, Sometimes};
 use super::super::world::MS;
@@ -11,39 +11,39 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const NAME: &str = "rosters";
 
-/// A gang.
+/// Identifies a gang by job and demand.
 pub(in super::super) type Gang = (JobId, DemandId);
 
-/// A worker that knows a newer roster has stopped the ranks of older ones by then: a stop that is not
-/// obeyed within two seconds becomes a kill.
+/// Deadline for a worker to stop old ranks after receiving a newer roster. A stop escalates to a
+/// kill after two seconds.
 const STOPS_US: u64 = 2_500 * MS;
 
-/// A rank that has just taken a step.
+/// A training step taken by a rank.
 #[derive(Debug)]
 pub(in super::super) struct RankSteps<'a> {
     pub worker: &'a WorkerId,
     pub gang: Gang,
     pub roster: RosterNumber,
-    /// The newest roster that its worker was told of, and when.
+    /// Latest roster that the rank's worker received, with the time of receipt.
     pub told: Option<(RosterNumber, u64)>,
     pub now: u64,
 }
 
-/// Gangs, as their events tell.
+/// Checker that tracks the rosters of each gang from log events.
 #[derive(Debug, Default)]
 pub(in super::super) struct Rosters {
     newest: BTreeMap<Gang, RosterNumber>,
-    /// The last roster of each that was voided.
+    /// Latest voided roster of each gang.
     broken: BTreeMap<Gang, RosterNumber>,
     steps: BTreeMap<Gang, u64>,
-    /// The newest roster of which a rank has taken a step.
+    /// Latest roster of each gang in which a rank has taken a step.
     stepped: BTreeMap<Gang, RosterNumber>,
-    /// Ranks that may have finished in the newest roster.
+    /// Ranks that may have finished in each gang's latest roster.
     finished: BTreeMap<Gang, BTreeSet<Rank>>,
 }
 
 impl Rosters {
-    /// An entry was applied for the first time.
+    /// Checks a log entry when it is first applied.
     pub(super) fn applied(
         &mut self,
         commands: &[Command],
@@ -127,7 +127,9 @@ impl Rosters {
                     counters.hit(Sometimes::GangPreempted);
                 }
                 if self.newest.get(&gang) != Some(roster) {
-                    let what = format!("roster {roster} of gang {gang:?} broke, not the newest");
+                    let what = format!(
+                        "roster {roster} of gang {gang:?} was voided but is not the latest roster"
+                    );
                     return Err(Violation::new(NAME, what));
                 }
                 self.broken.insert(gang, *roster);
@@ -145,8 +147,7 @@ impl Rosters {
                 let old = self.steps.insert(gang, *step);
                 if !is_of_newest || old.is_some_and(|old| old >= *step) {
                     let what = format!(
-                        "gang {gang:?} was checkpointed at step {step} after {old:?}, of its newest \
-                         roster: {is_of_newest}"
+                        "gang {gang:?} committed an invalid checkpoint at step {step} (previous step: {old:?}, from latest roster: {is_of_newest})"
                     );
                     return Err(Violation::new(NAME, what));
                 }
@@ -156,8 +157,8 @@ impl Rosters {
         Ok(())
     }
 
-    /// A worker that was told of a newer roster works for no older one for long. Others may: nobody
-    /// waits for them, and what they say does not count.
+    /// Checks that a worker stops running an old roster soon after receiving a newer one. Workers
+    /// that have not received it may continue; their reports are ignored.
     pub(in super::super) fn steps(
         &mut self,
         step: &RankSteps<'_>,
@@ -181,14 +182,13 @@ impl Rosters {
             return Ok(());
         };
         let what = format!(
-            "worker {worker} takes a step of roster {roster} of gang {gang:?}, {} ms after it was told \
-             of roster {newer}",
+            "worker {worker} ran a step of roster {roster} of gang {gang:?} {} ms after receiving roster {newer}",
             (now - since) / MS
         );
         Err(Violation::new(NAME, what))
     }
 
-    /// The state after all of that holds no result that does not count.
+    /// Checks that every rank result in the state was reported by the gang's current roster.
     pub(super) fn results(&self, state: &State) -> Checked {
         for (job, _, work) in state.active_jobs() {
             for (&demand, body) in &work.demands {
@@ -196,7 +196,9 @@ impl Rosters {
                 let known = self.finished.get(&(job, demand));
                 let is_known = |rank| known.is_some_and(|known| known.contains(rank));
                 if let Some(rank) = gang.results.keys().find(|rank| !is_known(rank)) {
-                    let what = format!("rank {rank} of gang {job}/{demand} finished in no roster");
+                    let what = format!(
+                        "rank {rank} of gang {job}/{demand} has a result but did not finish in the current roster"
+                    );
                     return Err(Violation::new(NAME, what));
                 }
             }

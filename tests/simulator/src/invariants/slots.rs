@@ -1,10 +1,10 @@
-//! 6: an executor is given nothing while it runs something.
+//! Invariant 6: an executor runs at most one task at a time.
 
 use super::super::executors::Order;
 use super::{Checked, Violation};
 use evoring_protocol::{SlotIndex, WorkerId};
 
-/// A worker's executor is given work.
+/// Checks that an executor is idle when it receives a task.
 pub(in super::super) fn given(
     worker: &WorkerId,
     slot: SlotIndex,
@@ -15,7 +15,7 @@ pub(in super::super) fn given(
         return Ok(());
     };
     let what = format!(
-        "slot {slot} of {worker} was given task {} while it runs task {}",
+        "slot {slot} of {worker} received task {} while running task {}",
         order.task(),
         running.task()
     );

@@ -1,6 +1,6 @@
-//! 11: what was confirmed is there when a store is opened again, exactly, or its damage is reported;
-//! what a message promises is on the disk before it is sent (`RAFT-1`), and a snapshot has a commit
-//! index beside it that covers it (`RAFT-2`).
+//! Invariant 11 (durability): a reopened store contains exactly the acknowledged writes or reports
+//! corruption. State that a message depends on is durable before it is sent (`RAFT-1`), and the
+//! stored commit index covers the stored snapshot (`RAFT-2`).
 
 use super::{Checked, Violation};
 use evoring_coordinator::storage::{LogWrite, Stored};
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 const NAME: &str = "stores";
 
-/// What each disk must hold.
+/// Checker that tracks the expected contents of each disk.
 #[derive(Debug, Default)]
 pub(in super::super) struct Stores {
     mirrors: BTreeMap<usize, Mirror>,
@@ -18,24 +18,24 @@ pub(in super::super) struct Stores {
 #[derive(Debug, Default)]
 struct Mirror {
     confirmed: Stored,
-    /// A write that was on its way when the process ended.
+    /// Write that was in flight when the process exited.
     maybe: Option<LogWrite>,
 }
 
 impl Stores {
-    /// A disk holds this from now on.
+    /// Sets the initial contents of a host's disk.
     pub(in super::super) fn begins(&mut self, host: usize, write: &LogWrite) -> Checked {
         let mirror = self.mirrors.entry(host).or_default();
         *mirror = Mirror::default();
         taken(&mut mirror.confirmed, write)
     }
 
-    /// The disk was replaced by an empty one.
+    /// Records that a host's disk was replaced with an empty one.
     pub(in super::super) fn is_empty(&mut self, host: usize) {
         self.mirrors.insert(host, Mirror::default());
     }
 
-    /// Whether entries take the place of others on a disk.
+    /// Returns whether `write` overwrites existing log entries on the host's disk.
     pub(super) fn is_replaced_by(&self, host: usize, write: &LogWrite) -> bool {
         let last = self
             .mirrors
@@ -59,17 +59,17 @@ impl Stores {
         }
         let index = confirmed.snapshot_index();
         let what =
-            format!("host {host} stored a snapshot at {index} beside a commit index of {commit}");
+            format!("host {host} stored a snapshot at index {index} with commit index {commit}");
         Err(Violation::new(NAME, what))
     }
 
-    /// A vote, and an acknowledgement of entries, stand on the sender's disk by then.
+    /// Checks that a vote or append acknowledgment is durable before it is sent.
     pub(super) fn sends(&self, host: usize, message: &Message) -> Checked {
         let Some(Mirror { confirmed, .. }) = self.mirrors.get(&host) else {
             return Ok(());
         };
         let stored = confirmed.hard_state.clone().unwrap_or_default();
-        // One that is in a later term by now has forgotten nothing: it was late.
+        // The sender has since reached a later term, so the message is merely stale.
         if stored.term > message.term {
             return Ok(());
         }
@@ -86,8 +86,7 @@ impl Stores {
             return Ok(());
         }
         let what = format!(
-            "host {host} sends {:?} of term {} and index {}, while its disk holds a log up to {} and \
-             {stored:?}",
+            "host {host} sent {:?} with term {} and index {}, but its disk has last index {} and {stored:?}",
             message.msg_type(),
             message.term,
             message.index,
@@ -116,8 +115,7 @@ impl Stores {
         }
         let confirmed = &mirror.confirmed;
         let what = format!(
-            "host {host} confirmed a log up to {} after a snapshot at {} with {:?}, and opened one up \
-             to {} after {} with {:?}",
+            "host {host} acknowledged last index {}, snapshot index {} and {:?}, but reopened with last index {}, snapshot index {} and {:?}",
             confirmed.last_index(),
             confirmed.snapshot_index(),
             confirmed.hard_state,

@@ -1,4 +1,5 @@
-//! 1: a term has at most one leader; a vote never changes within a term, across restarts too.
+//! Invariant 1: each term has at most one leader, and a member votes at most once per term, even
+//! across restarts.
 
 use super::{Checked, Violation};
 use evoring_coordinator::consensus::Consensus;
@@ -7,7 +8,7 @@ use std::collections::BTreeMap;
 
 const NAME: &str = "terms";
 
-/// Who leads and votes.
+/// Checker that tracks the leader and votes of each term.
 #[derive(Debug, Default)]
 pub(in super::super) struct Terms {
     leaders: BTreeMap<u64, u64>,
@@ -25,13 +26,13 @@ impl Terms {
     fn leads(&mut self, id: u64, term: u64) -> Checked {
         let leader = *self.leaders.entry(term).or_insert(id);
         if leader != id {
-            let what = format!("members {leader} and {id} both lead in term {term}");
+            let what = format!("members {leader} and {id} are both leader in term {term}");
             return Err(Violation::new(NAME, what));
         }
         Ok(())
     }
 
-    /// A vote counts once it is sent.
+    /// Checks a vote at the moment it is sent.
     pub(super) fn sends(&mut self, id: u64, message: &Message) -> Checked {
         let vote = match message.msg_type() {
             MessageType::MsgRequestVoteResponse if !message.reject => message.to,
@@ -63,8 +64,8 @@ mod tests {
         }
     }
 
-    // Claim: two leaders of a term, and two votes of a member in a term, are found; the same again, a
-    // refusal, and another term are none. Method: each once.
+    // Two leaders or two different votes in one term are violations. Repeats, rejected votes and
+    // other terms are not.
     #[test]
     fn second_leaders_and_votes_are_found() {
         let mut terms = Terms::default();
@@ -82,7 +83,7 @@ mod tests {
         };
         terms.sends(3, &refusal).unwrap();
         assert!(terms.sends(3, &message(answer, 2, 4)).is_err());
-        // Who asks for votes has given its own.
+        // A candidate has voted for itself.
         let asks = message(MessageType::MsgRequestVote, 1, 4);
         assert!(terms.sends(3, &asks).is_err());
     }

@@ -1,9 +1,9 @@
-//! Replicated time does not go back.
+//! Invariant: replicated time is monotonic.
 
 use super::{Checked, Violation};
 use evoring_coordinator::state::State;
 
-/// The latest time that was seen.
+/// Latest replicated time observed, in milliseconds.
 pub(in super::super) struct Time(u64);
 
 impl Time {
@@ -11,7 +11,7 @@ impl Time {
         Self(first.time_ms())
     }
 
-    /// Entries were applied for the first time.
+    /// Checks that newly applied entries did not move replicated time backward.
     pub(super) fn passed(&mut self, state: &State) -> Checked {
         let before = std::mem::replace(&mut self.0, state.time_ms());
         if self.0 < before {

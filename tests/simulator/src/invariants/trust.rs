@@ -1,4 +1,5 @@
-//! 15: only workers that answer wrongly are distrusted, and those get no more items.
+//! Invariant 15: only workers that return wrong results are distrusted, and distrusted workers
+//! receive no more items.
 
 use super::{Checked, Violation};
 use evoring_coordinator::leader::Action;
@@ -8,20 +9,20 @@ use evoring_protocol::worker::WorkerCommand;
 
 const NAME: &str = "trust";
 
-/// Who answers wrongly.
+/// Checker that knows which worker, if any, returns wrong results.
 #[derive(Debug, Default)]
 pub(in super::super) struct Trust {
     pub liar: Option<WorkerId>,
 }
 
 impl Trust {
-    /// The committed state has changed.
+    /// Checks that the committed state distrusts no honest worker.
     pub(super) fn changed(&self, state: &State) -> Checked {
         let mut distrusted = state.distrusted().iter();
         match distrusted.find(|worker| Some(*worker) != self.liar.as_ref()) {
             Some(worker) => {
                 let what = format!(
-                    "{worker} is distrusted, and {:?} answers wrongly",
+                    "{worker} is distrusted, but the faulty worker is {:?}",
                     self.liar
                 );
                 Err(Violation::new(NAME, what))
@@ -31,8 +32,10 @@ impl Trust {
     }
 }
 
-/// A coordinator wants these actions, and has this state after them. Of entries that it applies at once, one may lead to a
-/// lease and a later one distrust its worker: then the lease is stopped among the same actions.
+/// Checks that `actions` grant no lease to a worker that the resulting `state` distrusts.
+///
+/// Within one batch, an entry may cause a grant and a later entry may distrust its worker. That is
+/// allowed if the same actions also stop the lease.
 pub(in super::super) fn acts(actions: &[Action], state: &State) -> Checked {
     let commands = actions.iter().filter_map(|action| match action {
         Action::Send { command, .. } => Some(command),
@@ -46,7 +49,7 @@ pub(in super::super) fn acts(actions: &[Action], state: &State) -> Checked {
                 .clone()
                 .any(|it| *it == WorkerCommand::StopLease { term, number })
         {
-            let what = format!("{} is distrusted, and gets items", lease.worker);
+            let what = format!("distrusted worker {} was granted items", lease.worker);
             return Err(Violation::new(NAME, what));
         }
     }

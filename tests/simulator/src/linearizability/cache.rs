@@ -1,17 +1,17 @@
-//! What the search has seen: sets of placed operations with the state they led to.
+//! Memoization for the search: visited pairs of linearized operations and model state.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::hash::Hash;
 
-/// A set of operations.
+/// A bit set of operation indices.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct BitSet {
     words: Vec<u64>,
 }
 
 impl BitSet {
-    /// An empty set with room for `size` members.
+    /// Creates an empty set with capacity for `size` members.
     pub(super) fn new(size: usize) -> Self {
         Self {
             words: vec![0; size.div_ceil(64)],
@@ -35,8 +35,9 @@ impl BitSet {
         words.all(|(mine, theirs)| mine & !theirs == 0)
     }
 
-    /// The set, given that it holds all below `lowest` and none above `highest`: as long as
-    /// operations overlap, not as the history.
+    /// Returns a compact copy of the set, which must contain every index below `lowest` and none
+    /// above `highest`. The copy grows with the number of overlapping operations, not with the
+    /// history.
     pub(super) fn window(&self, lowest: usize, highest: usize) -> Window {
         let first = lowest / 64;
         let end = (highest / 64 + 1).max(first);
@@ -48,15 +49,15 @@ impl BitSet {
     }
 }
 
-/// A set that holds everything before word `first`, then `words`, then nothing.
+/// A compact bit set: all ones before word `first`, then `words`, then all zeros.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(super) struct Window {
     first: usize,
     words: Box<[u64]>,
 }
 
-/// For each set of answered operations and state, the smallest sets of unanswered operations that
-/// were used to get there: whatever can follow after more of them can follow after fewer.
+/// Maps each pair of linearized completed operations and state to the minimal sets of indeterminate
+/// operations used to reach it. A smaller set allows every continuation that its supersets allow.
 pub(super) struct Cache<S> {
     seen: HashMap<(Window, S), Vec<BitSet>>,
 }
@@ -68,7 +69,7 @@ impl<S: Eq + Hash> Cache<S> {
         }
     }
 
-    /// Whether nothing that was seen covers this; it counts as seen from now on.
+    /// Records a search state. Returns `false` if a cached state already subsumes it.
     pub(super) fn insert(&mut self, placed: Window, state: S, used: &BitSet) -> bool {
         match self.seen.entry((placed, state)) {
             Entry::Vacant(entry) => {

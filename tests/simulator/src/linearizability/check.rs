@@ -1,39 +1,39 @@
-//! The verdict on a history.
+//! Entry point and verdict of the linearizability checker.
 
 use super::search::{Found, Search, Task};
 use super::{History, Model};
 use std::fmt::{self, Debug, Display};
 
-/// How many operations of a prefix are shown; the ones that matter are near its end.
+/// Number of trailing prefix operations to display. The relevant ones are near the end.
 const SHOWN: usize = 20;
 
-/// Whether a history is linearizable.
+/// Result of a linearizability check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
 pub enum Verdict<K> {
-    /// For each key there is an order that the model accepts.
+    /// Every key has a linearization that the model accepts.
     Linearizable,
-    /// There is none for `key`. Other keys were not all looked at.
+    /// The operations on `key` have no linearization. Later keys were not checked.
     NotLinearizable {
-        /// The key.
+        /// Key whose operations are not linearizable.
         key: K,
-        /// A longest order that the model accepts of a part of the operations.
+        /// Longest partial linearization that the model accepts.
         prefix: Vec<String>,
-        /// The model's state after it.
+        /// Model state after `prefix`.
         state: String,
-        /// The answered operations of which one must come next and none can, that answered first
-        /// in front.
+        /// Completed operations that could come next but that the model rejects, ordered by
+        /// response time.
         stuck: Vec<String>,
     },
-    /// No key was found to be wrong, and `key` took too many steps to decide.
+    /// No violation was found, but the search for `key` exceeded the step limit.
     Undecided {
-        /// The first such key.
+        /// First key that exceeded the step limit.
         key: K,
     },
 }
 
 impl<K> Verdict<K> {
-    /// Whether an order was found for every key.
+    /// Returns whether every key is linearizable.
     pub fn is_linearizable(&self) -> bool {
         matches!(self, Self::Linearizable)
     }
@@ -45,7 +45,7 @@ impl<K: Debug> Display for Verdict<K> {
             Self::Linearizable => write!(out, "linearizable"),
             Self::Undecided { key } => write!(
                 out,
-                "undecided for key {key:?}; allow more steps or use fewer clients for a key"
+                "undecided for key {key:?}; raise the step limit or use fewer clients per key"
             ),
             Self::NotLinearizable {
                 key,
@@ -57,13 +57,16 @@ impl<K: Debug> Display for Verdict<K> {
                 writeln!(out, "not linearizable for key {key:?}")?;
                 writeln!(
                     out,
-                    "in order ({} operations, {hidden} not shown):",
+                    "longest linearizable prefix ({} operations, {hidden} not shown):",
                     prefix.len()
                 )?;
                 for operation in &prefix[hidden..] {
                     writeln!(out, "  {operation}")?;
                 }
-                writeln!(out, "then, in state {state}, none of these fits:")?;
+                writeln!(
+                    out,
+                    "in state {state}, the model rejects every possible next operation:"
+                )?;
                 for operation in stuck {
                     writeln!(out, "  {operation}")?;
                 }
@@ -73,15 +76,16 @@ impl<K: Debug> Display for Verdict<K> {
     }
 }
 
-/// Judges a history by a model, each key by itself in at most `most_steps` attempts to place an
-/// operation. A few for each operation suffice, unless the history is wrong, or many operations
-/// overlap; time and memory grow with the attempts.
+/// Checks a history against a model, one key at a time in key order, stopping at the first
+/// violation.
 ///
-/// Keys are looked at in their order, up to the first wrong one.
+/// Each key gets at most `most_steps` attempts to linearize an operation. A few per operation
+/// suffice unless the history is not linearizable or many operations overlap. Time and memory grow
+/// with the number of attempts.
 ///
 /// # Panics
 ///
-/// If the model does not answer the same question always in the same way.
+/// Panics if the model is not deterministic.
 pub fn check<K, M>(
     history: &History<K, M::Input, M::Output>,
     model: &M,
@@ -109,7 +113,7 @@ where
 fn not_linearizable<K, M: Model>(key: K, model: &M, search: &Search<'_, M>) -> Verdict<K> {
     let step = |state: M::State, task: &Task<'_, M>| task.step(model, &state);
     let state = search.prefix().try_fold(model.initial(), step);
-    let state = state.expect("the model accepts what it accepted before");
+    let state = state.expect("the model should be deterministic");
     let describe = |task: &Task<'_, M>| describe(model, task);
     Verdict::NotLinearizable {
         key,
@@ -119,7 +123,7 @@ fn not_linearizable<K, M: Model>(key: K, model: &M, search: &Search<'_, M>) -> V
     }
 }
 
-/// `client 3 [10, 20]: read -> 5`
+/// Formats an operation, for example `client 3 [10, 20]: read -> 5`.
 fn describe<M: Model>(model: &M, task: &Task<'_, M>) -> String {
     let answered = match task.answer {
         Some((_, at)) => at.to_string(),

@@ -1,27 +1,29 @@
-//! Calls and answers of one key in the order of time, as lists that entries are lifted out of.
+//! Time-ordered linked lists of one key's call and response entries, with lift and unlift as in
+//! Porcupine.
 
-/// Place of an entry: call of operation `i` at `2 i`, its answer at `2 i + 1`, then the two heads.
+/// Index of a list entry: the call of operation `i` is `2 * i`, its response is `2 * i + 1`, and
+/// the two list heads come last.
 pub(super) type Entry = usize;
 
-/// Two circular doubly linked lists: calls and answers of answered operations, and calls of
-/// unanswered ones. Operations are numbered by call, the answered ones first.
+/// Two circular doubly linked lists: calls and responses of completed operations, and calls of
+/// indeterminate ones. Operations are numbered in call order, completed ones first.
 ///
-/// An entry that was lifted keeps its neighbours, so that it can go back between them.
+/// A lifted entry keeps its links so that it can be restored in place.
 pub(super) struct Entries {
     next: Vec<Entry>,
     previous: Vec<Entry>,
-    /// Place of each entry in the order of time.
+    /// Position of each entry in time order.
     position: Vec<usize>,
     answered: usize,
     operations: usize,
 }
 
 impl Entries {
-    /// From (time of call, time of answer) of the answered operations and times of call of the
-    /// unanswered ones, both in the order of call.
+    /// Builds the lists from the (call, response) times of completed operations and the call times
+    /// of indeterminate ones, both in call order.
     pub(super) fn new(answered: &[(u64, u64)], unanswered: &[u64]) -> Self {
         let operations = answered.len() + unanswered.len();
-        // At equal instants calls come first, so that the operations overlap (LIN-1).
+        // At equal timestamps calls sort first, so that the operations overlap (LIN-1).
         let mut order: Vec<(u64, bool, Entry)> = Vec::new();
         for (operation, &(call, answer)) in answered.iter().enumerate() {
             order.push((call, false, call_of(operation)));
@@ -66,27 +68,27 @@ impl Entries {
         2 * self.operations + 1
     }
 
-    /// The first call or answer of the answered operations that are not lifted. The first one of
-    /// all is always a call; none are left if it is the head.
+    /// Returns the first remaining entry of the completed operations. This is always a call, or the
+    /// head if none remain.
     pub(super) fn first_answered(&self) -> Entry {
         self.next[self.answered_head()]
     }
 
-    /// The operation that was answered first, of those that are not lifted.
+    /// Returns the remaining operation with the earliest response.
     pub(super) fn urgent(&self) -> Option<usize> {
         let first = self.first_answered();
         let mut entries = self.walk(first);
         entries.find(|&entry| is_answer(entry)).map(operation_of)
     }
 
-    /// The answered operations that were called before the first answer.
+    /// Returns the completed operations called before the earliest remaining response.
     pub(super) fn pending_answered(&self) -> impl Iterator<Item = usize> {
         let entries = self.walk(self.first_answered());
         let calls = entries.take_while(|&entry| !is_answer(entry));
         calls.map(operation_of)
     }
 
-    /// The unanswered operations that were called before the answer of `urgent`.
+    /// Returns the indeterminate operations called before the response of `urgent`.
     pub(super) fn pending_unanswered(&self, urgent: usize) -> impl Iterator<Item = usize> {
         let answer = self.position[answer_of(urgent)];
         let entries = self.walk(self.next[self.unanswered_head()]);
@@ -99,17 +101,17 @@ impl Entries {
         std::iter::successors(Some(first), next).take_while(|&entry| !self.is_end(entry))
     }
 
-    /// The entry after `entry`.
+    /// Returns the entry after `entry`.
     pub(super) fn after(&self, entry: Entry) -> Entry {
         self.next[entry]
     }
 
-    /// The entry before `entry`, or the head.
+    /// Returns the entry before `entry`, which may be the head.
     pub(super) fn before(&self, entry: Entry) -> Entry {
         self.previous[entry]
     }
 
-    /// Whether `entry` is the end of its list.
+    /// Returns whether `entry` is a list head, which marks the end of the list.
     pub(super) fn is_end(&self, entry: Entry) -> bool {
         entry >= 2 * self.operations
     }
@@ -118,7 +120,7 @@ impl Entries {
         operation < self.answered
     }
 
-    /// Takes an operation out.
+    /// Unlinks an operation's entries.
     pub(super) fn lift(&mut self, operation: usize) {
         self.remove(call_of(operation));
         if self.is_answered(operation) {
@@ -126,7 +128,7 @@ impl Entries {
         }
     }
 
-    /// Puts the operation back that was lifted last.
+    /// Restores the most recently lifted operation.
     pub(super) fn unlift(&mut self, operation: usize) {
         if self.is_answered(operation) {
             self.restore(answer_of(operation));
@@ -147,12 +149,12 @@ impl Entries {
     }
 }
 
-/// The operation of a call or answer.
+/// Returns the operation that a call or response entry belongs to.
 pub(super) fn operation_of(entry: Entry) -> usize {
     entry / 2
 }
 
-/// Whether the entry, which is no end, is an answer.
+/// Returns whether an entry is a response. The entry must not be a list head.
 pub(super) fn is_answer(entry: Entry) -> bool {
     entry % 2 == 1
 }

@@ -1,22 +1,22 @@
-//! What clients asked and were answered, and when.
+//! History of client operations with their call and response times.
 
 use std::collections::BTreeMap;
 
-/// Operations of one run, in the order of recording.
+/// Operations of one run, in recording order.
 ///
-/// Times come from one monotonic clock, in any unit: of a call before it is sent, of an answer
-/// after it is received.
+/// Timestamps come from one monotonic clock, in any unit. Take the call time before sending the
+/// request and the response time after receiving the response.
 #[derive(Debug, Clone)]
 pub struct History<K, I, O> {
     operations: Vec<Operation<K, I, O>>,
 }
 
-/// Names an operation that was called, until it ends.
+/// Handle to an in-flight operation.
 #[derive(Debug, PartialEq, Eq, Hash)]
-#[must_use = "an operation that is never ended counts as unanswered"]
+#[must_use = "an operation that is never completed counts as indeterminate"]
 pub struct Handle(usize);
 
-/// One operation.
+/// A recorded client operation.
 #[derive(Debug, Clone)]
 pub(super) struct Operation<K, I, O> {
     pub(super) client: u64,
@@ -26,7 +26,7 @@ pub(super) struct Operation<K, I, O> {
     pub(super) outcome: Outcome<O>,
 }
 
-/// How an operation ended.
+/// Outcome of a recorded operation.
 #[derive(Debug, Clone)]
 pub(super) enum Outcome<O> {
     Answered { output: O, at: u64 },
@@ -43,22 +43,23 @@ impl<K, I, O> Default for History<K, I, O> {
 }
 
 impl<K, I, O> History<K, I, O> {
-    /// A history of nothing.
+    /// Creates an empty history.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// How many operations were called.
+    /// Returns the number of invoked operations.
     pub fn len(&self) -> usize {
         self.operations.len()
     }
 
-    /// Whether nothing was called.
+    /// Returns whether no operation has been invoked.
     pub fn is_empty(&self) -> bool {
         self.operations.is_empty()
     }
 
-    /// `client` asks `input` of `key` at `time`. Until it ends the operation is unanswered.
+    /// Records that `client` invoked `input` on `key` at `time`. The operation is indeterminate
+    /// until an outcome is recorded.
     pub fn invoke(&mut self, client: u64, key: K, input: I, time: u64) -> Handle {
         self.operations.push(Operation {
             client,
@@ -70,50 +71,55 @@ impl<K, I, O> History<K, I, O> {
         Handle(self.operations.len() - 1)
     }
 
-    /// The operation was answered with `output` at `time`.
+    /// Records that the operation returned `output` at `time`.
     ///
     /// # Panics
     ///
-    /// If `time` is before the call, or the handle is of another history.
+    /// Panics if `time` is before the call or the handle belongs to another history.
     pub fn complete(&mut self, handle: Handle, output: O, time: u64) {
         let operation = self.operation(&handle);
         let called = operation.called;
         assert!(
             called <= time,
-            "operation {} was answered at {time}, before its call at {called}",
+            "operation {} returned at {time}, before its call at {called}",
             handle.0
         );
         operation.outcome = Outcome::Answered { output, at: time };
     }
 
-    /// Nobody will see the answer (it timed out, the client died): the operation stays open.
+    /// Marks the operation as indeterminate, for example after a timeout or client crash. It may
+    /// still take effect at any later time.
     ///
     /// # Panics
     ///
-    /// If the handle is of another history.
+    /// Panics if the handle belongs to another history.
     pub fn unknown(&mut self, handle: Handle) {
         self.operation(&handle).outcome = Outcome::Unknown;
     }
 
-    /// The operation certainly never takes effect (it was never sent, or refused before the log).
+    /// Records that the operation definitely has no effect: it was never sent, or was rejected
+    /// before reaching the log.
     ///
     /// # Panics
     ///
-    /// If the handle is of another history.
+    /// Panics if the handle belongs to another history.
     pub fn failed(&mut self, handle: Handle) {
         self.operation(&handle).outcome = Outcome::NotExecuted;
     }
 
     fn operation(&mut self, handle: &Handle) -> &mut Operation<K, I, O> {
         let count = self.operations.len();
-        self.operations
-            .get_mut(handle.0)
-            .unwrap_or_else(|| panic!("no operation {} among {count}", handle.0))
+        self.operations.get_mut(handle.0).unwrap_or_else(|| {
+            panic!(
+                "operation {} not found in a history of {count} operations",
+                handle.0
+            )
+        })
     }
 }
 
 impl<K: Ord, I, O> History<K, I, O> {
-    /// What may have happened, by key.
+    /// Groups the operations that may have taken effect by key.
     pub(super) fn by_key(&self) -> BTreeMap<&K, Vec<&Operation<K, I, O>>> {
         let mut keys: BTreeMap<&K, Vec<&Operation<K, I, O>>> = BTreeMap::new();
         for operation in &self.operations {

@@ -1,87 +1,86 @@
-//! A job, by the key it was submitted with.
+//! Sequential model of a job, identified by its submission key.
 
 use super::Model;
 
-/// What one submission key leads to: no job, then one job with one number, which is active until
-/// it is cancelled or ends by itself, and stays so.
+/// Model of one submission key: initially no job, then one job with a fixed ID that is active until
+/// it is canceled, finishes or fails. Terminal statuses never change.
 ///
-/// Jobs are numbered once for all keys; that no two keys get one number is not looked at here,
-/// since keys are checked one by one. Nor are jobs ever forgotten: a history must end before the
-/// coordinator makes room for new ones.
+/// Keys are checked independently, so uniqueness of job IDs across keys is not checked. Job
+/// eviction is not modeled: a history must end before the coordinator evicts old jobs.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct JobModel {
-    /// Whether a client that lost an answer may send the same request again within the same
-    /// operation, so that the first answer it sees may be that the job is already known.
+    /// Whether a client may resend a request within one operation after losing the response. If so,
+    /// the first response it sees may report the job as already known.
     pub clients_resend: bool,
 }
 
-/// What is asked of a key.
+/// An operation on a submission key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum JobInput {
     /// Submits a job.
     Submit,
     /// Cancels the key's job.
     Cancel,
-    /// Shows the key's job.
+    /// Reads the status of the key's job.
     Show,
 }
 
-/// What is answered.
+/// Response to a job operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum JobOutput {
-    /// The key has this job.
+    /// The submission was accepted.
     Submitted {
-        /// Its number.
+        /// ID of the key's job.
         job: u64,
-        /// Whether an earlier submission made it.
+        /// Whether an earlier submission created the job.
         already_known: bool,
     },
-    /// The job is cancelled, now or before.
+    /// The job was canceled by this or an earlier request.
     Cancelled,
-    /// There is nothing to cancel: no job, or one that ended by itself.
+    /// The cancellation was rejected because the job does not exist, has finished or has failed.
     CancelRefused,
-    /// What the job is doing.
+    /// Status returned by a read.
     Shown(JobStatus),
 }
 
-/// Status of a job, as far as it matters here.
+/// Job status as observed by a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum JobStatus {
-    /// There is none.
+    /// The job does not exist.
     Absent,
-    /// It waits or runs.
+    /// The job is queued or running.
     Active,
-    /// It was cancelled.
+    /// The job was canceled.
     Cancelled,
-    /// It ended with a result.
+    /// The job finished successfully.
     Finished,
-    /// It ended without one.
+    /// The job failed.
     Failed,
 }
 
-/// What is known of a key.
+/// Model state of one submission key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct JobState {
-    /// The job's number, once it was answered.
+    /// Job ID, once a response has revealed it.
     pub job: Option<u64>,
-    /// What the job is doing.
+    /// Known lifecycle phase of the job.
     pub phase: Phase,
 }
 
-/// What is known of what a job is doing.
+/// A job's lifecycle phase, as far as the responses so far determine it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Phase {
-    /// There is none.
+    /// The job does not exist.
     Absent,
-    /// It was active when it was last heard of; it may have ended by itself.
+    /// The job was active when last observed and may have finished or failed since.
     Active,
-    /// It ended by itself, nobody saw how.
+    /// The job has finished or failed, but no client has observed which.
     Ended,
-    /// It finished.
+    /// The job finished successfully.
     Finished,
-    /// It failed.
+    /// The job failed.
     Failed,
-    /// It was cancelled.
+    /// The job was canceled.
     Cancelled,
 }
 
@@ -161,8 +160,8 @@ impl Model for JobModel {
         Some(JobState { phase, ..*state })
     }
 
-    /// Of everything: a job's phase and number never go back, so what changes nothing now can
-    /// later only rule something out.
+    /// Always `true`: a job's phase and ID never revert, so an operation that changes nothing now
+    /// can only restrict the search if deferred.
     fn is_observation(&self, _: &JobInput, _: &JobOutput) -> bool {
         true
     }

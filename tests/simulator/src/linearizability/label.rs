@@ -1,26 +1,26 @@
-//! A label of a job: a register that is written and read.
+//! Sequential model of a job label as a read/write register.
 
 use super::Model;
 
-/// One label of a job, absent at first. The history's key names both: `(job, label)`.
+/// Model of one job label, initially unset. The history key identifies both job and label.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct LabelModel;
 
-/// What is asked of a label.
+/// An operation on a label.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum LabelInput {
-    /// Sets the value.
+    /// Sets the label's value.
     Put(String),
-    /// Asks for the value.
+    /// Reads the label's value.
     Read,
 }
 
-/// What a label's coordinator answers.
+/// Response to a label operation.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum LabelOutput {
-    /// The value was set.
+    /// The label was set.
     Put,
-    /// The value; none if it was never set.
+    /// The label's value, or `None` if it was never set.
     Read(Option<String>),
 }
 

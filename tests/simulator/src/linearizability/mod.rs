@@ -1,34 +1,34 @@
-//! Linearizability: could the answers that clients saw have come from one copy that does one
-//! thing at a time, each somewhere between its call and its answer?
+//! Linearizability checker: decides whether the responses that clients saw match some sequential
+//! execution in which each operation takes effect between its call and its response.
 //!
-//! A run records every operation in a [`History`]; [`check()`] searches an order that a
-//! [`Model`] accepts and gives a [`Verdict`]. The [`JobModel`] describes jobs by submission key,
-//! the [`LabelModel`] one label of a job. The rules:
+//! A run records every operation in a [`History`]. [`check()`] searches for an order that a
+//! [`Model`] accepts and returns a [`Verdict`]. [`JobModel`] models jobs by submission key, and
+//! [`LabelModel`] models one job label. The rules are:
 //!
-//! - **LIN-1** An operation takes effect once, after its call and before its answer. Equal
-//!   instants overlap.
-//! - **LIN-2** An operation whose answer was never seen stays open for ever: it takes effect at
-//!   any time after its call, or never.
-//! - **LIN-3** An operation that certainly did not happen ([`History::failed`]) is left out.
-//! - **LIN-4** A history is linearizable if, and only if, it is for each key by itself (locality:
-//!   Herlihy and Wing 1990, theorem 1); so keys are checked one by one.
+//! - **LIN-1** An operation takes effect once, between its call and its response. Equal timestamps
+//!   overlap.
+//! - **LIN-2** An operation without a response is indeterminate: it takes effect at any time after
+//!   its call, or never.
+//! - **LIN-3** An operation that definitely did not happen ([`History::failed`]) is omitted.
+//! - **LIN-4** A history is linearizable if and only if each per-key history is (locality: Herlihy
+//!   and Wing 1990, Theorem 1), so keys are checked independently.
 //!
-//! # Method
+//! # Algorithm
 //!
-//! The search of Wing and Gong (1993) with the memory of Lowe ("Testing for linearizability",
-//! 2017), in the shape of Porcupine: calls and answers stand in a doubly linked list
-//! (`entries`), placing an operation lifts both out, a dead end puts them back, and a pair of
-//! (operations placed, state) is never searched twice (`cache`). Some things are added, and compared
-//! with plain enumeration in the tests:
+//! The checker uses the search of Wing and Gong (1993) with the memoization of Lowe ("Testing for
+//! linearizability", 2017), structured like Porcupine. Calls and responses form a doubly linked
+//! list (`entries`). Linearizing an operation lifts both of its entries, backtracking restores
+//! them, and no pair of linearized set and state is searched twice (`cache`). The tests compare the
+//! following optimizations with brute-force enumeration:
 //!
-//! - Unanswered operations stand in a list of their own, are tried last, and of two searches that
-//!   differ only in them the one that has used fewer suffices. One that makes no difference to the
-//!   operation behind it is not placed.
-//! - Of unanswered operations with equal inputs, the one called first goes first.
-//! - An answered operation that only looks ([`Model::is_observation`]) goes as soon as it fits.
-//!   Of the others, what was answered first goes first.
+//! - Indeterminate operations have their own list and are tried last. Of two search states that
+//!   differ only in these, the one that used fewer subsumes the other. One that does not affect the
+//!   next operation is skipped.
+//! - Indeterminate operations with equal inputs are linearized in call order.
+//! - A completed read-only operation ([`Model::is_observation`]) is linearized as soon as the model
+//!   accepts it. Other operations are tried in response order.
 //!
-//! Deciding is NP-complete (Gibbons and Korach 1997), hence the limit of steps for each key.
+//! The problem is NP-complete (Gibbons and Korach 1997), hence the per-key step limit.
 
 mod cache;
 mod check;

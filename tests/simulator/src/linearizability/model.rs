@@ -1,25 +1,25 @@
-//! What one copy would do.
+//! The sequential specification that histories are checked against.
 
 use std::fmt::Debug;
 use std::hash::Hash;
 
-/// The sequential specification of what one key names.
+/// Sequential specification of the object behind one key.
 ///
-/// A model that is free to choose (a job may end by itself) keeps in its state what is known, that
-/// is, the set of all states it could be in, and makes it smaller with every answer.
+/// A nondeterministic model (a job may finish at any time) uses its state to represent the set of
+/// possible states, and narrows that set with each response.
 pub trait Model {
-    /// What the operations so far have led to.
+    /// Model state after a sequence of operations.
     type State: Clone + Eq + Hash + Debug;
-    /// What a client asks.
+    /// Request of an operation.
     type Input: Eq + Hash + Debug;
-    /// What a client is answered.
+    /// Response of an operation.
     type Output: Debug;
 
-    /// The state before the first operation.
+    /// Returns the state before the first operation.
     fn initial(&self) -> Self::State;
 
-    /// The state after `input` was answered with `output` in `state`; none if that answer is
-    /// wrong there.
+    /// Returns the state after `input` returned `output` in `state`, or `None` if that response is
+    /// invalid there.
     fn step(
         &self,
         state: &Self::State,
@@ -27,26 +27,28 @@ pub trait Model {
         output: &Self::Output,
     ) -> Option<Self::State>;
 
-    /// The state after `input` took effect in `state` and nobody saw the answer; none if it has
-    /// no effect there. What it leads to when it never happens is not asked.
+    /// Returns the state after an indeterminate operation takes effect in `state`, or `None` if it
+    /// has no effect there. The checker itself handles the case where it never takes effect.
     fn step_unknown(&self, state: &Self::State, input: &Self::Input) -> Option<Self::State>;
 
-    /// Whether the operation only looks: where it is accepted and leaves the state as it is, any
-    /// order of operations that is accepted with it further on is accepted with it here as well.
-    /// True of reads and of everything else that, once it changes nothing, changes nothing later;
-    /// not of writes, which overwrite what comes in between.
+    /// Returns whether the operation is read-only for the purposes of the search: wherever it is
+    /// accepted without changing the state, any valid order that has it later stays valid if it is
+    /// moved to that point.
     ///
-    /// The search is correct if this is always false, and much faster if it is not.
+    /// This holds for reads and for any operation that stays a no-op once it is one. It does not
+    /// hold for writes, which overwrite intervening operations.
+    ///
+    /// Always returning `false` is correct but makes the search much slower.
     fn is_observation(&self, input: &Self::Input, output: &Self::Output) -> bool {
         let _ = (input, output);
         false
     }
 
-    /// The operation as a person reads it.
+    /// Formats the operation for diagnostics.
     fn describe(&self, input: &Self::Input, output: Option<&Self::Output>) -> String {
         match output {
             Some(output) => format!("{input:?} -> {output:?}"),
-            None => format!("{input:?} -> no answer"),
+            None => format!("{input:?} -> no response"),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The search for an order, one key at a time.
+//! Backtracking search for a linearization of one key's operations.
 
 use super::Model;
 use super::cache::{BitSet, Cache};
@@ -7,68 +7,68 @@ use super::history::{Operation, Outcome};
 use std::cmp::Reverse;
 use std::collections::HashMap;
 
-/// What the search found.
+/// Outcome of a search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Found {
-    /// An order that the model accepts.
+    /// The model accepts some order of the operations.
     Order,
-    /// That there is none.
+    /// No linearization exists.
     Nothing,
-    /// Neither, within the steps it had.
+    /// The step limit was reached before a decision.
     TooLong,
 }
 
-/// A search on its way.
+/// State of the backtracking search.
 ///
-/// Operations are numbered by call, the answered ones first.
+/// Operations are numbered in call order, completed ones first.
 pub(super) struct Search<'a, M: Model> {
     model: &'a M,
     tasks: Vec<Task<'a, M>>,
-    /// How many of the tasks were answered.
+    /// Number of completed operations in `tasks`.
     answered: usize,
     entries: Entries,
     cache: Cache<M::State>,
-    /// The state after `path`.
+    /// Model state after `path`.
     state: M::State,
     path: Vec<Placed<M::State>>,
-    /// The answered operations in `path`, how many, and the highest.
+    /// Set of completed operations in `path`. The next two fields are its size and highest index.
     placed: BitSet,
     placed_count: usize,
     highest: usize,
-    /// The unanswered operations in `path`, counted from the first unanswered one.
+    /// Set of indeterminate operations in `path`, indexed from the first indeterminate operation.
     used: BitSet,
-    /// What is left to try, for the operations of `path` and, from `choice.start` on, for the
-    /// next one; the last goes first.
+    /// Stack of untried candidates for each position in `path` and, from `choice.start` onward, for
+    /// the next position.
     choices: Vec<usize>,
     choice: Choice,
-    /// Attempts to place an operation.
+    /// Number of attempts to linearize an operation so far.
     steps: u64,
     longest: Longest,
 }
 
-/// One operation as the model sees it.
+/// An operation prepared for the search.
 pub(super) struct Task<'a, M: Model> {
     pub(super) client: u64,
     pub(super) input: &'a M::Input,
     pub(super) called: u64,
-    /// The answer and its time; none if it was never seen.
+    /// Response and response time, or `None` if the operation is indeterminate.
     pub(super) answer: Option<(&'a M::Output, u64)>,
     is_observation: bool,
-    /// The unanswered operation with an equal input that was called just before.
+    /// Previous indeterminate operation with an equal input.
     twin: Option<usize>,
 }
 
-/// An operation in the path, and what it takes to go back before it.
+/// A linearized operation with the data needed to backtrack over it.
 struct Placed<S> {
     operation: usize,
     state: S,
     highest: usize,
-    /// What is left to try in its place; nothing need be if there is none.
+    /// Remaining alternatives at this position, or `None` if none need to be tried.
     choice: Option<Choice>,
 }
 
 impl<M: Model> Task<'_, M> {
-    /// The state after the operation; none if the model does not accept it in `state`.
+    /// Returns the state after the operation, or `None` if the model rejects it in `state`.
     pub(super) fn step(&self, model: &M, state: &M::State) -> Option<M::State> {
         match self.answer {
             Some((output, _)) => model.step(state, self.input, output),
@@ -77,10 +77,10 @@ impl<M: Model> Task<'_, M> {
     }
 }
 
-/// How far the choice of an operation has come.
+/// Progress through the candidates for one position.
 #[derive(Debug, Clone, Copy)]
 struct Choice {
-    /// Where its part of the choices begins.
+    /// Offset of this position's candidates in the candidate stack.
     start: usize,
     next: Stage,
 }
@@ -94,20 +94,20 @@ impl Choice {
     }
 }
 
-/// What is tried next, cheapest and most likely first.
+/// Next group of candidates to try, ordered cheapest and most likely first.
 #[derive(Debug, Clone, Copy)]
 enum Stage {
-    /// The operation that was answered first: it has to come soon.
+    /// The operation with the earliest response, which must be linearized soon.
     Urgent,
-    /// The other answered ones that were called before its answer.
+    /// Other completed operations called before the earliest response.
     Answered,
-    /// The unanswered ones that were.
+    /// Indeterminate operations called before the earliest response.
     Unanswered,
     Over,
 }
 
 impl<'a, M: Model> Search<'a, M> {
-    /// A search over the operations of one key.
+    /// Creates a search over the operations of one key.
     pub(super) fn new<K>(
         model: &'a M,
         operations: &[&'a Operation<K, M::Input, M::Output>],
@@ -137,7 +137,7 @@ impl<'a, M: Model> Search<'a, M> {
         }
     }
 
-    /// Looks for an order, in at most `most_steps` attempts to place an operation.
+    /// Searches for a linearization in at most `most_steps` attempts to linearize an operation.
     pub(super) fn run(&mut self, most_steps: u64) -> Found {
         self.settle();
         self.is_new();
@@ -162,7 +162,7 @@ impl<'a, M: Model> Search<'a, M> {
         Found::Order
     }
 
-    /// The operation to try next; none if all that may come next were tried.
+    /// Returns the next candidate for the current position, or `None` if all have been tried.
     fn next_choice(&mut self) -> Option<usize> {
         while self.choices.len() == self.choice.start {
             let urgent = self.entries.urgent()?;
@@ -192,8 +192,8 @@ impl<'a, M: Model> Search<'a, M> {
         self.choices.pop()
     }
 
-    /// Puts last, to be tried first, what the urgent operation can follow, and of that what was
-    /// answered first: what is answered late is better left for late.
+    /// Sorts the candidate stack so that operations that enable `urgent` are tried first, with ties
+    /// broken by earliest response.
     fn sort_choices(&mut self, urgent: usize) {
         let (model, tasks, state) = (self.model, &self.tasks, &self.state);
         let urgent = &tasks[urgent];
@@ -205,13 +205,14 @@ impl<'a, M: Model> Search<'a, M> {
         });
     }
 
-    /// The state if the operation comes next; none if it cannot, or need not.
+    /// Returns the state after linearizing `operation` next, or `None` if that is invalid or
+    /// redundant.
     fn state_after(&mut self, operation: usize) -> Option<M::State> {
         self.steps += 1;
         let task = &self.tasks[operation];
         let state = task.step(self.model, &self.state)?;
-        // An unanswered operation that makes no difference to the one behind it is not needed:
-        // without it, that one leads to the same state and is tried as well.
+        // Prune if the preceding indeterminate operation makes no difference to this one: the
+        // branch without it reaches the same state and is also explored.
         if let Some(last) = self.path.last()
             && last.operation >= self.answered
             && task.step(self.model, &last.state).as_ref() == Some(&state)
@@ -239,7 +240,8 @@ impl<'a, M: Model> Search<'a, M> {
         self.choice = Choice::at(self.choices.len());
     }
 
-    /// Places all that only looks, may come next and fits. The state stays, so one pass suffices.
+    /// Linearizes every eligible read-only operation that the model accepts. The state does not
+    /// change, so one pass suffices.
     fn settle(&mut self) {
         let mut entry = self.entries.first_answered();
         while !self.entries.is_end(entry) && !is_answer(entry) {
@@ -257,7 +259,7 @@ impl<'a, M: Model> Search<'a, M> {
         }
     }
 
-    /// Whether the search was not here before, nor anywhere it could do the same from.
+    /// Caches the current search state and returns whether no earlier one subsumes it.
     fn is_new(&mut self) -> bool {
         let first = self.entries.first_answered();
         if self.entries.is_end(first) {
@@ -267,8 +269,8 @@ impl<'a, M: Model> Search<'a, M> {
         self.cache.insert(window, self.state.clone(), &self.used)
     }
 
-    /// Goes back before the last operation that something else can be tried for, and on to that;
-    /// false if there is none.
+    /// Backtracks to the latest position that may have alternatives. Returns `false` if there is
+    /// none.
     fn take_back(&mut self) -> bool {
         self.longest
             .see(&self.path, self.placed_count, self.answered);
@@ -291,14 +293,14 @@ impl<'a, M: Model> Search<'a, M> {
         false
     }
 
-    /// The longest path that was found, in its order.
+    /// Returns the longest partial linearization found.
     pub(super) fn prefix(&self) -> impl Iterator<Item = &Task<'a, M>> {
         let order = self.longest.order.iter();
         order.map(|&operation| &self.tasks[operation])
     }
 
-    /// The answered operations of which one must come next after the longest path, the one that
-    /// was answered first in front.
+    /// Returns the completed operations that could follow the longest partial linearization,
+    /// ordered by response time.
     pub(super) fn stuck(&self) -> Vec<&Task<'a, M>> {
         let mut is_placed = vec![false; self.tasks.len()];
         for &operation in &self.longest.order {
@@ -317,24 +319,25 @@ impl<'a, M: Model> Search<'a, M> {
     }
 }
 
-/// The path that held the most answered operations.
+/// The partial linearization with the most completed operations so far.
 #[derive(Default)]
 struct Longest {
     order: Vec<usize>,
-    /// How many of them were answered; none were seen yet if there is no number.
+    /// Number of completed operations in `order`, or `None` if no path has been recorded.
     answered: Option<usize>,
-    /// How much of `order` the path has in common with it.
+    /// Length of the common prefix of `order` and the current path.
     shared: usize,
 }
 
 impl Longest {
-    /// Looks at a path of `placed` answered operations, of `answered` in all.
+    /// Records `path` if it is the longest so far. It contains `placed` of the `answered` completed
+    /// operations.
     fn see<S>(&mut self, path: &[Placed<S>], placed: usize, answered: usize) {
         if self.answered.is_some_and(|most| placed <= most) {
             return;
         }
         self.answered = Some(placed);
-        // Unanswered operations at its end led nowhere.
+        // Drop trailing indeterminate operations, which made no progress.
         let last = path.iter().rposition(|placed| placed.operation < answered);
         let path = &path[..last.map_or(0, |last| last + 1)];
         self.order.truncate(self.shared);

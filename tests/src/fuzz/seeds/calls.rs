@@ -1,4 +1,4 @@
-//! Calls of kernels, their items and results.
+//! Seeds for kernel calls, items and results.
 
 use super::Seed;
 use crate::fuzz::kernels::network;

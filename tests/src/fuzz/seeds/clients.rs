@@ -1,4 +1,4 @@
-//! Messages between client and coordinator, and a stream of them.
+//! Seeds for messages between client and coordinator, and for a frame stream.
 
 use super::Seed;
 use super::events::all_events;
@@ -279,7 +279,7 @@ pub fn frames() -> Vec<Seed> {
         ClientRequest::Jobs,
         ClientRequest::Show { job: JobId(7) },
     ] {
-        codec::write_frame(&mut stream, &request).expect("a seed fits into a frame");
+        codec::write_frame(&mut stream, &request).expect("seed should fit in a frame");
     }
     vec![("three", stream)]
 }

@@ -1,4 +1,4 @@
-//! Entries of the log, and states that they lead to.
+//! Seeds for log entries and the states that they produce.
 
 use super::Seed;
 use super::parts::{checkpoint, class, work_error, worker};
@@ -23,7 +23,7 @@ fn commands() -> Vec<Command> {
 }
 
 fn submission(key: u8, owner: Option<String>) -> Box<Submission> {
-    let spec = job_file::parse("job.toml", JOB).expect("the job is valid");
+    let spec = job_file::parse("job.toml", JOB).expect("job file should be valid");
     Box::new(Submission::new(SubmissionKey([key; 16]), spec, owner))
 }
 
@@ -104,7 +104,7 @@ fn work_is_done() -> Vec<Command> {
     ]
 }
 
-/// The end of the job, and what is about the coordinators.
+/// Returns commands that cancel the job and change membership, labels, quotas and worker trust.
 fn group_changes() -> Vec<Command> {
     let job = JOB_ID;
     vec![
@@ -174,7 +174,7 @@ pub fn states() -> Vec<Seed> {
             commands: vec![command],
         };
         let entry = batch.encode(NEWEST_RECORDS);
-        state.apply(index, &entry).expect("a seed applies");
+        state.apply(index, &entry).expect("seed entry should apply");
     }
     vec![("empty", empty), ("gang", state.encode())]
 }

@@ -1,4 +1,4 @@
-//! Events, as the event file holds them.
+//! Seeds for events in the JSON format of the event file.
 
 use super::Seed;
 use super::parts::{progress, worker};
@@ -63,7 +63,7 @@ pub fn events() -> Vec<Seed> {
         "checkpoint",
         "recorded",
     ];
-    let text = |event: &Event| serde_json::to_vec(event).expect("an event is written as JSON");
+    let text = |event: &Event| serde_json::to_vec(event).expect("event should serialize to JSON");
     names
         .into_iter()
         .zip(all_events().iter().map(text))

@@ -1,4 +1,4 @@
-//! Messages between agent and executor.
+//! Seeds for messages between agent and executor.
 
 use super::Seed;
 use super::parts::{assignment, bodies, class, kernel, outcomes, progress, work_error};

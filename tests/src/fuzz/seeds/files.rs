@@ -1,4 +1,4 @@
-//! Files of every format, and texts.
+//! Seeds for file formats and short strings.
 
 use super::Seed;
 use crate::fuzz::driver::JOB;
@@ -88,7 +88,7 @@ ranks = "0..9"
     .into()
 }
 
-/// Every job of the seeds ends well, but for the last one.
+/// Returns seeds for the `driver` target. The job succeeds for all but the last.
 pub fn answers() -> Vec<Seed> {
     let rising: Vec<u8> = (0..200).collect();
     let mut wrong = rising.clone();
@@ -156,7 +156,7 @@ pub fn results() -> Vec<Seed> {
         r#"{{"name":"lenet","parameters":7,"full_parameters":431080,"layers":[{layer},{flat}]}}"#
     );
     let all = [&*population, CUT, &result, CUT, measured, CUT, &model].concat();
-    // Files of `train.classify`, and then those of `reid.train` and `reid.search`.
+    // Result files of `train.classify`, followed by those of `reid.train` and `reid.search`.
     let history = r#"[{"loss":0.5,"score":{"correct":7,"total":10}}]"#;
     let answers = r#"{"confusion":[[0,0,7],[0,1,3]],"misclassified":[{"image":"a/b.png","label":0,"prediction":1,"probability":0.9}]}"#;
     let classify = [history, CUT, answers, CUT, r#"["cat","dog"]"#, CUT].concat();
@@ -184,7 +184,7 @@ pub fn results() -> Vec<Seed> {
     ]
 }
 
-/// Files of `enrich.gce` and `enrich.propose`.
+/// Returns result files of `enrich.gce` and `enrich.propose`.
 fn enriched() -> String {
     let scene =
         r#"{"given":["bed"],"proposed":["lamp","rug"],"relations":[[1,"on",0],[2,"below",0]]}"#;
@@ -207,7 +207,7 @@ fn explained() -> String {
     format!(r#"{{"maps":[{maps}],"predictions":{pictures}}}"#)
 }
 
-/// Files of `graph.lsp`.
+/// Returns result files of `graph.lsp`.
 fn distilled() -> String {
     let row = |name: &str| {
         format!(r#"{{"name":"{name}","scores":[70.5,80.0],"kl_divergences":[0.1,0.2]}}"#)
@@ -219,7 +219,7 @@ fn distilled() -> String {
     [&*scores, CUT, graph].concat()
 }
 
-/// `curve.json` of `evolve.prune` with `fitness = "trained"`.
+/// Returns `curve.json` of `evolve.prune` with `fitness = "trained"`.
 fn curve() -> String {
     let row = |net: &str, steps: u32| {
         let size = r#""compression":4.0,"widths":[3,5],"parameters":7,"macs":9"#;
@@ -237,7 +237,7 @@ fn curve() -> String {
     format!(r#"{{"steps":[40,600],"rows":[{rows}],"losses":[[[0.9,1.0],[0.8,0.9]]]}}"#)
 }
 
-/// An array as numpy writes it, format 1.
+/// Encodes an array in NPY format version 1.
 fn npy(kind: &str, shape: &str, data: &[u8]) -> Vec<u8> {
     let header = format!("{{'descr': '{kind}', 'fortran_order': False, 'shape': {shape}, }}");
     let header = format!("{header:<117}\n");
@@ -248,7 +248,7 @@ fn npy(kind: &str, shape: &str, data: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Images and labels: bytes with channels first, and floats with channels last.
+/// Returns two pairs of image and label arrays: channels-first bytes and channels-last floats.
 fn pairs() -> [(Vec<u8>, Vec<u8>); 2] {
     let bytes: Vec<u8> = (0..36).collect();
     let floats: Vec<u8> = (0..36u8)
@@ -299,8 +299,10 @@ pub fn idx() -> Vec<Seed> {
     let labels = vec![0, 0, 8, 1, 0, 0, 0, 2, 0, 1];
     let packed = |bytes: &[u8]| {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-        encoder.write_all(bytes).expect("memory takes it");
-        encoder.finish().expect("memory takes it")
+        encoder
+            .write_all(bytes)
+            .expect("writing to a Vec should not fail");
+        encoder.finish().expect("writing to a Vec should not fail")
     };
     let files = |is_compressed: u8, images: &[u8], labels: &[u8]| {
         let length = (images.len() as u16).to_le_bytes();
@@ -320,7 +322,7 @@ pub fn pictures() -> Vec<Seed> {
         let mut bytes = Cursor::new(Vec::new());
         picture
             .write_to(&mut bytes, format)
-            .expect("a picture is written");
+            .expect("image should encode");
         bytes.into_inner()
     };
     vec![
@@ -332,7 +334,7 @@ pub fn pictures() -> Vec<Seed> {
 
 pub fn weights() -> Vec<Seed> {
     let bytes = Weights::initial(&network(), 7).to_bytes();
-    vec![("initial", bytes.expect("weights are written"))]
+    vec![("initial", bytes.expect("weights should serialize"))]
 }
 
 pub fn checkpoints() -> Vec<Seed> {
@@ -341,8 +343,13 @@ pub fn checkpoints() -> Vec<Seed> {
     state.insert("epoch_loss", &[1.5f64]);
     state.insert("epoch_steps", &[4i64]);
     state.insert("data", &[3u8; 32]);
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let folder = tempfile::tempdir().expect("failed to create a temporary directory");
     let path = folder.path().join("checkpoint");
-    state.save(STEP, &path).expect("a state is written");
-    vec![("saved", std::fs::read(&path).expect("a file is read"))]
+    state
+        .save(STEP, &path)
+        .expect("failed to save the checkpoint");
+    vec![(
+        "saved",
+        std::fs::read(&path).expect("failed to read the checkpoint file"),
+    )]
 }

@@ -1,8 +1,8 @@
-//! The inputs that mutations start from, made by the same code that writes such bytes in earnest.
+//! Seed corpus, generated with the production encoders.
 //!
-//! They lie in `fuzz/corpus/TARGET/` under names that begin with [`PREFIX`], so that any fuzzer can
-//! use them; a test compares them with what is made here. Other files there are inputs that were
-//! found once, and an identity, whose key no code makes twice.
+//! Seeds are checked in under `fuzz/corpus/TARGET/` with names that start with [`PREFIX`], so that
+//! any fuzzer can use them. A test checks that they are current. The other files there are
+//! regression inputs and an identity, whose key cannot be generated reproducibly.
 
 mod calls;
 mod clients;
@@ -15,13 +15,13 @@ mod peers;
 mod raft;
 mod workers;
 
-/// Beginning of the names of files that are made here.
+/// File name prefix of generated seeds.
 pub const PREFIX: &str = "seed-";
 
-/// A seed: what it is, in a word, and its bytes.
+/// A seed input: short name and bytes.
 pub type Seed = (&'static str, Vec<u8>);
 
-/// The seeds of a target.
+/// Generates the seeds of a target.
 pub fn of(target: &str) -> Vec<Seed> {
     match target {
         "worker_report" => workers::worker_reports(),

@@ -1,4 +1,4 @@
-//! What several kinds of messages are made of.
+//! Fixtures shared by the seeds of several message types.
 
 use super::Seed;
 use evoring_protocol::client::LeaderHint;
@@ -14,7 +14,7 @@ use evoring_protocol::{
 };
 
 fn body<M: Message>(message: &M) -> Vec<u8> {
-    let frame = codec::encode(message).expect("a seed fits into a frame");
+    let frame = codec::encode(message).expect("seed should fit in a frame");
     frame[HEADER_BYTES..].to_vec()
 }
 
@@ -26,7 +26,7 @@ pub(super) fn bodies<M: Message, const COUNT: usize>(
 }
 
 pub(super) fn worker() -> WorkerId {
-    WorkerId::new("w-1").expect("a valid name")
+    WorkerId::new("w-1").expect("worker name should be valid")
 }
 
 pub(super) fn class() -> NumericsClass {

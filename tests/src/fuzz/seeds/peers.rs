@@ -1,4 +1,4 @@
-//! Messages between coordinators.
+//! Seeds for messages between coordinators.
 
 use super::Seed;
 use super::parts::bodies;
@@ -59,7 +59,7 @@ pub fn peer_replies() -> Vec<Seed> {
     ])
 }
 
-/// Raft's message for a snapshot, without the state.
+/// Encodes a Raft snapshot message without the state data.
 fn announced() -> Vec<u8> {
     let metadata = SnapshotMetadata {
         index: 9,
@@ -80,7 +80,7 @@ fn announced() -> Vec<u8> {
     message.encode_to_vec()
 }
 
-/// A snapshot's stream behind its flags.
+/// Encodes a snapshot stream preceded by its flags byte.
 fn stream(flags: u8, bytes: u64, pieces: &[&[u8]]) -> Vec<u8> {
     let start = PeerMessage::SnapshotStart {
         message: announced(),
@@ -89,7 +89,7 @@ fn stream(flags: u8, bytes: u64, pieces: &[&[u8]]) -> Vec<u8> {
     };
     let piece = |piece: &&[u8]| PeerMessage::SnapshotChunk(piece.to_vec());
     let messages = std::iter::once(start).chain(pieces.iter().map(piece));
-    let frames = messages.flat_map(|message| encode(&message).expect("a seed fits into a frame"));
+    let frames = messages.flat_map(|message| encode(&message).expect("seed should fit in a frame"));
     std::iter::once(flags).chain(frames).collect()
 }
 

@@ -1,4 +1,4 @@
-//! Steps of a node of Raft, and logs.
+//! Seeds for Raft step sequences and log store corruption.
 
 use super::Seed;
 use crate::fuzz::consensus::{LAGS, NODE, STALLS, Step};
@@ -26,7 +26,7 @@ fn step(step: Step) -> Vec<u8> {
     vec![step as u8]
 }
 
-/// The same step, with flags.
+/// Sets flags in a step's first byte.
 fn and(mut step: Vec<u8>, flags: u8) -> Vec<u8> {
     step[0] |= flags;
     step
@@ -85,7 +85,8 @@ fn snapshot(index: u64) -> Vec<u8> {
     })
 }
 
-/// From a follower's first timeout to leadership: pre-vote for the next term, then the vote.
+/// Returns steps that make the follower leader: an election timeout, a granted pre-vote and a
+/// granted vote.
 fn elected() -> Vec<u8> {
     let granted = message(MessageType::MsgRequestPreVoteResponse, |message| {
         message.term = 1;
@@ -156,7 +157,7 @@ pub fn raft_messages() -> Vec<Seed> {
 }
 
 pub fn logs() -> Vec<Seed> {
-    // The bit that chooses between the commits of redb, and bytes in its pages.
+    // Corrupt the bit that selects redb's active commit slot, and bytes in its pages.
     let changes = [
         vec![Holds::Changes as u8],
         vec![9, 0, 0, 1, 1],

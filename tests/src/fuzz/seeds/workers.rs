@@ -1,4 +1,4 @@
-//! Messages between agent and coordinator.
+//! Seeds for messages between agent and coordinator.
 
 use super::Seed;
 use super::parts::{

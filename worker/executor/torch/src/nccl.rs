@@ -1,8 +1,9 @@
-//! Sums between GPUs, by NCCL: over NVLink within a host and, where there is any, RDMA between hosts, unencrypted.
-//! Everything else that the ranks say to each other goes the ordinary way, the id of their communicator too.
+//! All-reduce between GPUs using NCCL: over NVLink within a host and, where available, RDMA between
+//! hosts, unencrypted. All other communication between ranks, including the communicator ID, uses
+//! the regular collectives.
 //!
-//! What such a sum gives depends on the number of ranks and on NCCL's choice of algorithm: trainings on GPUs do not
-//! repeat their bits.
+//! The result depends on the world size and on the algorithm that NCCL selects, so GPU training is
+//! not bitwise reproducible.
 
 use cudarc::driver::{CudaContext, CudaSlice, CudaStream, DriverError};
 use cudarc::nccl::{Comm, Id, ReduceOp, result::NcclError};
@@ -17,19 +18,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Fewer values than these are summed faster by the processors.
+/// Minimum buffer length for NCCL; smaller buffers are reduced faster on the CPU.
 const LEAST_VALUES: usize = 1 << 16;
-/// Bytes of a communicator's id.
+/// Size of an NCCL communicator ID, in bytes.
 const ID_BYTES: usize = 128;
-/// Between two looks whether a sum is there: a fraction of what it takes.
+/// Polling interval for all-reduce completion; a fraction of a typical all-reduce.
 const LOOK: Duration = Duration::from_micros(20);
 
-/// A gang whose sums are NCCL's.
+/// A gang that uses NCCL for all-reduce.
 pub struct NcclGang {
     inner: Box<dyn ProcessGroup>,
     comm: Comm,
     stream: Arc<CudaStream>,
-    /// Of each own shard, on the processor, where networks write their gradients.
+    /// Host-memory gradient buffer of each local shard.
     parts: Vec<Vec<f32>>,
     sum: Vec<f32>,
     on_gpu: CudaSlice<f32>,
@@ -40,16 +41,17 @@ pub struct NcclGang {
 pub struct Nccl;
 
 impl GpuAllReduce for Nccl {
-    /// Whether the ranks of a gang sum so many values by NCCL: they do if they compute on GPUs.
+    /// Returns whether a gang uses NCCL: it must have several ranks on GPUs and a large enough
+    /// buffer.
     fn is_used(&self, ranks: u32, values: usize) -> bool {
-        // The library comes with a libtorch that computes there.
+        // The NCCL library ships with CUDA builds of libtorch.
         device().is_cuda() && ranks > 1 && values >= LEAST_VALUES
     }
 
-    /// Sums by NCCL from now on.
+    /// Wraps `inner` so that all-reduce uses NCCL.
     ///
     /// # Errors
-    /// If a member is gone, or NCCL fails.
+    /// Returns an error if a rank is lost or NCCL initialization fails.
     fn join(
         &self,
         mut inner: Box<dyn ProcessGroup>,
@@ -69,17 +71,17 @@ impl GpuAllReduce for Nccl {
     }
 }
 
-/// Another attempt may find the GPUs well.
+/// Converts a GPU error to a retryable failure, since it may be transient.
 fn failed(error: &dyn std::fmt::Debug) -> Lost {
     Lost {
         message: format!(
-            "NCCL: {error:?} (NCCL_DEBUG=WARN in the worker's environment tells more)"
+            "NCCL: {error:?} (set NCCL_DEBUG=WARN in the worker's environment for details)"
         ),
         cause: FailureCause::Failed,
     }
 }
 
-/// What can go wrong between GPUs.
+/// A CUDA driver or NCCL error.
 #[derive(Debug)]
 enum GpuError {
     Driver(#[expect(dead_code, reason = "shown by Debug")] DriverError),
@@ -106,7 +108,7 @@ impl NcclGang {
         id: Id,
         stop: &Arc<AtomicBool>,
     ) -> Result<Self, GpuError> {
-        // The only one that this process sees, in libtorch's own context.
+        // Device 0 is the only GPU visible to this process. The context is shared with libtorch.
         let stream = CudaContext::new(0)?.new_stream()?;
         Ok(Self {
             comm: Comm::from_rank(
@@ -124,7 +126,8 @@ impl NcclGang {
         })
     }
 
-    /// False if it was told to stop: a member is gone, without which no sum comes about.
+    /// Runs the all-reduce. Returns `false` if stopped, as when a rank is lost and the operation
+    /// can never complete.
     fn reduce_on_gpu(&mut self) -> Result<bool, GpuError> {
         let parts: Vec<&[f32]> = self.parts.iter().map(Vec::as_slice).collect();
         tree_sum(&parts, 0..self.sum.len(), &mut self.sum);
@@ -169,7 +172,7 @@ impl ProcessGroup for NcclGang {
         match self.reduce_on_gpu() {
             Ok(true) => Ok(&self.sum),
             Ok(false) => Err(Lost {
-                message: "told to stop during a sum".to_owned(),
+                message: "stop requested during all-reduce".to_owned(),
                 cause: FailureCause::Lost,
             }),
             Err(error) => Err(failed(&error)),

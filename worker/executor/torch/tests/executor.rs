@@ -1,4 +1,4 @@
-//! The real executor on the real data: what an agent says to it and hears from it.
+//! Tests of the agent protocol against the real executor binary and real data.
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 use command_fds::{CommandFdExt as _, FdMapping};
@@ -20,7 +20,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// An executor as its agent holds it.
+/// An executor process, driven by the test in the role of the agent.
 struct Executor {
     child: Child,
     socket: UnixStream,
@@ -52,7 +52,8 @@ impl Executor {
             },
         ];
         let child = command.fd_mappings(mappings).unwrap().spawn().unwrap();
-        // The mappings still hold the executor's ends; without this its socket would never end.
+        // The command still holds the executor's ends of the socket and pipe; drop them so that EOF
+        // is delivered.
         drop(command);
         let mut executor = Self {
             child,
@@ -73,10 +74,10 @@ impl Executor {
     fn next(&mut self) -> ExecutorReport {
         read_frame(&mut self.socket)
             .unwrap()
-            .expect("a report, not the end of the socket")
+            .expect("the executor closed the socket instead of sending a report")
     }
 
-    /// Reports up to and with the first that ends a piece of work.
+    /// Reads reports up to and including the one that completes a task.
     fn until_end(&mut self) -> Vec<ExecutorReport> {
         let mut reports = Vec::new();
         loop {
@@ -93,7 +94,7 @@ impl Executor {
         }
     }
 
-    /// Closes the socket as an agent does that needs it no more.
+    /// Closes the socket, as an agent does on shutdown, and waits for the executor to exit.
     fn dismiss(mut self) -> ExitStatus {
         self.socket.shutdown(std::net::Shutdown::Both).unwrap();
         self.child.wait().unwrap()
@@ -188,13 +189,13 @@ fn finished(reports: &[ExecutorReport]) -> (TrainResult, Vec<PathBuf>) {
     }
 }
 
-/// Bits of everything in a result; floats that print alike may differ.
+/// Returns the result's fields for bitwise comparison; floats that print the same may differ.
 fn bits(result: &TrainResult) -> (Digest, u64, u64) {
     (result.weights, result.steps, result.final_loss.to_bits())
 }
 
-/// Claim: one executor trains, reports checkpoints and weights in files that its messages describe,
-/// evaluates a chromosome on those weights, and ends with its socket.
+/// An executor trains, reports checkpoint and weight files that match its messages, evaluates a
+/// chromosome on those weights, and exits when its socket closes.
 #[test]
 fn trains_and_evaluates() {
     let mut executor = Executor::start();
@@ -229,7 +230,7 @@ fn trains_and_evaluates() {
             .collect::<Vec<u64>>(),
         [3, 6]
     );
-    // From a checkpoint on, the same bits come out.
+    // Resuming from a checkpoint gives a bit-identical result.
     executor.send(&run_rank(&call, 2, 0, 1, 1, Some(checkpoints[0].clone())));
     let (resumed, _) = finished(&executor.until_end());
     assert_eq!(bits(&resumed), bits(&result));
@@ -269,19 +270,19 @@ fn trains_and_evaluates() {
     let score: Score = calls::decode(outcomes[0].result.as_ref().unwrap()).unwrap();
     assert!(
         score.total == 128 && score.correct > 12,
-        "better than chance: {score:?}"
+        "expected better than chance: {score:?}"
     );
     assert_eq!(outcomes[0].result, outcomes[1].result);
     assert!(
         !outcomes[2].result.as_ref().unwrap_err().cause.can_retry(),
-        "bytes that are no chromosome stay none"
+        "an invalid chromosome must not be retryable"
     );
     assert!(executor.dismiss().success());
 }
 
-/// Claim: two ranks in two processes give the bits of one, and only the first gives files. When one
-/// of them is killed, the other gives up at once with an error that allows another attempt; and
-/// the same processes serve the next roster.
+/// Two ranks in separate processes match a single rank bit for bit, and only rank 0 outputs files.
+/// When one is killed, the other fails promptly with a retryable error and can serve the next
+/// roster.
 #[test]
 fn two_ranks_give_the_bits_of_one_and_notice_a_death() {
     let (mut first, mut second) = (Executor::start(), Executor::start());
@@ -298,7 +299,7 @@ fn two_ranks_give_the_bits_of_one_and_notice_a_death() {
     );
     assert_eq!((files.len(), no_files.len()), (1, 0));
 
-    // Long enough not to end by itself.
+    // Train long enough that the kill arrives before completion.
     let mut long = call.clone();
     long.recipe.epochs = 1000;
     first.send(&run_rank(&long, 3, 0, 2, 3, None));
@@ -313,7 +314,7 @@ fn two_ranks_give_the_bits_of_one_and_notice_a_death() {
         begin.elapsed()
     );
     assert!(
-        matches!(reports.last(), Some(ExecutorReport::RankFailed { task: 3, error }) if error.cause.can_retry() && error.message.contains("rank 1 is gone")),
+        matches!(reports.last(), Some(ExecutorReport::RankFailed { task: 3, error }) if error.cause.can_retry() && error.message.contains("rank 1 disconnected")),
         "{reports:?}"
     );
     // The survivor is ready for the next roster.
@@ -321,13 +322,13 @@ fn two_ranks_give_the_bits_of_one_and_notice_a_death() {
     assert_eq!(bits(&finished(&first.until_end()).0), bits(&alone));
 }
 
-/// Claim: a stop ends its own piece of work only, also while a rank waits for members; what is
-/// left of a stopped training does not stay on the disk.
+/// A stop command affects only the named task, even while a rank waits for its peers, and the
+/// stopped task's files are removed.
 #[test]
 fn stops_what_it_is_told_to_stop() {
     let mut executor = Executor::start();
     let call = train_call(1000);
-    // The other member never comes.
+    // The second rank never joins.
     executor.send(&run_rank(&call, 5, 0, 2, 5, None));
     executor.send(&ExecutorCommand::Stop { task: 4 });
     assert!(matches!(
@@ -346,14 +347,13 @@ fn stops_what_it_is_told_to_stop() {
         matches!(reports.last(), Some(ExecutorReport::RankFailed { task: 5, error }) if error.cause.can_retry()),
         "{reports:?}"
     );
-    // A later one of another number runs to its end.
+    // A later task with a different ID runs to completion.
     executor.send(&run_rank(&call, 6, 0, 1, 6, None));
     finished(&executor.until_end());
     assert!(!executor.scratch.path().join("task-5").exists());
 }
 
-/// Claim: an executor ends with its agent, whatever it does. Method: the lifeline's other end is
-/// closed in the middle of a long training; the socket stays open.
+/// An executor exits when its lifeline closes, even in mid-training with the socket still open.
 #[test]
 fn ends_with_its_agent() {
     let mut executor = Executor::start();
@@ -365,7 +365,8 @@ fn ends_with_its_agent() {
     assert!(!executor.child.wait().unwrap().success());
 }
 
-/// Claim: without its two descriptors it says who starts executors, and fails.
+/// Started without its two descriptors, the executor fails with a message that points to
+/// `evoring-worker`.
 #[test]
 fn explains_how_it_is_started() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_evoring-executor-torch"));

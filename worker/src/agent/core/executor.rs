@@ -1,4 +1,4 @@
-//! What executors say, how they end, and what is done with their files.
+//! Handles executor reports, executor exits and the files that executors produce.
 
 use super::reports::fitting;
 use super::{Core, Slot};
@@ -15,12 +15,13 @@ use evoring_protocol::{Digest, SlotIndex};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Deaths of one executor within [`DEATH_WINDOW`], without being ready in between, that end the
-/// agent. One that becomes ready can compute: what kills it then is its work or a person.
+/// Number of deaths of one slot's executor within [`DEATH_WINDOW`], without becoming ready in
+/// between, at which the agent exits. An executor that becomes ready is functional, so its death is
+/// due to its work or an external signal.
 const DEATHS: usize = 5;
 const DEATH_WINDOW: Duration = Duration::from_secs(60);
 
-/// An executor's end.
+/// Details of an executor's exit.
 pub(super) struct Exit<'a> {
     pub slot: SlotIndex,
     pub process: u32,
@@ -28,7 +29,7 @@ pub(super) struct Exit<'a> {
     pub last_lines: String,
 }
 
-/// Which piece of work a report is about.
+/// Returns the ID of the task that a report refers to.
 fn task_of(report: &ExecutorReport) -> Option<u64> {
     match report {
         ExecutorReport::Ready { .. } | ExecutorReport::Alive => None,
@@ -58,7 +59,7 @@ impl Core {
         let Some(running) = &mut slot.running else {
             return;
         };
-        // A report of work that was given up in the meantime.
+        // Ignore reports for a task that has since been abandoned.
         if task_of(&report) != Some(running.task) {
             return;
         }
@@ -86,8 +87,10 @@ impl Core {
                 self.actions.push(Action::Store { purpose, files });
             }
             (ExecutorReport::ItemsDone { .. }, Work::Items { .. }) => {
-                // Items that an executor left out without being stopped would otherwise be lost.
-                let message = "the executor ended a batch without these items".to_owned();
+                // Fail any items that the executor skipped without being stopped, or they would
+                // never be reported.
+                let message =
+                    "the executor finished the batch without reporting these items".to_owned();
                 let cause = FailureCause::Failed;
                 self.ended(index, Some(WorkError { message, cause }));
             }
@@ -121,13 +124,14 @@ impl Core {
                 let (job, lines) = (work.job(), vec![cut(line)]);
                 self.send_soft(WorkerReport::Log { job, lines });
             }
-            // An executor that answers what it was not asked.
+            // Ignore reports that do not match the kind of work.
             _ => {}
         }
     }
 
-    /// The slot's work has ended; what is open of it failed with `error`, unless it was stopped. A rank
-    /// that was stopped may be the one that knows why: a peer that lost it was heard first.
+    /// Completes the slot's task, failing its unfinished part with `error` unless it was stopped. A
+    /// stopped rank still reports its own failure, which may be the root cause if a peer's report
+    /// arrived first.
     fn ended(&mut self, index: SlotIndex, error: Option<WorkError>) {
         let Some(slot) = self.slots.get_mut(index.0 as usize) else {
             return;
@@ -160,7 +164,7 @@ impl Core {
         match &self.abilities {
             Some(known) if *known != abilities => {
                 let message = format!(
-                    "executors of two builds on one host, of the numerics classes {} and {}, with {} and {} kernels; build again",
+                    "executors on this host come from different builds (numerics classes {} and {}, with {} and {} kernels); rebuild Evoring",
                     known.0,
                     abilities.0,
                     known.1.len(),
@@ -197,12 +201,13 @@ impl Core {
         let running = slot.running.take();
         let status = cut(describe_exit(status, &last_lines));
         let message = format!(
-            "worker {}: the executor of slot {index} ended: {status}",
+            "worker {}: the executor of slot {index} exited: {status}",
             self.profile.worker
         );
         self.actions.push(Action::Count(Counter::ExecutorDied));
         self.actions.push(Action::Log(message.clone()));
-        // What an executor that panicked ran is told by its own reports, and blamed once.
+        // An executor that reported its panic has already failed the work, so do not count it
+        // twice.
         let given = running
             .as_ref()
             .filter(|running| running.is_delivered && !running.has_told_panic);
@@ -223,7 +228,7 @@ impl Core {
             });
         } else if deaths >= DEATHS {
             let message = format!(
-                "{message}; {deaths} deaths within a minute. Its last lines:\n{last_lines}"
+                "{message}; exited {deaths} times within a minute. Last output:\n{last_lines}"
             );
             self.actions.push(Action::Exit {
                 message,
@@ -237,9 +242,9 @@ impl Core {
         }
     }
 
-    /// Reports the work of a dead executor (`AGENT-3`). It computes items in the order of their
-    /// lease, so the first open one is what it died with, unless it told of a panic: then it has
-    /// reported the item that it died with.
+    /// Reports the work of a dead executor (`AGENT-3`). Items run in lease order, so the first
+    /// pending one counts as failed and the rest as lost. After a reported panic all count as lost,
+    /// because the failing item was already reported.
     fn died(&mut self, running: Running, message: &str) {
         let error = |cause| WorkError {
             message: cut(message.to_owned()),
@@ -263,7 +268,7 @@ impl Core {
         self.results(lease, outcomes);
     }
 
-    /// Hands work over, unless it was stopped in the meantime.
+    /// Sends prepared work to the executor, unless it was stopped in the meantime.
     pub(super) fn prepared(
         &mut self,
         index: SlotIndex,
@@ -291,7 +296,7 @@ impl Core {
     pub(super) fn not_prepared(&mut self, task: u64, error: WorkError) {
         let has_task = |slot: &Slot| slot.running.as_ref().is_some_and(|r| r.task == task);
         if let Some(place) = self.slots.iter().position(has_task) {
-            // Whoever reads it in the job's log is elsewhere.
+            // Name the worker, because this message appears in the job's log.
             let message = format!("worker {}: {}", self.profile.worker, error.message);
             self.ended(
                 SlotIndex(place as u32),
@@ -305,13 +310,13 @@ impl Core {
             (Purpose::Checkpoint(held, step), Ok(Some(digest))) => {
                 self.rank_event(held, RankEvent::Checkpointed(Checkpoint { step, digest }));
             }
-            // The training goes on without this checkpoint; the next one may be stored.
+            // Training continues without this checkpoint; the next one may succeed.
             (Purpose::Checkpoint(held, step), outcome) => {
                 let why = outcome
                     .err()
-                    .map_or_else(|| "there was no file".to_owned(), |error| error.message);
+                    .map_or_else(|| "no checkpoint file".to_owned(), |error| error.message);
                 self.actions.push(Action::Log(format!(
-                    "job {}: checkpoint of step {step} is not stored: {why}",
+                    "job {}: failed to store the checkpoint of step {step}: {why}",
                     held.job
                 )));
             }

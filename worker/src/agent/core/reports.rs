@@ -1,4 +1,4 @@
-//! Reports to the coordinator: bounded, and kept as long as they must be.
+//! Builds size-limited reports for the coordinator and retains them until acknowledged.
 
 use super::{Core, Slot};
 use crate::agent::outbox::in_reports;
@@ -8,13 +8,16 @@ use evoring_protocol::limits::RESULT_BYTES;
 use evoring_protocol::work::{FailureCause, HeldRank, ItemOutcome, Lease, WorkError};
 use evoring_protocol::worker::{RankEvent, WorkerReport};
 
-/// A result of an allowed size, or the error in its place.
+/// Returns `result`, or a permanent error if it exceeds the size limit.
 pub(super) fn fitting(result: Vec<u8>) -> Result<Vec<u8>, WorkError> {
     if result.len() <= RESULT_BYTES {
         return Ok(result);
     }
     Err(WorkError {
-        message: format!("a result of {} bytes, at most {RESULT_BYTES}", result.len()),
+        message: format!(
+            "result of {} bytes exceeds the limit of {RESULT_BYTES}",
+            result.len()
+        ),
         cause: FailureCause::Final,
     })
 }
@@ -26,7 +29,7 @@ impl Core {
         self.send_soft(WorkerReport::Heartbeat { executors });
     }
 
-    /// Reports all that is open of a piece of work as failed.
+    /// Reports the unfinished part of `work` as failed with `error`.
     pub(super) fn fail(&mut self, work: Work, error: WorkError) {
         match work {
             Work::Items { lease, pending, .. } => {
@@ -80,7 +83,7 @@ impl Core {
         });
     }
 
-    /// Keeps a report until it is acknowledged (`AGENT-1`).
+    /// Sends a report and retains it until it is acknowledged (`AGENT-1`).
     fn send_kept(&mut self, report: impl FnOnce(u64) -> WorkerReport) {
         self.outbox.keep(report);
         self.send_due();
@@ -94,13 +97,13 @@ impl Core {
         }
     }
 
-    /// Sends on the newest session (`AGENT-5`).
+    /// Sends a report on the newest session (`AGENT-5`).
     pub(super) fn send(&mut self, report: WorkerReport) {
         let session = self.session;
         self.actions.push(Action::Send { session, report });
     }
 
-    /// Sends a report that may be lost.
+    /// Sends a best-effort report, or drops it if there is no session.
     pub(super) fn send_soft(&mut self, report: WorkerReport) {
         if self.is_welcome {
             self.send(report);

@@ -1,4 +1,4 @@
-//! The blob store as an agent uses it: files in by digest, files out checked against theirs.
+//! The agent's blob store client: uploads files by digest and verifies downloads.
 
 use super::cache::{Cache, Pin, digest_of};
 use super::cluster::Cluster;
@@ -16,59 +16,59 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, Weak};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-/// Bytes of a blob that are in memory while it is stored.
+/// Part size for multipart uploads. One part is in memory at a time.
 const PIECE_BYTES: usize = 8 << 20;
 
-/// A blob that cannot be stored or fetched.
+/// An error from storing or fetching a blob.
 #[derive(Debug, thiserror::Error)]
 pub enum BlobError {
-    /// The coordinators could not take or give a blob.
+    /// A transfer to or from the coordinators failed.
     #[error("blob {digest}: {source}")]
     Transfer {
         /// The blob's digest.
         digest: Digest,
-        /// What ended the transfer.
+        /// Underlying transfer error.
         source: TransferError,
     },
-    /// The store refused.
+    /// The object store returned an error.
     #[error("blob store {url}: {source}")]
     Store {
-        /// The store.
+        /// URL of the store.
         url: String,
-        /// What it says.
+        /// Underlying store error.
         source: object_store::Error,
     },
     /// A local file that cannot be read or written.
     #[error("{}: {source}", path.display())]
     File {
-        /// The file.
+        /// Path of the file.
         path: PathBuf,
-        /// What the system says.
+        /// Underlying I/O error.
         source: std::io::Error,
     },
-    /// A blob whose bytes do not have its digest.
-    #[error("blob store {url}: blob {expected} has the digest {got}: it is damaged")]
+    /// A blob's contents do not match its digest.
+    #[error("blob store {url}: blob {expected} is corrupt: its contents have digest {got}")]
     Damaged {
-        /// The store.
+        /// URL of the store.
         url: String,
-        /// Its name.
+        /// Digest that was requested.
         expected: Digest,
-        /// The digest of what came.
+        /// Digest of the received data.
         got: Digest,
     },
-    /// A blob over the limit.
+    /// A blob exceeds the size limit.
     #[error("{what}: {bytes} bytes, expected at most {BLOB_BYTES}")]
     TooLarge {
-        /// The blob, or the file that was to become one.
+        /// Name of the blob, or path of the file to upload.
         what: String,
-        /// Its size.
+        /// Actual size, in bytes.
         bytes: u64,
     },
 }
 
 impl BlobError {
-    /// What is to blame: what is in the store stays as it is, what the system refuses it may allow
-    /// later or elsewhere.
+    /// Classifies the error for retries. Bad blob contents are permanent, while I/O and network
+    /// errors may succeed later or on another worker.
     pub fn cause(&self) -> FailureCause {
         match self {
             Self::Damaged { .. } | Self::TooLarge { .. } => FailureCause::Final,
@@ -87,22 +87,23 @@ impl From<BlobError> for WorkError {
     }
 }
 
-/// For `map_err`: an error of the local file `path`.
+/// Returns a `map_err` closure for I/O errors on `path`.
 pub(super) fn file_error(path: &Path) -> impl FnOnce(std::io::Error) -> BlobError {
     let path = path.to_owned();
     move |source| BlobError::File { path, source }
 }
 
-/// Where blobs are.
+/// The backend that holds blobs.
 #[derive(Debug, Clone)]
 enum Store {
-    /// Where all see them.
+    /// A directory or object store that all machines can access.
     Common(CommonStore),
-    /// With the coordinators, of which one may be on this machine: it is not asked for what can be read.
+    /// The coordinators' store. If a coordinator runs on this machine, its directory is read
+    /// directly when possible.
     Coordinators(Cluster, Option<CommonStore>),
 }
 
-/// A store with a URL.
+/// A blob store addressed by URL.
 #[derive(Debug, Clone)]
 struct CommonStore {
     url: String,
@@ -114,13 +115,13 @@ struct CommonStore {
 pub struct Blobs {
     store: Store,
     cache: Cache,
-    /// One for each blob that is on its way: whoever wants it too waits for the same file.
+    /// One lock per blob being downloaded, so that concurrent fetches share the download.
     coming: Arc<std::sync::Mutex<BTreeMap<Digest, Weak<tokio::sync::Mutex<()>>>>>,
 }
 
 impl Blobs {
-    /// Opens the store at `url`, or that of the coordinators ([`BLOBS_BY_COORDINATORS`]); `near` is the URL of the
-    /// one that a coordinator on this machine has for itself.
+    /// Opens the store at `url`, or the coordinators' store for [`BLOBS_BY_COORDINATORS`]. `near`
+    /// is the store URL of a coordinator on this machine, if any.
     pub fn open(
         url: &str,
         near: Option<&str>,
@@ -140,8 +141,8 @@ impl Blobs {
         })
     }
 
-    /// Moves a file into the store, piece by piece, and gives its digest. The file must not change
-    /// meanwhile.
+    /// Uploads a file in chunks, deletes it, and returns its digest. The file must not change
+    /// during the upload.
     pub async fn store(&self, path: &Path) -> Result<Digest, BlobError> {
         let bytes = tokio::fs::metadata(path)
             .await
@@ -163,18 +164,20 @@ impl Blobs {
                 stored.map_err(|source| BlobError::Transfer { digest, source })?;
             }
         }
-        // The store has it; a file that stays only takes room.
+        // The upload succeeded; a leftover file only wastes space.
         let _ = tokio::fs::remove_file(path).await;
         Ok(digest)
     }
 
-    /// A local file with the blob's bytes, which stays while the pin lives.
+    /// Fetches a blob into the local cache. The file is not evicted while the returned pin is
+    /// alive.
     pub async fn fetch(&self, digest: Digest) -> Result<Pin, BlobError> {
-        // First of all, so that no other fetch removes the file from here on.
+        // Pin first, so that no concurrent fetch evicts the file.
         let pin = self.cache.pin(digest);
         let turn = self.turn(digest);
         let _turn = turn.lock().await;
-        // Reading a large file again takes its time; a call that takes none would feel the other thread.
+        // Hashing a large file blocks, so it runs on another thread. Skip that hop for files that
+        // are already verified.
         let (is_cached, pin) = if self.cache.is_checked(&pin) {
             (self.cache.has(&pin), pin)
         } else {
@@ -193,7 +196,7 @@ impl Blobs {
             Err(error) => Err(error),
         };
         if let Err(error) = outcome {
-            // What stays is removed at the agent's next start.
+            // If this fails, the file is removed at the agent's next start.
             let _ = tokio::fs::remove_file(&temporary).await;
             return Err(error);
         }
@@ -201,7 +204,7 @@ impl Blobs {
         Ok(pin)
     }
 
-    /// Held by who brings this blob.
+    /// Returns the lock that is held while downloading `digest`.
     fn turn(&self, digest: Digest) -> Arc<tokio::sync::Mutex<()>> {
         let mut coming = self.coming.lock().unwrap_or_else(PoisonError::into_inner);
         coming.retain(|_, turn| turn.strong_count() > 0);
@@ -213,7 +216,7 @@ impl Blobs {
         })
     }
 
-    /// Writes a blob into a file, and checks it.
+    /// Downloads a blob to `path` and verifies its digest.
     async fn download(&self, digest: Digest, path: &Path) -> Result<(), BlobError> {
         match &self.store {
             Store::Common(common) => common.copy(digest, path, &self.cache).await,
@@ -223,7 +226,7 @@ impl Blobs {
                 {
                     return Ok(());
                 }
-                // How much comes is not known yet; what is beyond the bound goes at the next fetch.
+                // The size is not known yet; any excess is evicted at the next fetch.
                 self.cache.shrink(0);
                 let fetched = cluster.fetch(digest, path).await;
                 fetched.map_err(|source| BlobError::Transfer { digest, source })
@@ -241,7 +244,7 @@ impl CommonStore {
         }
     }
 
-    /// For `map_err`: the store refused.
+    /// Returns a `map_err` closure for errors from this store.
     fn error(&self) -> impl Fn(object_store::Error) -> BlobError {
         |source| BlobError::Store {
             url: self.url.clone(),
@@ -249,14 +252,15 @@ impl CommonStore {
         }
     }
 
-    /// Puts a file into the store.
+    /// Uploads a file to the store.
     async fn put(&self, digest: Digest, path: &Path) -> Result<(), BlobError> {
         let place = BlobPath::from(digest.blob_path());
-        // Also over a blob of this name: it may be damaged, and the same bytes do no harm.
+        // Overwrite any existing blob: it may be corrupt, and rewriting the same bytes is harmless.
         let upload = self.store.put_multipart(&place).await;
         let mut upload = upload.map_err(self.error())?;
         if let Err(error) = self.put_pieces(&mut *upload, path).await {
-            // What stays of it is nobody's blob, and the first error is the one to tell.
+            // Ignore abort errors: leftover parts are never read, and the first error is the one to
+            // report.
             let _ = upload.abort().await;
             return Err(error);
         }
@@ -264,7 +268,7 @@ impl CommonStore {
         Ok(())
     }
 
-    /// One piece after the other: the file system takes no two at once anyway.
+    /// Uploads the parts sequentially; the file system backend serializes them anyway.
     async fn put_pieces(
         &self,
         upload: &mut dyn MultipartUpload,
@@ -288,7 +292,7 @@ impl CommonStore {
         }
     }
 
-    /// Writes a blob into a file piece by piece, and checks it.
+    /// Streams a blob to `path` and verifies its digest.
     async fn copy(&self, digest: Digest, path: &Path, cache: &Cache) -> Result<(), BlobError> {
         let place = BlobPath::from(digest.blob_path());
         let found = self.store.get(&place).await.map_err(self.error())?;
@@ -362,8 +366,8 @@ mod tests {
         blobs.store(&path).await.unwrap()
     }
 
-    /// Claim: a file larger than what is held in memory is stored and fetched whole, and is gone from
-    /// where it was; nothing half written stays in the store. Method: a blob of two pieces and a bit.
+    /// A file larger than the part size round-trips intact. The source file is removed, and no
+    /// partial upload remains in the store.
     #[tokio::test]
     async fn large_files_pass_in_pieces() {
         let (folder, blobs) = open(4);
@@ -380,8 +384,7 @@ mod tests {
         assert_eq!(beside, 1);
     }
 
-    /// Claim: what is stored is fetched again, whole; files that a task holds stay while others
-    /// are fetched beyond the cache's bound. Method: ten blobs, two of them held, room for two.
+    /// Pinned files survive eviction while other blobs are fetched beyond the cache's capacity.
     #[tokio::test]
     async fn held_inputs_stay() {
         let (folder, blobs) = open(2);
@@ -410,9 +413,8 @@ mod tests {
         assert!(files.count() <= 3);
     }
 
-    /// Claim: a damaged or oversized blob is final, and leaves nothing in the cache; a missing one
-    /// may come; an oversized file is not stored.
-    /// Method: change a stored blob's bytes, remove it, and files with holes over the limit.
+    /// Corrupt and oversized blobs are permanent errors and leave nothing in the cache. A missing
+    /// blob is retryable. An oversized file is not uploaded.
     #[tokio::test]
     async fn errors_know_their_cause() {
         let (folder, blobs) = open(2);
@@ -436,8 +438,8 @@ mod tests {
         assert_eq!(files.count(), 0);
     }
 
-    /// Claim: what the coordinator on this machine has is not sent. Method: its folder, and a cluster without an address,
-    /// in which nothing ever arrives.
+    /// Blobs of a coordinator on this machine are read from its directory, without any network
+    /// transfer.
     #[tokio::test]
     async fn near_blobs_are_read() {
         let (folder, common) = open(2);

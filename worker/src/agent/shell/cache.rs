@@ -1,5 +1,5 @@
-//! Local files with blobs' bytes: bounded in number and bytes, the least recently used go first, and
-//! never one that a task uses.
+//! LRU cache of blobs on local disk, limited by file count and total size. Files in use by a task
+//! are never evicted.
 
 use evoring_protocol::Digest;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
-/// A folder of this agent alone.
+/// A blob cache in a directory that only this agent uses.
 #[derive(Debug, Clone)]
 pub struct Cache {
     folder: PathBuf,
@@ -18,24 +18,24 @@ pub struct Cache {
     inner: Arc<Mutex<Inner>>,
 }
 
-/// What a cache holds before the least recently used files are removed.
+/// Capacity of a cache, beyond which the least recently used files are evicted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bounds {
-    /// Files.
+    /// Maximum number of files.
     pub files: usize,
-    /// Bytes of all files.
+    /// Maximum total size, in bytes.
     pub bytes: u64,
 }
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// Blobs whose files this process has written or checked.
+    /// Blobs whose files this process has written or verified.
     checked: BTreeSet<Digest>,
-    /// How many use each file now.
+    /// Number of live pins per blob.
     pins: BTreeMap<Digest, usize>,
 }
 
-/// Keeps a blob's file in the cache while it lives.
+/// Guard that protects a cached blob from eviction.
 #[derive(Debug)]
 pub struct Pin {
     digest: Digest,
@@ -44,7 +44,7 @@ pub struct Pin {
 }
 
 impl Pin {
-    /// The file.
+    /// Returns the path of the cached file.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -67,7 +67,7 @@ fn lock(inner: &Mutex<Inner>) -> MutexGuard<'_, Inner> {
 }
 
 impl Cache {
-    /// Opens the folder, removing what an earlier process left half written.
+    /// Opens the cache directory and removes partial downloads left by an earlier process.
     pub fn open(folder: &Path, bounds: Bounds) -> io::Result<Self> {
         std::fs::create_dir_all(folder)?;
         let cache = Self {
@@ -77,14 +77,14 @@ impl Cache {
         };
         for entry in std::fs::read_dir(folder)?.flatten() {
             if digest_of_name(&entry.path()).is_none() {
-                // What cannot be removed only takes room.
+                // A file that cannot be removed only wastes space.
                 let _ = std::fs::remove_file(entry.path());
             }
         }
         Ok(cache)
     }
 
-    /// Where a blob's file is, or is to be put; it stays there while the pin lives.
+    /// Pins a blob's cache entry, whether or not its file exists yet.
     pub fn pin(&self, digest: Digest) -> Pin {
         *lock(&self.inner).pins.entry(digest).or_default() += 1;
         Pin {
@@ -94,20 +94,21 @@ impl Cache {
         }
     }
 
-    /// A name for a file that is being written: two slots may want the same blob at once.
+    /// Returns a unique temporary path for a download; two slots may fetch the same blob at once.
     pub fn temporary(&self, digest: Digest) -> PathBuf {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         self.folder.join(format!("{digest}.part-{number}"))
     }
 
-    /// Whether this process has written or read the pinned file.
+    /// Returns whether this process has already written or verified the pinned file.
     pub fn is_checked(&self, pin: &Pin) -> bool {
         lock(&self.inner).checked.contains(&pin.digest)
     }
 
-    /// Whether the pinned file is there, undamaged; it is the most recently used one then. A file
-    /// of an earlier process is read once, since a power cut may have left anything in it.
+    /// Returns whether the pinned file exists and is intact, and if so marks it as most recently
+    /// used. Files from an earlier process are hashed once, because a power failure may have
+    /// corrupted them.
     pub fn has(&self, pin: &Pin) -> bool {
         let is_whole = if self.is_checked(pin) {
             pin.path.exists()
@@ -116,23 +117,24 @@ impl Cache {
         };
         if is_whole {
             self.note(pin);
-            // A file that cannot be touched is removed early, and fetched again.
+            // If this fails, the file is merely evicted early and fetched again.
             let _ = File::open(&pin.path).and_then(|f| f.set_modified(SystemTime::now()));
         }
         is_whole
     }
 
-    /// The pinned file was written and is what it should be.
+    /// Records that the pinned file has the correct contents.
     pub fn note(&self, pin: &Pin) {
         let mut inner = lock(&self.inner);
-        // Beyond this many, old ones are read once more when they are wanted again.
+        // Bound the set's size; forgotten files are verified again on their next use.
         if inner.checked.len() >= 16 * self.bounds.files {
             inner.checked.clear();
         }
         inner.checked.insert(pin.digest);
     }
 
-    /// Makes room for one more file of this many bytes. Pinned files stay, also beyond the bounds.
+    /// Evicts files to make room for one more of size `bytes`. Pinned files are kept even if the
+    /// limits are exceeded.
     pub fn shrink(&self, bytes: u64) {
         let Ok(entries) = std::fs::read_dir(&self.folder) else {
             return;
@@ -161,7 +163,7 @@ impl Cache {
             if count <= self.bounds.files && total <= self.bounds.bytes {
                 return;
             }
-            // A file that was pinned since then stays.
+            // Check again: the file may have been pinned in the meantime.
             let inner = lock(&self.inner);
             if !pinned.contains(&digest)
                 && !inner.pins.contains_key(&digest)
@@ -174,12 +176,12 @@ impl Cache {
     }
 }
 
-/// The blob that a cached file's name says.
+/// Parses the digest from the name of a cached file.
 fn digest_of_name(path: &Path) -> Option<Digest> {
     path.file_name()?.to_str()?.parse().ok()
 }
 
-/// Digest of a file.
+/// Computes the digest of a file.
 pub fn digest_of(path: &Path) -> io::Result<Digest> {
     let (digest, _) = Digest::of_reader(File::open(path)?)?;
     Ok(digest)
@@ -200,7 +202,7 @@ mod tests {
         let text = number.to_string();
         let pin = cache.pin(Digest::of(text.as_bytes()));
         std::fs::write(pin.path(), text).unwrap();
-        // Older than anything that the cache touches.
+        // Use an mtime older than any that the cache sets.
         let time = SystemTime::UNIX_EPOCH + Duration::from_secs(number);
         File::open(pin.path())
             .and_then(|f| f.set_modified(time))
@@ -209,9 +211,8 @@ mod tests {
         pin
     }
 
-    /// Claim: the least recently used files go first; one that was asked for lately stays, one that
-    /// is pinned stays even beyond the bound, until its pin is gone.
-    /// Method: files with times of the past, of which one is asked for and one stays pinned.
+    /// Eviction is in LRU order, and pinned files are kept beyond the limit until they are
+    /// unpinned.
     #[test]
     fn pinned_and_recent_files_stay() {
         let folder = tempfile::tempdir().unwrap();
@@ -234,8 +235,7 @@ mod tests {
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 2);
     }
 
-    /// Claim: what is to come has room in bytes too: old files go until it has, and no more.
-    /// Method: four files of one byte where six fit; then files of two, three and seven bytes come.
+    /// Eviction frees just enough bytes for the incoming file.
     #[test]
     fn bytes_are_bounded() {
         let folder = tempfile::tempdir().unwrap();
@@ -244,11 +244,11 @@ mod tests {
         let count = || std::fs::read_dir(folder.path()).unwrap().count();
         for (bytes, left) in [(2, 4), (3, 3), (7, 0)] {
             cache.shrink(bytes);
-            assert_eq!(count(), left, "{bytes} bytes to come");
+            assert_eq!(count(), left, "{bytes} incoming bytes");
         }
     }
 
-    /// Claim: two pins on one file are two: the first to go does not free it.
+    /// Pins are reference-counted: dropping one of two does not unpin the file.
     #[test]
     fn pins_are_counted() {
         let folder = tempfile::tempdir().unwrap();
@@ -260,8 +260,8 @@ mod tests {
         assert!(second.path().exists());
     }
 
-    /// Claim: a file that an earlier process left is used only if it is whole, and what it left
-    /// half written is removed.
+    /// Files from an earlier process are used only if intact, and its partial downloads are
+    /// removed.
     #[test]
     fn files_of_earlier_processes_are_checked() {
         let folder = tempfile::tempdir().unwrap();

@@ -1,5 +1,6 @@
-//! How this agent reaches its cluster: its certificate, where the coordinators are, and a connection of its
-//! own for blobs, so that they delay no heartbeat. All three are kept up to date while the agent runs.
+//! The agent's access to its cluster: its certificate, the coordinators' addresses, and a separate
+//! connection for blobs so that transfers do not delay heartbeats. All three are refreshed while
+//! the agent runs.
 
 use evoring_protocol::Digest;
 use evoring_protocol::client::{ClientReply, ClientRequest};
@@ -14,36 +15,36 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::{Mutex, watch};
 
-/// A transfer that breaks is tried again for so long: an election, or a coordinator's restart.
+/// Time for which a failing transfer is retried; enough for an election or a coordinator restart.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
-/// Between two attempts.
+/// Delay between transfer attempts.
 const RETRY: Duration = Duration::from_millis(250);
-/// How often the certificate's age and the list of coordinators are looked at.
+/// Interval between checks of the certificate's age and the list of coordinators.
 const UPKEEP: Duration = Duration::from_secs(60);
-/// In the agent's folder: the coordinators that it has heard of, so that it finds one although all that it was
-/// started with are gone.
+/// File in the agent's directory that lists discovered coordinators, so that the agent can
+/// reconnect even if all the configured ones are gone.
 const COORDINATORS_FILE: &str = "coordinators";
-/// Most bytes of that file.
+/// Maximum size of the coordinators file.
 const FILE_BYTES: u64 = 16 << 10;
 
-/// Where a coordinator is.
+/// Source of a coordinator's address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Address {
-    /// `HOST:PORT`, looked up at every attempt.
+    /// A `HOST:PORT` string, resolved on every attempt.
     Named(String),
-    /// In a file that the coordinator writes; read at every attempt, because a coordinator that was
-    /// started again may have another port.
+    /// An announcement file written by the coordinator. It is read on every attempt, because a
+    /// restarted coordinator may have a different port.
     Announced(PathBuf),
 }
 
-/// Where an announced coordinator listens, and its process.
+/// Address and PID from a coordinator's announcement file.
 pub type Announced = (SocketAddr, Option<u32>);
 
 impl Address {
-    /// What is announced now.
+    /// Reads the current announcement.
     pub(super) fn announced(&self) -> Result<Announced, String> {
         match self {
-            Self::Named(name) => Err(format!("{name} is not announced")),
+            Self::Named(name) => Err(format!("{name} has no announcement file")),
             Self::Announced(path) => {
                 let announcement = Announcement::read(path)
                     .map_err(|error| format!("announcement {}: {error}", path.display()))?;
@@ -53,20 +54,20 @@ impl Address {
     }
 }
 
-/// The agent's side of the cluster; copies share it.
+/// The agent's handle to the cluster. Clones share state.
 #[derive(Debug, Clone)]
 pub struct Cluster {
     connector: watch::Sender<Connector>,
-    /// Since this process started.
+    /// The latest identity, if the certificate was renewed since this process started.
     renewed: watch::Sender<Option<Identity>>,
     addresses: watch::Sender<Vec<Address>>,
-    /// The coordinator that this agent's session is with.
+    /// Address of the coordinator that this agent has a session with.
     leader: watch::Sender<Option<SocketAddr>>,
     for_blobs: Arc<Mutex<Option<Connection>>>,
 }
 
 impl Cluster {
-    /// A cluster whose coordinators are at these addresses.
+    /// Creates a handle for the cluster with the given coordinator addresses.
     pub fn new(connector: Connector, addresses: Vec<Address>) -> Self {
         Self {
             connector: watch::Sender::new(connector),
@@ -77,12 +78,12 @@ impl Cluster {
         }
     }
 
-    /// With the certificate of now.
+    /// Returns a connector that uses the current certificate.
     pub(super) fn connector(&self) -> Connector {
         self.connector.borrow().clone()
     }
 
-    /// The identity after each renewal.
+    /// Subscribes to the identity, which is updated after each renewal.
     pub(super) fn renewed(&self) -> watch::Receiver<Option<Identity>> {
         self.renewed.subscribe()
     }
@@ -95,7 +96,7 @@ impl Cluster {
         self.leader.send_replace(Some(address));
     }
 
-    /// The connection for blobs, to the coordinator that leads.
+    /// Returns the blob connection to the leader, connecting if needed.
     async fn connection(&self) -> Result<Connection, TransportError> {
         let mut leader = self.leader.subscribe();
         let found = leader.wait_for(Option::is_some).await;
@@ -114,7 +115,7 @@ impl Cluster {
         Ok(current.insert(connection).clone())
     }
 
-    /// Tries again while the coordinators change places.
+    /// Runs `attempt` with retries, to ride out a leader change.
     async fn retried<T, F>(&self, attempt: impl Fn(Connection) -> F) -> Result<T, TransferError>
     where
         F: Future<Output = Result<T, TransferError>>,
@@ -136,7 +137,7 @@ impl Cluster {
         }
     }
 
-    /// Gives the cluster a file as a blob.
+    /// Uploads a file to the coordinators as a blob.
     pub(super) async fn store(
         &self,
         path: &Path,
@@ -150,7 +151,7 @@ impl Cluster {
         .await
     }
 
-    /// Writes a blob of the cluster into a file.
+    /// Downloads a blob from the coordinators to `path`.
     pub(super) async fn fetch(&self, digest: Digest, path: &Path) -> Result<(), TransferError> {
         self.retried(|connection| {
             let path = path.to_owned();
@@ -170,18 +171,19 @@ impl Cluster {
         receiver.receive().await
     }
 
-    /// Renews the certificate in `identity` and learns of new coordinators, for ever.
+    /// Periodically renews the certificate in `identity` and discovers new coordinators. Never
+    /// returns.
     pub(super) async fn keep_up(self, identity: PathBuf, folder: PathBuf) {
         let file = folder.join(COORDINATORS_FILE);
         let given = self.addresses();
         self.learn(&given, known(&file));
         let mut seen = modified(&identity);
         loop {
-            // What fails is tried again the next time; half of a lifetime is left.
+            // Failures are retried in the next round; half of the certificate's lifetime remains.
             match self.renew(&identity, &mut seen).await {
-                Ok(true) => tracing::info!("the certificate is renewed"),
+                Ok(true) => tracing::info!("certificate renewed"),
                 Ok(false) => {}
-                Err(error) => tracing::warn!(%error, "the certificate cannot be renewed yet"),
+                Err(error) => tracing::warn!(%error, "certificate renewal failed; will retry"),
             }
             if let Ok(Some(ClientReply::Cluster(view))) = self.ask(&ClientRequest::Cluster).await {
                 let members = view.members.into_iter().map(|member| member.address);
@@ -189,7 +191,7 @@ impl Cluster {
                 if !members.is_empty() && known(&file) != members {
                     let written = std::fs::write(&file, members.join("\n"));
                     if let Err(error) = written {
-                        tracing::warn!(%error, file = %file.display(), "the coordinators' addresses cannot be kept");
+                        tracing::warn!(%error, file = %file.display(), "failed to save coordinator addresses");
                     }
                 }
                 self.learn(&given, members);
@@ -198,9 +200,9 @@ impl Cluster {
         }
     }
 
-    /// Knows the coordinators that it was started with, and those that it heard of.
+    /// Sets the coordinator list to the configured addresses plus the discovered ones.
     fn learn(&self, given: &[Address], heard: Vec<String>) {
-        // Announced ones tell their addresses themselves, and change them.
+        // Announced coordinators publish their own addresses, which can change.
         if given
             .iter()
             .any(|address| matches!(address, Address::Announced(_)))
@@ -219,8 +221,8 @@ impl Cluster {
             .send_if_modified(|known| std::mem::replace(known, unique.clone()) != unique);
     }
 
-    /// Gets a new certificate when half of the old one's time is over, and takes over one that this machine's
-    /// other worker got: they share it. Gives whether there was one.
+    /// Renews the certificate once half of its lifetime has passed, or reloads one renewed by this
+    /// machine's other worker, which shares it. Returns whether the certificate changed.
     async fn renew(
         &self,
         identity: &Path,
@@ -242,13 +244,13 @@ impl Cluster {
     }
 }
 
-/// When the certificate in this folder was written.
+/// Returns the modification time of the certificate in `identity`.
 fn modified(identity: &Path) -> Option<SystemTime> {
     let file = std::fs::metadata(identity.join(CERTIFICATE_FILE)).ok()?;
     file.modified().ok()
 }
 
-/// The coordinators in the file; none if it cannot be read.
+/// Reads the saved coordinator addresses. Returns an empty list if the file is unreadable.
 fn known(file: &Path) -> Vec<String> {
     let text = evoring_protocol::transport::small_file(file, FILE_BYTES).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);

@@ -1,8 +1,8 @@
-//! Executor processes: started, talked to, killed.
+//! Spawns, communicates with and kills executor processes.
 //!
-//! An executor inherits a socket as descriptor 3 and the read end of a pipe as descriptor 4. The
-//! write end of the pipe is close-on-exec and only this process has it: its end of file tells the
-//! executor that the agent is gone, however it went.
+//! An executor inherits a socket as descriptor 3 and the read end of the lifeline pipe as
+//! descriptor 4. Only the agent holds the write end (it is close-on-exec), so EOF signals that the
+//! agent has exited, for whatever reason.
 
 use super::executor_binary::ExecutorBinary;
 use super::gpus::SlotGpu;
@@ -29,25 +29,25 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Lines of an executor's standard error that are kept for reports.
+/// Number of trailing lines of an executor's standard error that are kept for reports.
 const KEPT_LINES: usize = 20;
-/// Bytes of one such line.
+/// Maximum length of one standard error line.
 const LINE_BYTES: u64 = 500;
-/// Generations of processes that are looked for after an executor's end.
+/// Maximum number of passes when killing orphans, one per generation of descendants.
 const ORPHANS: usize = 100;
-/// How long an executor may take to its first report: libtorch is loaded, from a slow disk perhaps.
+/// Timeout for an executor's first report. Loading libtorch from a slow disk can take long.
 const START_TIME: Duration = Duration::from_secs(300);
-/// How long the last lines of a dead executor are waited for: a process that it started may hold
-/// its standard error open for ever.
+/// Timeout for draining a dead executor's standard error, which one of its children may hold open
+/// indefinitely.
 const LAST_LINES_TIME: Duration = Duration::from_secs(1);
 
-/// What executors need to start.
+/// Manages the executor processes of all slots.
 #[derive(Debug)]
 pub struct Executors {
     program: ExecutorBinary,
     folder: PathBuf,
     scratch: PathBuf,
-    /// What executors are told about the sandbox of users' programs.
+    /// Environment variables that configure the sandbox for user programs.
     sandbox: Vec<(&'static str, OsString)>,
     lifeline: PipeReader,
     events: mpsc::Sender<Event>,
@@ -56,24 +56,26 @@ pub struct Executors {
     living: Living,
 }
 
-/// One executor; it may have ended by now.
+/// Handle to an executor, which may have exited.
 #[derive(Debug)]
 struct Handle {
     program: PathBuf,
     process: u32,
-    /// Knows whether the process was waited for: its number may be another one's afterwards.
+    /// The child process. It tracks whether it was reaped, after which the PID may be reused.
     child: Arc<Mutex<Child>>,
     commands: std::sync::mpsc::Sender<ExecutorCommand>,
     attendant: JoinHandle<()>,
 }
 
-/// Folder for the files of one slot's executor.
+/// Returns the scratch directory of a slot's executor.
 fn scratch_folder(scratch: &Path, slot: SlotIndex) -> PathBuf {
     scratch.join(format!("slot-{slot}"))
 }
 
 impl Executors {
-    /// For `slots` slots, each with its GPU if there are any; `program` is the executor's binary, `folder` the agent's, in which executors run.
+    /// Creates a manager for `slots` slots, with one entry of `gpus` per slot on GPU workers.
+    /// `program` is the executor binary, and `folder` is the agent's directory, in which executors
+    /// run.
     pub fn new(
         program: ExecutorBinary,
         folder: PathBuf,
@@ -82,7 +84,7 @@ impl Executors {
         lifeline: PipeReader,
         events: mpsc::Sender<Event>,
     ) -> Self {
-        // Without it, what users' programs leave behind stays; that is no reason not to work.
+        // Not fatal: without it, orphans of user programs are just not cleaned up.
         let _ = set_child_subreaper(Some(getpid()));
         let scratch = folder.join("scratch");
         end_programs_of(&scratch);
@@ -99,12 +101,13 @@ impl Executors {
         }
     }
 
-    /// Starts the executor of a slot, and gives the event of its start; its end, or the failure to
-    /// start, comes as an event later. With a pause, [`Event::RestartDue`] comes instead.
+    /// Starts a slot's executor and returns [`Event::ExecutorStarted`]. Its exit, or a failure to
+    /// start, arrives later as an event. With a nonzero `wait`, only schedules
+    /// [`Event::RestartDue`].
     pub fn start(&mut self, slot: SlotIndex, wait: Duration) -> Option<Event> {
         let (commands, inbox) = std::sync::mpsc::channel();
         let Ok(lifeline) = self.lifeline.try_clone() else {
-            self.not_started(slot, "no descriptor is free");
+            self.not_started(slot, "out of file descriptors");
             return None;
         };
         let launch = Launch {
@@ -144,7 +147,7 @@ impl Executors {
                 }
             }
         } else {
-            // The pause ends with an event that brings us back here without one.
+            // After the delay, `RestartDue` triggers another call with a zero `wait`.
             let events = self.events.clone();
             tokio::spawn(async move {
                 tokio::time::sleep(wait).await;
@@ -193,17 +196,18 @@ impl Executors {
         });
     }
 
-    /// Sends a command to the slot's executor if it still is `process` (any, if `None`).
+    /// Sends a command to the slot's executor if its PID is still `process`, or unconditionally if
+    /// that is `None`.
     pub fn send(&self, slot: SlotIndex, process: Option<u32>, command: ExecutorCommand) {
         if let Some(Some(handle)) = self.slots.get(slot.0 as usize)
             && process.is_none_or(|process| process == handle.process)
         {
-            // A dead executor's end is on its way as an event.
+            // If the executor is dead, its exit event is already pending.
             let _ = handle.commands.send(command);
         }
     }
 
-    /// Process ids by slot; absent where none was started yet.
+    /// Returns the executors' PIDs by slot, with `None` for slots that were never started.
     pub fn processes(&self) -> impl Iterator<Item = Option<u32>> {
         let handles = self.slots.iter().map(Option::as_ref);
         handles.map(|handle| handle.map(|handle| handle.process))
@@ -212,7 +216,7 @@ impl Executors {
     /// Kills the slot's executor.
     pub fn kill(&self, slot: SlotIndex) {
         if let Some(Some(handle)) = self.slots.get(slot.0 as usize) {
-            // Does nothing to a process that was waited for.
+            // Has no effect on a process that was already reaped.
             let _ = handle
                 .child
                 .lock()
@@ -221,18 +225,18 @@ impl Executors {
         }
     }
 
-    /// Kills all executors and waits until they are gone. To be called when nobody takes events
-    /// any more: the attendants would wait for room in the queue.
+    /// Kills all executors and waits for them to exit. Call this only after the event receiver is
+    /// dropped, or the monitor threads could block on a full queue.
     pub fn kill_all(&mut self) {
         (0..self.slots.len() as u32).for_each(|slot| self.kill(SlotIndex(slot)));
         for handle in self.slots.iter_mut().filter_map(Option::take) {
-            // A panic of an attendant is in the log already.
+            // A monitor thread's panic has already been logged.
             let _ = handle.attendant.join();
         }
     }
 }
 
-/// One start of an executor.
+/// Parameters for spawning one executor.
 struct Launch {
     program: PathBuf,
     folder: PathBuf,
@@ -247,7 +251,7 @@ struct Launch {
 
 impl Launch {
     fn spawn(&self) -> std::io::Result<(Child, UnixStream)> {
-        // Leftovers of an executor that died are of no use to anybody.
+        // Remove files left by the previous executor.
         let _ = std::fs::remove_dir_all(&self.scratch);
         std::fs::create_dir_all(&self.scratch)?;
         let (ours, theirs) = UnixStream::pair()?;
@@ -256,15 +260,16 @@ impl Launch {
             .args(["--slot", &self.slot.to_string(), "--scratch"])
             .arg(&self.scratch);
         command
-            // Where the files of jobs are.
+            // Paths of job files are relative to this directory.
             .current_dir(&self.folder)
             .envs(EXECUTOR_ENVIRONMENT)
             .envs(MEMORY_ENVIRONMENT)
-            // The machine's GPUs belong to slots that have one.
+            // Hide all GPUs, except from slots that are assigned one.
             .env("CUDA_VISIBLE_DEVICES", "")
             .envs(self.gpu.iter().flat_map(SlotGpu::variables))
             .envs(self.sandbox.iter().map(|(name, value)| (name, value)))
-            // Where memory is short, taking a backtrace asks for more, and waits for its own lock.
+            // When memory is exhausted, capturing a backtrace allocates and deadlocks on its own
+            // lock.
             .env("RUST_BACKTRACE", "0")
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -288,8 +293,9 @@ impl Launch {
         Ok((child, ours))
     }
 
-    /// Starts the threads that write commands, read reports, keep the last lines and wait for the
-    /// end. They end with the executor; the one that keeps the lines with whoever writes them.
+    /// Spawns the threads that write commands, read reports, capture standard error and wait for
+    /// the exit. They stop with the executor, except the standard error thread, which runs until
+    /// its last writer exits.
     fn attend(
         self,
         process: u32,
@@ -317,7 +323,7 @@ impl Launch {
         let kept = Arc::clone(&lines);
         let (all_read, end_of_lines) = std::sync::mpsc::channel::<()>();
         std::thread::spawn(move || {
-            // Dropped at the end, however it comes.
+            // Dropped when this thread exits, even on a panic.
             let _all_read = all_read;
             if let Some(errors) = errors {
                 keep_lines(BufReader::new(errors), &kept);
@@ -325,9 +331,10 @@ impl Launch {
         });
         std::thread::spawn(move || {
             let is_silent = forward_reports(socket, slot, &events, SILENCE);
-            // The socket is closed or holds nonsense: the executor is of no more use.
+            // The socket closed, timed out or carried an invalid frame, so the executor is
+            // unusable.
             let status = match end(&child) {
-                Ok(_) if is_silent => "killed, as it gave no sign of life".to_owned(),
+                Ok(_) if is_silent => "killed after a heartbeat timeout".to_owned(),
                 Ok(status) => status.to_string(),
                 Err(error) => error.to_string(),
             };
@@ -336,7 +343,7 @@ impl Launch {
                 .unwrap_or_else(PoisonError::into_inner)
                 .remove(&process);
             end_orphans(&living);
-            // Both the end of the lines and of the time end the wait.
+            // Wait until standard error is drained or the timeout expires.
             let _ = end_of_lines.recv_timeout(LAST_LINES_TIME);
             let mut last_lines = lines
                 .lock()
@@ -358,14 +365,14 @@ impl Launch {
     }
 }
 
-/// Forwards reports until none comes any more; true if the executor fell silent.
+/// Forwards reports until the socket closes or fails. Returns whether the executor timed out.
 fn forward_reports(
     socket: UnixStream,
     slot: SlotIndex,
     events: &mpsc::Sender<Event>,
     silence: Duration,
 ) -> bool {
-    // They fail for a time of zero only.
+    // Setting a timeout only fails for a zero duration.
     let _ = socket.set_read_timeout(Some(START_TIME));
     let mut reader = BufReader::new(socket);
     loop {
@@ -389,23 +396,24 @@ fn forward_reports(
     }
 }
 
-/// Executors that run. Held while one is started, so that nobody takes it for an orphan.
+/// PIDs of running executors. Locked during a spawn so that a new executor is not mistaken for an
+/// orphan.
 type Living = Arc<Mutex<BTreeSet<u32>>>;
 
-/// Kills what executors have started and left behind: it belongs to this process then
-/// ([`Executors::new`] makes it their reaper).
+/// Kills orphaned descendants of executors. They are reparented to this process, which
+/// [`Executors::new`] makes a subreaper.
 fn end_orphans(living: &Living) {
     let living = living.lock().unwrap_or_else(PoisonError::into_inner);
     let process = std::process::id();
     let path = format!("/proc/self/task/{process}/children");
-    // The next generation comes here once its parents are gone.
+    // Each pass reparents the next generation to this process.
     for _ in 0..ORPHANS {
         let children = std::fs::read_to_string(&path).unwrap_or_default();
         let children = children.split_whitespace();
         let children = children.filter_map(|pid| pid.parse::<u32>().ok());
         let orphans: Vec<u32> = children.filter(|pid| !living.contains(pid)).collect();
         for pid in orphans.iter().filter_map(|pid| Pid::from_raw(*pid as i32)) {
-            // It may have ended by itself.
+            // The process may already have exited.
             let _ = kill_process(pid, Signal::KILL);
             let _ = waitpid(Some(pid), WaitOptions::empty());
         }
@@ -415,8 +423,8 @@ fn end_orphans(living: &Living) {
     }
 }
 
-/// Kills what users' programs had started when an earlier agent in this folder was killed: then nobody was
-/// its reaper. Their variables name the folder.
+/// Kills processes of user programs that outlived an earlier, killed agent in this directory and so
+/// had no subreaper. They are recognized by the directory in their environment.
 fn end_programs_of(scratch: &Path) {
     let Ok(scratch) = std::path::absolute(scratch) else {
         return;
@@ -425,14 +433,14 @@ fn end_programs_of(scratch: &Path) {
     variable.extend(scratch.as_os_str().as_bytes());
     variable.push(b'/');
     let is_left = |pid: &Pid| {
-        // Those of other users cannot be read, nor killed.
+        // Processes of other users can be neither inspected nor killed.
         let path = format!("/proc/{}/environ", pid.as_raw_nonzero());
         let variables = std::fs::read(path).unwrap_or_default();
         variables
             .split(|byte| *byte == 0)
             .any(|each| each.starts_with(&variable))
     };
-    // One may start another while we look.
+    // Repeat, because a process may fork during the scan.
     for _ in 0..ORPHANS {
         let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
         let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
@@ -446,7 +454,8 @@ fn end_programs_of(scratch: &Path) {
     }
 }
 
-/// The folder of the program's libraries, if only others may look into it: to the loader it is as absent.
+/// Returns a message if one of the program's library directories is inaccessible to this user,
+/// which the loader reports as a missing library.
 fn closed_folder(program: &Path) -> Option<String> {
     let folders = library_folders(&std::fs::read(program).ok()?);
     let is_closed = |folder: &&PathBuf| {
@@ -457,20 +466,20 @@ fn closed_folder(program: &Path) -> Option<String> {
     Some(format!("{} {CLOSED}", folder.display()))
 }
 
-/// Kills and waits for a child. The lock is held only for moments in which nothing blocks but a
-/// process that is being killed.
+/// Kills and reaps a child. The lock is only ever held briefly, at most while a killed process
+/// exits.
 fn end(child: &Mutex<Child>) -> std::io::Result<ExitStatus> {
     let mut child = child.lock().unwrap_or_else(PoisonError::into_inner);
     child.kill()?;
     child.wait()
 }
 
-/// Copies lines to our own standard error and keeps the last ones.
+/// Copies lines to the agent's standard error and keeps the last few.
 fn keep_lines(mut reader: impl BufRead, kept: &Mutex<VecDeque<String>>) {
     let mut bytes = Vec::new();
     loop {
         bytes.clear();
-        // A longer line is cut into several: what an executor says has no bound of its own.
+        // Split long lines, since an executor's output is unbounded.
         match reader
             .by_ref()
             .take(LINE_BYTES)
@@ -497,8 +506,8 @@ mod tests {
     use std::os::unix::process::ExitStatusExt as _;
     use std::time::Instant;
 
-    /// Claim: an executor that has reported and then says nothing is given up, one that is alive is not, and
-    /// one that closes its socket did not fall silent. Method: each with a socket and a short timeout.
+    /// An executor times out only after it stops sending heartbeats, and closing the socket is not
+    /// a timeout.
     #[test]
     fn silence_ends_an_executor() {
         let silence = Duration::from_millis(300);
@@ -527,7 +536,8 @@ mod tests {
         assert!(!outcome(0, true).0);
     }
 
-    /// Claim: a new agent ends what programs of an earlier one in its folder left running, and nothing else.
+    /// A new agent kills the processes left over from an earlier agent in its directory, and no
+    /// others.
     #[test]
     fn programs_of_an_earlier_agent_end() {
         let folder = tempfile::tempdir().unwrap();
@@ -545,9 +555,8 @@ mod tests {
         other.wait().unwrap();
     }
 
-    /// Claim: the death of an executor is told, with its status and its last lines, also where a process that it
-    /// started holds its standard error open; that process ends too.
-    /// Method: a script in the executor's place that leaves such a process behind.
+    /// An executor's exit is reported with its status and last output even if a grandchild holds
+    /// standard error open. The grandchild is killed too.
     #[test]
     fn a_death_is_told_despite_a_grandchild() {
         let folder = tempfile::tempdir().unwrap();
@@ -580,7 +589,7 @@ mod tests {
             status, last_lines, ..
         }) = event
         else {
-            panic!("the death is not told: {event:?}")
+            panic!("the exit was not reported: {event:?}")
         };
         assert!(status.contains('3'), "{status}");
         assert_eq!(last_lines, "last words");

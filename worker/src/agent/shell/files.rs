@@ -1,9 +1,9 @@
-//! Files of users that came with their jobs: data sets, models, pictures.
+//! Files that users upload with their jobs: datasets, models and images.
 //!
-//! A job file names them by a path below [`FILES_FOLDER`], relative to the folder in which executors run, with
-//! the digest of the tar file that holds them. So kernels open them like any other file, and the agent finds in
-//! a call which ones it needs, as Nix finds the references of a package: by looking for digests behind that
-//! folder's name.
+//! A job file refers to them by a path under [`FILES_FOLDER`], relative to the executors' working
+//! directory, that includes the digest of the containing tar archive. Kernels therefore open them
+//! like any other file. The agent finds the archives that a call needs by scanning its payload for
+//! such paths, as Nix finds the references of a package.
 
 use super::blobs::{BlobError, Blobs, file_error};
 use evoring_protocol::Digest;
@@ -15,30 +15,30 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
-/// Bytes of all unpacked files before the least recently used ones are removed.
+/// Total size of unpacked files, above which the least recently used archives are evicted.
 const KEPT_BYTES: u64 = 32 << 30;
-/// Hexadecimal digits of a digest.
+/// Length of a digest in hexadecimal digits.
 const DIGITS: usize = 64;
 
-/// Keeps unpacked files while a task uses them.
+/// Guard that protects an unpacked archive from eviction while a task uses it.
 pub(super) type FilesPin = Arc<Digest>;
 
-/// The folder of unpacked files; copies share it.
+/// The cache of unpacked archives. Clones share state.
 #[derive(Debug, Clone)]
 pub(super) struct Files {
     folder: PathBuf,
     used: Arc<Mutex<BTreeMap<Digest, FilesPin>>>,
-    /// Held by who unpacks.
+    /// Held while fetching and unpacking an archive.
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// The tar files that a call names, each once.
+/// Returns the digests of the tar archives that a call's payload refers to.
 pub(super) fn named_in(payload: &[u8]) -> BTreeSet<Digest> {
     let marker = FILES_FOLDER.as_bytes();
     let places = payload.windows(marker.len()).enumerate();
     let found = places.filter(|(_, bytes)| *bytes == marker);
     let digest = |(at, _)| {
-        // Behind the slash.
+        // Skip the slash after the directory name.
         let start = at + marker.len() + 1;
         let digits = payload.get(start..start + DIGITS)?;
         std::str::from_utf8(digits).ok()?.parse().ok()
@@ -47,7 +47,7 @@ pub(super) fn named_in(payload: &[u8]) -> BTreeSet<Digest> {
 }
 
 impl Files {
-    /// Opens the folder, removing what an earlier process left half unpacked.
+    /// Opens the cache directory and removes archives that an earlier process left partly unpacked.
     pub(super) fn open(agent: &Path) -> std::io::Result<Self> {
         let folder = agent.join(FILES_FOLDER);
         std::fs::create_dir_all(&folder)?;
@@ -63,16 +63,16 @@ impl Files {
         })
     }
 
-    /// Brings the files of a tar file into their folder, unless they are there.
+    /// Fetches and unpacks a tar archive, unless it is already cached.
     pub(super) async fn fetch(&self, blobs: &Blobs, digest: Digest) -> Result<FilesPin, BlobError> {
         let pin = self.pin(digest);
         let place = self.folder.join(digest.to_string());
         let is_here = || {
-            // What cannot be touched is removed early, and fetched again.
+            // If updating the mtime fails, the archive is merely evicted early and fetched again.
             let _ = std::fs::File::open(&place).and_then(|it| it.set_modified(SystemTime::now()));
             place.is_dir()
         };
-        // Without waiting for others that are still fetched.
+        // Fast path: do not wait for other archives that are being fetched.
         if is_here() {
             return Ok(pin);
         }
@@ -88,7 +88,8 @@ impl Files {
                 files.shrink(std::fs::metadata(packed.path())?.len());
                 let archive = BufReader::new(std::fs::File::open(packed.path())?);
                 unpack_regular_files(archive, &partial)?;
-                // A folder of this name is taken to be whole, also after a power cut.
+                // Sync before the rename: a directory with the final name must be complete, even
+                // after a power failure.
                 rustix::fs::syncfs(std::fs::File::open(&partial)?)?;
                 std::fs::rename(&partial, &place)
             };
@@ -107,7 +108,7 @@ impl Files {
         Arc::clone(used.entry(digest).or_insert_with(|| Arc::new(digest)))
     }
 
-    /// Makes room for so many bytes; what a task uses stays.
+    /// Evicts archives to make room for `bytes`, keeping those that tasks use.
     fn shrink(&self, bytes: u64) {
         let used: BTreeSet<Digest> = {
             let used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
@@ -155,7 +156,7 @@ fn digest_of_name(path: &Path) -> Option<Digest> {
     path.file_name()?.to_str()?.parse().ok()
 }
 
-/// Bytes of all files below a folder.
+/// Returns the total size of all files under a directory.
 fn size_of_files(folder: &Path) -> u64 {
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
     let size = |entry: std::fs::DirEntry| match entry.file_type() {
@@ -196,8 +197,8 @@ mod tests {
         }
     }
 
-    /// Claim: the digests of all files that a call names are found, and nothing else.
-    /// Method: bytes as a call has them, with a name that is cut off and digits that are no digest.
+    /// Exactly the archive digests in a payload are found; truncated and malformed ones are
+    /// ignored.
     #[test]
     fn files_are_found_in_calls() {
         let [a, b] = [&b"a"[..], b"b"].map(Digest::of);

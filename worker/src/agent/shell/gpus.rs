@@ -1,28 +1,29 @@
-//! GPUs of this machine, as the library of NVIDIA's driver (NVML) tells of them.
+//! Discovers and monitors this machine's GPUs through NVML.
 
 use evoring_protocol::numerics::{GPU_VARIABLE, Gpu};
 use nvml_wrapper::Nvml;
 use nvml_wrapper::error::NvmlError;
 
-/// The GPU of a slot, or its share of one.
+/// The GPU, or share of a GPU, assigned to a slot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SlotGpu {
-    /// Its number for the driver, which no restart changes.
+    /// UUID of the GPU, which is stable across restarts.
     uuid: String,
-    /// What the cluster knows of it.
+    /// Model and memory, as advertised to the cluster.
     gpu: Gpu,
-    /// The slot's number, where slots share GPUs.
+    /// Index of the slot, if slots share GPUs.
     sharing: Option<usize>,
 }
 
 impl SlotGpu {
-    /// What the slot's executor, and the programs that it starts, are told.
+    /// Returns the environment variables for the slot's executor and the programs that it starts.
     pub(super) fn variables(&self) -> impl Iterator<Item = (&'static str, String)> {
         let own = [
             ("CUDA_VISIBLE_DEVICES", self.uuid.clone()),
             (GPU_VARIABLE, self.gpu.to_string()),
         ];
-        // NCCL takes one rank for each GPU of a host, and believes what it is told of hosts.
+        // NCCL allows one rank per GPU and host, so give each slot that shares a GPU its own host
+        // ID.
         let host = self
             .sharing
             .map(|slot| ("NCCL_HOSTID", format!("evoring-{}-{slot}", self.uuid)));
@@ -30,7 +31,7 @@ impl SlotGpu {
     }
 }
 
-/// A GPU of the machine.
+/// A physical GPU in this machine.
 #[derive(Debug, Clone)]
 struct Card {
     uuid: String,
@@ -38,29 +39,29 @@ struct Card {
     memory_mib: u32,
 }
 
-/// Why no slot gets a GPU.
+/// An error from GPU discovery.
 #[derive(Debug, thiserror::Error)]
 pub enum GpuError {
-    /// The driver or its library is missing, or refuses.
-    #[error("--gpus: this machine's GPUs cannot be listed: {0}; does `nvidia-smi` work here?")]
+    /// The NVIDIA driver or NVML is missing or failed.
+    #[error("--gpus: cannot list this machine's GPUs: {0}; check that `nvidia-smi` works")]
     Driver(#[from] NvmlError),
-    /// There is none.
+    /// The machine has no GPU.
     #[error("--gpus: this machine has no GPU")]
     None,
 }
 
-/// Tells how much a machine's GPUs are used.
+/// Reads the utilization of this machine's GPUs.
 #[derive(Debug)]
 pub struct GpuMeter(Nvml);
 
 impl GpuMeter {
-    /// Absent if the driver's library is.
+    /// Creates a meter, or returns `None` if NVML is unavailable.
     pub fn new() -> Option<Self> {
         Nvml::init().ok().map(Self)
     }
 
-    /// Of each GPU: its name for the driver, the part of the last moment in which it computed, and bytes of its
-    /// memory that are in use. One that does not answer is left out.
+    /// Returns the UUID, recent utilization (0 to 1) and used memory in bytes of each GPU. GPUs
+    /// that cannot be queried are skipped.
     pub fn read(&self) -> Vec<(String, f64, u64)> {
         let read = |index| {
             let device = self.0.device_by_index(index)?;
@@ -72,10 +73,10 @@ impl GpuMeter {
     }
 }
 
-/// GPUs for so many slots, or for one of each GPU.
+/// Assigns a GPU to each of `slots` slots, or creates one slot per GPU if `slots` is `None`.
 ///
 /// # Errors
-/// If there are none.
+/// Returns an error if NVML fails or the machine has no GPU.
 pub fn of_slots(slots: Option<u32>) -> Result<Vec<SlotGpu>, GpuError> {
     let nvml = Nvml::init()?;
     let cards = (0..nvml.device_count()?).map(|index| {
@@ -98,8 +99,8 @@ pub fn of_slots(slots: Option<u32>) -> Result<Vec<SlotGpu>, GpuError> {
     share(&cards, slots).ok_or(GpuError::None)
 }
 
-/// Deals cards out to slots, one after the other. All slots of a worker count as equal, so that each is told the
-/// least that one of them has.
+/// Assigns GPUs to slots round-robin. A worker's slots are interchangeable, so all advertise the
+/// smallest memory share.
 fn share(cards: &[Card], slots: Option<u32>) -> Option<Vec<SlotGpu>> {
     let slots = slots.map_or(cards.len(), |slots| slots as usize);
     let used = &cards[..cards.len().min(slots)];
@@ -129,8 +130,7 @@ fn share(cards: &[Card], slots: Option<u32>) -> Option<Vec<SlotGpu>> {
 mod tests {
     use super::*;
 
-    /// Claim: each slot gets a card, in turn, and is told the least that one of them has. Method: two cards of
-    /// different sizes, for fewer, as many and more slots.
+    /// GPUs are assigned round-robin, and every slot advertises the smallest memory share.
     #[test]
     fn cards_are_dealt_out() {
         let card = |uuid: &str, name: &str, memory_mib| Card {

@@ -1,25 +1,25 @@
-//! Files that executors hand over to be stored.
+//! Staging area for executor output files that are waiting to be uploaded.
 //!
-//! An executor's folder is emptied when its next process starts. What it handed over before that is
-//! the agent's: it is moved away at once, and removed when it is stored or cannot be.
+//! An executor's scratch directory is cleared when the executor restarts, so the agent immediately
+//! moves reported files here. They are removed once the upload succeeds or fails.
 
 use super::blobs::BlobError;
 use std::path::{Path, PathBuf};
 
-/// The agent's own folder for such files.
+/// The agent's staging directory.
 #[derive(Debug)]
 pub struct HandedFiles {
     folder: PathBuf,
     taken: u64,
 }
 
-/// One file, removed with this value.
+/// A staged file, deleted on drop.
 #[derive(Debug)]
 pub struct HandedFile(PathBuf);
 
 impl HandedFiles {
-    /// Opens the folder, which must be on the file system of the executors' folders, and empties it:
-    /// what an earlier agent left there, nobody waits for.
+    /// Opens the staging directory and clears files left by an earlier agent. It must be on the
+    /// same file system as the executors' scratch directories.
     pub fn open(folder: PathBuf) -> std::io::Result<Self> {
         match std::fs::remove_dir_all(&folder) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
@@ -29,7 +29,7 @@ impl HandedFiles {
         Ok(Self { folder, taken: 0 })
     }
 
-    /// Takes files over, in order.
+    /// Moves `files` into the staging directory, preserving their order.
     pub fn take(&mut self, files: &[PathBuf]) -> Result<Vec<HandedFile>, BlobError> {
         files.iter().map(|file| self.take_one(file)).collect()
     }
@@ -46,7 +46,7 @@ impl HandedFiles {
 }
 
 impl HandedFile {
-    /// Where it is now.
+    /// Returns the path of the staged file.
     pub fn path(&self) -> &Path {
         &self.0
     }
@@ -54,7 +54,8 @@ impl HandedFile {
 
 impl Drop for HandedFile {
     fn drop(&mut self) {
-        // The store may have moved it; a file that stays only takes room until the next start.
+        // The upload may already have removed it. A leftover only wastes space until the next
+        // start.
         let _ = std::fs::remove_file(&self.0);
     }
 }
@@ -63,8 +64,8 @@ impl Drop for HandedFile {
 mod tests {
     use super::*;
 
-    /// Claim: a file that was handed over outlives its executor's folder, and goes with its value;
-    /// one that is not there is named.
+    /// A staged file outlives its executor's directory and is deleted on drop. The error for a
+    /// missing file names its path.
     #[test]
     fn files_outlive_their_executor() {
         let room = tempfile::tempdir().unwrap();
@@ -83,7 +84,7 @@ mod tests {
         assert!(error.contains("slot-0/none"), "{error}");
     }
 
-    /// Claim: what an earlier agent left is gone after the start.
+    /// Opening the staging directory removes files left by an earlier agent.
     #[test]
     fn leftovers_are_removed() {
         let room = tempfile::tempdir().unwrap();

@@ -1,6 +1,8 @@
-//! Connects ranks of one gang that are on different hosts. Executors hold no keys, so a rank asks its agent
-//! ([`crate::collective::hosts`]); the agents talk over QUIC with mutual TLS, one connection for each pair of
-//! hosts, and pass on what the ranks say. When either end goes, so does the other.
+//! Links the ranks of a gang across hosts.
+//!
+//! Executors hold no keys, so a rank requests a link from its agent ([`crate::collective::hosts`]).
+//! The agents connect over QUIC with mutual TLS, one connection per pair of hosts, and relay the
+//! ranks' bytes. When either end closes, so does the other.
 
 use super::cluster::Cluster;
 use crate::agent::work::Event;
@@ -21,41 +23,41 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Notify, mpsc};
 
-/// Both ranks come within this time: one host may still fetch what the work needs.
+/// Timeout for both ranks to arrive. One host may still be fetching inputs.
 const JOIN_TIME: Duration = Duration::from_secs(600);
-/// What a rank said last reaches the other host within this time after it has gone.
+/// Timeout for delivering a rank's remaining data after it disconnects.
 const LAST_WORDS: Duration = Duration::from_secs(10);
-/// Between two attempts to take a rank's connection, after one that failed.
+/// Delay before accepting rank connections again after an error.
 const RETRY: Duration = Duration::from_millis(100);
-/// Bytes on their way from and to a rank.
+/// Size of the relay buffer in each direction, in bytes.
 const BUFFER: usize = 1 << 20;
-/// Gangs whose hosts are remembered: more than a worker can have ranks of.
+/// Number of gangs whose hosts are remembered; more than a worker can participate in at once.
 const GANGS: usize = 4_096;
 
-/// A link that another agent asks for.
+/// The connection and stream of a link to another agent.
 type Arrived = (Connection, Sender, Receiver);
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// Hosts of the latest gangs.
+    /// Hosts of the most recent gangs.
     gangs: VecDeque<(Digest, Vec<GangHost>)>,
     arrived: BTreeMap<LinkRequest, Arrived>,
 }
 
-/// The agent's links; copies share them.
+/// The agent's link relay. Clones share state.
 #[derive(Debug, Clone)]
 pub(super) struct Links {
     cluster: Cluster,
     inner: Arc<Mutex<Inner>>,
     changed: Arc<Notify>,
-    /// Abstract socket for the ranks of this agent.
+    /// Name of the abstract socket that this agent's ranks connect to.
     name: Arc<str>,
     address: Option<SocketAddr>,
     events: mpsc::Sender<Event>,
 }
 
 impl Links {
-    /// Listens for other agents, unless there is no address for that, and for ranks.
+    /// Starts listening for local ranks and, if `listen` is set, for other agents.
     pub(super) fn open(
         cluster: Cluster,
         identity: &Identity,
@@ -69,7 +71,7 @@ impl Links {
         let ranks = std::os::unix::net::UnixListener::bind_addr(&place)?;
         ranks.set_nonblocking(true)?;
         let ranks = UnixListener::from_std(ranks)?;
-        // The port of the last time, if it is free.
+        // Reuse the previous port if it is free.
         let file = folder.join("links");
         let listener = listen.map(|address| {
             let last = kept_address::last(&file, address).unwrap_or(address);
@@ -78,7 +80,7 @@ impl Links {
         let listener = listener.transpose().context("--listen")?;
         let address = listener.as_ref().map(Listener::local_addr);
         if let Some(address) = address {
-            // Only the next start is different without it.
+            // If saving fails, the next start just picks another port.
             let _ = kept_address::keep(&file, address);
         }
         let links = Self {
@@ -96,12 +98,12 @@ impl Links {
         Ok(links)
     }
 
-    /// Where other agents reach this one.
+    /// Returns the address at which other agents reach this one.
     pub(super) fn address(&self) -> Option<SocketAddr> {
         self.address
     }
 
-    /// Where ranks ask.
+    /// Returns the name of the abstract socket at which ranks request links.
     pub(super) fn name(&self) -> String {
         self.name.to_string()
     }
@@ -110,7 +112,7 @@ impl Links {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Remembers where the hosts of a roster are.
+    /// Registers the host addresses of a roster.
     pub(super) fn know(&self, secret: &Secret, hosts: &[GangHost]) {
         let mut inner = self.lock();
         if inner.gangs.len() >= GANGS {
@@ -131,7 +133,7 @@ impl Links {
             let rank = match listener.accept().await {
                 Ok((rank, _)) => rank,
                 Err(error) => {
-                    tracing::warn!(%error, "a rank cannot connect to this agent");
+                    tracing::warn!(%error, "failed to accept a connection from a rank");
                     tokio::time::sleep(RETRY).await;
                     continue;
                 }
@@ -140,9 +142,9 @@ impl Links {
             tokio::spawn(async move {
                 let mut rank = rank;
                 if let Err(error) = links.link(&mut rank).await {
-                    tracing::warn!("a rank is not linked with another host: {error:#}");
+                    tracing::warn!("failed to link a rank to another host: {error:#}");
                     let reason: String = format!("{error:#}").chars().take(REASON).collect();
-                    // It may have gone itself.
+                    // The rank may already have disconnected.
                     let _ = rank
                         .write_all(&[&[NOT_LINKED], reason.as_bytes()].concat())
                         .await;
@@ -158,7 +160,7 @@ impl Links {
                 Ok(()) = identity.changed() => {
                     let renewed = identity.borrow_and_update().clone();
                     if let Some(Err(error)) = renewed.map(|identity| listener.renew(&identity)) {
-                        tracing::warn!(%error, "other workers see the old certificate");
+                        tracing::warn!(%error, "failed to install the renewed certificate for links");
                     }
                     continue;
                 }
@@ -170,7 +172,7 @@ impl Links {
                 None => return,
             };
             if connection.peer().role != Role::Worker {
-                connection.close("only workers link ranks here");
+                connection.close("only workers can request links");
                 continue;
             }
             let links = self.clone();
@@ -183,26 +185,27 @@ impl Links {
                 let Ok(Some((request, sender, receiver))) =
                     tokio::time::timeout(JOIN_TIME, request).await
                 else {
-                    return connection.close("no request came");
+                    return connection.close("no link request received");
                 };
                 links.arrive(request, (connection, sender, receiver)).await;
             });
         }
     }
 
-    /// Keeps a link until the rank that it is for takes it, or its time is over.
+    /// Holds an incoming link until its local rank claims it or it times out.
     async fn arrive(&self, request: LinkRequest, arrived: Arrived) {
         let connection = arrived.0.clone();
         self.lock().arrived.insert(request, arrived);
         self.changed.notify_waiters();
-        // The other rank may have gone.
+        // Stop waiting early if the remote rank disconnects.
         let _ = tokio::time::timeout(JOIN_TIME, connection.closed()).await;
         if let Some((connection, ..)) = self.lock().arrived.remove(&request) {
-            connection.close("the rank did not come");
+            connection.close("the local rank did not connect");
         }
     }
 
-    /// Reads which host a rank wants, and joins both.
+    /// Reads a rank's link request, connects to the requested host, and relays data until the link
+    /// closes.
     async fn link(&self, rank: &mut UnixStream) -> anyhow::Result<()> {
         let mut header = [0; LINK_HEADER];
         rank.read_exact(&mut header).await?;
@@ -214,12 +217,12 @@ impl Links {
         };
         let (from, to) = (number(32), number(36));
         let address = self.address_of(gang, to);
-        let address = address.context("its gang is not known here")?;
+        let address = address.context("unknown gang")?;
         let linked = async {
             match from < to {
                 true => self.call(address, LinkRequest { gang, from, to }).await,
                 false => {
-                    // The other one calls.
+                    // The host with the lower index initiates the connection.
                     let (from, to) = (to, from);
                     self.called(LinkRequest { gang, from, to }).await
                 }
@@ -228,13 +231,14 @@ impl Links {
         let mut said = [0];
         let (connection, sender, receiver) = tokio::select! {
             linked = tokio::time::timeout(JOIN_TIME, linked) => linked
-                .with_context(|| format!("the rank on the host of the agent at {address} did not come"))??,
-            // It says nothing before it is linked.
-            _ = rank.read(&mut said) => anyhow::bail!("it has gone"),
+                .with_context(|| format!("timed out waiting for the rank behind the agent at {address}"))??,
+            // A rank sends nothing before it is linked, so any read result means that it
+            // disconnected.
+            _ = rank.read(&mut said) => anyhow::bail!("the local rank disconnected"),
         };
         rank.write_all(&[LINKED]).await?;
         pass_on(rank, sender, receiver).await;
-        connection.close("a rank has gone");
+        connection.close("a rank disconnected");
         Ok(())
     }
 
@@ -243,7 +247,7 @@ impl Links {
         let connection = match connector.connect(address, Role::Worker).await {
             Ok(connection) => connection,
             Err(error) => {
-                // Or the same hosts are chosen again and again.
+                // Notify the scheduler, or it would keep choosing the same hosts.
                 let _ = self.events.send(Event::Unreached { address }).await;
                 return Err(error.into());
             }
@@ -251,7 +255,7 @@ impl Links {
         let (mut sender, mut receiver) = connection.open().await?;
         sender.send(&request).await?;
         let ready: Option<LinkReady> = receiver.receive().await?;
-        ready.context("the other agent ended the link")?;
+        ready.context("the other agent closed the link")?;
         Ok((connection, sender, receiver))
     }
 
@@ -268,7 +272,7 @@ impl Links {
     }
 }
 
-/// Passes bytes on in both directions until both ends have gone.
+/// Relays bytes in both directions until both ends have closed.
 async fn pass_on(rank: &mut UnixStream, mut sender: Sender, mut receiver: Receiver) {
     let (mut from_rank, mut to_rank) = rank.split();
     let out = async {
@@ -277,7 +281,7 @@ async fn pass_on(rank: &mut UnixStream, mut sender: Sender, mut receiver: Receiv
             && count > 0
             && sender.send_bytes(&buffer[..count]).await.is_ok()
         {}
-        // The other host may still need what this rank said last.
+        // Flush: the other host may still need this rank's last data.
         let _ = tokio::time::timeout(LAST_WORDS, sender.finish_and_wait()).await;
     };
     let back = async {
@@ -285,7 +289,7 @@ async fn pass_on(rank: &mut UnixStream, mut sender: Sender, mut receiver: Receiv
         while let Ok(Some(count)) = receiver.receive_bytes(&mut buffer).await
             && to_rank.write_all(&buffer[..count]).await.is_ok()
         {}
-        // So the rank learns that the other one has gone, and goes.
+        // Signal EOF so that the rank notices that its peer disconnected.
         let _ = to_rank.shutdown().await;
     };
     tokio::join!(out, back);
@@ -305,13 +309,13 @@ mod tests {
         let cluster = Cluster::new(Connector::new(&identity).unwrap(), Vec::new());
         let (events, seen) = mpsc::channel(8);
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
-        // The number is part of the name of the socket.
+        // The number makes the socket name unique.
         let number = u64::from(name.as_bytes()[0]);
         let links = Links::open(cluster, &identity, Some(any), folder, number, events);
         (links.unwrap(), seen)
     }
 
-    /// A rank that asks for a link.
+    /// Connects as a rank and requests a link.
     async fn rank(links: &Links, secret: &Secret, from: u32, to: u32) -> UnixStream {
         let place = std::os::unix::net::SocketAddr::from_abstract_name(links.name()).unwrap();
         let stream = std::os::unix::net::UnixStream::connect_addr(&place).unwrap();
@@ -323,9 +327,8 @@ mod tests {
         stream
     }
 
-    /// Claim: what a rank says before it goes arrives whole at the other host, which then learns that it has
-    /// gone; an agent that nobody reaches is named to the rank and to the agent's own core.
-    /// Method: two agents on loopback; 8 MB and an end, then an address at which nobody listens.
+    /// Data that a rank sends before closing reaches the other host intact, followed by EOF. An
+    /// unreachable agent is reported to both the rank and the agent's core.
     #[tokio::test]
     async fn last_words_arrive() {
         let authority = Authority::create(ClusterId([1; 8]), SystemTime::now()).unwrap();
@@ -353,7 +356,7 @@ mod tests {
         let mut heard = Vec::new();
         let (_, read) = tokio::join!(speak, second.read_to_end(&mut heard));
         read.unwrap();
-        assert!(heard == words, "{} bytes came", heard.len());
+        assert!(heard == words, "received {} bytes", heard.len());
 
         let secret = [8; 32];
         let nobody = std::net::UdpSocket::bind("127.0.0.1:0")

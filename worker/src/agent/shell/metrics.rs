@@ -1,4 +1,4 @@
-//! What an agent counts.
+//! Prometheus metrics of an agent.
 
 use evoring_protocol::http::Pages;
 use evoring_protocol::version::build_id;
@@ -9,7 +9,7 @@ use prometheus::{
     TextEncoder,
 };
 
-/// The agent's metrics; `docs/metrics.md` says what they mean.
+/// The agent's metrics, documented in `docs/metrics.md`.
 #[derive(Debug, Clone)]
 pub struct Metrics {
     registry: Registry,
@@ -50,7 +50,7 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Registers all of them.
+    /// Creates and registers all metrics.
     pub fn new() -> Result<Self, prometheus::Error> {
         let registry = Registry::new();
         registry.register(Box::new(ProcessCollector::for_self()))?;

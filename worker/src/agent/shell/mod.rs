@@ -1,6 +1,6 @@
-//! The process around the agent's core: [`session`] talks to the coordinator, [`executors`] starts
-//! processes, [`blobs`] moves files (`handed`: those that executors hand over), [`metrics`] counts
-//! (`usage`: memory, processor and GPUs), [`mod@run`] connects them.
+//! The I/O shell around the agent's core. [`session`] connects to the coordinator, [`executors`]
+//! manages processes, [`blobs`] transfers files, [`metrics`] exports metrics, and [`mod@run`] ties
+//! them together in the event loop.
 
 pub mod blobs;
 mod cache;

@@ -1,4 +1,5 @@
-//! Connects the core to clock, processes, files and the coordinator.
+//! The agent's event loop, which connects the core to the clock, processes, files and the
+//! coordinator.
 
 use super::blobs::Blobs;
 use super::cache::{Bounds, Cache, Pin};
@@ -31,58 +32,60 @@ use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, watch};
 use tracing::Instrument as _;
 
-/// How often the core sees the time.
+/// Interval between tick events.
 const TICK: Duration = Duration::from_millis(50);
-/// Reports that wait for the session.
+/// Capacity of the report queue to the session task.
 const REPORTS: usize = 4 * crate::agent::outbox::WINDOW;
-/// What the local cache holds.
+/// Capacity of the local blob cache.
 const CACHED: Bounds = Bounds {
     files: 256,
     bytes: 16 << 30,
 };
 
-/// What the command line says.
+/// Agent configuration from the command line.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// Name, as in the certificate.
+    /// Name of the worker, as in its certificate.
     pub worker: WorkerId,
-    /// Folder of this agent alone.
+    /// Working directory, used only by this agent.
     pub folder: PathBuf,
-    /// Folder with the identity.
+    /// Directory that holds the TLS identity.
     pub identity: PathBuf,
-    /// Where the coordinators are.
+    /// Addresses of the coordinators.
     pub coordinators: Vec<Address>,
     /// Number of slots.
     pub slots: u32,
-    /// GPUs of the slots, if they have any.
+    /// GPU of each slot; empty for a CPU worker.
     pub gpus: Vec<SlotGpu>,
-    /// Where to serve metrics.
+    /// Bind address of the metrics server.
     pub http: SocketAddr,
-    /// Where to listen for other agents, if ranks here may train with those of other hosts.
+    /// Bind address for links from other agents. `None` disables multi-host gangs.
     pub listen: Option<SocketAddr>,
     /// URL of the blob store of a coordinator on this machine.
     pub near_blobs: Option<String>,
-    /// Whether users' programs run in a sandbox: `auto`, `required` or `off`.
+    /// Sandbox policy for user programs: `auto`, `required` or `off`.
     pub sandbox: String,
-    /// Most memory of each of them.
+    /// Memory limit per user program, in bytes.
     pub program_bytes: Option<u64>,
-    /// Most processes and threads of each of them in a sandbox.
+    /// Limit on processes and threads per sandboxed user program.
     pub program_processes: u32,
 }
 
 impl Settings {
-    /// What executors are told: the rule, the limits, and folders that programs do not see, with keys and other jobs.
+    /// Returns the sandbox environment for executors: the policy, the limits, and the directories
+    /// to hide from programs because they hold keys or other jobs' data.
     fn sandbox(&self) -> Vec<(&'static str, OsString)> {
         let identities = self.identity.canonicalize().ok();
         let identities = identities.as_deref().and_then(Path::parent);
-        // Executors have another working directory.
+        // Use an absolute path, because executors have a different working directory.
         let folder = self
             .folder
             .canonicalize()
             .unwrap_or_else(|_| self.folder.clone());
         let machine = identities.filter(|folder| folder.ends_with("identity"));
         let machine = machine.and_then(Path::parent);
-        // On a machine that `evoring` made all of it is in one folder, that of its coordinator, too.
+        // On a machine set up by `evoring`, one directory holds everything, including the
+        // coordinator's state.
         let private = match machine.filter(|machine| folder.starts_with(machine)) {
             Some(machine) => vec![machine],
             None => identities.into_iter().chain([folder.as_path()]).collect(),
@@ -101,18 +104,18 @@ impl Settings {
     }
 }
 
-/// Why an agent ended that would end so again.
+/// An agent error that a restart cannot fix.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct ConfigError(pub String);
 
-/// Runs the agent until `stop` completes or it cannot go on.
+/// Runs the agent until `stop` completes or a fatal error occurs.
 pub async fn run(settings: Settings, stop: impl Future<Output = ()>) -> anyhow::Result<()> {
     let identity = Identity::load(&settings.identity)?;
     let connector = Connector::new(&identity)?;
     std::fs::create_dir_all(&settings.folder)
-        .with_context(|| format!("folder {}", settings.folder.display()))?;
-    // Executors run in it.
+        .with_context(|| format!("directory {}", settings.folder.display()))?;
+    // This becomes the executors' working directory, so make it absolute.
     let settings = Settings {
         folder: settings.folder.canonicalize()?,
         ..settings
@@ -144,12 +147,12 @@ pub async fn run(settings: Settings, stop: impl Future<Output = ()>) -> anyhow::
     };
     let folder = settings.folder.join("cache");
     let cache =
-        Cache::open(&folder, CACHED).with_context(|| format!("folder {}", folder.display()))?;
+        Cache::open(&folder, CACHED).with_context(|| format!("directory {}", folder.display()))?;
     let files = Files::open(&settings.folder)
-        .with_context(|| format!("folder {}", settings.folder.display()))?;
+        .with_context(|| format!("directory {}", settings.folder.display()))?;
     let folder = settings.folder.join("handed");
     let handed = HandedFiles::open(folder.clone())
-        .with_context(|| format!("folder {}", folder.display()))?;
+        .with_context(|| format!("directory {}", folder.display()))?;
     let (reports, report_inbox) = mpsc::channel(REPORTS);
     let (may_connect, gate) = watch::channel(false);
     let (lifeline, keep_alive) = std::io::pipe()?;
@@ -219,15 +222,15 @@ struct Agent {
     pins: Pins,
     spans: Spans,
     usage: Usage,
-    /// When the metrics were last brought up to date.
+    /// Time of the last metrics update.
     shown: Instant,
     begin: Instant,
 }
 
-/// Inputs of tasks, by task: their files stay while it runs.
+/// Pinned input files by task ID, protected from eviction while the task runs.
 type Pins = Arc<Mutex<BTreeMap<u64, Inputs>>>;
 
-/// What keeps the files of a task.
+/// Pins for one task's input blobs and job files.
 type Inputs = (Vec<Pin>, Vec<FilesPin>);
 
 impl Agent {
@@ -268,13 +271,13 @@ impl Agent {
         }
     }
 
-    /// Lets go of the inputs of tasks that have ended.
+    /// Unpins the inputs of completed tasks.
     fn unpin(&self) {
         let mut pins = self.pins.lock().unwrap_or_else(PoisonError::into_inner);
         pins.retain(|task, _| self.core.has_task(*task));
     }
 
-    /// Brings the metrics up to date.
+    /// Updates the metrics.
     fn show(&mut self) {
         let counts = self.core.slot_counts();
         let busy = counts.items + counts.ranks;
@@ -294,7 +297,7 @@ impl Agent {
             .set(self.core.outbox_len() as i64);
     }
 
-    /// Carries one action out; may give an event that the core must hear before anything else.
+    /// Performs one action. A returned event must be handled by the core before any other.
     fn act(&mut self, action: Action) -> anyhow::Result<Option<Event>> {
         match action {
             Action::Send { session, report } => self.send(session, report),
@@ -328,8 +331,9 @@ impl Agent {
         Ok(None)
     }
 
-    /// Reports that may be lost leave room in the queue for those that may not, of which the core
-    /// has at most [`WINDOW`](crate::agent::outbox::WINDOW) on their way.
+    /// Queues a report for the session. Best-effort reports are dropped when the queue is half
+    /// full, leaving room for the reliable ones, of which at most
+    /// [`WINDOW`](crate::agent::outbox::WINDOW) are in flight.
     fn send(&self, session: u64, report: WorkerReport) {
         let is_kept = matches!(
             report,
@@ -359,7 +363,7 @@ impl Agent {
         Ok(())
     }
 
-    /// Fetches inputs and checkpoint beside the event loop, then hands the work over.
+    /// Fetches a task's inputs and checkpoint in the background, then notifies the core.
     fn prepare(&mut self, slot: SlotIndex, process: u32, task: u64, work: Work) {
         let span = self.spans.start(slot, task, &work);
         tracing::debug!(parent: &span, task, "task started");
@@ -400,7 +404,7 @@ impl Agent {
             self.blobs.as_ref().map(|(_, blobs)| Arc::clone(blobs)),
             self.events.clone(),
         );
-        // Before the next event, which may be the executor's end.
+        // Stage the files now: the next event may restart the executor and clear its directory.
         let files = self.handed.take(files);
         tokio::spawn(async move {
             let outcome = match files {
@@ -412,7 +416,8 @@ impl Agent {
     }
 }
 
-/// The command for an executor, with every input in a local file that stays while its pin lives.
+/// Fetches all inputs to local files and builds the executor command. The files stay while the
+/// returned pins are alive.
 async fn fetch_and_build(
     blobs: Option<&Blobs>,
     files: &Files,
@@ -472,7 +477,7 @@ async fn fetch_and_build(
     Ok((command, (pins, unpacked)))
 }
 
-/// Stores files in order; the digest of the first.
+/// Uploads files in order and returns the digest of the first.
 async fn store_files(
     blobs: Option<&Blobs>,
     files: &[HandedFile],
@@ -487,13 +492,14 @@ async fn store_files(
 
 fn no_store() -> WorkError {
     WorkError {
-        message: "no coordinator has named a blob store yet".to_owned(),
+        message: "no blob store is known yet: the worker has not connected to a coordinator"
+            .to_owned(),
         cause: FailureCause::Lost,
     }
 }
 
-/// Where others find the metrics that are served at `address`: where every address of this machine will do, at the
-/// one at which it listens for other workers.
+/// Returns the metrics address to advertise. A wildcard IP is replaced with the IP of the link
+/// listener.
 fn reached_at(address: SocketAddr, listens: Option<SocketAddr>) -> SocketAddr {
     match listens {
         Some(own) if address.ip().is_unspecified() => SocketAddr::new(own.ip(), address.port()),
@@ -501,14 +507,14 @@ fn reached_at(address: SocketAddr, listens: Option<SocketAddr>) -> SocketAddr {
     }
 }
 
-/// Random number of this process, from the system's hash seed.
+/// Generates a random ID for this process from the standard library's hash seed.
 fn incarnation() -> u64 {
     use std::hash::{BuildHasher, RandomState};
     RandomState::new().hash_one((std::process::id(), std::time::SystemTime::now()))
 }
 
-/// The same for processes that can share memory and abstract sockets: the boot and the network
-/// namespace (abstract sockets belong to it).
+/// Returns an ID that is equal for processes that can share memory and abstract sockets: the boot
+/// ID plus the network namespace, which scopes abstract sockets.
 fn host() -> anyhow::Result<String> {
     let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")
         .context("/proc/sys/kernel/random/boot_id")?;

@@ -1,5 +1,4 @@
-//! The agent's connection to the coordinator that leads: looked for and made again and again, for
-//! ever.
+//! Maintains the agent's session with the leader, rediscovering it and reconnecting indefinitely.
 
 use super::cluster::{Address, Announced, Cluster};
 use crate::agent::work::Event;
@@ -11,33 +10,35 @@ use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::Instrument as _;
 
-/// Pause before the second attempt.
+/// Initial reconnect backoff.
 const FIRST_WAIT: Duration = Duration::from_millis(50);
-/// How often the announcement is looked at while a session stands.
+/// Interval at which the announcement file is polled during a session.
 const ANNOUNCEMENT_LOOK: Duration = Duration::from_millis(200);
-/// A coordinator that does not answer is given up after this.
+/// Timeout for connecting to one coordinator.
 const CONNECT: Duration = Duration::from_millis(CONNECT_MS);
-/// Longest pause between two attempts.
+/// Maximum reconnect backoff.
 const MAX_WAIT: Duration = Duration::from_millis(RECONNECT_MS);
-/// The same while coordinators answer and none leads: an election takes a second or so, and ten
-/// thousand agents must not keep those from it who elect.
+/// Maximum backoff while coordinators respond but none is leader. An election takes about a second,
+/// and ten thousand retrying agents must not slow it down.
 const ELECTION_WAIT: Duration = Duration::from_millis(500);
-/// A session that stood this long was a good one: after it the next attempt comes at once.
+/// Session duration after which the backoff is reset.
 const GOOD_SESSION: Duration = Duration::from_secs(5);
-/// A session that stood this long was with the leader.
+/// Session duration after which the coordinator is assumed to be the leader.
 const FOUND: Duration = Duration::from_secs(1);
-/// Messages on their way in each direction.
+/// Capacity of the message queue in each direction.
 const QUEUE: usize = 256;
 
-/// Why the agent itself ends a session.
-const ENDING: &str = "the agent is ending";
+/// Reason given when the agent itself closes a session.
+const ENDING: &str = "the agent is shutting down";
 
-/// A report with the number of the session that it is meant for.
+/// A report tagged with the number of the session that it is meant for.
 pub type Addressed = (u64, WorkerReport);
 
-/// Connects, feeds the core, and connects again. `may_connect` becomes true once an executor is
-/// ready; `reports` are sent on the session whose number they carry, and dropped if it is not the
-/// one that stands: the core sends again what matters (`AGENT-5`).
+/// Connects to the leader, forwards its commands to the core, and reconnects whenever the session
+/// is lost.
+///
+/// Waits for `may_connect`, which is set once an executor is ready. Reports tagged with an old
+/// session are dropped; the core resends the reliable ones (`AGENT-5`).
 pub async fn keep_connected(
     cluster: Cluster,
     mut may_connect: watch::Receiver<bool>,
@@ -73,13 +74,14 @@ pub async fn keep_connected(
                 let end = tokio::select! {
                     biased;
                     end = talk(&connection, session, &mut reports, &events, &cluster, speaks).instrument(span.clone()) => end,
-                    () = moved(&addresses, &found, connection.remote_address(), spoke) => End::Lost("the coordinator announced itself anew".to_owned()),
+                    () = moved(&addresses, &found, connection.remote_address(), spoke) => End::Lost("the coordinator restarted".to_owned()),
                 };
-                connection.close("the session ended");
+                connection.close("session closed");
                 if events.send(Event::Disconnected).await.is_err() {
                     return;
                 }
-                // A coordinator that refuses is not asked twenty times a second.
+                // Reset the backoff only after a stable session, to avoid hammering a coordinator
+                // that rejects us.
                 if begin.elapsed() >= GOOD_SESSION {
                     wait = FIRST_WAIT;
                     last_failure.clear();
@@ -109,7 +111,8 @@ pub async fn keep_connected(
     }
 }
 
-/// Once for each reason: an absent coordinator must not fill the log.
+/// Logs `failure` unless it repeats the previous one, so that an unreachable coordinator does not
+/// flood the log.
 fn tell(failure: &str, last_failure: &mut String) {
     if failure != last_failure {
         tracing::warn!("{failure}");
@@ -117,7 +120,8 @@ fn tell(failure: &str, last_failure: &mut String) {
     }
 }
 
-/// Connects to the most likely leader that answers, and says what each announcement said before.
+/// Connects to the most likely leader that responds. Also returns the announcements as read before
+/// connecting.
 async fn connect(
     connector: &Connector,
     addresses: &[Address],
@@ -125,7 +129,7 @@ async fn connect(
 ) -> Result<(Connection, Vec<Option<Announced>>), String> {
     let (mut found, mut known, mut failures) = (Vec::new(), Vec::new(), Vec::new());
     for address in addresses {
-        // Names are looked up at each attempt: they may lead elsewhere by now.
+        // Resolve names on every attempt, because their addresses may change.
         if let Address::Named(name) = address {
             found.push(None);
             match look_up(name).await {
@@ -158,12 +162,12 @@ async fn connect(
     }
 }
 
-/// Completes when the coordinator at `at` announces itself anew: the one that this agent talks with
-/// was killed, which QUIC would notice only after its idle timeout.
+/// Completes when the coordinator at `at` publishes a new announcement. This means that the
+/// connected process was killed, which QUIC would only notice after its idle timeout.
 ///
-/// `found` is what was announced before the connection was made. One that starts takes connections at
-/// its old address before it announces itself, and speaks after that: until it `spoke`, a new
-/// announcement may be its own, and it is given the time of an attempt to speak.
+/// `found` holds the announcements read before connecting. A starting coordinator accepts
+/// connections at its old address, then announces itself, then sends commands. Until `spoke` fires,
+/// a new announcement may thus be its own, so it gets one connect timeout to send a command.
 async fn moved(
     addresses: &[Address],
     found: &[Option<Announced>],
@@ -171,7 +175,7 @@ async fn moved(
     mut spoke: oneshot::Receiver<()>,
 ) {
     let mut pairs = addresses.iter().zip(found);
-    // Only what led here matters.
+    // Watch only the announcement that led to this connection.
     let led_here = pairs.find_map(|(address, found)| {
         let found = found.filter(|(announced, _)| *announced == at)?;
         Some((address, found))
@@ -182,7 +186,7 @@ async fn moved(
     let (mut has_spoken, mut changed) = (false, None);
     loop {
         tokio::select! {
-            // It is dropped only with the session.
+            // The sender is only dropped with the session.
             Ok(()) = &mut spoke, if !has_spoken => {
                 has_spoken = true;
                 changed = None;
@@ -200,7 +204,8 @@ async fn moved(
     }
 }
 
-/// Addresses of the leader; none if its name means nothing here, and then the others are tried.
+/// Resolves the leader hint. Returns no addresses if that fails, in which case the other
+/// coordinators are tried.
 async fn addresses_of(leader: Option<&LeaderHint>) -> Vec<SocketAddr> {
     let Some(leader) = leader else {
         return Vec::new();
@@ -208,12 +213,12 @@ async fn addresses_of(leader: Option<&LeaderHint>) -> Vec<SocketAddr> {
     look_up(&leader.address).await.unwrap_or_default()
 }
 
-/// Why a session ended.
+/// Reason why a session closed.
 #[derive(Debug)]
 enum End {
-    /// The coordinator does not lead.
+    /// The coordinator is not the leader.
     NotLeader(Option<LeaderHint>),
-    /// Anything else.
+    /// Any other reason, as a message.
     Lost(String),
 }
 
@@ -223,18 +228,18 @@ impl std::fmt::Display for End {
             Self::NotLeader(Some(leader)) => {
                 write!(
                     f,
-                    "looking for the leader: {} at {}",
+                    "redirected to leader {} at {}",
                     leader.name, leader.address
                 )
             }
-            Self::NotLeader(None) => f.write_str("looking for the leader: none is known"),
-            Self::Lost(reason) => write!(f, "the session with the coordinator ended: {reason}"),
+            Self::NotLeader(None) => f.write_str("no leader is known; retrying"),
+            Self::Lost(reason) => write!(f, "disconnected from the coordinator: {reason}"),
         }
     }
 }
 
-/// Talks until the connection ends, or the coordinator says that it does not lead; `speaks` is told of
-/// its first command.
+/// Runs a session until the connection closes or the coordinator replies that it is not the leader.
+/// Signals `speaks` on the first command.
 async fn talk(
     connection: &Connection,
     session: u64,
@@ -257,13 +262,14 @@ async fn talk(
     let end = loop {
         tokio::select! {
             biased;
-            // First, because what a coordinator says before it closes the connection matters.
+            // Poll commands first, so that a coordinator's last message before closing is not
+            // missed.
             command = commands.recv() => match command {
                 Some(Ok(WorkerCommand::NotLeader { leader })) => break End::NotLeader(leader),
                 Some(Ok(command)) => {
                     if let Some(speaks) = speaks.take() {
                         cluster.found_leader(connection.remote_address());
-                        // Fails only if nobody watches for it any more.
+                        // Fails only if the receiver is gone.
                         let _ = speaks.send(());
                     }
                     if events.send(Event::Command(command)).await.is_err() {
@@ -294,12 +300,12 @@ async fn talk(
     end
 }
 
-/// What a coordinator that closed the connection said before, if that was where to go.
+/// Drains the commands of a closed connection, looking for a leader redirect.
 async fn last_words(
     connection: &Connection,
     commands: &mut mpsc::Receiver<Result<WorkerCommand, TransportError>>,
 ) -> Option<End> {
-    // Otherwise the queue need not end.
+    // On an open connection, the queue might never close.
     if !connection.is_closed() {
         return None;
     }
@@ -311,11 +317,11 @@ async fn last_words(
     None
 }
 
-/// Why nothing can be written any more: a report that does not fit into a frame, or the connection.
+/// Describes why the writer task stopped: an oversized report or a connection failure.
 fn writer_ended(outcome: Result<Result<(), TransportError>, tokio::task::JoinError>) -> String {
     match outcome {
-        Ok(Ok(())) => "the stream to the coordinator ended".to_owned(),
-        Ok(Err(error)) => format!("a report cannot be sent: {error}"),
-        Err(error) => format!("the task that writes reports ended: {error}"),
+        Ok(Ok(())) => "the stream to the coordinator closed".to_owned(),
+        Ok(Err(error)) => format!("cannot send a report: {error}"),
+        Err(error) => format!("the report writer task failed: {error}"),
     }
 }

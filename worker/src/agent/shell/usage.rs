@@ -1,4 +1,5 @@
-//! What executors and GPUs use of this machine, and when the worker's certificate ends: for its metrics.
+//! Samples executor CPU and memory usage, GPU usage and certificate expiry for the worker's
+//! metrics.
 
 use super::gpus::GpuMeter;
 use super::metrics::Metrics;
@@ -8,21 +9,21 @@ use procfs::{WithCurrentSystemInfo as _, ticks_per_second};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-/// It is looked at this often.
+/// Interval between samples.
 const LOOK: Duration = Duration::from_secs(2);
 
-/// Looks now and then.
+/// Periodic sampler of resource usage.
 #[derive(Debug)]
 pub(super) struct Usage {
     next: Instant,
     certificate: PathBuf,
     gpus: Option<GpuMeter>,
-    /// Process and processor time of each slot's executor, when they were looked at.
+    /// PID and CPU seconds of each slot's executor at the previous sample.
     last: Vec<(u32, f64)>,
 }
 
 impl Usage {
-    /// For a worker whose identity is in this folder; `has_gpus` if its slots have GPUs.
+    /// Creates a sampler for the worker whose identity is in the directory `identity`.
     pub(super) fn new(identity: &Path, has_gpus: bool) -> Self {
         Self {
             next: Instant::now(),
@@ -32,7 +33,7 @@ impl Usage {
         }
     }
 
-    /// Brings the metrics up to date, if it is time; `executors` are the processes by slot.
+    /// Updates the metrics if a sample is due. `executors` yields the PIDs by slot.
     pub(super) fn show(&mut self, metrics: &Metrics, executors: impl Iterator<Item = Option<u32>>) {
         if Instant::now() < self.next {
             return;
@@ -69,13 +70,14 @@ impl Usage {
     }
 }
 
-/// Bytes of memory and seconds of processor time of a process, if it still runs.
+/// Returns the resident memory in bytes and the CPU time in seconds of a process, if it still
+/// exists.
 fn used(process: u32) -> Option<(u64, f64)> {
     let stat = Process::new(i32::try_from(process).ok()?)
         .ok()?
         .stat()
         .ok()?;
-    // Programs that it ran count when they have ended.
+    // Child processes count once they have exited.
     let programs = (stat.cutime + stat.cstime).max(0).cast_unsigned();
     let ticks = stat.utime + stat.stime + programs;
     Some((

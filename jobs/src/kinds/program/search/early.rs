@@ -1,22 +1,21 @@
-//! Ends evaluations early whose intermediate values are bad: the median rule (Golovin et al., *Google Vizier*,
-//! 2017, §3.2.2).
+//! Early stopping by the median stopping rule (Golovin et al., *Google Vizier*, 2017, §3.2.2).
 
 use crate::kinds::program::{INTERMEDIATE_VALUES, Watch};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 
-/// Earlier evaluations that a value is compared with: the last ones, as a search gets better.
+/// Number of recent evaluations in the median; older ones are dropped because the search improves.
 const COMPARED: usize = 100;
-/// Fewer say too little.
+/// Minimum number of evaluations before the rule applies.
 const FEWEST: usize = 10;
 
-/// What whole evaluations said on their way.
+/// Intermediate values of recently completed evaluations.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct EarlyStop {
     is_max: bool,
-    /// The first value that can end an evaluation, from 1.
+    /// First step (1-based) at which an evaluation may be stopped.
     from: u32,
-    /// The first, second, … value of each.
+    /// Recent values at each step.
     values: Vec<VecDeque<f32>>,
 }
 
@@ -30,7 +29,7 @@ impl EarlyStop {
         }
     }
 
-    /// Enters the values of an evaluation that ran to its end.
+    /// Records the intermediate values of a completed evaluation.
     pub(super) fn add(&mut self, said: &[f32]) {
         for (place, value) in said.iter().take(INTERMEDIATE_VALUES).enumerate() {
             if place == self.values.len() {
@@ -44,12 +43,12 @@ impl EarlyStop {
         }
     }
 
-    /// Forgets all values.
+    /// Discards all recorded values.
     pub(super) fn clear(&mut self) {
         self.values.clear();
     }
 
-    /// The medians that the next ones are compared with.
+    /// Returns the stopping rule for new evaluations, with the per-step medians as thresholds.
     pub(super) fn watch(&self) -> Watch {
         let unlimited = if self.is_max { f32::MIN } else { f32::MAX };
         let median = |(place, values): (u32, &VecDeque<f32>)| {

@@ -1,4 +1,4 @@
-//! Genomes of named parts, and how children come from parents.
+//! Search spaces of named parameters, with crossover and mutation operators.
 
 use crate::evolution::Diversity;
 use crate::job_file::Section;
@@ -7,54 +7,54 @@ use evoring_protocol::limits::ITEM_BYTES;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-/// Parts of a genome.
+/// Maximum number of parameters in a genome.
 const PARTS: usize = 256;
-/// Values of a part, and of all parts together.
+/// Maximum number of values, per parameter and in total.
 const VALUES: u32 = 10_000;
-/// Characters of a genome as the program reads it; the rest of an item is what it is told beside.
+/// Maximum length of a genome's JSON in bytes, leaving room for the rest of the item.
 const TEXT: usize = ITEM_BYTES - 1_024;
-/// Characters of a name or a word.
+/// Maximum length of a parameter name or categorical choice, in bytes.
 const WORD: usize = 200;
-/// Spread of children around their parents (Deb and Agrawal 1995, §4), and of mutated numbers around the
-/// old one (Deb and Goyal 1996): the values that NSGA-II is used with.
+/// Distribution indices for SBX crossover (Deb and Agrawal 1995, §4) and polynomial mutation (Deb
+/// and Goyal 1996), as commonly used with NSGA-II.
 const CROSSOVER_INDEX: f64 = 15.0;
 const MUTATION_INDEX: f64 = 20.0;
 
-/// What a part of a genome can be.
+/// Domain of a genome parameter.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) enum Part {
-    /// Numbers between these; by their logarithm if the last says so.
+    /// Real interval: lower bound, upper bound, and whether it is log-scaled.
     Real(f64, f64, bool),
-    /// Whole numbers between these, both included.
+    /// Inclusive integer range.
     Integer(i64, i64),
-    /// One of these words.
+    /// Categorical choice among strings.
     Choice(Vec<String>),
-    /// An order of so many things.
+    /// A permutation of `0..count`.
     Permutation,
-    /// 0 or 1.
+    /// Binary values.
     Bits,
 }
 
-/// A part with its name and how many values it has.
+/// A named parameter with its domain and number of values.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct NamedPart {
     name: String,
     part: Part,
     count: u32,
-    /// Whether the program gets one value, and not a list.
+    /// Whether the program receives a scalar rather than a list.
     is_single: bool,
 }
 
-/// What genomes look like.
+/// A search space: the parameters of a genome.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Space(Vec<NamedPart>);
 
-/// A genome: each part's values, as numbers. Logarithmic ones are stored as logarithms, words and things by
-/// their position.
+/// Values of each parameter. Log-scaled values are stored as logarithms, choices and permutation
+/// elements as indices.
 pub(super) type Genome = Vec<Vec<f64>>;
 
 impl Space {
-    /// Reads `[genome]`; `None` where a defect was reported.
+    /// Parses `[genome]`. Returns `None` if an error was reported.
     pub(super) fn read(file: &mut Section<'_>) -> Option<Self> {
         let expected =
             format!("a table of 1 to {PARTS} parts, as x = {{ real = [-5, 5], count = 3 }}");
@@ -93,12 +93,12 @@ impl Space {
         Some(space)
     }
 
-    /// All values together.
+    /// Returns the total number of values in a genome.
     fn values(&self) -> f64 {
         self.0.iter().map(|part| f64::from(part.count)).sum()
     }
 
-    /// A random genome.
+    /// Samples a random genome.
     pub(super) fn random(&self, stream: &mut Stream) -> Genome {
         let part = |part: &NamedPart| match part.part {
             Part::Permutation => {
@@ -111,7 +111,7 @@ impl Space {
         self.0.iter().map(part).collect()
     }
 
-    /// Two children.
+    /// Recombines two parents into two offspring.
     pub(super) fn cross(&self, parents: [&Genome; 2], stream: &mut Stream) -> [Genome; 2] {
         let mut children = parents.map(Clone::clone);
         let [a, b] = &mut children;
@@ -139,12 +139,12 @@ impl Space {
         children
     }
 
-    /// Changes about one value.
+    /// Mutates one value of the genome on average.
     pub(super) fn mutate(&self, genome: &mut Genome, stream: &mut Stream) {
         let rate = (1.0 / self.values()).min(0.5);
         for (part, values) in self.0.iter().zip(genome) {
             if part.part == Part::Permutation {
-                // Turning a piece around changes two of its neighbourhoods.
+                // Inversion mutation: reversing a segment changes two adjacencies.
                 if stream.uniform() < f64::from(part.count) * rate {
                     let (first, last) = segment(values.len(), stream);
                     values[first..last].reverse();
@@ -159,7 +159,7 @@ impl Space {
         }
     }
 
-    /// How different these genomes are, from 0 to 1.
+    /// Returns the diversity of `genomes`, from 0 to 1.
     pub(super) fn diversity<'a>(&self, genomes: impl Iterator<Item = &'a Genome> + Clone) -> f64 {
         let mut diversity = Diversity::default();
         for (at, part) in self.0.iter().enumerate() {
@@ -175,7 +175,7 @@ impl Space {
         diversity.value()
     }
 
-    /// As the program reads it.
+    /// Converts a genome to the JSON passed to the program.
     pub(super) fn json(&self, genome: &Genome) -> Value {
         let fields = self.0.iter().zip(genome).map(|(part, values)| {
             let mut values: Vec<Value> = values.iter().map(|value| part.json(*value)).collect();
@@ -188,7 +188,7 @@ impl Space {
         Value::Object(fields.collect::<Map<_, _>>())
     }
 
-    /// The genome that a program or an earlier search wrote; `None` if it is not of this space.
+    /// Parses a genome from JSON. Returns `None` if it is outside this search space.
     pub(super) fn parse(&self, value: &Value) -> Option<Genome> {
         let part = |part: &NamedPart| {
             let value = value.get(&part.name)?;
@@ -251,10 +251,10 @@ fn read_part(mut section: Section<'_>, name: &str) -> Option<NamedPart> {
         }
     };
     if is_logarithmic && given != ["real"] {
-        section.missing("log", "`real` with it", "another sort of value");
+        section.missing("log", "`real` with it", "another parameter type");
     }
     if count.is_some() && matches!(given[..], ["permutation" | "bits"]) {
-        let expected = "nothing beside `permutation` and `bits`, which say how many";
+        let expected = "no `count` with `permutation` or `bits`, which already set the length";
         section.missing("count", expected, "a number");
     }
     let of_list = match given[..] {
@@ -282,13 +282,17 @@ fn choices(section: &mut Section<'_>) -> Option<Vec<String>> {
     };
     let words = words.filter(is_valid);
     if words.is_none() {
-        section.wrong("choice", field, "a list of words, as [\"relu\", \"gelu\"]");
+        section.wrong(
+            "choice",
+            field,
+            "a list of strings, as [\"relu\", \"gelu\"]",
+        );
     }
     words
 }
 
 impl NamedPart {
-    /// Ends of the range that its values lie in.
+    /// Returns the lower and upper bounds of the stored values.
     fn range(&self) -> (f64, f64) {
         match &self.part {
             Part::Real(low, high, _) => (*low, *high),
@@ -345,7 +349,7 @@ impl NamedPart {
         }
     }
 
-    /// Another value: near the old one for numbers (polynomial mutation, Deb and Goyal 1996).
+    /// Returns a mutated value, using polynomial mutation (Deb and Goyal 1996) for numbers.
     fn mutated(&self, value: f64, stream: &mut Stream) -> f64 {
         let (low, high) = self.range();
         if high <= low {
@@ -368,7 +372,7 @@ impl NamedPart {
                     }
                 };
                 let moved = self.rounded((value + delta * (high - low)).clamp(low, high));
-                // A whole number that was rounded back has not changed.
+                // Resample an integer that was rounded back to its old value.
                 match moved == value && matches!(self.part, Part::Integer(..)) {
                     true => self.random(stream),
                     false => moved,
@@ -381,7 +385,7 @@ impl NamedPart {
         }
     }
 
-    /// Most characters of its name and its values, as the program reads them.
+    /// Returns an upper bound on the JSON length of this parameter's name and values.
     fn characters(&self) -> usize {
         let text = |value: f64| self.json(value).to_string().len();
         let (low, high) = self.range();
@@ -394,7 +398,7 @@ impl NamedPart {
                 .unwrap_or(0),
             _ => text(low).max(text(high)),
         };
-        // With its quotes and signs; a character of a name can become six.
+        // Includes quotes and separators; escaping can expand a name character to six.
         6 * self.name.len() + 6 + self.count as usize * (longest + 1)
     }
 
@@ -422,7 +426,7 @@ impl NamedPart {
     }
 }
 
-/// A piece of a list, neither empty nor out of it.
+/// Samples the bounds of a non-empty segment of `0..length`.
 fn segment(length: usize, stream: &mut Stream) -> (usize, usize) {
     let [a, b] = [(); 2].map(|()| stream.below(length as u64 + 1) as usize);
     match a == b {
@@ -431,7 +435,8 @@ fn segment(length: usize, stream: &mut Stream) -> (usize, usize) {
     }
 }
 
-/// Order crossover (Davis 1985): a piece of one parent in its place, the rest in the other's order.
+/// Order crossover (Davis 1985): keeps a segment of one parent in place and fills the rest in the
+/// other parent's order.
 fn ordered(own: &[f64], other: &[f64], piece: std::ops::Range<usize>) -> Vec<f64> {
     let kept = &own[piece.clone()];
     let mut is_kept = vec![false; own.len()];
@@ -458,8 +463,8 @@ mod tests {
         }
     }
 
-    /// Claim: whatever is drawn, crossed and changed stays inside the space, and what is written is read as
-    /// the same genome. Method: many children of a genome with a part of each sort.
+    /// Sampling, crossover and mutation stay within the search space, and genomes round-trip
+    /// through JSON.
     #[test]
     fn children_stay_inside() {
         let words = ["relu", "gelu", "elu"].map(str::to_owned).to_vec();

@@ -1,4 +1,5 @@
-//! `evolve.command`: a program as the fitness of a genetic search, for one goal or several.
+//! `evolve.command`: single- or multi-objective genetic search with a user program as the fitness
+//! function.
 
 mod early;
 mod genome;
@@ -29,27 +30,27 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 const STAGE: &str = "search";
-/// Goals of a search: as many numbers as surely fit into an answer that goes into the log.
+/// Maximum number of objectives: as many numbers as always fit in an inline result.
 const GOALS: usize = 6;
-/// Share of children that come from two parents; the others are a changed copy of one.
+/// Crossover probability; other offspring are mutated copies of one parent.
 const CROSSOVER: f64 = 0.9;
-/// Draws of a child that is there already.
+/// Maximum attempts to generate an offspring that is not a duplicate.
 const DRAWS: u64 = 10;
 
-/// `[search]`.
+/// Parsed `[search]` section.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Settings {
     population_size: u32,
     evaluations: u32,
-    /// Whether new genomes are tried as soon as a result comes.
+    /// Whether a new genome is submitted as soon as a result arrives (steady state).
     asynchronous: bool,
-    /// For each goal whether more is better.
+    /// Whether each objective is maximized.
     maximize: Vec<bool>,
     seed: u64,
 }
 
 impl Settings {
-    /// The values that a program gave, all as less is better.
+    /// Parses a program's objective values, negating maximized ones so that lower is always better.
     fn values(&self, text: &[u8]) -> Result<Vec<f64>, String> {
         let wrong = || {
             let expected = match self.maximize.len() {
@@ -75,33 +76,33 @@ impl Settings {
     }
 }
 
-/// The driver: one open map.
+/// Driver of `evolve.command`, which runs a single open map.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SearchDriver {
     program: ProgramSection,
     space: Space,
     settings: Settings,
     demands: Demands,
-    /// To be tried first.
+    /// Genomes to evaluate before generating new ones.
     start: Vec<Genome>,
     population: Vec<Member>,
     tournaments: Tournaments,
-    /// Evaluated members that are to join it, with their intermediate values. Those of a generation join it in
-    /// the order in which they were asked, whatever order they came in.
+    /// Evaluated offspring awaiting selection, with their intermediate values. Ordered by
+    /// submission, so a generation does not depend on the order in which results arrive.
     children: BTreeMap<ItemIndex, (Member, Vec<f32>)>,
-    /// Where bad evaluations end early.
+    /// Early-stopping state, if enabled.
     early_stop: Option<EarlyStop>,
-    /// Genomes without a result.
+    /// Genomes being evaluated.
     open: BTreeMap<ItemIndex, Genome>,
-    /// The second child of the last two parents.
+    /// Unused second offspring of the last crossover.
     sibling: Option<Genome>,
     made: u64,
     asked: u32,
     failed: u32,
     stopped_early: u32,
     first_failure: String,
-    /// After each as many evaluations as the population has: their number, the best and the mean value of
-    /// the first goal.
+    /// Evaluation count and the best and mean of the first objective, recorded every
+    /// `population_size` evaluations.
     history: Vec<(u32, f64, f64)>,
     pieces: Pieces,
     is_over: bool,
@@ -112,7 +113,7 @@ impl SearchDriver {
         self.asked - self.open.len() as u32
     }
 
-    /// The next genome to try.
+    /// Returns the next genome to evaluate.
     fn next_genome(&mut self) -> Genome {
         if let Some(genome) = self.start.pop() {
             return genome;
@@ -154,10 +155,10 @@ impl SearchDriver {
         child
     }
 
-    /// As many more genomes as there are still to be tried, at most `count`.
+    /// Generates up to `count` items, within the remaining evaluation budget.
     fn ask(&mut self, count: u32) -> Vec<Vec<u8>> {
         let count = count.min(self.settings.evaluations - self.asked);
-        // Intermediate values are allowed always, and end nothing without limits.
+        // Intermediate values are always accepted; without thresholds they never stop an item.
         let watch = self.early_stop.as_ref().map(EarlyStop::watch);
         let watch = watch.unwrap_or_default();
         let ask = |_| {
@@ -184,19 +185,19 @@ impl SearchDriver {
         step.actions
     }
 
-    /// Enters a result.
+    /// Records the result of an evaluation.
     fn tell(
         &mut self,
         index: ItemIndex,
         bytes: &[u8],
     ) -> Result<Option<DriverAction>, DriverError> {
         let genome = self.open.remove(&index);
-        let genome = genome.ok_or_else(|| error(format!("item {index} was not asked")))?;
+        let genome = genome.ok_or_else(|| error(format!("unexpected result for item {index}")))?;
         let mut said = Answer::read(bytes)?;
         if said.kind == AnswerKind::Value {
             let values = match &said.text {
                 Text::Here(text) => self.settings.values(text),
-                Text::Stored { .. } => Err("expected numbers, got a long text".to_owned()),
+                Text::Stored { .. } => Err("expected numbers, got an oversized result".to_owned()),
             };
             match values {
                 Ok(values) => {
@@ -248,7 +249,7 @@ impl SearchDriver {
             actions.extend(self.progress());
         }
         let evaluated = self.evaluated();
-        // Within a generation it would depend on which results come first.
+        // Checking mid-generation would depend on the order in which results arrive.
         let is_known = self.settings.asynchronous || is_complete;
         let never_succeeds = is_known && self.failed == evaluated && evaluated >= FIRST_FAILURES;
         let is_last = evaluated == self.settings.evaluations;
@@ -271,8 +272,9 @@ impl SearchDriver {
         Ok(actions)
     }
 
-    /// Takes results back. Members do not know who evaluated them, so all are evaluated again, on top of the job's
-    /// `evaluations`: a value that is too good would otherwise survive to the end.
+    /// Handles retracted results by re-evaluating the whole population, in addition to the
+    /// `evaluations` budget. Members do not record their worker, and a falsely good value would
+    /// otherwise survive to the end.
     fn retract(&mut self, demand: DemandId, results: &[UncheckedResult]) -> Vec<DriverAction> {
         let lines = results.iter().map(|result| i64::from(result.index.0) + 1);
         let mut actions: Vec<_> = lines.filter_map(|item| self.pieces.retract(item)).collect();
@@ -288,7 +290,8 @@ impl SearchDriver {
         if let Some(early_stop) = &mut self.early_stop {
             early_stop.clear();
         }
-        // Near its end fewer are open, and each result makes room for only one more.
+        // Near the end of the budget fewer items are in flight and each result submits only one
+        // more, so refill here.
         if self.settings.asynchronous {
             let items = self.ask(self.settings.population_size - self.open.len() as u32);
             actions.extend((!items.is_empty()).then_some(DriverAction::Extend { demand, items }));
@@ -296,7 +299,8 @@ impl SearchDriver {
         actions
     }
 
-    /// Best and mean value of the first goal, as the user means it, and how different the genomes are.
+    /// Reports the best and mean of the first objective, with its original sign, and the population
+    /// diversity.
     fn progress(&mut self) -> Option<DriverAction> {
         let sign = if self.settings.maximize[0] { -1.0 } else { 1.0 };
         let values = self.population.iter().map(|member| member.values[0]);
@@ -320,7 +324,7 @@ impl SearchDriver {
     fn finish(&mut self) -> Vec<DriverAction> {
         if self.population.is_empty() {
             let error = format!(
-                "no genome has a value after {} failures; the first: {}",
+                "no evaluation succeeded after {} failures; first error: {}",
                 self.failed, self.first_failure
             );
             return vec![DriverAction::Fail { error }];
@@ -330,7 +334,7 @@ impl SearchDriver {
         let mut actions = Vec::from_iter(self.pieces.last());
         actions.push(DriverAction::Store {
             name: "result.json".to_owned(),
-            // Without line ends: large genomes have a value on each.
+            // Compact JSON: pretty-printing would put each value of a large genome on its own line.
             bytes: serde_json::to_vec(&file).unwrap_or_default(),
         });
         actions.push(DriverAction::StageFinished(STAGE.to_owned()));
@@ -390,7 +394,7 @@ impl Kind for SearchDriver {
     }
 }
 
-/// `directions`: for each whether more is better.
+/// Parses `directions` into whether each objective is maximized.
 fn goals(section: &mut Section<'_>) -> Vec<bool> {
     let Some(field) = section.field("directions") else {
         return vec![false];
@@ -413,21 +417,21 @@ fn goals(section: &mut Section<'_>) -> Vec<bool> {
         })
 }
 
-/// `early_stop`: the first intermediate value that can end an evaluation.
+/// Parses `early_stop`, the first step at which an evaluation may be stopped.
 fn early_stop(section: &mut Section<'_>, goals: &[bool]) -> Option<EarlyStop> {
     let from = section.count_if_given("early_stop", 1..=INTERMEDIATE_VALUES as u32)?;
     if goals.len() > 1 {
         section.missing(
             "early_stop",
-            "one goal where evaluations end early",
+            "a single objective with early stopping",
             "several",
         );
     }
     Some(EarlyStop::new(goals[0], from))
 }
 
-/// `warm_start`: genomes to begin with, a line of JSON for each; of an earlier search's results the best. The
-/// last one is tried first.
+/// Parses `warm_start`: initial genomes as JSON Lines. Keeps the best ones if the lines have
+/// values, and returns them in reverse evaluation order.
 fn start(section: &mut Section<'_>, space: &Space, settings: &Settings) -> Option<Vec<Genome>> {
     let Some(field) = section.field("warm_start") else {
         return Some(Vec::new());
@@ -436,7 +440,7 @@ fn start(section: &mut Section<'_>, space: &Space, settings: &Settings) -> Optio
         let line: serde_json::Value = serde_json::from_str(line).ok()?;
         let genome = space.parse(line.get("genome").unwrap_or(&line))?;
         let value = line.get("value").map(serde_json::Value::to_string);
-        // One without values is as good as none of the others.
+        // Genomes without values rank last.
         let values = value.and_then(|value| settings.values(value.as_bytes()).ok());
         Some(Member {
             genome,

@@ -1,4 +1,4 @@
-//! `result.json`, and what people see of it.
+//! `result.json` and the report of `evolve.command`.
 
 use super::SearchDriver;
 use super::selection::Member;
@@ -9,27 +9,27 @@ use crate::report::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Solutions that the file has.
+/// Maximum number of solutions in `result.json`.
 const SOLUTIONS: usize = 200;
-/// Solutions that the table shows.
+/// Maximum number of solutions in the report table.
 const SHOWN: usize = 10;
-/// Characters of a genome in it.
+/// Maximum number of characters of a genome in the report table.
 const GENOME: usize = 48;
 
-/// The file.
+/// Contents of `result.json`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ResultFile {
     format: String,
     evaluations: u32,
     failed: u32,
-    /// Evaluations that were ended early.
+    /// Number of evaluations stopped early.
     #[serde(default)]
     stopped_early: u32,
-    /// `minimize` or `maximize` for each value.
+    /// `minimize` or `maximize` for each objective.
     directions: Vec<String>,
-    /// The best genome, or with several goals those that no other one beats in all.
+    /// The best solution, or the Pareto front if there are several objectives.
     best: Vec<Solution>,
-    /// Evaluations, best and mean value of the first goal.
+    /// Evaluation count, and the best and mean of the first objective.
     history: Vec<(u32, f64, f64)>,
 }
 
@@ -69,7 +69,7 @@ impl ResultFile {
         }
     }
 
-    /// What the job is known by.
+    /// Returns the job's summary metrics.
     pub(super) fn metrics(&self) -> Vec<(String, f64)> {
         let best = match (&self.best[..], self.directions.len()) {
             ([best, ..], 1) => ("best", best.values[0]),
@@ -86,7 +86,7 @@ impl ResultFile {
     }
 }
 
-/// The best genomes, and how they were found.
+/// Builds the report: the best solutions and the convergence plot.
 pub(super) fn report(title: &str, files: &dyn Files) -> Result<Report, ReportError> {
     let Some(result) = read_json::<ResultFile>(files, "result.json")? else {
         return Ok(Report::default());
@@ -151,7 +151,7 @@ fn chart(x: &'static str, scale: Scale, y: &'static str, series: Vec<Series>) ->
     })
 }
 
-/// Best and mean value over the evaluations.
+/// Plots the best and mean value against the number of evaluations.
 fn values(title: &str, result: &ResultFile) -> Picture {
     let curve = |value: fn(&(u32, f64, f64)) -> f64| {
         let points = result.history.iter();
@@ -173,7 +173,7 @@ fn values(title: &str, result: &ResultFile) -> Picture {
     }
 }
 
-/// The two goals against each other.
+/// Plots the Pareto front of two objectives.
 fn front(title: &str, result: &ResultFile) -> Picture {
     let points = result.best.iter();
     let points = points

@@ -1,18 +1,19 @@
-//! Who survives: non-dominated sorting and crowding (Deb, Pratap, Agarwal and Meyarivan, *A fast and elitist
-//! multiobjective genetic algorithm: NSGA-II*, 2002, §III). With one goal it is the order by that.
+//! Survivor selection by non-dominated sorting and crowding distance (Deb, Pratap, Agarwal and
+//! Meyarivan, *A fast and elitist multiobjective genetic algorithm: NSGA-II*, 2002, §III). With one
+//! objective it reduces to sorting.
 
 use super::genome::Genome;
 use crate::random::Stream;
 use serde::{Deserialize, Serialize};
 
-/// A genome with its values; less is better in each.
+/// A genome with its objective values, all minimized.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Member {
     pub genome: Genome,
     pub values: Vec<f64>,
-    /// Front that it belongs to, from 0.
+    /// Index of the member's non-dominated front, from 0.
     pub front: u32,
-    /// How far its neighbours on the front are away; more is better.
+    /// Crowding distance within the front; higher is better.
     pub crowding: f64,
 }
 
@@ -21,10 +22,10 @@ fn dominates(a: &Member, b: &Member) -> bool {
     pairs.clone().all(|(a, b)| a <= b) && pairs.any(|(a, b)| a < b)
 }
 
-/// Keeps the best so many, in order.
+/// Returns the best `size` members, best first.
 pub(super) fn survive(mut members: Vec<Member>, size: usize) -> Vec<Member> {
     if members.iter().all(|member| member.values.len() == 1) {
-        // What the rest comes to with one goal, in less time: each value is a front of its own.
+        // Fast path for a single objective: each member is its own front.
         members.sort_by(|a, b| a.values[0].total_cmp(&b.values[0]));
         members.truncate(size);
         for (member, place) in members.iter_mut().zip(0..) {
@@ -75,7 +76,7 @@ pub(super) fn survive(mut members: Vec<Member>, size: usize) -> Vec<Member> {
         .collect()
 }
 
-/// Each member's distance to its neighbours, over all values; the ends of a front are infinitely far.
+/// Computes the crowding distance of each member of `front`; boundary members get infinity.
 fn crowding(members: &[Member], front: &[usize]) -> Vec<(usize, f64)> {
     let goals = members.first().map_or(0, |member| member.values.len());
     let mut distances = vec![0.0; members.len()];
@@ -98,15 +99,16 @@ fn crowding(members: &[Member], front: &[usize]) -> Vec<(usize, f64)> {
     front.iter().map(|&at| (at, distances[at])).collect()
 }
 
-/// Tournaments of two. Everyone takes part equally often, as members are drawn from a shuffled list until it is
-/// empty: drawing each time from all of them loses variety by chance.
+/// Binary tournament selection without replacement. Every member competes equally often, which
+/// avoids the random loss of diversity of sampling with replacement.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Tournaments {
     waiting: Vec<u32>,
 }
 
 impl Tournaments {
-    /// The better of the next two: by front, then by crowding. `members` are never fewer than before.
+    /// Returns the better of the next two members, by front and then by crowding distance.
+    /// `members` must not shrink between calls.
     pub(super) fn winner<'a>(&mut self, members: &'a [Member], stream: &mut Stream) -> &'a Member {
         let [a, b] = [(); 2].map(|()| {
             if self.waiting.is_empty() {
@@ -125,8 +127,7 @@ impl Tournaments {
 mod tests {
     use super::*;
 
-    /// Claim: fronts come in order, and of the last one that fits in part those that are least crowded.
-    /// Method: two fronts of five points each, of which six survive.
+    /// Fronts survive in order, and the last, partial front keeps its least crowded members.
     #[test]
     fn fronts_in_order() {
         let member = |x: f64, y: f64| Member {

@@ -11,7 +11,7 @@ fn job(genome: &str, search: &str) -> String {
     )
 }
 
-/// Runs a job whose program is `score`: results come one at a time, from the back, where it is asynchronous.
+/// Runs a job with `score` as its program, delivering results one at a time, newest first.
 fn run(job: &str, score: impl Fn(&Value) -> String) -> (Vec<DriverAction>, Value) {
     run_watched(job, |genome, _| Answer {
         kind: AnswerKind::Value,
@@ -21,12 +21,13 @@ fn run(job: &str, score: impl Fn(&Value) -> String) -> (Vec<DriverAction>, Value
     })
 }
 
-/// [`run`] with a program that is told when it is to end early.
+/// Like [`run`], with a program that receives the early-stopping rule.
 fn run_watched(job: &str, answer: impl Fn(&Value, &Watch) -> Answer) -> (Vec<DriverAction>, Value) {
     run_in_order(job, answer, |_| 0)
 }
 
-/// [`run_watched`] with the place of the next result among `n` that are open, from the back.
+/// Like [`run_watched`], with `next` choosing which of the `n` pending results arrives next,
+/// counted from the newest.
 fn run_in_order(
     job: &str,
     answer: impl Fn(&Value, &Watch) -> Answer,
@@ -87,8 +88,8 @@ fn numbers(genome: &Value) -> Vec<f64> {
         .collect()
 }
 
-/// Claim: the search comes close to the best of each sort of genome, with and without generations, and makes
-/// as many evaluations as it was given. Method: functions whose best value is known.
+/// Generational and asynchronous search approach the known optimum for each parameter type and use
+/// exactly the evaluation budget.
 #[test]
 fn finds_the_best_genomes() {
     type Score = fn(&Value) -> f64;
@@ -123,8 +124,8 @@ fn finds_the_best_genomes() {
     }
 }
 
-/// Claim: with two goals the solutions lie near the best front, spread over it. Method: ZDT1 (Zitzler, Deb and
-/// Thiele 2000) with ten numbers; the hypervolume below (1.1, 1.1) is 0.87 of a front without gaps.
+/// With two objectives, the solutions cover the Pareto front of 10-dimensional ZDT1 (Zitzler, Deb
+/// and Thiele 2000), whose hypervolume at (1.1, 1.1) is 0.87.
 #[test]
 fn two_goals() {
     let zdt1 = |genome: &Value| {
@@ -145,9 +146,8 @@ fn two_goals() {
     assert!(volume > 0.99 * 0.8767, "{volume} of {}", best.len());
 }
 
-/// Claim: what is no value is told and costs its genome alone; a program that never gives one ends the job; a
-/// goal can be to have more, and earlier genomes are tried first.
-/// Method: a program that answers every third genome with something else, and one that always does.
+/// An invalid result fails only its genome, and only invalid results fail the job. Maximization
+/// works, and warm-start genomes are evaluated first.
 #[test]
 fn wrong_answers_and_known_genomes() {
     let start =
@@ -189,9 +189,8 @@ fn wrong_answers_and_known_genomes() {
     assert!(error.contains("got \"good\""), "{error}");
 }
 
-/// Claim: genomes whose intermediate values are worse than the median of earlier ones are ended there, with both
-/// sorts of goals, and the search finds the best all the same. Method: a program that comes closer to its value in
-/// ten steps and ends as it is told.
+/// Genomes with intermediate values worse than the median stop early, in both directions, and the
+/// search still finds the optimum.
 #[test]
 fn bad_genomes_end_early() {
     for (goal, sign) in [("minimize", 1.0), ("maximize", -1.0)] {
@@ -241,11 +240,11 @@ fn bad_genomes_end_early() {
         "directions = [\"minimize\", \"minimize\"]\nearly_stop = 3",
     );
     let error = parse("job.toml", &two).unwrap_err().to_string();
-    assert!(error.contains("one goal"), "{error}");
+    assert!(error.contains("a single objective"), "{error}");
 }
 
-/// Claim: with generations the same genomes come whatever order results arrive in, with several goals and with
-/// evaluations that end early too. Method: both with results from the back and from the front.
+/// Generational search is independent of the order of results, including with several objectives or
+/// early stopping.
 #[test]
 fn order_of_results_changes_nothing() {
     let goals = "directions = [\"minimize\", \"minimize\"]";
@@ -279,7 +278,7 @@ fn order_of_results_changes_nothing() {
     }
 }
 
-/// Claim: a genome that no item could hold, and fields that would change nothing, are refused in the job file.
+/// The job file rejects oversized genomes and keys that would have no effect.
 #[test]
 fn impossible_genomes_are_refused() {
     for (genome, words) in [
@@ -288,7 +287,7 @@ fn impossible_genomes_are_refused() {
             "at most 64512 characters",
         ),
         ("x = { integer = [1, 5], log = true }", "`real` with it"),
-        ("x = { bits = 5, count = 2 }", "say how many"),
+        ("x = { bits = 5, count = 2 }", "already set the length"),
         ("x = { integer = [0.2, 0.8] }", "a whole number between"),
     ] {
         let error = parse("job.toml", &job(genome, "")).unwrap_err().to_string();
@@ -297,8 +296,8 @@ fn impossible_genomes_are_refused() {
     assert!(parse("job.toml", &job("x = { bits = 10000 }", "")).is_ok());
 }
 
-/// Claim: after a retraction the population is evaluated again, whenever it comes, and also if it comes twice.
-/// Method: all values before it are too good, all later ones are 1; after each number of results.
+/// A retraction re-evaluates the population, at any point in the search and even if it is delivered
+/// twice.
 #[test]
 fn retracted_values_do_not_win() {
     let demand = DemandId(1);

@@ -1,10 +1,9 @@
-//! Which data a job is about.
+//! Tests of dataset digest pinning.
 
 use super::*;
 
-/// Claim: once a training has read the data, every call names their content, so that neither other
-/// files nor answers from the cache about other files can get into the job; the result names it
-/// too. Rows on different test images are no result.
+/// After the first training run, every call carries the dataset digest. Mismatched test data fails
+/// the job.
 #[test]
 fn calls_name_the_content_of_the_data() {
     let record = run(JOB, Order::First, None);

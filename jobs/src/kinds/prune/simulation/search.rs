@@ -1,11 +1,11 @@
-//! What the search asks for.
+//! Tests of the chromosomes that the search evaluates.
 
 use super::*;
 use crate::kinds::prune::search::SearchState;
 use crate::network::NetworkSpec;
 
-/// Claim: generation 0 holds the full net (random masks alone answer at chance, and the size term
-/// would rule), no chromosome has an empty layer, and best fitness never decreases.
+/// Generation 0 includes the unpruned network, no layer is empty, and the best fitness never
+/// decreases.
 #[test]
 fn the_search_keeps_its_promises() {
     for preset in ["default", "paper"] {
@@ -38,8 +38,7 @@ fn is_filled(network: &NetworkSpec, genome: &Chromosome) -> bool {
     formula.parameters(&widths) <= budget && (0..widths.len()).all(is_largest)
 }
 
-/// Claim: with the preset `default`, every net of generation 0 but the full one and every child of
-/// a crossover or a mutation has the wanted size; with `repair = false` many children have not.
+/// Offspring fill the parameter budget exactly when `repair` is enabled.
 #[test]
 fn children_have_the_wanted_size() {
     for is_fit in [true, false] {
@@ -69,9 +68,7 @@ fn children_have_the_wanted_size() {
     }
 }
 
-/// Claim: an elite keeps the score that it was chosen for, so that the best fitness never falls, also
-/// where the same net answers worse when it is asked again.
-/// Method: three generations of which each answers worse than the one before, elites included.
+/// Elites keep their scores even if re-evaluation scores lower.
 #[test]
 fn elites_keep_their_scores() {
     let driver = parse("job.toml", JOB).unwrap().driver;

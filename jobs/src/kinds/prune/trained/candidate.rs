@@ -1,4 +1,4 @@
-//! Candidates: real numbers that give widths and filters.
+//! Real-valued encoding of layer widths and filter choices.
 
 use super::super::allocation::grown;
 use crate::evolution::{Chromosome, strongest};
@@ -7,25 +7,25 @@ use crate::random::Stream;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
-/// Shares of a convolution and of a dense layer in random widths: from, to. Only ratios count. A dense layer
-/// has most of the parameters and loses least with them.
+/// Sampling ranges of width ratios. Dense layers get less: they hold most parameters and are least
+/// sensitive to pruning.
 const CONV_SHARES: [f64; 2] = [0.25, 1.0];
 const DENSE_SHARES: [f64; 2] = [0.05, 0.5];
-/// How often, and how far, a child's shares move (natural logarithm) and its keys (standard deviations).
+/// Mutation probability and standard deviation for log width ratios; `KEY_MOVES` is the same for
+/// keys.
 const SHARE_MOVES: (f64, f64) = (0.4, 0.4);
 const KEY_MOVES: (f64, f64) = (0.1, 0.7);
 
-/// A share for each layer and a key for each filter. The shares are scaled to the wanted size, which gives
-/// the widths; of each layer the filters with the highest keys stay. So every candidate has the wanted size,
-/// and small changes of the numbers are small changes of the net.
+/// A width ratio per layer and a random key per filter. Ratios are scaled to the budget and each
+/// layer keeps its highest keys, so every candidate has the target size and mutations are local.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Candidate {
-    /// Natural logarithms.
+    /// Natural logarithm of each layer's width ratio.
     shares: Vec<f64>,
     keys: Vec<f32>,
 }
 
-/// What all candidates for one network have in common.
+/// Search space of one network.
 pub(super) struct Space {
     layers: Vec<Range<u32>>,
     filters: Vec<u32>,
@@ -77,7 +77,7 @@ impl Space {
         }
     }
 
-    /// Each layer comes from one of two parents; then some shares and some keys move.
+    /// Applies per-layer uniform crossover, then Gaussian mutation.
     pub(super) fn breed(&self, parents: [&Candidate; 2], stream: &mut Stream) -> Candidate {
         let mut child = parents[0].clone();
         for (layer, genes) in self.layers.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! `curve.json`: size against accuracy, and what people see of it.
+//! `curve.json` and the size-accuracy report.
 
 use super::super::calls::TuneResult;
 use super::super::report::{filters, series, size_and_accuracy};
@@ -13,13 +13,13 @@ use crate::report::{
 use crate::step::error;
 use serde::{Deserialize, Serialize};
 
-/// Where a net comes from.
+/// Pruning method that produced a network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Net {
-    /// Before pruning.
+    /// Unpruned network.
     Full,
-    /// The search.
+    /// Result of the evolutionary search.
     Evolved,
     /// L1-norm pruning at the best of as many random widths as the search tried.
     L1BestWidths,
@@ -27,7 +27,7 @@ pub enum Net {
     L1EvolvedWidths,
     /// L1-norm pruning with the same share of every layer.
     L1Uniform,
-    /// The same, with the search's steps spent on fine-tuning.
+    /// Uniform L1-norm pruning, with the search's step budget added to fine-tuning.
     L1EqualBudget,
 }
 
@@ -49,32 +49,32 @@ impl Net {
 pub struct Curve {
     /// Steps of the short and of the long fine-tuning.
     pub steps: [u32; 2],
-    /// By size, net and steps.
+    /// Rows sorted by compression, method and steps.
     pub rows: Vec<Row>,
-    /// For each size the least loss after each generation: of the search, and of random widths.
+    /// Best loss per size and generation, as `[evolved, random widths]`.
     pub losses: Vec<Vec<[f64; 2]>>,
 }
 
 /// A net after some steps of fine-tuning.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Row {
-    /// Where it comes from.
+    /// Pruning method.
     pub net: Net,
-    /// The full net has at least so many times as many parameters.
+    /// Target compression ratio.
     pub compression: f64,
     /// Filters of each layer that can be pruned.
     pub widths: Vec<u32>,
-    /// Parameters.
+    /// Parameter count.
     pub parameters: u64,
-    /// Multiplications for one image.
+    /// Multiply-accumulates per image.
     pub macs: u64,
     /// Steps of fine-tuning.
     pub steps: u32,
-    /// Trainings, with different orders of images, of which the accuracy is the mean.
+    /// Number of runs with different data orders that are averaged.
     pub runs: u32,
-    /// Share of the test images that are answered correctly.
+    /// Test accuracy in `[0, 1]`.
     pub accuracy: f64,
-    /// Whether it is the net that the job gives for this size: the best on the selection images.
+    /// Whether this is the selected model of its size, by validation accuracy.
     pub is_selected: bool,
 }
 
@@ -98,7 +98,8 @@ impl Row {
             )
         });
         if total == 0 || correct > total {
-            let message = format!("fine-tuning: {correct} correct answers for {total} images");
+            let message =
+                format!("fine-tuning: invalid score, {correct} correct of {total} images");
             return Err(error(message));
         }
         let small = network.pruned(genome);
@@ -115,14 +116,14 @@ impl Row {
         })
     }
 
-    /// Place in the file.
+    /// Returns the row's sort key.
     pub(super) fn order(&self) -> (f64, Net, u32) {
         (self.compression, self.net, self.steps)
     }
 }
 
 impl Curve {
-    /// Numbers that the job is known by: accuracies of the nets that it gives, then of all that were trained.
+    /// Returns the accuracies of the selected models, then of all fine-tuned ones.
     pub(super) fn metrics(&self) -> Vec<(String, f64)> {
         let trained = || self.rows.iter().filter(|row| row.steps > 0);
         let given = trained().filter(|row| row.is_selected);
@@ -136,7 +137,7 @@ impl Curve {
     }
 }
 
-/// Tables and pictures; `None` where the job's fitness does not train.
+/// Builds the report, or returns `None` for a one-shot job.
 pub(in super::super) fn report(
     title: &str,
     files: &dyn Files,
@@ -164,7 +165,7 @@ pub(in super::super) fn report(
 
 fn table(curve: &Curve) -> Table {
     let [short, long] = curve.steps;
-    // One line for each net, whose rows stand behind each other.
+    // One line per network; its rows are adjacent.
     let nets = curve
         .rows
         .chunk_by(|a, b| (a.compression, a.net) == (b.compression, b.net));
@@ -229,7 +230,7 @@ fn picture(name: &'static str, title: &str, curve: &Curve, steps: u32) -> Pictur
     size_and_accuracy(name, title, &subtitle, drawn)
 }
 
-/// What the search finds beside random widths, for the smallest net.
+/// Plots the best loss of the search and of random widths for the smallest size.
 fn losses(title: &str, curve: &Curve) -> Picture {
     let losses = curve.losses.last().map_or(&[][..], Vec::as_slice);
     let points = |which: usize| {

@@ -19,11 +19,10 @@ use evoring_protocol::work::Progress;
 use serde::{Deserialize, Serialize};
 
 const STAGES: [&str; 3] = ["train", "search", "finetune"];
-/// Orders of images over which the accuracy after a short training is averaged: two of them differ by 2
-/// points for one net.
+/// Short fine-tuning runs to average; accuracy varies by 2 points between data orders.
 const SHORT_TRAININGS: u32 = 4;
 
-/// The driver.
+/// Driver of a pruning job with trained fitness.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TrainedDriver {
     job: TrainedJob,
@@ -71,9 +70,9 @@ struct FinalTraining {
     size: Option<u32>,
     genome: Chromosome,
     steps: u32,
-    /// Trainings with different orders of images.
+    /// Number of runs, each with a different data order.
     orders: u32,
-    /// Whether it may be the net that the job gives: it is scored on the selection images too, and kept.
+    /// Whether the run can be selected; if so, it is also validated and its weights are saved.
     is_long: bool,
 }
 
@@ -99,7 +98,7 @@ impl Driver for TrainedDriver {
     }
 
     fn on(&mut self, event: &DriverEvent) -> Result<Vec<DriverAction>, DriverError> {
-        // Answers to what was still open when the job ended.
+        // Ignore results that arrive after the job has finished.
         if self.phase == Phase::End {
             return Ok(Vec::new());
         }
@@ -136,7 +135,7 @@ impl Driver for TrainedDriver {
                 step.demands.close(*demand)?;
                 on_map(job, phase, results, &mut step)?
             }
-            (event, _) => return Err(error(format!("{event:?} does not fit the job's stage"))),
+            (event, _) => return Err(error(format!("unexpected {event:?} in the current stage"))),
         };
         Ok(step.actions)
     }
@@ -147,14 +146,14 @@ fn fail(error: String, step: &mut Step<'_>) -> Phase {
     Phase::End
 }
 
-/// The full net is trained: its filters are ranked.
+/// Handles the trained unpruned network and starts ranking its filters.
 fn on_full(job: &mut TrainedJob, bytes: &[u8], step: &mut Step<'_>) -> Result<Phase, DriverError> {
     let trained: TrainResult = result("training", bytes)?;
     let found = trained.found.as_ref();
-    let found = found.ok_or_else(|| error("training: nothing is said of the images"))?;
+    let found = found.ok_or_else(|| error("training: the result lacks dataset metadata"))?;
     step.artifact("full.safetensors", trained.weights);
     step.artifact("classes.json", found.class_names);
-    // From here on every call names the content that it is about.
+    // All later calls carry the dataset digest.
     if let Err(error) = job.train.enter(found) {
         return Ok(fail(error, step));
     }
@@ -217,11 +216,11 @@ fn on_map(
             finish(job, &full, &sizes, &trainings, results, step)?;
             Ok(Phase::End)
         }
-        _ => Err(error("results of a map, where none runs")),
+        _ => Err(error("unexpected map results: no map is running")),
     }
 }
 
-/// Results of `count` orders that were scored on one part each.
+/// Decodes `count` results with one score each.
 fn tuned(what: &str, bytes: &[Vec<u8>], count: usize) -> Result<Vec<Tuned>, DriverError> {
     let results: Vec<TuneResult> = results(what, bytes, count)?;
     let first = |result: &TuneResult| result.scores.first().copied();
@@ -283,7 +282,7 @@ fn progress(job: &TrainedJob, sizes: &[SizeSearch], generation: u32) -> DriverAc
     }
 }
 
-/// Trains the best of both searches again, in another order of images, for images that no fitness saw.
+/// Retrains the finalists with another data order and evaluates them on the validation set.
 fn choose(
     job: &TrainedJob,
     full: Full,
@@ -303,7 +302,7 @@ fn choose(
     Ok(Phase::Choose { full, sizes })
 }
 
-/// Trains what was chosen, and its rivals, for a short and for a long time.
+/// Starts short and long fine-tuning of the winners and baselines.
 fn on_finalists(
     job: &TrainedJob,
     full: Full,
@@ -338,7 +337,7 @@ fn on_finalists(
         let (evolved, random) = (best(evolved)?, best(random)?);
         trainings.extend(size_trainings(job, &space, index, size, [evolved, random]));
     }
-    // Long ones first: nobody waits for one that began last.
+    // Longest first, to minimize the makespan.
     trainings.sort_by_key(|training| std::cmp::Reverse(training.steps));
     let items = trainings
         .iter()
@@ -410,7 +409,7 @@ fn training_items(job: &TrainedJob, training: &FinalTraining) -> impl Iterator<I
         .into_iter()
 }
 
-/// Writes the curve, and of each size the net that does best on the selection images.
+/// Writes the curve and each size's best model by validation accuracy.
 fn finish(
     job: &TrainedJob,
     full: &Full,
@@ -427,7 +426,7 @@ fn finish(
     let trained: Vec<TuneResult> = results("fine-tuning", bytes, count)?;
     let mut left = trained.as_slice();
     let mut rows = Vec::new();
-    // Of each size: correct answers on the selection images, row, weights.
+    // Best (validation count, row, weights) per size.
     let mut given: Vec<Option<(u32, usize, Digest)>> = vec![None; sizes.len()];
     for (at, training) in trainings.iter().enumerate() {
         let (own, others) = left.split_at(training.orders as usize);
@@ -441,7 +440,7 @@ fn finish(
             size,
             own,
         )?);
-        // One that diverged is no result.
+        // Skip diverged runs.
         let selection = own[0].scores.get(1).filter(|tuned| tuned.loss.is_finite());
         let selection = selection.map(|tuned| tuned.score.correct);
         if let (Some(size), Some(correct), Some(weights)) =
@@ -481,7 +480,7 @@ fn finish(
     Ok(())
 }
 
-/// Gives the net of a size: its weights, and the names of its classes.
+/// Emits the model artifacts for one size.
 fn give(
     network: &NetworkSpec,
     size: &SizeSearch,

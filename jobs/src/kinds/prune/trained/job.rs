@@ -1,4 +1,4 @@
-//! Parameters of a job whose fitness trains, and their sections of a job file.
+//! Parameters and job file sections of a search with trained fitness.
 
 use super::super::job_file::{ALLOCATION_LAYERS, FullNet};
 use crate::calls::{Classifier, Recipe, TrainCall, Training};
@@ -9,27 +9,27 @@ use crate::network::NetworkSpec;
 use crate::step::error;
 use serde::{Deserialize, Serialize};
 
-/// Sizes of one job: each has ten of the job's metrics.
+/// Maximum compression ratios per job; each adds ten metrics.
 const MAX_SIZES: usize = 6;
-/// Keys of the candidates of all sizes: the driver's state stays within some MiB.
+/// Maximum filter keys over all candidates, which limits driver state to a few MiB.
 const MAX_KEYS: u64 = 1 << 20;
 
 /// A job of kind `evolve.prune` with `fitness = "trained"`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TrainedJob {
-    /// Training of the full net; the driver enters what it finds out about the images.
+    /// Training of the unpruned network, completed with the dataset metadata.
     pub train: TrainCall,
-    /// Fewest and most ranks of it.
+    /// Minimum and maximum world size of that training.
     pub ranks: [u32; 2],
-    /// Search.
+    /// Search settings.
     pub search: TrainedSearch,
-    /// Training of every small net, in the search and after it. Its epochs do not count.
+    /// Fine-tuning recipe during and after the search. `epochs` is ignored.
     pub tune: Recipe,
     /// Steps of the long fine-tuning.
     pub long_steps: u32,
 }
 
-/// What the search does, for each size.
+/// Search settings, applied to each size.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TrainedSearch {
     /// The nets have at most N / this many parameters.
@@ -38,13 +38,13 @@ pub struct TrainedSearch {
     pub steps: u32,
     /// Candidates of the first generation.
     pub population_size: u32,
-    /// Generations bred after it.
+    /// Number of generations after the first.
     pub generations: u32,
-    /// Candidates of each of those.
+    /// Offspring per generation.
     pub num_offspring: u32,
-    /// The best of all generations, from which they are bred.
+    /// Number of all-time best candidates used as parents.
     pub num_parents: u32,
-    /// Best candidates that train again and are compared on the selection images.
+    /// Number of candidates retrained and compared on the validation set.
     pub num_finalists: u32,
 }
 
@@ -74,7 +74,7 @@ impl TrainedJob {
     }
 }
 
-/// Reads `[search]`, of which `fitness` was read, and `[finetune]`; `None` where a defect was reported.
+/// Parses the rest of `[search]` and `[finetune]`, or reports an error and returns `None`.
 pub(in super::super) fn read(
     top: &mut Section<'_>,
     mut section: Section<'_>,

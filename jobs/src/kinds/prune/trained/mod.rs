@@ -1,9 +1,9 @@
-//! The search whose fitness trains: every candidate learns for a few steps before it is judged, because a
-//! net behind batch norm answers at chance as it was cut.
+//! Pruning search that briefly fine-tunes every candidate, because networks with batch norm perform
+//! at chance right after pruning.
 //!
-//! [`TrainedDriver`] trains the full net, ranks its filters, breeds candidates for all wanted sizes at once
-//! beside L1-norm prunings at random widths, and trains the best of both, for a short and for a long time.
-//! `candidate` is what is bred, `job` the parameters and their sections of a job file, `curve` what came out.
+//! [`TrainedDriver`] trains the unpruned network, ranks its filters, and evolves candidates for all
+//! target sizes alongside L1-norm baselines with random widths. The best of both then get short and
+//! long fine-tuning.
 
 mod candidate;
 mod curve;

@@ -7,15 +7,15 @@ use crate::evolution::Chromosome;
 use crate::random::Stream;
 use serde::{Deserialize, Serialize};
 
-/// Where it stands.
+/// Search state for one target size.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct SizeSearch {
-    /// The full net has so many times as many parameters.
+    /// Target compression ratio.
     compression: f64,
     budget: u64,
     /// The best candidates so far with their losses, best first: of the search, and of random widths.
     best: [Vec<(f64, Candidate)>; 2],
-    /// What is trained now: what the search bred, then random widths. The first generation is both.
+    /// Candidates being trained: offspring, then random widths. Generation 0 counts as both.
     tried: Vec<Candidate>,
     /// Least loss of either after each generation.
     history: Vec<[f64; 2]>,
@@ -32,7 +32,7 @@ impl SizeSearch {
         }
     }
 
-    /// `20x`: of its folder, and for people.
+    /// Returns the directory and display name, such as `20x`.
     pub(super) fn name(&self) -> String {
         format!("{}x", self.compression)
     }
@@ -60,7 +60,7 @@ impl SizeSearch {
         &self.history
     }
 
-    /// The last of them.
+    /// Returns the latest best losses.
     pub(super) fn losses(&self) -> [f64; 2] {
         self.history.last().copied().unwrap_or([f64::INFINITY; 2])
     }
@@ -81,7 +81,7 @@ impl SizeSearch {
         let child = |_| {
             let count = parents.len() as u64;
             let first = bred.below(count);
-            // Another one, if there is one.
+            // Pick a second parent distinct from the first.
             let second = (first + 1 + bred.below(count - 1)) % count;
             let pair = [first, second].map(|parent| &parents[parent as usize].1);
             space.breed(pair, &mut bred)
@@ -91,7 +91,7 @@ impl SizeSearch {
         self.tried = tried;
     }
 
-    /// Enters what the generation came to.
+    /// Records the generation's losses.
     pub(super) fn enter(&mut self, search: &TrainedSearch, tuned: &[Tuned]) {
         let is_first = self.history.is_empty();
         let size = search.num_parents.max(search.num_finalists) as usize;

@@ -1,4 +1,4 @@
-//! Whole jobs with made-up kernels; the driver is encoded and decoded between every two steps.
+//! End-to-end tests with fake kernels. The driver is serialized between steps.
 
 use super::super::calls::{TUNE, TuneResult, Tuned};
 use super::{Curve, Net};
@@ -35,7 +35,7 @@ compression_ratios = [4, 8]
 generations = 6
 "#;
 
-/// What a job gave out.
+/// Recorded outputs of a job.
 #[derive(Default)]
 struct Record {
     /// Files and artifacts.
@@ -95,8 +95,8 @@ fn run(change: impl Fn(TuneResult) -> TuneResult) -> Record {
     }
 }
 
-/// Claim: a job gives one net for each size, which fits into it; the search does not lose to random widths with as
-/// many trainings, and losses never rise; the same job gives the same files again.
+/// A job deterministically selects one network per size, and the search is no worse than random
+/// widths.
 #[test]
 fn a_net_for_each_size() {
     let record = run(|result| result);
@@ -131,7 +131,7 @@ fn a_net_for_each_size() {
     assert_eq!(run(|result| result).files, record.files);
 }
 
-/// Claim: one training that diverges is only a bad candidate; if all do, the job ends and says what may help.
+/// A diverged run is only a bad candidate; if all diverge, the job fails with a hint.
 #[test]
 fn trainings_that_diverge() {
     let diverged = |mut result: TuneResult| {

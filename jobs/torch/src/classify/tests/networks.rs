@@ -37,9 +37,8 @@ fn small() -> Classifier {
     }
 }
 
-/// Claim: a backbone and a script learn; each epoch and the answers for the test images are told; one and
-/// four ranks write the same bytes, and so does a training that goes on from a checkpoint. Method: three
-/// classes of drawn shapes; checkpoints every 6 of 49 steps, some between an epoch and its score.
+/// Backbones and TorchScript modules learn and report metrics, with identical bytes on one or four
+/// ranks and after resuming.
 #[test]
 fn any_network_is_trained_and_scored() {
     let fixture = fixture();
@@ -101,8 +100,7 @@ fn any_network_is_trained_and_scored() {
     }
 }
 
-/// Claim: a script keeps what it has frozen, and its running statistics. Method: the trained file, read
-/// again, beside the one from before.
+/// Training leaves a TorchScript module's frozen parameters unchanged.
 #[test]
 fn scripts_keep_what_is_frozen() {
     let fixture = fixture();
@@ -131,8 +129,8 @@ fn scripts_keep_what_is_frozen() {
     );
 }
 
-/// Claim: weights of a file are taken, but for a last layer with other classes; a file that is not there is
-/// named with what to do, and so is a script that gives something else than classes.
+/// Pretrained weights load except for a mismatched head; missing files and wrong output shapes are
+/// reported.
 #[test]
 fn given_weights() {
     let fixture = fixture();
@@ -175,8 +173,7 @@ fn given_weights() {
     );
 }
 
-/// Claim: a script that was traced while training is refused, and so is a file that is none, each with its
-/// path; nothing else says how batch norm and dropout work in it.
+/// Modules traced in training mode and invalid files are rejected with their path.
 #[test]
 fn unfit_scripts_are_refused() {
     let fixture = fixture();
@@ -197,7 +194,7 @@ fn unfit_scripts_are_refused() {
     }
 }
 
-/// Claim: the sizes by which job files are checked are those of the networks.
+/// The sizes by which job files are checked are those of the networks.
 #[test]
 fn backbones_have_the_size_that_is_said() {
     for (name, backbone) in Backbone::NAMES {
@@ -212,8 +209,7 @@ fn backbones_have_the_size_that_is_said() {
     }
 }
 
-/// Claim: what a job left tells the classes of other pictures, whatever folder they lie in, and passes over a
-/// broken one. Method: the trained backbone and a report, as a user has them; pictures of the test side.
+/// A job's results classify images in any directory and skip corrupt ones.
 #[test]
 fn results_classify_other_pictures() {
     let fixture = fixture();

@@ -1,11 +1,11 @@
-//! What is read again, and what is refused, when the content of files changes.
+//! What is read again, and what is rejected, when the content of files changes.
 
 use super::*;
 use std::time::SystemTime;
 
-/// Claim: a side comes from memory while its files stay as they are, and is read again after any
-/// of them was written: in place, and as a new file. Method: the sizes stay the same; the time of
-/// the write in place is set, so that the clock's resolution does not matter.
+/// A side comes from memory while its files stay as they are, and is read again after any of them
+/// was written: in place, and as a new file. Method: the sizes stay the same; the time of the write
+/// in place is set, so that the clock's resolution does not matter.
 #[test]
 fn changed_files_are_read_again() {
     let (folder, spec) = idx_folder(false);
@@ -31,8 +31,8 @@ fn changed_files_are_read_again() {
     assert!(load(&spec, Side::Train).unwrap_err().can_retry());
 }
 
-/// Claim: a call that names a content is refused on other data, naming file, expected and got, and
-/// another worker may have the right ones; the test side is not concerned.
+/// A call that names a content is rejected on other data, naming file, expected and got, and
+/// another worker may have the right ones; the test split is not concerned.
 #[test]
 fn data_of_other_content_are_refused() {
     let (folder, spec) = idx_folder(false);
@@ -52,8 +52,8 @@ fn data_of_other_content_are_refused() {
     load(&named(other), Side::Test).unwrap();
 }
 
-/// Claim: the digest depends on images and labels, and not on the files that they came in.
-/// Method: plain and compressed IDX and `.npz`, channels first and last; every kind of change.
+/// The digest depends on images and labels, and not on the files that they came in. Method: plain
+/// and compressed IDX and `.npz`, channels first and last; every kind of change.
 #[test]
 fn the_digest_is_that_of_the_images() {
     let digest = |spec: &DataSpec| load(spec, Side::Train).unwrap().digest;
@@ -99,8 +99,8 @@ fn the_digest_is_that_of_the_images() {
     assert_eq!(all.len(), 6);
 }
 
-/// Claim: both sides of a folder must have the same classes, or their labels would not mean the
-/// same. Method: as many folders on both sides, of which one has another name.
+/// Both sides of a directory must have the same classes, or their labels would not mean the same.
+/// Method: as many directories on both splits, of which one has another name.
 #[test]
 fn sides_with_other_classes_are_refused() {
     let folder = tempfile::tempdir().unwrap();

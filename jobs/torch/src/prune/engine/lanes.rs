@@ -25,7 +25,7 @@ impl Lanes {
     pub const ZERO: Self = Self([0.0; LANES]);
 }
 
-/// Where the windows of a convolution lie in its input planes.
+/// Geometry of a convolution's sliding windows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Windows {
     /// Rows of output.
@@ -36,11 +36,11 @@ pub struct Windows {
     pub stride: usize,
 }
 
-/// For each window and each of [`ROWS`] filters: `start + Σ weight · input[window + offset]`, in the
-/// order of `offsets`. `sums[row · windows + window]` receives the results.
+/// For each window and each of [`ROWS`] filters: `start + Σ weight · input[window + offset]`, in
+/// the order of `offsets`. `sums[row · windows + window]` receives the results.
 ///
 /// # Panics
-/// If an offset lies outside the input or `sums` is too short.
+/// Panics if an offset lies outside the input or `sums` is too short.
 pub fn accumulate(
     input: &[Lanes],
     windows: Windows,
@@ -104,8 +104,8 @@ fn accumulate_with(
 mod tests {
     use super::*;
 
-    /// Claim: with and without vector instructions the bits are the same, and they are those of a
-    /// plain chain of fused multiply-adds. Method: compare all three on random values.
+    /// With and without vector instructions the bits are the same, and they are those of a plain
+    /// chain of fused multiply-adds. Method: compare all three on random values.
     #[test]
     fn every_instruction_set_gives_the_same_bits() {
         let mut stream =

@@ -58,7 +58,7 @@ struct Step {
 }
 
 impl Engine {
-    /// `images` is `[image][channel][row][column]`, normalised; `tensor` gives the weights by layer
+    /// `images` is `[image][channel][row][column]`, normalized; `tensor` gives the weights by layer
     /// and name. The network must have passed `validate`.
     pub fn new(
         spec: &NetworkSpec,
@@ -149,7 +149,7 @@ impl Engine {
         );
     }
 
-    /// Correct answers of a chromosome that [`NetworkSpec::fits`].
+    /// Counts the correct predictions of a chromosome that satisfies [`NetworkSpec::fits`].
     pub fn score(&mut self, chromosome: &Chromosome) -> Score {
         let mut correct = 0;
         self.run(chromosome, |logits, labels| {
@@ -174,7 +174,8 @@ impl Engine {
         all
     }
 
-    /// Runs the small net and hands over logits (one value per class) and labels, block by block.
+    /// Runs the small network and hands over logits (one value per class) and labels, block by
+    /// block.
     fn run(&mut self, chromosome: &Chromosome, mut take: impl FnMut(&[Lanes], &[u32])) {
         let kept = self.spec.kept(chromosome);
         let last = self.plan.stages.len() - 1;
@@ -215,7 +216,7 @@ impl Engine {
         }
     }
 
-    /// What has to be computed at each stage, from the last one back to where everything is there.
+    /// Plans each stage's work, from the last stage back to the first fully cached one.
     fn steps(
         &mut self,
         chromosome: &Chromosome,
@@ -228,7 +229,7 @@ impl Engine {
         for index in (0..=last).rev() {
             let stage = &self.plan.stages[index];
             let filters = kept.get(index).unwrap_or(&classes);
-            // Without a stage in front, or behind the first, whose outputs are all there.
+            // The first stage's outputs are precomputed.
             if index == 0 && last > 0 {
                 break;
             }
@@ -284,13 +285,12 @@ impl Engine {
         step.packed.run(stage, input, output, &mut self.scratch);
     }
 
-    /// Images of the part.
+    /// Returns the number of evaluation images.
     pub fn images(&self) -> usize {
         self.labels.len()
     }
 
-    /// Multiplications made since the beginning, for the images of the part and without those for
-    /// the first stage's shared outputs.
+    /// Returns the multiplications performed so far, excluding the precomputed first stage.
     pub fn multiplications(&self) -> u64 {
         self.multiplications
     }

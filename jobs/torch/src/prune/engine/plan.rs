@@ -4,7 +4,7 @@ use super::lanes::{Lanes, Windows};
 use crate::nn::BATCH_NORM_EPSILON;
 use evoring_jobs::network::{Layer, NetworkSpec, Shape};
 
-/// Something that is done to the values of one filter.
+/// An operation on one filter's outputs.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Op {
     /// Batch norm in evaluation: scale · value + shift. One pair for each filter, or behind a
@@ -26,21 +26,21 @@ pub enum Op {
 /// Values of one channel for one block of images.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Plane {
-    /// Rows.
+    /// Height without padding.
     pub height: usize,
-    /// Columns.
+    /// Width without padding.
     pub width: usize,
-    /// Zeros around, for the convolution that reads it.
+    /// Zero padding for the next convolution.
     pub padding: usize,
 }
 
 impl Plane {
-    /// Distance of two rows.
+    /// Returns the row stride, including padding.
     pub fn stride(self) -> usize {
         self.width + 2 * self.padding
     }
 
-    /// Values with the zeros around.
+    /// Returns the number of values, including padding.
     pub fn values(self) -> usize {
         self.stride() * (self.height + 2 * self.padding)
     }
@@ -66,11 +66,11 @@ pub struct Stage {
     pub channels: usize,
     /// Values of one input channel.
     pub input: Plane,
-    /// Where the values of one window lie in an input channel.
+    /// Offsets of one window's values within an input channel.
     pub taps: Vec<u32>,
-    /// The windows.
+    /// Sliding-window geometry.
     pub windows: Windows,
-    /// What follows.
+    /// Operations applied after the layer.
     pub ops: Vec<Op>,
     /// Values of one filter behind `ops`.
     pub output: Plane,
@@ -82,11 +82,11 @@ pub struct Stage {
 /// The whole network.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Plan {
-    /// What is done to the input before the first stage.
+    /// Operations applied before the first stage.
     pub prelude: Vec<Op>,
     /// Values of one input channel behind the prelude.
     pub input: Plane,
-    /// The stages.
+    /// Stages in forward order.
     pub stages: Vec<Stage>,
 }
 
@@ -101,7 +101,7 @@ impl Stage {
         self.biases[filter]
     }
 
-    /// Values that [`Op`]s see first: the outputs of one filter.
+    /// Returns the number of outputs per filter before any [`Op`].
     pub fn sums(&self) -> usize {
         self.windows.height * self.windows.width
     }

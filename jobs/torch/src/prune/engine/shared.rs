@@ -1,9 +1,8 @@
-//! What chromosomes share: outputs of filters, kept until memory is needed.
+//! LRU cache of filter outputs shared between chromosomes.
 //!
-//! What a filter gives depends on the genes of the layers in front of it, and on nothing else of
-//! the chromosome. Breeding copies long runs of genes, so most of a child's filters have been
-//! computed for a parent: crossover or inversion of a segment leaves every layer in front of the
-//! segment as it was. An entry holds the filters of one stage for one choice of genes in front.
+//! A filter's output depends only on the genes of earlier layers. Crossover and inversion preserve
+//! long prefixes, so most of a child's filters were already computed for a parent. An entry holds
+//! one stage's outputs for one gene prefix.
 
 use super::lanes::Lanes;
 use evoring_jobs::evolution::Chromosome;
@@ -14,7 +13,7 @@ pub struct Entry {
     stage: usize,
     /// The genes of the stages in front.
     prefix: Chromosome,
-    /// Which filters have been computed.
+    /// Per-filter flag, set once computed.
     has: Vec<bool>,
     /// `[block][filter][value]`.
     values: Vec<Lanes>,
@@ -30,8 +29,7 @@ pub struct Entries {
     entries: Vec<Entry>,
 }
 
-/// How many entries must fit for a stage to be shared; with fewer, they would push each other out
-/// before they are met again.
+/// Minimum number of entries that must fit for a stage to be cached; fewer would thrash.
 const FEWEST_ENTRIES: usize = 8;
 
 impl Entries {
@@ -105,7 +103,7 @@ impl Entry {
         self.values.len() * size_of::<Lanes>()
     }
 
-    /// Those of `filters` that have not been computed.
+    /// Returns the subset of `filters` not yet computed.
     pub fn missing(&self, filters: &[u32]) -> Vec<u32> {
         filters
             .iter()

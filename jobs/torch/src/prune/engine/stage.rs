@@ -114,7 +114,7 @@ pub fn apply(ops: &[Op], filter: usize, mut width: usize, values: &mut [Lanes]) 
     }
 }
 
-/// What becomes of a window: the values, their width, its upper row and left column, and its side.
+/// Pooling function: takes the values, their width, and the window's row, column and size.
 type Pooling = fn(&[Lanes], usize, usize, usize, usize) -> Lanes;
 
 /// Moves the result of each window to the front; gives how many there are, and their width.

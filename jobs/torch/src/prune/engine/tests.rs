@@ -1,4 +1,4 @@
-//! The engine against libtorch: masked full net, rebuilt small net.
+//! The engine against libtorch: masked full network, rebuilt small net.
 
 use super::*;
 use crate::nn::forward::evaluate_layers;
@@ -8,7 +8,7 @@ use evoring_jobs::network::Layer;
 use evoring_jobs::random::{Purpose, Stream};
 use tch::Tensor;
 
-/// A net with weights as after some training: batch norm has statistics and scales.
+/// A network with weights as after some training: batch norm has statistics and scales.
 struct Case {
     spec: NetworkSpec,
     weights: Weights,
@@ -68,7 +68,7 @@ impl Case {
         chromosome
     }
 
-    /// Logits of the rebuilt net by libtorch.
+    /// Logits of the rebuilt network by libtorch.
     fn rebuilt(&self, chromosome: &Chromosome) -> Vec<f32> {
         let (small, cut) = (
             self.spec.pruned(chromosome),
@@ -152,8 +152,8 @@ fn cases() -> Vec<Case> {
     ]
 }
 
-/// Largest difference of two nets' logits, in units of the largest logit if that is above 1: with
-/// 24 bits nothing better can be asked of larger ones.
+/// Largest difference of two networks' logits, in units of the largest logit if that is above 1:
+/// with 24 bits nothing better can be asked of larger ones.
 fn largest_difference(a: &[f32], b: &[f32]) -> f32 {
     assert_eq!(a.len(), b.len());
     let largest = |values: &mut dyn Iterator<Item = f32>| values.fold(0.0, f32::max);
@@ -161,7 +161,7 @@ fn largest_difference(a: &[f32], b: &[f32]) -> f32 {
     largest(&mut a.iter().zip(b).map(|(a, b)| (a - b).abs())) / unit
 }
 
-/// Claim: the engine, libtorch's rebuilt small net and the masked full net give the same logits
+/// The engine, libtorch's rebuilt small network and the masked full network give the same logits
 /// within 1e-5 (of the largest, if that is above 1), and the same prediction wherever the two best
 /// differ by more than 1e-4. Method: all kinds of layers, random weights and chromosomes.
 #[test]
@@ -196,9 +196,9 @@ fn agrees_with_the_masked_and_the_rebuilt_net() {
     }
 }
 
-/// Claim: what was computed before, how much memory there is, and which images lie beside one
-/// another do not change a bit. Method: the same chromosomes in two orders, with no memory, with
-/// little and with plenty; each image alone.
+/// What was computed before, how much memory there is, and which images lie beside one another do
+/// not change a bit. Method: the same chromosomes in two orders, with no memory, with little and
+/// with plenty; each image alone.
 #[test]
 fn sharing_does_not_change_a_bit() {
     for case in cases() {

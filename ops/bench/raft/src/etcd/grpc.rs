@@ -1,5 +1,5 @@
-//! The two calls of etcd's API (etcdserverpb, v3) that are needed here, with the fields that are
-//! needed of their messages.
+//! Minimal client for etcd's v3 gRPC API (etcdserverpb), with only the two calls and the fields
+//! that are used.
 
 use anyhow::{Context, Result};
 use prost::Message;
@@ -47,46 +47,46 @@ struct ResponseHeader {
     revision: i64,
 }
 
-/// Where a node stands.
+/// Raft status of an etcd node.
 #[derive(Debug, Clone, Copy)]
 pub struct State {
-    /// Its own id.
+    /// Member ID of the node.
     pub member: u64,
-    /// The leader's id, 0 if it knows none.
+    /// Member ID of the leader, or 0 if unknown.
     pub leader: u64,
-    /// The last log entry that it applied.
+    /// Index of the last applied log entry.
     pub applied: u64,
 }
 
-/// One HTTP/2 connection, shared by its copies.
+/// An HTTP/2 connection, shared by its clones.
 #[derive(Debug, Clone)]
 pub struct Link(Channel);
 
 impl Link {
-    /// Connects.
+    /// Connects to the etcd node at `url`.
     pub async fn connect(url: &str) -> Result<Self> {
         let endpoint = Endpoint::from_shared(url.to_owned())?.tcp_nodelay(true);
         Ok(Self(endpoint.connect().await?))
     }
 
-    /// `KV.Put`.
+    /// Calls `KV.Put`.
     pub async fn put(&self, key: &str, value: &str) -> Result<()> {
         let request = PutRequest {
             key: key.into(),
             value: value.into(),
         };
         let response: PutResponse = self.call("/etcdserverpb.KV/Put", request).await?;
-        // Every write makes a revision; none means that this was no answer of etcd's.
-        let header = response.header.context("etcd's answer has no header")?;
-        anyhow::ensure!(header.revision > 0, "etcd's answer has no revision");
+        // Every write creates a revision, so a response without one is invalid.
+        let header = response.header.context("etcd's response has no header")?;
+        anyhow::ensure!(header.revision > 0, "etcd's response has no revision");
         Ok(())
     }
 
-    /// `Maintenance.Status`.
+    /// Calls `Maintenance.Status`.
     pub async fn state(&self) -> Result<State> {
         let path = "/etcdserverpb.Maintenance/Status";
         let response: StatusResponse = self.call(path, StatusRequest {}).await?;
-        let header = response.header.context("etcd's answer has no header")?;
+        let header = response.header.context("etcd's response has no header")?;
         Ok(State {
             member: header.member_id,
             leader: response.leader,

@@ -1,4 +1,4 @@
-//! How to reach a local cluster: its cluster file, what its coordinators announce, one request.
+//! Client access to a local cluster through its cluster file and coordinator announcements.
 
 use crate::cpu;
 use anyhow::{Context, Result, bail};
@@ -9,10 +9,11 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Bound on a connection's making; a dead coordinator on loopback is noticed by nothing else.
+/// Connection timeout, which is the only way to detect a dead coordinator on loopback.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What `evoring local` writes for its clients; relative paths are looked up beside it.
+/// The connection file that `evoring local` writes. Relative paths are resolved against its
+/// directory.
 #[derive(Debug, Deserialize)]
 struct ClusterFile {
     announce: Announce,
@@ -26,16 +27,16 @@ enum Announce {
     Many(Vec<PathBuf>),
 }
 
-/// What a coordinator writes after each start.
+/// The announcement that a coordinator writes after each start.
 #[derive(Debug, Clone, Copy, Deserialize)]
 pub struct Announcement {
-    /// Where it listens.
+    /// Address that the coordinator listens at.
     pub listen: SocketAddr,
-    /// Its process.
+    /// PID of the coordinator.
     pub process: u32,
 }
 
-/// The way to a cluster's coordinators, under one identity.
+/// Announcement paths and credentials for connecting to a cluster's coordinators.
 #[derive(Debug, Clone)]
 pub struct Access {
     announce: Vec<PathBuf>,
@@ -60,7 +61,7 @@ impl Access {
         })
     }
 
-    /// The coordinators that have announced themselves, in the order of the cluster file.
+    /// Returns the available announcements, in the order of the cluster file.
     pub fn announced(&self) -> Vec<Announcement> {
         let read = |path: &PathBuf| serde_json::from_slice(&std::fs::read(path).ok()?).ok();
         self.announce.iter().filter_map(read).collect()
@@ -74,10 +75,10 @@ impl Access {
         Ok(connecting.await?)
     }
 
-    /// The group as its leader sees it, with the connection to the leader.
+    /// Returns a connection to the leader and its view of the group.
     pub async fn leader(&self) -> Result<(Connection, ClusterView)> {
-        let mut problem = "no coordinator that lives has announced itself".to_owned();
-        // Nothing answers for a process that has ended, and waiting for it would be measured.
+        let mut problem = "no live coordinator has announced itself".to_owned();
+        // Skip dead processes, whose connection timeouts would distort the measurement.
         let announced = self.announced().into_iter();
         for Announcement { listen, .. } in announced.filter(|one| cpu::lives(one.process)) {
             let asked = async {
@@ -91,7 +92,7 @@ impl Access {
                 Ok((connection, view)) if leads(&view) => return Ok((connection, view)),
                 Ok((connection, view)) => {
                     connection.close("asked the wrong coordinator");
-                    problem = format!("{} does not lead", view.answered_by);
+                    problem = format!("{} is not the leader", view.answered_by);
                 }
                 Err(error) => problem = format!("{listen}: {error:#}"),
             }
@@ -100,14 +101,14 @@ impl Access {
     }
 }
 
-/// Whether the coordinator that gave this answer leads.
+/// Returns whether `view` came from the leader.
 fn leads(view: &ClusterView) -> bool {
     view.members
         .iter()
         .any(|member| Some(member.id) == view.leader && member.name == view.answered_by)
 }
 
-/// One request on a stream of its own.
+/// Sends one request on a new stream and returns the reply.
 pub async fn ask(connection: &Connection, request: &ClientRequest) -> Result<ClientReply> {
     let (mut sender, mut receiver) = connection.open().await?;
     sender.send(request).await?;
@@ -115,14 +116,14 @@ pub async fn ask(connection: &Connection, request: &ClientRequest) -> Result<Cli
     receiver
         .receive()
         .await?
-        .context("the coordinator ended the stream without an answer")
+        .context("the coordinator closed the stream without a reply")
 }
 
-/// An answer that is not the wanted one, as an error.
+/// Converts an unexpected reply into an error.
 pub fn refusal(reply: &ClientReply) -> anyhow::Error {
     match reply {
         ClientReply::Error(error) => anyhow::anyhow!("{}: {error}", error.code.name()),
-        ClientReply::NotLeader { leader } => anyhow::anyhow!("does not lead; leader: {leader:?}"),
-        _ => anyhow::anyhow!("an answer to another question"),
+        ClientReply::NotLeader { leader } => anyhow::anyhow!("not the leader; leader: {leader:?}"),
+        _ => anyhow::anyhow!("unexpected reply"),
     }
 }

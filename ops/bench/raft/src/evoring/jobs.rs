@@ -1,4 +1,4 @@
-//! Jobs to attach labels to, and many of them.
+//! Job submission helpers: targets for labels, and bulk creation of ended jobs.
 
 use super::access::{ask, refusal};
 use anyhow::{Context, Result};
@@ -10,14 +10,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::task::JoinSet;
 
-/// The smallest job; without workers it waits for ever.
+/// A minimal job, which stays queued because there are no workers.
 const JOB: &str = "name = \"bench\"\nkind = \"evolve.prune\"\n[data]\nset = \"fashion-mnist\"\n[network]\nname = \"lenet\"\n";
-/// Streams of one connection, below the coordinator's limit of 64.
+/// Concurrent streams per connection, below the coordinator's limit of 64.
 const STREAMS: u64 = 48;
-/// Connections at once that jobs are stored over.
+/// Number of connections used for bulk submission.
 pub const CONNECTIONS: usize = 4;
 
-/// Makes submission keys that nobody else makes.
+/// Generator of unique submission keys.
 #[derive(Debug)]
 pub struct Keys {
     random: [u8; 8],
@@ -25,7 +25,7 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// With a random beginning.
+    /// Creates a generator with a random prefix.
     pub fn new() -> Result<Self> {
         let mut random = [0; 8];
         std::fs::File::open("/dev/urandom")
@@ -60,7 +60,7 @@ pub async fn submit(connection: &Connection, keys: &Keys) -> Result<JobId> {
     }
 }
 
-/// Ends a job.
+/// Cancels a job.
 async fn cancel(connection: &Connection, job: JobId) -> Result<()> {
     match ask(connection, &ClientRequest::Cancel { job }).await? {
         ClientReply::Done => Ok(()),
@@ -68,7 +68,7 @@ async fn cancel(connection: &Connection, job: JobId) -> Result<()> {
     }
 }
 
-/// Whether a job is there and ended.
+/// Returns whether a job has ended; fails if it does not exist.
 pub async fn has_ended(connection: &Connection, job: JobId) -> Result<bool> {
     match ask(connection, &ClientRequest::Show { job }).await? {
         ClientReply::Job(view) => Ok(view.status.is_final()),
@@ -76,7 +76,7 @@ pub async fn has_ended(connection: &Connection, job: JobId) -> Result<bool> {
     }
 }
 
-/// Submits `count` jobs and ends each of them at once, over all streams of these connections.
+/// Submits and immediately cancels `count` jobs, concurrently over these connections.
 pub async fn store_ended(connections: &[Connection], count: u64) -> Result<()> {
     let keys = Arc::new(Keys::new()?);
     let left = Arc::new(AtomicU64::new(count));
@@ -100,7 +100,7 @@ pub async fn store_ended(connections: &[Connection], count: u64) -> Result<()> {
     Ok(())
 }
 
-/// Takes one, if any is left.
+/// Decrements `left` and returns `true`, unless it is already 0.
 fn take(left: &AtomicU64) -> bool {
     left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1))
         .is_ok()

@@ -1,4 +1,4 @@
-//! Small histories, judged by trying everything.
+//! Compares the checker with brute-force enumeration on small histories.
 
 use super::*;
 use crate::linearizability::{JobInput, JobModel, JobOutput, JobStatus};
@@ -7,13 +7,14 @@ use proptest::test_runner::{Config, TestRunner};
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
-/// What was asked and answered, the time of the call and, if there was an answer, its time.
+/// An operation: input, optional output, call time and response time.
 type Line<I, O> = (I, Option<O>, u64, u64);
 
-/// What one copy could do next, written without [`Model`]: all states that may follow.
+/// Reference transition function, independent of [`Model`], that returns all possible next states.
 type Next<S, I, O> = fn(S, &I, Option<&O>) -> Vec<S>;
 
-/// How many more answered operations some right order holds, with any unanswered ones between.
+/// Returns the maximum number of remaining completed operations in any valid order, with
+/// indeterminate operations allowed in between.
 fn most_placed<S: Copy, I, O>(
     lines: &[Line<I, O>],
     placed: u32,
@@ -51,16 +52,16 @@ fn register_next(state: u64, input: &RegisterInput, output: Option<&RegisterOutp
     is_right.then_some(after).into_iter().collect()
 }
 
-/// A key's job, if there is one, and its status, which is never absent.
+/// ID and status of a key's job, if it exists. The status is never `Absent`.
 type Job = Option<(u64, JobStatus)>;
 
-/// Jobs that histories speak of.
+/// Job IDs used in generated histories.
 const JOBS: [u64; 2] = [1, 2];
 
 fn job_next(state: Job, input: &JobInput, output: Option<&JobOutput>) -> Vec<Job> {
     let mut states = vec![state];
     if let Some((job, JobStatus::Active)) = state {
-        // It may end by itself just before.
+        // An active job may finish or fail just before the operation.
         states.extend([JobStatus::Finished, JobStatus::Failed].map(|end| Some((job, end))));
     }
     let mut after = Vec::new();
@@ -118,7 +119,7 @@ fn any_job() -> impl Strategy<Value = (JobInput, JobOutput)> {
         let output = JobOutput::Submitted { job, already_known };
         (JobInput::Submit, output)
     };
-    // The second job is rare, as everything about it is wrong beside the first.
+    // The second job ID is rare because any history that has both IDs is invalid.
     let job = prop::sample::select(vec![JOBS[0], JOBS[0], JOBS[0], JOBS[1]]);
     let cancel = prop::sample::select(vec![JobOutput::Cancelled, JobOutput::CancelRefused]);
     prop_oneof![
@@ -128,7 +129,7 @@ fn any_job() -> impl Strategy<Value = (JobInput, JobOutput)> {
     ]
 }
 
-/// Up to six operations within a dozen instants, every fourth without an answer.
+/// Generates up to six operations with call times in `0..12`, a quarter of them indeterminate.
 fn any_lines<I, O, S>(operation: impl Fn() -> S) -> impl Strategy<Value = Vec<Line<I, O>>>
 where
     I: std::fmt::Debug,
@@ -143,7 +144,7 @@ where
     prop::collection::vec(line, 1..=6)
 }
 
-/// Compares the checker with [`most_placed`]; both verdicts must be common.
+/// Compares the checker with [`most_placed`] and requires both verdicts to be common.
 fn agree<M, S>(
     model: &M,
     lines: impl Strategy<Value = Vec<Line<M::Input, M::Output>>>,
@@ -189,22 +190,21 @@ fn agree<M, S>(
     let rarer = right.get().min(wrong.get());
     assert!(
         rarer >= CASES / 10,
-        "{} right, {} wrong",
+        "unbalanced cases: {} linearizable, {} not linearizable",
         right.get(),
         wrong.get()
     );
 }
 
-/// Claim: the checker finds an order of a register's operations exactly if there is one, and if
-/// not, the longest part of one.
-/// Method: thousands of small histories against plain enumeration.
+/// On thousands of small register histories, the checker's verdict and longest prefix match
+/// brute-force enumeration.
 #[test]
 fn registers_agree_with_enumeration() {
     agree(&Register, any_lines(any_register), 0, register_next);
 }
 
-/// Claim: the same of jobs, so what [`JobModel`] keeps is exactly what may be true.
-/// Method: enumeration knows a job's status and lets it end whenever it likes.
+/// [`JobModel`] matches brute-force enumeration over a reference model in which an active job may
+/// finish or fail at any time.
 #[test]
 fn jobs_agree_with_enumeration() {
     agree(&JobModel::default(), any_lines(any_job), None, job_next);

@@ -1,11 +1,11 @@
-//! Jobs, by hand.
+//! Handwritten job histories.
 
 use super::*;
 use crate::linearizability::{JobInput, JobModel, JobOutput, JobStatus};
 
 type Line = (JobInput, Option<JobOutput>, u64, u64);
 
-/// One after the other, two instants each.
+/// Builds a history of sequential, non-overlapping operations.
 fn in_turn(operations: &[(JobInput, Option<JobOutput>)]) -> HistoryOf<JobModel> {
     let lines = operations.iter().zip(0u64..);
     history::<JobModel>(
@@ -31,21 +31,20 @@ fn accepted(operations: &[(JobInput, Option<JobOutput>)]) {
     assert_eq!(verdict, Verdict::Linearizable, "{verdict}");
 }
 
-/// Asserts that exactly the last operation is one too many.
+/// Asserts that the history becomes non-linearizable exactly at its last operation.
 #[track_caller]
 fn refused_at_last(operations: &[(JobInput, Option<JobOutput>)]) {
     let verdict = check(&in_turn(operations), &JobModel::default(), STEPS);
     let last = operations.len() as u64 - 1;
     let Verdict::NotLinearizable { stuck, .. } = &verdict else {
-        panic!("expected a refusal, got: {verdict}");
+        panic!("expected a non-linearizable history, got: {verdict}");
     };
     assert_eq!(stuck.len(), 1, "{verdict}");
     assert_eq!(client(&stuck[0]), last, "{verdict}");
 }
 
-/// Claim: the lives that a job may have are accepted.
-/// Method: cancelled, and cancelled again by somebody who did not hear; finished and failed by
-/// itself, seen by a show, or first by a refused cancel.
+/// Valid job lifecycles are accepted: repeated cancellation, and a finish or failure first observed
+/// by a read or a rejected cancellation.
 #[test]
 fn lives_of_jobs() {
     accepted(&[
@@ -65,9 +64,8 @@ fn lives_of_jobs() {
     }
 }
 
-/// Claim: one key means one job, whatever becomes of it.
-/// Method: another number, a second first submission, both after a cancellation; two that overlap
-/// and both made a job.
+/// A submission key maps to one job: a different ID or a second creation is rejected, also after
+/// cancellation or with concurrent submissions.
 #[test]
 fn two_jobs_for_one_key_are_refused() {
     refused_at_last(&[submitted(7, false), submitted(8, true)]);
@@ -86,8 +84,7 @@ fn two_jobs_for_one_key_are_refused() {
     refused(&check(&both, &JobModel::default(), STEPS), &[0], &[1]);
 }
 
-/// Claim: a job that ended does not come back, nor end in another way.
-/// Method: after cancelled, finished, failed, and ended by itself unseen: all that would say so.
+/// A job in a terminal status never becomes active again or changes to another terminal status.
 #[test]
 fn jobs_do_not_come_back_to_life() {
     let ends = [
@@ -114,8 +111,7 @@ fn jobs_do_not_come_back_to_life() {
     }
 }
 
-/// Claim: there is no job that nobody submitted.
-/// Method: each answer that speaks of one, before any submission and after one that failed.
+/// Any response that implies a job is rejected if no submission took effect.
 #[test]
 fn phantom_jobs_are_refused() {
     refused_at_last(&[shown(JobStatus::Active)]);
@@ -130,8 +126,8 @@ fn phantom_jobs_are_refused() {
     refused(&check(&history, &JobModel::default(), STEPS), &[], &[2]);
 }
 
-/// Claim: an acknowledged job is not lost.
-/// Method: absent after the answer; absent before it, though asked later, is right.
+/// A job cannot be absent after its submission is acknowledged, but may be absent while the
+/// submission is in flight.
 #[test]
 fn lost_jobs_are_refused() {
     refused_at_last(&[submitted(7, false), shown(JobStatus::Absent)]);
@@ -141,9 +137,7 @@ fn lost_jobs_are_refused() {
     assert!(check(&early, &JobModel::default(), STEPS).is_linearizable());
 }
 
-/// Claim: submissions and cancellations that timed out may take effect late, once, or never.
-/// Method: a job that appears, and one that is cancelled, long after nobody waits; the number
-/// that is told first holds; one that took effect does not take effect again.
+/// A submission or cancellation that timed out may take effect late or never, but at most once.
 #[test]
 fn unanswered_operations_take_effect_late() {
     let submit = (JobInput::Submit, None);
@@ -163,14 +157,13 @@ fn unanswered_operations_take_effect_late() {
         shown(JobStatus::Finished),
     ]);
     refused_at_last(&[submitted(7, false), cancel, cancelled, active]);
-    // Called before the submission, and executed after it.
+    // The cancellation is called before the submission but takes effect after it.
     accepted(&[cancel, submitted(7, false), active, cancelled]);
     refused_at_last(&[submitted(7, false), active, cancelled]);
 }
 
-/// Claim: where clients send again within one operation, the first answer may be that the job is
-/// known; nothing else is allowed thereby.
-/// Method: the same histories with and without.
+/// With `clients_resend`, the first response may report the job as already known. No other anomaly
+/// becomes valid.
 #[test]
 fn clients_that_send_again() {
     let model = JobModel {

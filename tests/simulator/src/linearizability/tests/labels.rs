@@ -1,4 +1,4 @@
-//! Labels, by hand.
+//! Handwritten label histories.
 
 use super::*;
 use crate::linearizability::{LabelInput, LabelModel, LabelOutput};
@@ -13,10 +13,8 @@ fn seen(value: Option<&str>) -> LabelOutput {
     LabelOutput::Read(value.map(str::to_owned))
 }
 
-/// Claim: a label is absent until it is put, then holds the last value; labels of one job, and
-/// equal labels of two, are apart.
-/// Method: one right history of three labels; the same with each read changed to what another
-/// label holds.
+/// A label is unset until written and then holds the last value. Each pair of job and label is
+/// independent.
 #[test]
 fn labels_are_registers() {
     for wrong in [None, Some(0), Some(1), Some(2)] {
@@ -39,13 +37,12 @@ fn labels_are_registers() {
                 assert_eq!((key.0, key.1.as_str()), keys[index]);
                 assert_eq!(state, format!("Some(\"{index}\")"));
             }
-            (Some(_), verdict) => panic!("expected a refusal, got: {verdict}"),
+            (Some(_), verdict) => panic!("expected a non-linearizable history, got: {verdict}"),
         }
     }
 }
 
-/// Claim: a put that timed out may show later, and a value once seen does not vanish.
-/// Method: reads of nothing, then of the value; then of nothing again.
+/// A put that timed out may become visible later, and a value that was read does not disappear.
 #[test]
 fn late_labels() {
     let read = |value, time| (LabelInput::Read, Some(seen(value)), time, time + 1);
@@ -56,8 +53,8 @@ fn late_labels() {
     refused(&check(&vanished, &LabelModel, STEPS), &[1, 0, 2], &[3]);
 }
 
-/// Claim: a put of the value that the label has already may be needed later.
-/// Method: one that overlaps a put of another value, and a read of the first value afterwards.
+/// A put of the label's current value is not read-only: it may have to be ordered after a
+/// concurrent put of another value.
 #[test]
 fn repeated_puts() {
     let put = |value, called, answered| (put(value), Some(LabelOutput::Put), called, answered);

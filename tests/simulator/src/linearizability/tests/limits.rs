@@ -1,12 +1,10 @@
-//! Bounds on work.
+//! Tests of the step limit and search cost.
 
 use super::register::{read, unanswered, write};
 use super::*;
 
-/// Claim: a search stops at its limit and says for which key; a key that is wrong is told all the
-/// same, and a key that is right costs little.
-/// Method: a key with many writes at once and a value nobody wrote, with few steps; beside it a
-/// right key, then a wrong one.
+/// A search that reaches the step limit reports the key as undecided, but a violation on another
+/// key takes precedence.
 #[test]
 fn undecided() {
     let mut history = history::<Register>((1..=20).map(|value| write(value, 0, 100 + value)));
@@ -29,10 +27,8 @@ fn undecided() {
     );
 }
 
-/// Claim: unanswered operations that nothing depends on cost no more than looking at them, even
-/// where there is no order.
-/// Method: sixty different writes that were never answered, then a value that nobody wrote: with
-/// each set of them tried, 2^60 steps.
+/// Irrelevant indeterminate operations are cheap even in a non-linearizable history. Without
+/// pruning, these 60 writes would take 2^60 steps.
 #[test]
 fn unanswered_operations_are_cheap() {
     let open = (1..=60).map(|value| unanswered(RegisterInput::Write(value), 0));
@@ -45,7 +41,7 @@ fn unanswered_operations_are_cheap() {
     let history = history::<Register>(open.chain(reads));
     let verdict = check(&history, &Register, 20_000);
     let Verdict::NotLinearizable { prefix, stuck, .. } = &verdict else {
-        panic!("expected a refusal, got: {verdict}");
+        panic!("expected a non-linearizable history, got: {verdict}");
     };
     let order: Vec<u64> = prefix.iter().map(|line| client(line)).collect();
     assert_eq!(order, [60, 29, 61, 39, 62]);

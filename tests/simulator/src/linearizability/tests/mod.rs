@@ -1,4 +1,5 @@
-//! Histories whose verdict is known: made by hand, taken from Porcupine, enumerated, simulated.
+//! Tests on histories with known verdicts: handwritten, taken from Porcupine, enumerated and
+//! simulated.
 
 mod enumerated;
 mod jobs;
@@ -12,16 +13,16 @@ mod simulated;
 use super::{History, Model, Verdict, check};
 use register::{Register, RegisterInput, RegisterOutput};
 
-/// Far more than any history here needs.
+/// Step limit, far above what any test history needs.
 const STEPS: u64 = 1_000_000;
 
-/// Key of histories about one thing.
+/// Key used by single-key histories.
 const KEY: u64 = 1;
 
 type HistoryOf<M> = History<u64, <M as Model>::Input, <M as Model>::Output>;
 
-/// Operations of [`KEY`], each by a client of its own: what was asked, what was answered, and
-/// when both happened; without an answer it was never seen.
+/// Builds a history on [`KEY`] with one client per operation, from (input, output, call time,
+/// response time) tuples. An operation without an output is indeterminate.
 fn history<M: Model>(
     operations: impl IntoIterator<Item = (M::Input, Option<M::Output>, u64, u64)>,
 ) -> HistoryOf<M> {
@@ -36,20 +37,27 @@ fn history<M: Model>(
     history
 }
 
-/// Asserts that the history is refused after the operations of `clients`, in that order, and that
-/// the operations of `stuck` are the ones that do not fit then.
+/// Asserts that the history is not linearizable, with the operations of `clients` as the longest
+/// prefix and those of `stuck_clients` rejected next.
 #[track_caller]
 fn refused(verdict: &Verdict<u64>, clients: &[u64], stuck_clients: &[u64]) {
     let Verdict::NotLinearizable { prefix, stuck, .. } = verdict else {
-        panic!("expected a refusal, got: {verdict}");
+        panic!("expected a non-linearizable history, got: {verdict}");
     };
     let names = |lines: &[String]| -> Vec<u64> { lines.iter().map(|line| client(line)).collect() };
-    assert_eq!(names(prefix), clients, "prefix of: {verdict}");
-    assert_eq!(names(stuck), stuck_clients, "stuck in: {verdict}");
+    assert_eq!(names(prefix), clients, "unexpected prefix: {verdict}");
+    assert_eq!(
+        names(stuck),
+        stuck_clients,
+        "unexpected stuck operations: {verdict}"
+    );
 }
 
-/// The number in `client 3 [10, 20]: …`.
+/// Parses the client number from a line such as `client 3 [10, 20]: …`.
 fn client(line: &str) -> u64 {
-    let number = line.split(' ').nth(1).expect("a number");
-    number.parse().expect("a number")
+    let number = line
+        .split(' ')
+        .nth(1)
+        .expect("line should have a client number");
+    number.parse().expect("client number should be an integer")
 }

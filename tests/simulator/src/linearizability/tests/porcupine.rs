@@ -4,8 +4,7 @@
 use super::register::{Line, read, write};
 use super::*;
 
-/// Claim: the checker agrees with Porcupine.
-/// Method: its four histories; times are those of the file.
+/// The checker agrees with Porcupine on its four register histories, with the original timestamps.
 #[test]
 fn verdicts_are_those_of_porcupine() {
     let histories: [(&[Line], bool); 4] = [

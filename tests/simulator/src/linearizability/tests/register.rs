@@ -1,8 +1,8 @@
-//! The register that checkers are usually tried on.
+//! The compare-and-set register model commonly used to test linearizability checkers.
 
 use crate::linearizability::Model;
 
-/// A number that is written, read, and compared and set; 0 at first.
+/// An integer register with read, write and compare-and-set, initially 0.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Register;
 
@@ -10,7 +10,7 @@ pub(super) struct Register;
 pub(super) enum RegisterInput {
     Write(u64),
     Read,
-    /// From the first to the second.
+    /// Compare-and-set: expected value, new value.
     Cas(u64, u64),
 }
 
@@ -18,7 +18,7 @@ pub(super) enum RegisterInput {
 pub(super) enum RegisterOutput {
     Written,
     Read(u64),
-    /// Whether it was set.
+    /// Whether the compare-and-set succeeded.
     Cas(bool),
 }
 

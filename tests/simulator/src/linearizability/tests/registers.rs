@@ -1,4 +1,4 @@
-//! Registers, by hand.
+//! Handwritten register histories.
 
 use super::register::{Line, cas, read, unanswered, write};
 use super::*;
@@ -7,9 +7,8 @@ fn judge(lines: impl IntoIterator<Item = Line>) -> Verdict<u64> {
     check(&history::<Register>(lines), &Register, STEPS)
 }
 
-/// Claim: what is right is accepted.
-/// Method: nothing; one client alone; reads that overlap a write and see either value, in the
-/// order of time; writes that overlap, in any order.
+/// Valid histories are accepted: empty, sequential, reads concurrent with a write, and concurrent
+/// writes in either order.
 #[test]
 fn right_histories_are_accepted() {
     assert_eq!(judge([]), Verdict::Linearizable);
@@ -33,9 +32,8 @@ fn right_histories_are_accepted() {
     }
 }
 
-/// Claim: a read that began after a write was answered does not see an older value.
-/// Method: the old value after an answered write, and after a read that saw the new one while
-/// the write was still open.
+/// A read cannot return the old value after the write has completed or another read has returned
+/// the new value.
 #[test]
 fn stale_reads_are_refused() {
     refused(&judge([write(1, 0, 1), read(0, 2, 3)]), &[0], &[1]);
@@ -43,9 +41,7 @@ fn stale_reads_are_refused() {
     refused(&back, &[0, 1], &[2]);
 }
 
-/// Claim: an answered write is not lost, neither to another one nor to a compare-and-set.
-/// Method: two writes in order and the first one's value afterwards; two clients that both set
-/// what they had read to be 0.
+/// A completed write cannot be lost to an earlier write or to a concurrent compare-and-set.
 #[test]
 fn lost_updates_are_refused() {
     let overwritten = judge([write(1, 0, 1), write(2, 2, 3), read(1, 4, 5)]);
@@ -59,8 +55,7 @@ fn lost_updates_are_refused() {
     refused(&both_set, &[0, 1, 2], &[3]);
 }
 
-/// Claim: nothing is seen before it was asked for.
-/// Method: a read that was answered before the call of the write it saw, answered or not.
+/// A read cannot return a value whose write was called after the read completed.
 #[test]
 fn reads_from_the_future_are_refused() {
     refused(&judge([read(1, 0, 1), write(1, 2, 3)]), &[], &[0]);
@@ -68,9 +63,8 @@ fn reads_from_the_future_are_refused() {
     refused(&open, &[], &[0]);
 }
 
-/// Claim: an operation takes effect once.
-/// Method: a compare-and-set from 1 to 2 whose effect is seen, undone by a write, and seen again;
-/// answered and not. Asked twice it may be.
+/// A compare-and-set takes effect at most once, whether completed or indeterminate. Two invocations
+/// may take effect twice.
 #[test]
 fn effects_happen_once() {
     let around = |set: Line| {
@@ -89,9 +83,7 @@ fn effects_happen_once() {
     assert_eq!(judge(twice), Verdict::Linearizable);
 }
 
-/// Claim: an unanswered operation may take effect at once, late, between any two others, or
-/// never.
-/// Method: a write that was never answered, and every place where its value may show.
+/// An indeterminate write may take effect at any point after its call, or never.
 #[test]
 fn unanswered_operations_stay_open() {
     let seen: [&[u64]; 5] = [&[1, 1, 1], &[9, 9, 9], &[1, 1, 9], &[1, 9, 9], &[9, 9, 1]];
@@ -100,14 +92,13 @@ fn unanswered_operations_stay_open() {
         let reads = reads.map(|(&value, time)| read(value, time, time + 1));
         let before = [write(1, 0, 1), unanswered(RegisterInput::Write(9), 2)];
         let verdict = judge(before.into_iter().chain(reads));
-        // Once it has shown, it is there for good.
+        // Once the write is visible, the old value cannot return.
         let is_right = values != [9, 9, 1];
         assert_eq!(verdict.is_linearizable(), is_right, "{values:?}: {verdict}");
     }
 }
 
-/// Claim: several unanswered operations may be needed in an order other than that of their calls.
-/// Method: three compare-and-sets that only lead to the value seen when the last goes first.
+/// Indeterminate operations may be linearized in a different order than they were called.
 #[test]
 fn unanswered_operations_chain() {
     let open = |from, to| unanswered(RegisterInput::Cas(from, to), 0);
@@ -117,9 +108,7 @@ fn unanswered_operations_chain() {
     refused(&broken, &[], &[2]);
 }
 
-/// Claim: operations that certainly did not happen are left out, and those that never ended count
-/// as unanswered.
-/// Method: a write whose value shows and does not show, with either end.
+/// Failed operations are omitted, and operations without a recorded outcome are indeterminate.
 #[test]
 fn operations_without_an_answer() {
     for (value, is_executed, is_right) in [
@@ -142,9 +131,7 @@ fn operations_without_an_answer() {
     }
 }
 
-/// Claim: keys are independent, and the key that is wrong is named, with what is wrong about it.
-/// Method: three keys at the same times, of which the second loses a write; its text as people
-/// read it.
+/// Keys are checked independently, and the verdict's text names the violating key and operation.
 #[test]
 fn wrong_keys_are_named() {
     let mut history = HistoryOf::<Register>::new();
@@ -156,18 +143,13 @@ fn wrong_keys_are_named() {
         history.complete(read, RegisterOutput::Read(seen), 9);
     }
     let verdict = check(&history, &Register, STEPS);
-    let text = "not linearizable for key 2\n\
-                in order (1 operations, 0 not shown):\n  \
-                client 10 [0, 5]: Write(2) -> Written\n\
-                then, in state 2, none of these fits:\n  \
-                client 11 [7, 9]: Read -> Read(0)\n";
+    let text = "not linearizable for key 2\nlongest linearizable prefix (1 operations, 0 not shown):\n  client 10 [0, 5]: Write(2) -> Written\nin state 2, the model rejects every possible next operation:\n  client 11 [7, 9]: Read -> Read(0)\n";
     assert_eq!(verdict.to_string(), text);
 }
 
-/// Claim: a handle ends its operation after the call only.
-/// Method: an answer before the call.
+/// Completing an operation before its call time panics.
 #[test]
-#[should_panic(expected = "operation 0 was answered at 4, before its call at 5")]
+#[should_panic(expected = "operation 0 returned at 4, before its call at 5")]
 fn answers_before_calls_are_bugs() {
     let mut history = HistoryOf::<Register>::new();
     let read = history.invoke(1, KEY, RegisterInput::Read, 5);

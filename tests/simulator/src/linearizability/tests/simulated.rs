@@ -1,20 +1,20 @@
-//! Longer histories of a simulated register or job, right or changed in one answer.
+//! Longer simulated register and job histories, either valid or with one wrong response.
 
 use super::*;
 use crate::linearizability::{JobInput, JobModel, JobOutput, JobStatus};
 use crate::random::SplitMix;
 use proptest::prelude::*;
 
-/// How large a history is and how often it goes wrong.
+/// Size and timeout rate of a generated history.
 #[derive(Debug, Clone, Copy)]
 struct Size {
     clients: u64,
     operations: usize,
-    /// One in how many operations is not answered.
+    /// One in this many operations gets no response.
     unanswered: u64,
 }
 
-/// A call that takes effect at `effect`, if ever.
+/// A generated call that takes effect at time `effect`, or never.
 struct Call<I> {
     client: u64,
     input: I,
@@ -29,7 +29,7 @@ fn calls<I>(random: &mut SplitMix, size: Size, input: impl Fn(&mut SplitMix) -> 
     let mut calls = Vec::with_capacity(size.operations);
     for _ in 0..size.operations {
         let earliest = (0..free.len()).min_by_key(|&client| free[client]);
-        let client = earliest.expect("a client");
+        let client = earliest.expect("there should be at least one client");
         let called = free[client];
         let answered = called + 20 + random.below(200);
         let is_answered = random.below(size.unanswered) != 0;
@@ -51,7 +51,8 @@ fn calls<I>(random: &mut SplitMix, size: Size, input: impl Fn(&mut SplitMix) -> 
     calls
 }
 
-/// Adds what `apply` answers, each call at its instant, to `history`.
+/// Applies the calls in the order in which they take effect and records their responses in
+/// `history`.
 fn execute<I: Copy, O>(
     history: &mut History<u64, I, O>,
     key: u64,
@@ -134,7 +135,7 @@ fn add_job(history: &mut HistoryOf<JobModel>, key: u64, random: &mut SplitMix, s
     });
 }
 
-/// A model that claims of no operation that it only looks.
+/// Model wrapper that disables the read-only optimization.
 struct Plain<M>(M);
 
 impl<M: Model> Model for Plain<M> {
@@ -155,11 +156,8 @@ impl<M: Model> Model for Plain<M> {
     }
 }
 
-/// Claim: histories as they come, some thousand operations on many keys with sixteen clients
-/// each, are judged in a few steps for each operation, and unanswered operations do not change
-/// that; one wrong answer among them is found.
-/// Method: registers and jobs, simulated; then a read of a value that nobody wrote, and a job that
-/// vanishes.
+/// Histories with thousands of operations, 20 keys and 16 clients per key are decided within the
+/// step limit, with or without indeterminate operations. A single wrong response is detected.
 #[test]
 fn large_histories_are_judged() {
     for unanswered in [u64::MAX, 100, 20] {
@@ -207,9 +205,8 @@ const STATUSES: [JobStatus; 5] = [
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
-    /// Claim: simulated histories are right, and placing observations early changes no verdict.
-    /// Method: histories of forty operations of four clients, and the same with a read more whose
-    /// answer may be wrong, judged with and without.
+    /// Simulated histories are linearizable, and the read-only optimization never changes the
+    /// verdict, even after adding a possibly wrong read.
     #[test]
     fn observations_may_go_early(
         seed: u64,
