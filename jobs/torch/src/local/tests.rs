@@ -350,6 +350,7 @@ fn vgg_small_trains_and_is_evaluated() {
             },
             part: Part::Fitness,
         }),
+        runs_user_code: false,
         inputs: vec![result.weights],
     };
     let items = chromosomes.each_ref().map(encode);
