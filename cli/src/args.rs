@@ -5,7 +5,7 @@ mod watch;
 
 pub use watch::{EventsArgs, FetchArgs, PlotArgs, PlotSource, TensorboardArgs, UiArgs};
 
-use crate::local::{Size, gpu_count};
+use crate::local::{ClusterSize, gpu_count};
 use crate::output::json::status_name;
 use clap::builder::{OsStringValueParser, PathBufValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
@@ -227,7 +227,7 @@ pub struct KindArgs {
 }
 
 /// Default number of worker processes in a local cluster.
-const WORKERS: u32 = 2;
+const DEFAULT_WORKERS: u32 = 2;
 
 /// Size and state directory of a local cluster.
 #[derive(Debug, Clone, Args)]
@@ -237,7 +237,7 @@ pub struct ClusterArgs {
     #[arg(long, value_name = "1|3|5", value_parser = coordinators)]
     pub coordinators: Option<u32>,
     /// Number of worker processes; 0 starts only coordinators (`local` only)
-    #[arg(long, default_value_t = WORKERS, value_parser = clap::value_parser!(u32).range(0..=256), value_name = "N")]
+    #[arg(long, default_value_t = DEFAULT_WORKERS, value_parser = clap::value_parser!(u32).range(0..=256), value_name = "N")]
     pub workers: u32,
     /// Number of slots (concurrent executors) per worker
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=i64::from(evoring_protocol::limits::WORKER_SLOTS)), value_name = "N")]
@@ -254,17 +254,17 @@ pub struct ClusterArgs {
 
 impl ClusterArgs {
     /// Returns whether any option differs from its default.
-    pub fn is_given(&self) -> bool {
+    pub fn is_customized(&self) -> bool {
         let sizes = (self.workers, self.slots_per_worker);
-        sizes != (WORKERS, 1)
+        sizes != (DEFAULT_WORKERS, 1)
             || self.gpu_slots.is_some()
             || self.coordinators.is_some()
             || self.dir.is_some()
     }
 
     /// Returns the numbers of processes and slots to start.
-    pub fn size(&self) -> Size {
-        Size {
+    pub fn size(&self) -> ClusterSize {
+        ClusterSize {
             coordinators: self.coordinators,
             workers: self.workers,
             slots_per_worker: self.slots_per_worker,
@@ -320,7 +320,7 @@ pub struct MapArgs {
     #[arg(long)]
     pub speculate: bool,
     /// Fraction of items to recompute on another worker and compare, e.g. 0.01
-    #[arg(long, value_name = "PART", value_parser = part)]
+    #[arg(long, value_name = "PART", value_parser = fraction)]
     pub verify: Option<f64>,
     /// Disable network access (requires sandboxed workers)
     #[arg(long)]
@@ -635,7 +635,7 @@ fn path() -> impl TypedValueParser<Value = PathBuf> {
 }
 
 /// Parses a fraction in `[0, 1]`.
-fn part(text: &str) -> Result<f64, String> {
+fn fraction(text: &str) -> Result<f64, String> {
     let number = text.parse().ok().filter(|it| (0.0..=1.0).contains(it));
     number.ok_or_else(|| "expected a number from 0 to 1, e.g. 0.01".to_owned())
 }
@@ -664,7 +664,7 @@ mod tests {
             "evoring-out/7",
             "result",
         ] {
-            assert_eq!(folder.parse(), Ok(PlotSource::Folder(folder.into())));
+            assert_eq!(folder.parse(), Ok(PlotSource::Directory(folder.into())));
         }
     }
 

@@ -169,13 +169,13 @@ mod tests {
                 .split(' ')
                 .chain(required.map(|argument| argument.name));
             let arguments = parsed(&words.collect::<Vec<_>>());
-            JobFile::of_command(arguments.name, arguments.job_file).unwrap();
+            JobFile::from_command(arguments.name, arguments.job_file).unwrap();
         }
         let arguments = parsed(&["function", "onemax", "--dimensions", "77", "--workers", "3"]);
         assert!(arguments.job_file.contains("dimensions = 77"));
         assert_eq!(arguments.options.cluster.workers, 3);
         let wrong = parsed(&["function", "sphere", "--population-size", "x"]);
-        let error = JobFile::of_command(wrong.name, wrong.job_file).unwrap_err();
+        let error = JobFile::from_command(wrong.name, wrong.job_file).unwrap_err();
         assert!(error.message.contains("evoring function:"), "{error}");
     }
 }

@@ -5,7 +5,7 @@
 use evoring::commands;
 use evoring::exit::{Exit, Failure};
 use evoring::kind_commands;
-use evoring::output::say;
+use evoring::output::print_stderr;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
@@ -34,9 +34,9 @@ fn main() -> ExitCode {
             } else if json {
                 let error =
                     serde_json::json!({ "code": failure.exit.name(), "message": failure.message });
-                say(serde_json::json!({ "error": error }));
+                print_stderr(serde_json::json!({ "error": error }));
             } else {
-                say(format_args!("evoring: {failure}"));
+                print_stderr(format_args!("evoring: {failure}"));
             }
             ExitCode::from(failure.exit as u8)
         }

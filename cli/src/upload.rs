@@ -11,13 +11,13 @@ use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
 
 /// Maximum size of an uploaded working directory, which every worker unpacks once per slot.
-const FOLDER_BYTES: u64 = 512_000_000;
+const MAX_WORKDIR_BYTES: u64 = 512_000_000;
 /// Overhead per file in a tar archive, in bytes.
 const TAR_HEADER_BYTES: u64 = 512;
 /// Number of largest files listed when a directory is too large.
-const NAMED: usize = 3;
+const LARGEST_FILES_LISTED: usize = 3;
 /// Directories that are always excluded, in addition to `.gitignore`.
-const LEFT_OUT: [&str; 2] = ["__pycache__", "evoring-out"];
+const EXCLUDED_DIRS: [&str; 2] = ["__pycache__", "evoring-out"];
 
 /// A file to upload to the blob store.
 #[derive(Debug)]
@@ -66,7 +66,7 @@ impl Upload {
     ///
     /// # Errors
     /// Returns an error if the file cannot be read.
-    pub fn of_file(path: &Path) -> Result<Self, Failure> {
+    pub fn from_file(path: &Path) -> Result<Self, Failure> {
         let upload = Self::of(Source::Own(path.to_owned()));
         upload.map_err(|error| Failure::local(path.display(), error))
     }
@@ -75,7 +75,7 @@ impl Upload {
     ///
     /// # Errors
     /// Returns an error if the temporary file cannot be written.
-    pub fn of_bytes(bytes: &[u8]) -> Result<Self, Failure> {
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, Failure> {
         let error = |error| Failure::local("temporary file", error);
         let mut file = NamedTempFile::new().map_err(error)?;
         file.write_all(bytes).map_err(error)?;
@@ -89,10 +89,10 @@ impl Upload {
 /// # Errors
 /// Returns an error if the directory cannot be read or is too large; the message then lists the
 /// largest files.
-pub fn folder(folder: &Path, more: &[(String, String)]) -> Result<Upload, Failure> {
+pub fn pack_workdir(folder: &Path, more: &[(String, String)]) -> Result<Upload, Failure> {
     let files = files_of(folder)?;
     let total: u64 = files.iter().map(|(_, bytes)| bytes).sum();
-    if total > FOLDER_BYTES {
+    if total > MAX_WORKDIR_BYTES {
         return Err(too_large(folder, files, total));
     }
     let error = |error| Failure::local(folder.display(), error);
@@ -226,7 +226,7 @@ fn files_of(folder: &Path) -> Result<Vec<(PathBuf, u64)>, Failure> {
         .git_global(false)
         .git_exclude(false)
         .require_git(false)
-        .filter_entry(|entry| !LEFT_OUT.iter().any(|name| entry.file_name() == *name))
+        .filter_entry(|entry| !EXCLUDED_DIRS.iter().any(|name| entry.file_name() == *name))
         .build();
     let mut files = Vec::new();
     for entry in walk {
@@ -249,13 +249,13 @@ fn files_of(folder: &Path) -> Result<Vec<(PathBuf, u64)>, Failure> {
 fn too_large(folder: &Path, mut files: Vec<(PathBuf, u64)>, total: u64) -> Failure {
     files.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
     let mb = |bytes: u64| bytes.div_ceil(1_000_000);
-    let largest = files.iter().take(NAMED);
+    let largest = files.iter().take(LARGEST_FILES_LISTED);
     let largest = largest.map(|(name, bytes)| format!("{} ({} MB)", name.display(), mb(*bytes)));
     Failure::usage(format!(
         "{}: {} MB to upload with the job, at most {} are allowed; the largest files: {}. Add them to .gitignore, and read large data from a path shared by all workers",
         folder.display(),
         mb(total),
-        mb(FOLDER_BYTES),
+        mb(MAX_WORKDIR_BYTES),
         largest.collect::<Vec<_>>().join(", ")
     ))
 }
@@ -300,7 +300,7 @@ pub fn lines(path: &Path) -> Result<(Upload, usize), Failure> {
         );
         return Err(Failure::usage(message));
     }
-    Ok((Upload::of_file(path)?, count))
+    Ok((Upload::from_file(path)?, count))
 }
 
 #[cfg(test)]
@@ -311,7 +311,7 @@ mod tests {
     /// Ignored files and caches are excluded, equal directories have equal digests, and an
     /// oversized one is rejected with its largest files.
     #[test]
-    fn folders_travel_as_they_are_meant() {
+    fn workdirs_are_packed_deterministically() {
         let make = |more: &[&str]| {
             let made = tempfile::tempdir().unwrap();
             fs::create_dir(made.path().join("deep")).unwrap();
@@ -333,13 +333,16 @@ mod tests {
             ".env",
             "deep/__pycache__/x",
         ]);
-        let first = folder(plain.path(), &[]).unwrap();
-        assert_eq!(first.digest, folder(more.path(), &[]).unwrap().digest);
+        let first = pack_workdir(plain.path(), &[]).unwrap();
+        assert_eq!(first.digest, pack_workdir(more.path(), &[]).unwrap().digest);
         let added = [("x/y.py".to_owned(), "1".to_owned())];
-        assert_ne!(first.digest, folder(plain.path(), &added).unwrap().digest);
+        assert_ne!(
+            first.digest,
+            pack_workdir(plain.path(), &added).unwrap().digest
+        );
         let hole = File::create(more.path().join("weights.pt")).unwrap();
         hole.set_len(5_000_000_000).unwrap();
-        let failure = folder(more.path(), &[]).unwrap_err();
+        let failure = pack_workdir(more.path(), &[]).unwrap_err();
         assert!(
             failure.message.contains("weights.pt (5000 MB)"),
             "{failure}"
@@ -349,7 +352,7 @@ mod tests {
             .set_len(5_000_000_000)
             .unwrap();
         fs::remove_file(more.path().join("weights.pt")).unwrap();
-        folder(more.path(), &[]).unwrap();
+        pack_workdir(more.path(), &[]).unwrap();
     }
 
     /// Packing a tree follows symlinks, and rejects loops and oversized trees before copying

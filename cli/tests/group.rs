@@ -3,7 +3,7 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-use crate::stage::{FAITHFUL, Stage, signal, spawn, wait_for};
+use crate::stage::{Stage, WELL_BEHAVED, signal, spawn, wait_for};
 use evoring_protocol::client::{
     ClientReply, ClientRequest, ClusterView, LeaderHint, MemberRole, MemberView,
 };
@@ -293,7 +293,7 @@ fn wait_for_lines(stage: &Stage, file: &str, count: usize) -> String {
 // effect.
 #[test]
 fn commands_about_the_group() {
-    let stage = Stage::new(FAITHFUL, FAITHFUL);
+    let stage = Stage::new(WELL_BEHAVED, WELL_BEHAVED);
     let group = Arc::new(Mutex::new(Group::default()));
     let _local = Local::start(&stage, &["--coordinators", "3"]);
     let folder = stage.path("cluster");
@@ -339,7 +339,7 @@ fn commands_about_the_group() {
 // A removed coordinator is neither restarted nor added again, and the cluster keeps running.
 #[test]
 fn a_removed_coordinator_is_left_alone() {
-    let stage = Stage::new(THIRD_IS_REMOVED, FAITHFUL);
+    let stage = Stage::new(THIRD_IS_REMOVED, WELL_BEHAVED);
     let folder = stage.path("cluster");
     for name in ["c1", "c2", "c3"] {
         fs::create_dir_all(folder.join(name)).unwrap();

@@ -4,16 +4,18 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-use crate::stage::{DYING, FAITHFUL, Local, REFUSED, STUBBORN, Stage, lives, wait_for};
+use crate::stage::{
+    DYING, IGNORES_SIGTERM, Local, REFUSED, Stage, WELL_BEHAVED, is_alive, wait_for,
+};
 use std::fs;
 use std::time::{Duration, Instant};
 
 // No child outlives its parent, even after SIGKILL, and no child keeps another's lifeline open.
 #[test]
 fn children_die_with_a_killed_parent() {
-    let stage = Stage::new(FAITHFUL, FAITHFUL);
+    let stage = Stage::new(WELL_BEHAVED, WELL_BEHAVED);
     let mut local = stage.local("cluster");
-    assert!(local.processes.iter().all(|process| lives(*process)));
+    assert!(local.processes.iter().all(|process| is_alive(*process)));
     local.signal("-KILL");
     local.child.wait().unwrap();
     local.assert_all_gone();
@@ -22,11 +24,11 @@ fn children_die_with_a_killed_parent() {
 // Ctrl-C stops and reaps all children and exits with code 0.
 #[test]
 fn interrupt_stops_everything() {
-    let stage = Stage::new(FAITHFUL, FAITHFUL);
+    let stage = Stage::new(WELL_BEHAVED, WELL_BEHAVED);
     let mut local = stage.local("cluster");
     local.signal("-INT");
     assert_eq!(local.child.wait().unwrap().code(), Some(0));
-    assert!(local.processes.iter().all(|process| !lives(*process)));
+    assert!(local.processes.iter().all(|process| !is_alive(*process)));
     assert!(stage.path("cluster/cluster.json").exists());
     assert_eq!(
         fs::read_dir(stage.path("state/evoring/running"))
@@ -38,8 +40,8 @@ fn interrupt_stops_everything() {
 
 // SIGHUP is ignored under `nohup`; otherwise it stops the cluster with a nonzero exit code.
 #[test]
-fn nohup_is_heeded() {
-    let stage = Stage::new(FAITHFUL, FAITHFUL);
+fn nohup_is_respected() {
+    let stage = Stage::new(WELL_BEHAVED, WELL_BEHAVED);
     let ignores_hangup = |local: &Local| {
         let status = fs::read_to_string(format!("/proc/{}/status", local.child.id())).unwrap();
         let mask = status
@@ -63,7 +65,7 @@ fn nohup_is_heeded() {
 // A `cluster.json` that `evoring local` did not write is neither used nor replaced.
 #[test]
 fn foreign_cluster_file_is_kept() {
-    let stage = Stage::new(FAITHFUL, FAITHFUL);
+    let stage = Stage::new(WELL_BEHAVED, WELL_BEHAVED);
     fs::create_dir(stage.path("mine")).unwrap();
     let text = r#"{"coordinators": ["10.0.0.1:7000"], "identity": "me.json"}"#;
     fs::write(stage.path("mine/cluster.json"), text).unwrap();
@@ -80,7 +82,7 @@ fn foreign_cluster_file_is_kept() {
 // A second Ctrl-C kills children that ignore SIGTERM, without waiting for the 3 s grace period.
 #[test]
 fn second_interrupt_kills() {
-    let stage = Stage::new(STUBBORN, STUBBORN);
+    let stage = Stage::new(IGNORES_SIGTERM, IGNORES_SIGTERM);
     let mut local = stage.local("cluster");
     local.signal("-INT");
     let first = Instant::now();
@@ -102,7 +104,7 @@ fn second_interrupt_kills() {
 // A crash-looping child stops the cluster, and its last log lines are printed.
 #[test]
 fn dying_children_end_the_cluster() {
-    let stage = Stage::new(FAITHFUL, DYING);
+    let stage = Stage::new(WELL_BEHAVED, DYING);
     let output = stage.output(&["local", "--workers", "1", "--dir", "cluster"]);
     let text = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(3), "{text}");
@@ -118,7 +120,7 @@ fn dying_children_end_the_cluster() {
 // lines.
 #[test]
 fn refused_children_end_the_cluster_at_once() {
-    let stage = Stage::new(FAITHFUL, REFUSED);
+    let stage = Stage::new(WELL_BEHAVED, REFUSED);
     let output = stage.output(&["local", "--workers", "1", "--dir", "cluster"]);
     let text = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(3), "{text}");
@@ -134,7 +136,7 @@ fn refused_children_end_the_cluster_at_once() {
 // Usage errors are JSON under `--json` and have the same message as in text mode.
 #[test]
 fn usage_errors_have_a_json_form() {
-    let stage = Stage::new(FAITHFUL, FAITHFUL);
+    let stage = Stage::new(WELL_BEHAVED, WELL_BEHAVED);
     for arguments in [
         ["--json", "lcoal"].as_slice(),
         &["local", "--workers", "x", "--json"],
@@ -163,7 +165,7 @@ fn usage_errors_have_a_json_form() {
 // Two clusters can run side by side, but not in the same directory.
 #[test]
 fn one_folder_one_cluster() {
-    let stage = Stage::new(FAITHFUL, FAITHFUL);
+    let stage = Stage::new(WELL_BEHAVED, WELL_BEHAVED);
     let mut first = stage.local("a");
     let mut second = stage.local("b");
     let third = stage.output(&["local", "--dir", "a"]);
@@ -194,7 +196,7 @@ fn one_folder_one_cluster() {
 // before anything starts or is written.
 #[test]
 fn run_refuses_early() {
-    let stage = Stage::new(FAITHFUL, FAITHFUL);
+    let stage = Stage::new(WELL_BEHAVED, WELL_BEHAVED);
     let job = |name: &str, ranks: &str| {
         let text = format!(
             "name = \"x\"\nkind = \"evolve.prune\"\n[data]\nset = \"fashion-mnist\"\n[network]\nname = \"lenet\"\n[train]\n{ranks}\n"
@@ -250,7 +252,7 @@ fn run_refuses_early() {
 // Without a cluster, commands suggest starting one; an unresponsive cluster is named in the error.
 #[test]
 fn unreachable_clusters() {
-    let stage = Stage::new(FAITHFUL, FAITHFUL);
+    let stage = Stage::new(WELL_BEHAVED, WELL_BEHAVED);
     let none = stage.output(&["jobs"]);
     assert_eq!(none.status.code(), Some(3));
     assert!(

@@ -3,7 +3,7 @@
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
-use crate::stage::{DYING, FAITHFUL, JOB, Stage, signal, spawn, wait_for};
+use crate::stage::{DYING, JOB, Stage, WELL_BEHAVED, signal, spawn, wait_for};
 use evoring_protocol::client::{ClientReply, ClientRequest, JobStatus, JobView, WorkerView};
 use evoring_protocol::transport::{Connection, Identity, Listener, TransportError};
 use evoring_protocol::{Digest, ErrorCode, JobId, RemoteError, WorkerId};
@@ -22,7 +22,7 @@ struct Coordinator {
 
 /// Behavior of the fake job.
 #[derive(Clone)]
-enum Story {
+enum Scenario {
     /// The job finishes with this artifact.
     Made(Vec<u8>),
     /// The job finishes with an artifact whose download never completes.
@@ -35,7 +35,7 @@ enum Story {
 
 impl Coordinator {
     /// Starts the fake coordinator once the cluster directory is initialized.
-    fn of_cluster(folder: &Path, story: Story) -> Self {
+    fn of_cluster(folder: &Path, story: Scenario) -> Self {
         let cluster = folder.join("cluster.json");
         wait_for("the cluster file", || {
             let text = fs::read(&cluster).ok()?;
@@ -65,7 +65,7 @@ impl Coordinator {
     }
 }
 
-async fn serve(connection: Connection, story: Story) -> Result<(), TransportError> {
+async fn serve(connection: Connection, story: Scenario) -> Result<(), TransportError> {
     loop {
         let (mut sender, mut receiver) = connection.accept().await?;
         let Some(request) = receiver.receive::<ClientRequest>().await? else {
@@ -75,8 +75,8 @@ async fn serve(connection: Connection, story: Story) -> Result<(), TransportErro
             sender.send(&reply).await?;
         }
         match (&request, &story) {
-            (ClientRequest::Blob { .. }, Story::Withheld)
-            | (ClientRequest::Follow { .. }, Story::Running) => {
+            (ClientRequest::Blob { .. }, Scenario::Withheld)
+            | (ClientRequest::Follow { .. }, Scenario::Running) => {
                 tokio::spawn(async move {
                     std::future::pending::<()>().await;
                     drop(sender);
@@ -87,7 +87,7 @@ async fn serve(connection: Connection, story: Story) -> Result<(), TransportErro
     }
 }
 
-fn replies(request: &ClientRequest, story: &Story) -> Vec<ClientReply> {
+fn replies(request: &ClientRequest, story: &Scenario) -> Vec<ClientReply> {
     match request {
         ClientRequest::Workers => vec![ClientReply::Workers(vec![worker()])],
         ClientRequest::Logs { .. } => vec![ClientReply::LogLines(Vec::new())],
@@ -99,10 +99,10 @@ fn replies(request: &ClientRequest, story: &Story) -> Vec<ClientReply> {
             vec![ClientReply::Job(Box::new(job(story)))]
         }
         ClientRequest::Blob { .. } => match story {
-            Story::Withheld | Story::Failed | Story::Running => {
+            Scenario::Withheld | Scenario::Failed | Scenario::Running => {
                 vec![ClientReply::BlobStart { bytes: 1 }]
             }
-            Story::Made(bytes) => vec![
+            Scenario::Made(bytes) => vec![
                 ClientReply::BlobStart {
                     bytes: bytes.len() as u64,
                 },
@@ -134,13 +134,13 @@ fn worker() -> WorkerView {
     }
 }
 
-fn job(story: &Story) -> JobView {
+fn job(story: &Scenario) -> JobView {
     let artifact = |digest| (ARTIFACT.to_owned(), digest);
     let (status, artifacts) = match story {
-        Story::Made(bytes) => (JobStatus::Finished, vec![artifact(Digest::of(bytes))]),
-        Story::Withheld => (JobStatus::Finished, vec![artifact(Digest([7; 32]))]),
-        Story::Failed => (JobStatus::Failed, Vec::new()),
-        Story::Running => (JobStatus::Running, Vec::new()),
+        Scenario::Made(bytes) => (JobStatus::Finished, vec![artifact(Digest::of(bytes))]),
+        Scenario::Withheld => (JobStatus::Finished, vec![artifact(Digest([7; 32]))]),
+        Scenario::Failed => (JobStatus::Failed, Vec::new()),
+        Scenario::Running => (JobStatus::Running, Vec::new()),
     };
     JobView {
         job: JobId(1),
@@ -182,14 +182,18 @@ fn run_to_the_end(stage: &Stage, stderr: Stdio, bytes: &[u8]) -> Option<i32> {
     fs::write(stage.path("job.toml"), JOB).unwrap();
     let mut command = stage.command(&["run", "job.toml", "--workers", "1", "--out", "out"]);
     let mut child = spawn(command.stdout(Stdio::null()).stderr(stderr));
-    let story = Story::Made(bytes.to_owned());
+    let story = Scenario::Made(bytes.to_owned());
     let _coordinator = Coordinator::of_cluster(&cluster_folder(stage), story);
     wait_for("the end of the run", || child.try_wait().unwrap()).code()
 }
 
 /// Runs the job and sends SIGINT once `text` is printed. Returns the cluster directory, exit status
 /// and standard error.
-fn interrupt_once_told(stage: &Stage, story: Story, text: &str) -> (PathBuf, ExitStatus, String) {
+fn interrupt_after_output(
+    stage: &Stage,
+    story: Scenario,
+    text: &str,
+) -> (PathBuf, ExitStatus, String) {
     fs::write(stage.path("job.toml"), JOB).unwrap();
     let log = stage.path("stderr");
     let mut command = stage.command(&["run", "job.toml", "--workers", "1", "--out", "out"]);
@@ -210,7 +214,7 @@ fn interrupt_once_told(stage: &Stage, story: Story, text: &str) -> (PathBuf, Exi
 // (`2>&1 | head`).
 #[test]
 fn runs_into_one_folder() {
-    let stage = Stage::new(FAITHFUL, FAITHFUL);
+    let stage = Stage::new(WELL_BEHAVED, WELL_BEHAVED);
     let out = stage.path("out");
     let text = |name: &str| fs::read_to_string(out.join(name)).unwrap();
     assert_eq!(run_to_the_end(&stage, Stdio::null(), b"first"), Some(0));
@@ -234,7 +238,7 @@ fn runs_into_one_folder() {
 // Exit codes still report failures when standard error is closed.
 #[test]
 fn closed_standard_error_keeps_exit_codes() {
-    let stage = Stage::new(FAITHFUL, DYING);
+    let stage = Stage::new(WELL_BEHAVED, DYING);
     fs::write(stage.path("job.toml"), JOB).unwrap();
     for (arguments, code) in [
         (&["run", "absent.toml"][..], 2),
@@ -252,11 +256,11 @@ fn closed_standard_error_keeps_exit_codes() {
 // The exit code still reports a failed job when standard output is closed.
 #[test]
 fn closed_standard_output_keeps_the_verdict() {
-    let stage = Stage::new(FAITHFUL, FAITHFUL);
+    let stage = Stage::new(WELL_BEHAVED, WELL_BEHAVED);
     fs::write(stage.path("job.toml"), JOB).unwrap();
     let mut command = stage.command(&["run", "job.toml", "--workers", "1", "--json"]);
     let mut child = spawn(command.stdout(Stage::closed_pipe()).stderr(Stdio::null()));
-    let _coordinator = Coordinator::of_cluster(&cluster_folder(&stage), Story::Failed);
+    let _coordinator = Coordinator::of_cluster(&cluster_folder(&stage), Scenario::Failed);
     let status = wait_for("the end of the run", || child.try_wait().unwrap());
     assert_eq!(status.code(), Some(1));
 }
@@ -265,7 +269,7 @@ fn closed_standard_output_keeps_the_verdict() {
 // downloading.
 #[test]
 fn interrupted_fetch_leaves_nothing() {
-    let stage = Stage::new(FAITHFUL, FAITHFUL);
+    let stage = Stage::new(WELL_BEHAVED, WELL_BEHAVED);
     let _local = stage.local("cluster");
     let folder = stage.path("cluster");
     let partial = || {
@@ -285,7 +289,7 @@ fn interrupted_fetch_leaves_nothing() {
         wait_for("the end of fetch", || child.try_wait().unwrap()).code()
     };
     assert_eq!((interrupted(), partial()), (Some(130), 0));
-    let _coordinator = Coordinator::of_cluster(&folder, Story::Withheld);
+    let _coordinator = Coordinator::of_cluster(&folder, Scenario::Withheld);
     assert_eq!((interrupted(), partial()), (Some(130), 0));
 }
 
@@ -293,8 +297,8 @@ fn interrupted_fetch_leaves_nothing() {
 // not report the job as cancelled.
 #[test]
 fn an_unconfirmed_cancellation_keeps_the_folder() {
-    let stage = Stage::new(FAITHFUL, FAITHFUL);
-    let (folder, status, said) = interrupt_once_told(&stage, Story::Running, "job 1");
+    let stage = Stage::new(WELL_BEHAVED, WELL_BEHAVED);
+    let (folder, status, said) = interrupt_after_output(&stage, Scenario::Running, "job 1");
     assert_eq!(status.code(), Some(130), "{said}");
     assert!(
         said.contains("stopped with its cluster") && !said.contains("cancelled"),
@@ -307,8 +311,9 @@ fn an_unconfirmed_cancellation_keeps_the_folder() {
 // fetch it.
 #[test]
 fn interrupt_while_fetching_keeps_the_job() {
-    let stage = Stage::new(FAITHFUL, FAITHFUL);
-    let (folder, status, said) = interrupt_once_told(&stage, Story::Withheld, "fetching results");
+    let stage = Stage::new(WELL_BEHAVED, WELL_BEHAVED);
+    let (folder, status, said) =
+        interrupt_after_output(&stage, Scenario::Withheld, "fetching results");
     assert_eq!(status.code(), Some(130), "{said}");
     let hint = format!(
         "`evoring local --dir {}` and download them with `evoring fetch 1 {}`",

@@ -40,7 +40,7 @@ fn main() -> ExitCode {
             eprintln!("evoring-coordinator: {error:#}");
             match error.downcast_ref() {
                 Some(StopReason::Removed) => ExitCode::from(evoring_protocol::EXIT_REMOVED),
-                Some(StopReason::Forgot(_) | StopReason::Membership { .. }) => {
+                Some(StopReason::LogLost(_) | StopReason::Membership { .. }) => {
                     ExitCode::from(evoring_protocol::EXIT_CONFIG)
                 }
                 None => ExitCode::FAILURE,

@@ -65,7 +65,7 @@ impl Group {
         let connector = Connector::new(&identity).unwrap();
         let limit = Duration::from_millis(500);
         connector
-            .connect_within(limit, self.0[at].address, Role::Coordinator)
+            .connect_timeout(limit, self.0[at].address, Role::Coordinator)
             .await
             .ok()
     }
@@ -199,7 +199,7 @@ async fn all_killed_at_once() {
 // A group recovers unaided when a majority restarts at new addresses, and all members replicate
 // once those addresses are registered.
 #[tokio::test(flavor = "multi_thread")]
-async fn most_members_move() {
+async fn majority_changes_address() {
     let mut group = Group::start(3).await;
     group.0.iter_mut().for_each(Cluster::kill);
     for moved in &mut group.0[1..] {
@@ -369,7 +369,7 @@ async fn a_lost_disk_needs_a_new_id() {
 
 // The status reports why a member is unreachable, and clears the problem once it is reachable.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_problem_goes_with_its_cause() {
+async fn connectivity_problem_clears() {
     let mut group = Group::start(3).await;
     let leader = group.leader().await;
     let at = (0..3).find(|at| *at != leader).unwrap();
@@ -561,7 +561,7 @@ fn documented() -> BTreeMap<String, (String, bool)> {
 // leader changes, commit, write and sync latencies, log size) match the cluster's state across a
 // leadership transfer.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_metrics_say_of_raft() {
+async fn raft_metrics_are_accurate() {
     const JOBS: u64 = 10;
     let group = Group::start(3).await;
     for number in 0..JOBS {

@@ -196,7 +196,7 @@ async fn only_operators_submit_torchscript_and_worker_paths() {
 /// Other submitters can see a job but cannot modify it or read its logs and artifacts. Operators
 /// can.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn jobs_belong_to_somebody() {
+async fn job_ownership_is_enforced() {
     let cluster = Cluster::start();
     let _worker = cluster.worker("w1", 1, Plan::default());
     let [alice, bob] = [
@@ -398,7 +398,7 @@ async fn lifeline() {
 
 /// A second coordinator refuses to start in a data directory that is in use.
 #[tokio::test]
-async fn one_process_per_folder() {
+async fn one_process_per_directory() {
     let cluster = Cluster::start();
     let output = cluster.command().output().unwrap();
     let text = String::from_utf8_lossy(&output.stderr).into_owned();

@@ -1,6 +1,6 @@
 //! Arguments and results of the kernels shared between job kinds, encoded with postcard.
 
-use crate::data::{DataFacts, DataSpec, LeftOut};
+use crate::data::{DataSpec, DatasetMetadata, InferredSettings};
 use crate::evolution::Chromosome;
 use crate::network::{Backbone, Layer, NetworkSpec};
 use evoring_protocol::Digest;
@@ -40,7 +40,7 @@ pub struct Recipe {
 /// Optimizer, with PyTorch's update formulas.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Rule {
+pub enum OptimizerKind {
     /// Stochastic gradient descent; Nesterov is off.
     Sgd {
         /// Momentum factor.
@@ -100,7 +100,7 @@ impl Classifier {
     }
 
     /// Returns whether the network uses batch statistics.
-    fn is_normalised(&self) -> bool {
+    fn has_batch_norm(&self) -> bool {
         match self {
             Self::Layers(network) => network.layers.contains(&Layer::BatchNorm),
             Self::Backbone { .. } => true,
@@ -123,7 +123,7 @@ pub struct TrainCall {
     pub data: DataSpec,
     /// Settings to infer from the dataset; set for a job's first training run. That run also reads
     /// the test set, so that a corrupt image fails the job early.
-    pub left_out: Option<LeftOut>,
+    pub left_out: Option<InferredSettings>,
     /// Hyper-parameters of the training.
     pub recipe: Recipe,
     /// Seed of weights, order, augmentation and dropout.
@@ -137,7 +137,7 @@ pub struct TrainCall {
 }
 
 /// Minimum steps per epoch when the batch size is chosen automatically.
-const EPOCH_STEPS: u32 = 10;
+const MIN_STEPS_PER_EPOCH: u32 = 10;
 /// Lower bound when the batch size is reduced automatically.
 const SMALL_BATCH: u32 = 16;
 
@@ -146,14 +146,14 @@ impl TrainCall {
     ///
     /// # Errors
     /// Returns an error naming the field to change if the dataset does not fit the job.
-    pub fn enter(&mut self, found: &DataFacts) -> Result<(), String> {
+    pub fn apply_metadata(&mut self, found: &DatasetMetadata) -> Result<(), String> {
         let left_out = self.left_out.unwrap_or_default();
-        let images = self.data.enter(found, &left_out)?;
+        let images = self.data.apply_metadata(found, &left_out)?;
         self.fit_network()?;
         if left_out.batch_size {
-            let most = (images / EPOCH_STEPS).max(SMALL_BATCH).min(images);
+            let most = (images / MIN_STEPS_PER_EPOCH).max(SMALL_BATCH).min(images);
             // Batch norm needs two values of each channel in every shard.
-            let least = if self.network.is_normalised() { 2 } else { 1 };
+            let least = if self.network.has_batch_norm() { 2 } else { 1 };
             let shards = self.shards.max(1);
             let most = (most / shards).max(least) * shards;
             self.recipe.batch_size = self.recipe.batch_size.min(most);
@@ -202,14 +202,14 @@ pub struct TrainResult {
     /// Digest of the training data; see [`DataSpec::digest`].
     pub data: Digest,
     /// Dataset metadata, if the call had settings to infer.
-    pub found: Option<DataFacts>,
+    pub found: Option<DatasetMetadata>,
     /// Evaluation results, if requested.
-    pub scored: Option<Scored>,
+    pub scored: Option<ClassifierEvaluation>,
 }
 
 /// Evaluation results of a trained classifier.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Scored {
+pub struct ClassifierEvaluation {
     /// Validation score after the last epoch.
     pub validation: Score,
     /// Test score.

@@ -30,11 +30,13 @@ impl DataSource {
     }
 
     /// Returns the metadata of a built-in dataset.
-    pub fn known(&self) -> Option<&'static KnownSet> {
+    pub fn known(&self) -> Option<&'static BuiltinDataset> {
         let Self::Named(name) = self else {
             return None;
         };
-        KNOWN_SETS.iter().find(|known| known.name == set_name(name))
+        BUILTIN_DATASETS
+            .iter()
+            .find(|known| known.name == set_name(name))
     }
 }
 
@@ -79,7 +81,7 @@ pub struct DataSpec {
 /// and datasets. Crop padding is applied first, with value 0.
 pub const PIXEL_MEAN: f32 = 0.5;
 /// See [`PIXEL_MEAN`].
-pub const PIXEL_DEVIATION: f32 = 0.5;
+pub const PIXEL_STD: f32 = 0.5;
 
 /// Returns the integer downsampling factor from `stored` to `wanted`, or `None` if no single factor
 /// fits both height and width.
@@ -91,7 +93,7 @@ pub fn reduction(stored: [u32; 3], wanted: [u32; 3]) -> Option<u32> {
 }
 
 /// A built-in dataset, downloaded or synthetic.
-pub struct KnownSet {
+pub struct BuiltinDataset {
     /// Dataset name in job files, and its directory name.
     pub name: &'static str,
     /// `[channels, height, width]`.
@@ -103,8 +105,8 @@ pub struct KnownSet {
 }
 
 /// All built-in datasets.
-pub const KNOWN_SETS: [KnownSet; 3] = [
-    KnownSet {
+pub const BUILTIN_DATASETS: [BuiltinDataset; 3] = [
+    BuiltinDataset {
         name: "fashion-mnist",
         shape: [1, 28, 28],
         // https://github.com/zalandoresearch/fashion-mnist#labels
@@ -122,13 +124,13 @@ pub const KNOWN_SETS: [KnownSet; 3] = [
         ],
         train_side_images: 60_000,
     },
-    KnownSet {
+    BuiltinDataset {
         name: SHAPES,
         shape: [1, 24, 24],
         class_names: &["square", "disc", "triangle", "plus", "cross", "frame"],
         train_side_images: 4_000,
     },
-    KnownSet {
+    BuiltinDataset {
         name: STRIPES,
         shape: [1, 24, 24],
         class_names: &["upright", "level", "rising", "falling"],
@@ -143,14 +145,14 @@ pub const STRIPES: &str = "stripes";
 
 /// Settings omitted from the job file, to be inferred once a worker has read the dataset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct LeftOut {
+pub struct InferredSettings {
     /// Infer `data.num_classes` from the labels.
     pub num_classes: bool,
     /// Infer the channels of `network.input_size`: three if any image is in color, otherwise one.
     pub channels: bool,
-    /// `data.fitness_images`: [`default_parts`].
+    /// `data.fitness_images`: [`default_split_sizes`].
     pub fitness_images: bool,
-    /// `data.validation_images`: [`default_parts`].
+    /// `data.validation_images`: [`default_split_sizes`].
     pub validation_images: bool,
     /// Reduce `train.batch_size` if an epoch would have too few steps.
     pub batch_size: bool,
@@ -160,7 +162,7 @@ pub struct LeftOut {
 
 /// Metadata that a worker collects by reading a whole dataset.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DataFacts {
+pub struct DatasetMetadata {
     /// Number of classes.
     pub classes: u32,
     /// Number of input channels.
@@ -175,7 +177,7 @@ pub struct DataFacts {
 
 /// Returns the default sizes of the fitness and validation splits, each at most a fifth of the
 /// images.
-pub fn default_parts(train_side_images: u32) -> [u32; 2] {
+pub fn default_split_sizes(train_side_images: u32) -> [u32; 2] {
     [2_000, 8_000].map(|most| (train_side_images / 5).clamp(1, most))
 }
 
@@ -197,11 +199,15 @@ impl DataSpec {
     ///
     /// # Errors
     /// Returns an error naming the fields to change if the splits exceed the dataset.
-    pub fn enter(&mut self, found: &DataFacts, left_out: &LeftOut) -> Result<u32, String> {
+    pub fn apply_metadata(
+        &mut self,
+        found: &DatasetMetadata,
+        left_out: &InferredSettings,
+    ) -> Result<u32, String> {
         self.num_classes = found.classes;
         self.shape[0] = found.channels;
         self.digest = Some(found.digest);
-        let [fitness, selection] = default_parts(found.images);
+        let [fitness, selection] = default_split_sizes(found.images);
         if left_out.fitness_images {
             self.fitness_images = fitness;
         }

@@ -159,7 +159,7 @@ pub fn describe(event: &DriverEvent) -> String {
         DriverEvent::Results { results, .. } => format!("{} results", results.len()),
         DriverEvent::DemandFailed { error, .. } => format!("a failure: {error}"),
         DriverEvent::Retracted { results, .. } => format!("{} results retracted", results.len()),
-        DriverEvent::Told(message) => format!("{} bytes from its client", message.len()),
+        DriverEvent::ClientMessage(message) => format!("{} bytes from its client", message.len()),
     }
 }
 

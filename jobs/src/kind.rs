@@ -55,17 +55,17 @@ impl KindEntry {
 
 /// Type-erased job driver. It is serialized as the kind's ID plus opaque state, so changing one
 /// kind does not affect decoding of the others.
-pub struct JobDriver(Box<dyn Stored>);
+pub struct JobDriver(Box<dyn ErasedKind>);
 
 /// Object-safe form of [`Kind`].
-trait Stored: Driver + fmt::Debug + Send + Sync {
+trait ErasedKind: Driver + fmt::Debug + Send + Sync {
     fn id(&self) -> String;
     fn encode(&self) -> Vec<u8>;
-    fn copy(&self) -> Box<dyn Stored>;
+    fn copy(&self) -> Box<dyn ErasedKind>;
     fn as_any(&self) -> &dyn Any;
 }
 
-impl<K: Kind> Stored for K {
+impl<K: Kind> ErasedKind for K {
     fn id(&self) -> String {
         KindEntry::of::<K>().id()
     }
@@ -74,7 +74,7 @@ impl<K: Kind> Stored for K {
         calls::encode(self)
     }
 
-    fn copy(&self) -> Box<dyn Stored> {
+    fn copy(&self) -> Box<dyn ErasedKind> {
         Box::new(self.clone())
     }
 
@@ -161,14 +161,14 @@ impl fmt::Debug for JobDriver {
 
 /// Serialized form of a driver.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Written {
+pub(crate) struct SerializedDriver {
     kind: String,
     #[serde(serialize_with = "bytes::serialize")]
     #[serde(deserialize_with = "bytes::at_most::<_, { usize::MAX }>")]
     state: Vec<u8>,
 }
 
-impl Written {
+impl SerializedDriver {
     /// Decodes the driver, whose kind must be in `kinds`.
     pub(crate) fn driver<E: serde::de::Error>(&self, kinds: &[KindEntry]) -> Result<JobDriver, E> {
         let Some(entry) = kinds.iter().find(|entry| entry.id() == self.kind) else {
@@ -182,7 +182,7 @@ impl Written {
 
 impl Serialize for JobDriver {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        let written = Written {
+        let written = SerializedDriver {
             kind: self.0.id(),
             state: self.0.encode(),
         };

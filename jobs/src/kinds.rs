@@ -11,7 +11,7 @@ pub mod program;
 pub mod prune;
 pub mod reid;
 
-use crate::kind::{JobDriver, KindEntry, Written};
+use crate::kind::{JobDriver, KindEntry, SerializedDriver};
 use crate::report::{Files, Report, ReportError};
 use serde::{Deserialize, Deserializer};
 
@@ -25,9 +25,9 @@ pub const KINDS: &[KindEntry] = &[
     KindEntry::of::<classify::PredictDriver>(),
     KindEntry::of::<enrich::EnrichDriver>(),
     KindEntry::of::<enrich::ProposeDriver>(),
-    KindEntry::of::<explain::ExplainDriver>(),
+    KindEntry::of::<explain::AttributionDriver>(),
     KindEntry::of::<graph::GraphDriver>(),
-    KindEntry::of::<measure::SumsDriver>(),
+    KindEntry::of::<measure::AllReduceDriver>(),
     KindEntry::of::<program::MapDriver>(),
     KindEntry::of::<program::CallsDriver>(),
     KindEntry::of::<program::TrainDriver>(),
@@ -64,6 +64,6 @@ pub fn report(kind: &str, title: &str, files: &dyn Files) -> Result<Report, Repo
 
 impl<'de> Deserialize<'de> for JobDriver {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        Written::deserialize(from)?.driver(KINDS)
+        SerializedDriver::deserialize(from)?.driver(KINDS)
     }
 }

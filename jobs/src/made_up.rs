@@ -1,15 +1,15 @@
 //! Fake kernels with deterministic results, and a small job, for tests that need no models or data.
 
 use crate::calls::{
-    EVALUATE_CLASSIFY, EvaluateCall, EvaluateItem, EvaluateResult, Score, Scored, TRAIN_CLASSIFY,
-    TrainCall, TrainResult, decode, encode,
+    ClassifierEvaluation, EVALUATE_CLASSIFY, EvaluateCall, EvaluateItem, EvaluateResult, Score,
+    TRAIN_CLASSIFY, TrainCall, TrainResult, decode, encode,
 };
-use crate::data::{DataFacts, Part};
+use crate::data::{DatasetMetadata, Part};
 use crate::evolution::Chromosome;
 use crate::kinds::function::{self, FunctionCall, Point};
-use crate::kinds::program::{self, Answer, AnswerKind, Item, Text};
+use crate::kinds::program::{self, Item, ProgramResult, ProgramResultKind, Text};
 use crate::kinds::prune::calls::{
-    EVALUATE, PruneEvaluateCall, RANK, RankCall, RankItem, TUNE, TuneItem, TuneResult, Tuned,
+    EVALUATE, PruneEvaluateCall, RANK, RankCall, RankItem, TUNE, TuneItem, TuneResult, TunedScore,
 };
 use crate::network::NetworkSpec;
 use crate::random::{Purpose, Stream};
@@ -69,9 +69,9 @@ const TRAIN_SIDE_IMAGES: u32 = 10_000;
 /// Corrupts an item's result, as a faulty worker would.
 pub fn falsified(kernel: &KernelName, mut result: Vec<u8>) -> Vec<u8> {
     if *kernel == program::RUN
-        && let Ok(mut answer) = decode::<Answer>(&result)
+        && let Ok(mut answer) = decode::<ProgramResult>(&result)
     {
-        answer.kind = AnswerKind::Error;
+        answer.kind = ProgramResultKind::Error;
         return encode(&answer);
     }
     if let Some(last) = result.last_mut() {
@@ -121,9 +121,9 @@ pub fn compute(kernel: &KernelName, payload: &[u8], item: &[u8]) -> Result<Vec<u
         }
         // A program that prints its item.
         kernel if *kernel == program::RUN => match decode(item).map_err(malformed)? {
-            Item::Text(text) | Item::Watched { text, .. } => encode(&Answer {
-                kind: AnswerKind::Value,
-                text: Text::Here(text),
+            Item::Text(text) | Item::Watched { text, .. } => encode(&ProgramResult {
+                kind: ProgramResultKind::Value,
+                text: Text::Inline(text),
                 files: None,
                 intermediate: Vec::new(),
             }),
@@ -154,14 +154,14 @@ pub fn trained(payload: &[u8]) -> Vec<u8> {
         steps: 42,
         final_loss: 0.25,
         data: TRAIN_DATA,
-        found: found.map(|call| DataFacts {
+        found: found.map(|call| DatasetMetadata {
             classes: call.data.num_classes,
             channels: call.data.shape[0],
             images: TRAIN_SIDE_IMAGES,
             digest: TRAIN_DATA,
             class_names: Digest::of(b"[]"),
         }),
-        scored: is_scored.then(|| Scored {
+        scored: is_scored.then(|| ClassifierEvaluation {
             validation: test,
             test,
             history: Digest::of(b"history"),
@@ -173,7 +173,7 @@ pub fn trained(payload: &[u8]) -> Vec<u8> {
 fn malformed(what: impl std::fmt::Display) -> WorkError {
     WorkError {
         message: what.to_string(),
-        cause: FailureCause::Final,
+        cause: FailureCause::Permanent,
     }
 }
 
@@ -202,7 +202,7 @@ fn tuned(network: &NetworkSpec, item: &TuneItem) -> TuneResult {
     let score = |part: &Part| {
         let able = score(network, &item.chromosome, TEST_IMAGES, *part);
         let correct = (0.1 + 0.9 * trained) * f64::from(able.correct);
-        Tuned {
+        TunedScore {
             score: Score {
                 correct: correct as u32,
                 total: able.total,

@@ -16,9 +16,9 @@ mod model_file;
 mod presets;
 mod sizes;
 
-pub use backbone::{Backbone, IMAGENET_DEVIATION, IMAGENET_MEAN};
+pub use backbone::{Backbone, IMAGENET_MEAN, IMAGENET_STD};
 pub use check::NetworkError;
-pub use encoding::{Cut, PrunableLayer};
+pub use encoding::{KeptIndices, PrunableLayer};
 pub use measure::{Shape, Tensor};
 pub(crate) use model_file::model_file;
 pub use presets::PRESET_NAMES;

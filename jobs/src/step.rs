@@ -173,7 +173,9 @@ impl Sequence {
                 self.is_over = true;
                 return Ok(vec![step.demands.fail(*demand, error)?]);
             }
-            DriverEvent::Results { .. } | DriverEvent::Retracted { .. } | DriverEvent::Told(_) => {
+            DriverEvent::Results { .. }
+            | DriverEvent::Retracted { .. }
+            | DriverEvent::ClientMessage(_) => {
                 return Err(error(format!("unexpected {event:?}")));
             }
         };

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 /// Read size for local files. Every read is a hop to a blocking thread, so `object_store`'s default
 /// of 8 KiB is too slow.
-const PIECE_BYTES: u64 = crate::limits::BLOB_CHUNK_BYTES as u64;
+const READ_CHUNK_BYTES: u64 = crate::limits::BLOB_CHUNK_BYTES as u64;
 
 /// Supported object stores: URL scheme, and prefix of the environment variables that configure the
 /// store.
@@ -25,7 +25,8 @@ const OBJECT_STORES: [(&str, &str); 3] =
 /// environment variables are missing.
 pub fn open(url: &str) -> Result<Arc<dyn ObjectStore>> {
     if let Some(folder) = crate::file_url::to_path(url) {
-        std::fs::create_dir_all(&folder).map_err(|error| refused(format!("{folder}: {error}")))?;
+        std::fs::create_dir_all(&folder)
+            .map_err(|error| store_error(format!("{folder}: {error}")))?;
         let store = LocalFileSystem::new_with_prefix(&folder)?;
         // Blobs referenced by the Raft log must survive a power failure.
         return Ok(Arc::new(store.with_fsync(true)));
@@ -34,7 +35,7 @@ pub fn open(url: &str) -> Result<Arc<dyn ObjectStore>> {
         .iter()
         .find(|(scheme, _)| url.starts_with(scheme));
     let (Some((_, beginning)), Ok(parsed)) = (known, url.parse::<Url>()) else {
-        return Err(refused(format!(
+        return Err(store_error(format!(
             "expected file:///DIR, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX, got {url:?}"
         )));
     };
@@ -47,7 +48,7 @@ pub fn open(url: &str) -> Result<Arc<dyn ObjectStore>> {
     Ok(Arc::new(PrefixStore::new(store, folder)))
 }
 
-fn refused(reason: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
+fn store_error(reason: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
     Error::Generic {
         store: "blob store",
         source: reason.into(),
@@ -56,19 +57,19 @@ fn refused(reason: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error
 
 /// Streams the contents of an object. Local files are read in chunks of at most
 /// [`crate::limits::BLOB_CHUNK_BYTES`].
-pub fn pieces(found: GetResult) -> BoxStream<'static, Result<Vec<u8>>> {
+pub fn chunk_stream(found: GetResult) -> BoxStream<'static, Result<Vec<u8>>> {
     let GetResultPayload::File(file, _) = found.payload else {
         let pieces = found.into_stream();
         return pieces.map(|piece| piece.map(Into::into)).boxed();
     };
     let next = |file: std::fs::File| async {
         let read = move || {
-            let mut piece = Vec::with_capacity(PIECE_BYTES as usize);
-            (&file).take(PIECE_BYTES).read_to_end(&mut piece)?;
+            let mut piece = Vec::with_capacity(READ_CHUNK_BYTES as usize);
+            (&file).take(READ_CHUNK_BYTES).read_to_end(&mut piece)?;
             Ok::<_, std::io::Error>((!piece.is_empty()).then_some((piece, file)))
         };
         let read = tokio::task::spawn_blocking(read).await;
-        read.map_err(refused)?.map_err(refused)
+        read.map_err(store_error)?.map_err(store_error)
     };
     try_unfold(file, next).boxed()
 }

@@ -42,16 +42,16 @@ where
 }
 
 /// A sequence element that contains nested elements.
-pub(crate) trait Holds {
+pub(crate) trait Nested {
     /// Returns the number of nested elements.
-    fn held(&self) -> usize;
+    fn nested_len(&self) -> usize;
 }
 
-struct AtMostHeld<T, const MOST: usize, const HELD: usize>(PhantomData<T>);
+struct AtMostNested<T, const MOST: usize, const HELD: usize>(PhantomData<T>);
 
-impl<'de, T, const MOST: usize, const HELD: usize> Visitor<'de> for AtMostHeld<T, MOST, HELD>
+impl<'de, T, const MOST: usize, const HELD: usize> Visitor<'de> for AtMostNested<T, MOST, HELD>
 where
-    T: Deserialize<'de> + Holds,
+    T: Deserialize<'de> + Nested,
 {
     type Value = Vec<T>;
 
@@ -65,7 +65,7 @@ where
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Vec<T>, A::Error> {
         let (mut taken, mut held) = (Vec::new(), 0);
         while let Some(element) = elements.next_element::<T>()? {
-            held += element.held();
+            held += element.nested_len();
             if taken.len() == MOST || held > HELD {
                 let message = format!("more than {MOST} elements or {HELD} nested elements");
                 return Err(A::Error::custom(message));
@@ -83,17 +83,17 @@ pub(crate) fn at_most_held<'de, D, T, const MOST: usize, const HELD: usize>(
 ) -> Result<Vec<T>, D::Error>
 where
     D: Deserializer<'de>,
-    T: Deserialize<'de> + Holds,
+    T: Deserialize<'de> + Nested,
 {
-    from.deserialize_seq(AtMostHeld::<T, MOST, HELD>(PhantomData))
+    from.deserialize_seq(AtMostNested::<T, MOST, HELD>(PhantomData))
 }
 
 /// A deserialized byte buffer of at most `MOST` bytes.
-struct Taken<const MOST: usize>(Vec<u8>);
+struct BoundedBytes<const MOST: usize>(Vec<u8>);
 
-struct TakenVisitor<const MOST: usize>;
+struct BoundedBytesVisitor<const MOST: usize>;
 
-impl<const MOST: usize> TakenVisitor<MOST> {
+impl<const MOST: usize> BoundedBytesVisitor<MOST> {
     fn checked<E: Error>(bytes: usize) -> Result<(), E> {
         if bytes <= MOST {
             return Ok(());
@@ -104,8 +104,8 @@ impl<const MOST: usize> TakenVisitor<MOST> {
     }
 }
 
-impl<'de, const MOST: usize> Visitor<'de> for TakenVisitor<MOST> {
-    type Value = Taken<MOST>;
+impl<'de, const MOST: usize> Visitor<'de> for BoundedBytesVisitor<MOST> {
+    type Value = BoundedBytes<MOST>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "at most {MOST} bytes")
@@ -113,32 +113,32 @@ impl<'de, const MOST: usize> Visitor<'de> for TakenVisitor<MOST> {
 
     fn visit_bytes<E: Error>(self, bytes: &[u8]) -> Result<Self::Value, E> {
         Self::checked(bytes.len())?;
-        Ok(Taken(bytes.to_vec()))
+        Ok(BoundedBytes(bytes.to_vec()))
     }
 
     fn visit_byte_buf<E: Error>(self, bytes: Vec<u8>) -> Result<Self::Value, E> {
         Self::checked(bytes.len())?;
-        Ok(Taken(bytes))
+        Ok(BoundedBytes(bytes))
     }
 
     /// Accepts a sequence of integers, for formats without a native byte string type.
     fn visit_seq<A: SeqAccess<'de>>(self, elements: A) -> Result<Self::Value, A::Error> {
         AtMost::<u8, MOST>(PhantomData)
             .visit_seq(elements)
-            .map(Taken)
+            .map(BoundedBytes)
     }
 }
 
-impl<'de, const MOST: usize> Deserialize<'de> for Taken<MOST> {
+impl<'de, const MOST: usize> Deserialize<'de> for BoundedBytes<MOST> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_byte_buf(TakenVisitor)
+        from.deserialize_byte_buf(BoundedBytesVisitor)
     }
 }
 
 /// A byte slice that is serialized as one byte string.
-struct Given<'a>(&'a [u8]);
+struct ByteSlice<'a>(&'a [u8]);
 
-impl Serialize for Given<'_> {
+impl Serialize for ByteSlice<'_> {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_bytes(self.0)
     }
@@ -146,7 +146,7 @@ impl Serialize for Given<'_> {
 
 /// Serde helpers for `Vec<u8>` fields.
 pub mod bytes {
-    use super::{Deserialize, Deserializer, Serializer, Taken};
+    use super::{BoundedBytes, Deserialize, Deserializer, Serializer};
 
     /// Serializes `bytes` as one byte string.
     ///
@@ -164,20 +164,20 @@ pub mod bytes {
     where
         D: Deserializer<'de>,
     {
-        Taken::<MOST>::deserialize(from).map(|taken| taken.0)
+        BoundedBytes::<MOST>::deserialize(from).map(|taken| taken.0)
     }
 }
 
 /// Serde helpers for `Vec<Vec<u8>>` fields.
 pub mod pieces {
-    use super::{AtMost, Deserializer, Given, PhantomData, Serializer, Taken};
+    use super::{AtMost, BoundedBytes, ByteSlice, Deserializer, PhantomData, Serializer};
 
     /// Serializes `pieces` as a sequence of byte strings.
     ///
     /// # Errors
     /// Returns an error if the serializer fails.
     pub fn serialize<S: Serializer>(pieces: &[Vec<u8>], to: S) -> Result<S::Ok, S::Error> {
-        to.collect_seq(pieces.iter().map(|piece| Given(piece)))
+        to.collect_seq(pieces.iter().map(|piece| ByteSlice(piece)))
     }
 
     /// Deserializes at most `MOST` byte strings of at most `BYTES` bytes each.
@@ -190,14 +190,14 @@ pub mod pieces {
     where
         D: Deserializer<'de>,
     {
-        let pieces = from.deserialize_seq(AtMost::<Taken<BYTES>, MOST>(PhantomData))?;
+        let pieces = from.deserialize_seq(AtMost::<BoundedBytes<BYTES>, MOST>(PhantomData))?;
         Ok(pieces.into_iter().map(|piece| piece.0).collect())
     }
 }
 
 /// Serde helpers for `Result<Vec<u8>, E>` fields.
 pub mod result_bytes {
-    use super::{Deserialize, Deserializer, Given, Serialize, Serializer, Taken};
+    use super::{BoundedBytes, ByteSlice, Deserialize, Deserializer, Serialize, Serializer};
 
     /// Serializes `result`, with the `Ok` value as one byte string.
     ///
@@ -207,7 +207,7 @@ pub mod result_bytes {
         result: &Result<Vec<u8>, E>,
         to: S,
     ) -> Result<S::Ok, S::Error> {
-        result.as_ref().map(|bytes| Given(bytes)).serialize(to)
+        result.as_ref().map(|bytes| ByteSlice(bytes)).serialize(to)
     }
 
     /// Deserializes a result whose `Ok` value has at most `MOST` bytes.
@@ -219,14 +219,16 @@ pub mod result_bytes {
         D: Deserializer<'de>,
         E: Deserialize<'de>,
     {
-        let result = Result::<Taken<MOST>, E>::deserialize(from)?;
+        let result = Result::<BoundedBytes<MOST>, E>::deserialize(from)?;
         Ok(result.map(|taken| taken.0))
     }
 }
 
 /// Serde helpers for `BTreeMap<K, Vec<u8>>` fields.
 pub mod map_to_bytes {
-    use super::{BTreeMap, Deserialize, Deserializer, Given, Serialize, Serializer, Taken};
+    use super::{
+        BTreeMap, BoundedBytes, ByteSlice, Deserialize, Deserializer, Serialize, Serializer,
+    };
 
     /// Serializes `map`, with each value as one byte string.
     ///
@@ -236,7 +238,7 @@ pub mod map_to_bytes {
         map: &BTreeMap<K, Vec<u8>>,
         to: S,
     ) -> Result<S::Ok, S::Error> {
-        to.collect_map(map.iter().map(|(key, bytes)| (key, Given(bytes))))
+        to.collect_map(map.iter().map(|(key, bytes)| (key, ByteSlice(bytes))))
     }
 
     /// Deserializes a map whose values have at most `MOST` bytes each.
@@ -248,7 +250,7 @@ pub mod map_to_bytes {
         D: Deserializer<'de>,
         K: Deserialize<'de> + Ord,
     {
-        let map = BTreeMap::<K, Taken<MOST>>::deserialize(from)?;
+        let map = BTreeMap::<K, BoundedBytes<MOST>>::deserialize(from)?;
         Ok(map.into_iter().map(|(key, taken)| (key, taken.0)).collect())
     }
 }
@@ -308,7 +310,7 @@ mod tests {
     /// Bulk serialization has the same wire format as element-wise serialization, and
     /// deserialization succeeds up to the limits and fails beyond them.
     #[test]
-    fn bytes_as_a_whole() {
+    fn bulk_bytes_keep_wire_format() {
         for (bytes, pieces, fits) in [(0, 0, true), (300, 3, true), (301, 3, false), (5, 4, false)]
         {
             let (one_by_one, whole) = both(bytes, pieces);

@@ -56,7 +56,7 @@ pub enum ClientRequest {
         /// Coordinator whose numbering `from` uses; `None` means the one that handles the request.
         /// Any other coordinator numbers events differently, and resumes after log entry `after`
         /// instead.
-        of: Option<EventsPlace>,
+        cursor: Option<EventCursor>,
     },
     /// Streams a job's state several times per second until the job completes. Replies:
     /// [`ClientReply::Job`].
@@ -104,7 +104,7 @@ pub enum ClientRequest {
         request: RequestKey,
     },
     /// Say something to a job that talks with its client. Reply: [`ClientReply::Done`].
-    Tell {
+    SendToJob {
         job: JobId,
         /// Payload, decoded by the job's driver.
         #[serde(serialize_with = "bytes::serialize")]
@@ -112,14 +112,14 @@ pub enum ClientRequest {
         message: Vec<u8>,
     },
     /// Hear what such a job says after the answer of this number. The job is cancelled soon after nobody
-    /// listens any more. Replies: [`ClientReply::Answers`], and [`ClientReply::Job`] at its end.
-    Listen { job: JobId, after: u64 },
+    /// listens any more. Replies: [`ClientReply::JobResponses`], and [`ClientReply::Job`] at its end.
+    Subscribe { job: JobId, after: u64 },
     /// Put a blob of so many bytes into the blob store. Reply: [`ClientReply::Done`] if it is there, or
-    /// [`ClientReply::Wanted`]: its [`ClientRequest::Piece`]s follow on the same stream.
-    Store { digest: Digest, bytes: u64 },
+    /// [`ClientReply::ContinueUpload`]: its [`ClientRequest::UploadChunk`]s follow on the same stream.
+    Upload { digest: Digest, bytes: u64 },
     /// Next chunk of an upload, at most [`crate::limits::BLOB_CHUNK_BYTES`] bytes. Reply:
-    /// [`ClientReply::Wanted`], or [`ClientReply::Done`] after the last chunk.
-    Piece(
+    /// [`ClientReply::ContinueUpload`], or [`ClientReply::Done`] after the last chunk.
+    UploadChunk(
         #[serde(serialize_with = "bytes::serialize")]
         #[serde(deserialize_with = "bytes::at_most::<_, CLIENT_REQUEST_BYTES>")]
         Vec<u8>,
@@ -127,7 +127,7 @@ pub enum ClientRequest {
     /// Open tokens and drained workers. Reply: [`ClientReply::Access`].
     Access,
     /// Creates a join token. Reply: [`ClientReply::Done`].
-    MakeToken {
+    CreateToken {
         /// Digest of the token's secret. The secret itself stays with the client.
         secret: Digest,
         /// Role that the token grants.
@@ -172,21 +172,21 @@ pub enum ClientRequest {
 impl ClientRequest {
     /// Returns whether the request can have multiple replies, and so must be the last on its
     /// stream.
-    pub fn has_many_replies(&self) -> bool {
+    pub fn is_streaming(&self) -> bool {
         matches!(
             self,
             Self::Logs { .. }
                 | Self::Events { .. }
                 | Self::Follow { .. }
                 | Self::Blob { .. }
-                | Self::Listen { .. }
+                | Self::Subscribe { .. }
         )
     }
 }
 
 /// A client's position in one coordinator's event stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EventsPlace {
+pub struct EventCursor {
     /// Name of the coordinator that sent the events.
     pub coordinator: String,
     /// Index of the last log entry whose events were received.
@@ -242,16 +242,16 @@ pub enum ClientReply {
     /// ID of the new member, which becomes a voter once it has caught up.
     MemberAdded { id: u64 },
     /// A batch of responses from an interactive job.
-    Answers {
+    JobResponses {
         /// Sequence number of the first response in the batch.
         first: u64,
         /// At most [`PAGE_ITEMS`] encoded responses, in order.
         #[serde(serialize_with = "pieces::serialize")]
         #[serde(deserialize_with = "pieces::at_most::<_, PAGE_ITEMS, CLIENT_REPLY_BYTES>")]
-        answers: Vec<Vec<u8>>,
+        responses: Vec<Vec<u8>>,
     },
     /// The coordinator expects the next chunk of the upload.
-    Wanted,
+    ContinueUpload,
     /// Valid join tokens and drained workers.
     Access {
         /// Tokens that can still be used.

@@ -20,10 +20,10 @@ pub const HEADER_BYTES: usize = 6;
 pub const FRAME_VERSION: u8 = 4;
 /// Oldest frame version that this build can read. Raise it once no supported build writes that
 /// version.
-pub const OLDEST_FRAME: u8 = 4;
+pub const MIN_FRAME_VERSION: u8 = 4;
 /// Frame version that this build writes. Every supported peer must be able to read it, so a new
 /// version is first written one release after it became readable (VERSION-2 in [`crate::version`]).
-pub const WRITTEN_FRAME: u8 = 4;
+pub const WRITTEN_FRAME_VERSION: u8 = 4;
 
 /// Frame kinds, one per direction of each stream type. Discriminants are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -139,7 +139,7 @@ pub enum CodecError {
     },
     /// The peer uses an unsupported frame version.
     #[error(
-        "unsupported frame version {got}: this build reads {OLDEST_FRAME} to {FRAME_VERSION}; use compatible builds of Evoring"
+        "unsupported frame version {got}: this build reads {MIN_FRAME_VERSION} to {FRAME_VERSION}; use compatible builds of Evoring"
     )]
     WrongVersion {
         /// Version byte that was received.
@@ -177,7 +177,7 @@ pub fn encode<M: Message>(message: &M) -> Result<Vec<u8>, CodecError> {
     // The limit is far below 4 GiB.
     frame[..4].copy_from_slice(&(body_bytes as u32).to_le_bytes());
     frame[4] = kind as u8;
-    frame[5] = WRITTEN_FRAME;
+    frame[5] = WRITTEN_FRAME_VERSION;
     Ok(frame)
 }
 
@@ -190,7 +190,7 @@ pub fn decode_header<M: Message>(header: [u8; HEADER_BYTES]) -> Result<usize, Co
             got: kind,
         });
     }
-    if !(OLDEST_FRAME..=FRAME_VERSION).contains(&version) {
+    if !(MIN_FRAME_VERSION..=FRAME_VERSION).contains(&version) {
         return Err(CodecError::WrongVersion { got: version });
     }
     let bytes = u32::from_le_bytes([a, b, c, d]) as usize;

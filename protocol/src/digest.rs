@@ -7,7 +7,7 @@ use std::io::{ErrorKind, Read};
 use std::str::FromStr;
 
 /// Buffer size for hashing a reader, in bytes.
-const PIECE_BYTES: usize = 256 << 10;
+const READ_CHUNK_BYTES: usize = 256 << 10;
 
 /// A SHA-256 digest, written as 64 lower-case hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -48,7 +48,7 @@ impl Digest {
     /// Returns an error if reading fails.
     pub fn of_reader(mut reader: impl Read) -> std::io::Result<(Self, u64)> {
         let mut hasher = Sha256::new();
-        let (mut piece, mut bytes) = (vec![0; PIECE_BYTES], 0);
+        let (mut piece, mut bytes) = (vec![0; READ_CHUNK_BYTES], 0);
         loop {
             match reader.read(&mut piece) {
                 Ok(0) => return Ok((Self(hasher.finalize().into()), bytes)),
@@ -63,13 +63,13 @@ impl Digest {
     }
 
     /// Root directory of all blobs in a store. It has one subdirectory per two-digit digest prefix.
-    pub const BLOB_FOLDER: &str = "sha256";
+    pub const BLOB_DIR: &str = "sha256";
 
     /// Returns the blob's path relative to the store's URL: `sha256/ab/abcd…`. Sharding by the
     /// first two digits keeps directories small.
     pub fn blob_path(&self) -> String {
         let name = self.to_string();
-        format!("{}/{}/{name}", Self::BLOB_FOLDER, &name[..2])
+        format!("{}/{}/{name}", Self::BLOB_DIR, &name[..2])
     }
 }
 

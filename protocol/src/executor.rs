@@ -11,10 +11,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// Maximum interval between reports from an executor, even while it is computing.
-pub const ALIVE_EVERY: Duration = Duration::from_secs(1);
+pub const EXECUTOR_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// Time without a report after which the agent kills an executor, which has probably been stopped
 /// by a signal or starved of memory.
-pub const SILENCE: Duration = Duration::from_secs(10);
+pub const EXECUTOR_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A command from the agent to an executor. An executor runs one task at a time, identified by
 /// `task`.
@@ -140,7 +140,7 @@ pub enum ExecutorReport {
         /// ID of the task.
         task: u64,
     },
-    /// Heartbeat, sent after [`ALIVE_EVERY`] without any other report.
+    /// Heartbeat, sent after [`EXECUTOR_HEARTBEAT_INTERVAL`] without any other report.
     Alive,
     /// A line for `evoring logs`.
     Log {

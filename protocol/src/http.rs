@@ -19,7 +19,7 @@ const UNKNOWN_HOST: &str =
     "unknown Host: use an IP address, localhost, or this machine's hostname\n";
 
 /// Source of a process's monitoring endpoints.
-pub trait Pages: Send + Sync + 'static {
+pub trait Monitoring: Send + Sync + 'static {
     /// Returns all metrics in the Prometheus text format.
     fn metrics(&self) -> String;
 
@@ -45,18 +45,18 @@ pub trait Pages: Send + Sync + 'static {
 }
 
 /// Creates the router for the monitoring endpoints.
-pub fn router(pages: Arc<impl Pages>) -> Router {
+pub fn router(pages: Arc<impl Monitoring>) -> Router {
     Router::new()
         .route("/metrics", get(metrics))
         .route("/healthz", get(health))
         .route("/readyz", get(readiness))
         .route("/sd", get(targets))
-        .with_state(pages as Arc<dyn Pages>)
+        .with_state(pages as Arc<dyn Monitoring>)
 }
 
 /// Returns the address at which a local client reaches a server bound to `address`: a wildcard IP
 /// becomes loopback.
-pub fn reachable_here(mut address: SocketAddr) -> SocketAddr {
+pub fn local_connect_address(mut address: SocketAddr) -> SocketAddr {
     if address.ip().is_unspecified() {
         address.set_ip(match address {
             SocketAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
@@ -99,7 +99,7 @@ impl HttpServer {
         router: Router,
     ) -> Result<Self, BindError> {
         let error = |source| BindError { address, source };
-        let last = match kept_address::last(kept, address) {
+        let last = match kept_address::load(kept, address) {
             Some(last) => TcpListener::bind(last).await.ok(),
             None => None,
         };
@@ -109,7 +109,7 @@ impl HttpServer {
         };
         let address = listener.local_addr().map_err(error)?;
         // If saving fails, the next start just picks another port.
-        let _ = kept_address::keep(kept, address);
+        let _ = kept_address::save(kept, address);
         let own_name: Option<Arc<str>> = own_name.map(Arc::from);
         let router = router.layer(middleware::from_fn_with_state(own_name, known_host));
         let task = tokio::spawn(async move {
@@ -131,20 +131,20 @@ impl Drop for HttpServer {
     }
 }
 
-async fn metrics(State(pages): State<Arc<dyn Pages>>) -> Response {
+async fn metrics(State(pages): State<Arc<dyn Monitoring>>) -> Response {
     let kind = "text/plain; version=0.0.4; charset=utf-8";
     ([(header::CONTENT_TYPE, kind)], pages.metrics()).into_response()
 }
 
-async fn health(State(pages): State<Arc<dyn Pages>>) -> Response {
+async fn health(State(pages): State<Arc<dyn Monitoring>>) -> Response {
     page(pages.health())
 }
 
-async fn readiness(State(pages): State<Arc<dyn Pages>>) -> Response {
+async fn readiness(State(pages): State<Arc<dyn Monitoring>>) -> Response {
     page(pages.readiness())
 }
 
-async fn targets(State(pages): State<Arc<dyn Pages>>) -> Response {
+async fn targets(State(pages): State<Arc<dyn Monitoring>>) -> Response {
     match pages.targets() {
         Some(targets) => ([(header::CONTENT_TYPE, "application/json")], targets).into_response(),
         None => StatusCode::NOT_FOUND.into_response(),

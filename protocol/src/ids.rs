@@ -70,11 +70,11 @@ pub struct InvalidWorkerId(String);
 
 impl WorkerId {
     /// Name suffix of a machine's GPU worker, which shares the machine's certificate.
-    pub const GPUS: &str = "-gpus";
+    pub const GPU_SUFFIX: &str = "-gpus";
 
     /// Returns the name of the worker's machine, as it appears in certificates.
     pub fn machine(&self) -> &str {
-        self.0.strip_suffix(Self::GPUS).unwrap_or(&self.0)
+        self.0.strip_suffix(Self::GPU_SUFFIX).unwrap_or(&self.0)
     }
 
     /// Validates `name` and creates a worker ID from it.

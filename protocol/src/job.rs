@@ -1,6 +1,6 @@
 //! Resource requests and scheduling policy of a job, common to all job kinds.
 
-use crate::numerics::GpuNeed;
+use crate::numerics::GpuRequirement;
 use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 
@@ -11,7 +11,7 @@ pub const PRIORITIES: RangeInclusive<i32> = -100..=100;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resources {
     /// Requested GPU, or `None` for a CPU job.
-    pub gpu: Option<GpuNeed>,
+    pub gpu: Option<GpuRequirement>,
 }
 
 /// Scheduling policy of a job.

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// Validity period of a certificate. Holders renew at the halfway point, so a machine that was off
 /// for two weeks can still reconnect on its own. Use revocation to remove access earlier.
-pub const LIFETIME: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+pub const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// Prefix of every join token.
 const PREFIX: &str = "evoring";

@@ -48,7 +48,7 @@ pub const BLOB_CHUNK_BYTES: usize = 1 << 20;
 pub const BLOB_BYTES: u64 = 8 << 30;
 /// Directory for files uploaded with a job, relative to the executors' working directory. Each file
 /// is in a subdirectory named after the blob that contains it.
-pub const FILES_FOLDER: &str = "evoring-files";
+pub const JOB_FILES_DIR: &str = "evoring-files";
 /// Maximum size of a result stored in the Raft log: a few integers or a blob digest.
 pub const RESULT_BYTES: usize = 256;
 /// Maximum length of the name of a progress value or result metric.

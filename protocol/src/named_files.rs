@@ -2,12 +2,12 @@
 //! setup script or uploaded with the job.
 
 use crate::Digest;
-use crate::limits::FILES_FOLDER;
+use crate::limits::JOB_FILES_DIR;
 use std::path::{Component, Path, PathBuf};
 
 /// Returns the directory of installed datasets and weights: `EVORING_DATA`, or else `data` in
 /// Evoring's cache directory.
-pub fn folder() -> PathBuf {
+pub fn data_dir() -> PathBuf {
     let variable = |name: &str| {
         std::env::var_os(name)
             .filter(|value| !value.is_empty())
@@ -24,16 +24,16 @@ pub fn folder() -> PathBuf {
 /// Returns the path at which an executor finds the named file or directory. Absolute paths are
 /// returned unchanged.
 pub fn path(name: &str) -> PathBuf {
-    match name.starts_with(FILES_FOLDER) {
+    match name.starts_with(JOB_FILES_DIR) {
         true => PathBuf::from(name),
-        false => folder().join(name),
+        false => data_dir().join(name),
     }
 }
 
 /// Returns whether `path` lies inside an uploaded archive: `evoring-files/DIGEST/…`, without `..`.
 pub fn is_uploaded(path: &str) -> bool {
     let mut parts = path.split('/');
-    parts.next() == Some(FILES_FOLDER)
+    parts.next() == Some(JOB_FILES_DIR)
         && parts.next().is_some_and(|it| it.parse::<Digest>().is_ok())
         && stays_inside(Path::new(path))
 }

@@ -23,7 +23,7 @@ impl NumericsClass {
 
     /// Returns whether this class meets a job's GPU requirement. GPU workers never run CPU-only
     /// jobs.
-    pub fn has(&self, need: Option<GpuNeed>) -> bool {
+    pub fn satisfies(&self, need: Option<GpuRequirement>) -> bool {
         match (self.gpu(), need) {
             (None, None) => true,
             (Some(gpu), Some(need)) => gpu.memory_mib >= need.memory_mib,
@@ -34,7 +34,7 @@ impl NumericsClass {
 
 /// A job's GPU requirement per slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GpuNeed {
+pub struct GpuRequirement {
     /// Minimum GPU memory per slot, in MiB.
     pub memory_mib: u32,
 }
@@ -106,12 +106,15 @@ mod tests {
         let gpu = with.gpu().unwrap();
         assert_eq!((&*gpu.name, gpu.memory_mib), ("NVIDIA-A100", 40_960));
         assert_eq!(gpu.to_string().parse(), Ok(gpu));
-        let need = |memory_mib| Some(GpuNeed { memory_mib });
+        let need = |memory_mib| Some(GpuRequirement { memory_mib });
         let fits = [None, need(0), need(40_960), need(40_961)];
         assert_eq!(
-            fits.map(|need| plain.has(need)),
+            fits.map(|need| plain.satisfies(need)),
             [true, false, false, false]
         );
-        assert_eq!(fits.map(|need| with.has(need)), [false, true, true, false]);
+        assert_eq!(
+            fits.map(|need| with.satisfies(need)),
+            [false, true, true, false]
+        );
     }
 }

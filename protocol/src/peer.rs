@@ -107,7 +107,7 @@ pub enum PeerReply {
         message: String,
     },
     /// A snapshot was received completely.
-    SnapshotTaken,
+    SnapshotReceived,
 }
 
 /// Reason why a coordinator rejects a peer's connection.

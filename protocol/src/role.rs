@@ -17,7 +17,7 @@ pub enum Role {
     /// An administrator: a submitter who also manages cluster membership.
     Operator,
     /// A peer without a certificate. It can only exchange a join token for one.
-    Newcomer,
+    Unauthenticated,
 }
 
 impl Role {
@@ -38,7 +38,7 @@ impl Role {
             Self::Submitter => "submitter",
             Self::Viewer => "viewer",
             Self::Operator => "operator",
-            Self::Newcomer => "newcomer",
+            Self::Unauthenticated => "newcomer",
         }
     }
 

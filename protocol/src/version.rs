@@ -1,6 +1,6 @@
 //! Protocol versions and compatibility rules.
 //!
-//! VERSION-1: within [`OLDEST_PROTOCOL`]`..=`[`PROTOCOL_VERSION`], enum variants are only appended
+//! VERSION-1: within [`MIN_PROTOCOL_VERSION`]`..=`[`PROTOCOL_VERSION`], enum variants are only appended
 //! and existing fields never change, so a message means the same to every build that knows it. Any
 //! other change raises both ends of the range and [`crate::codec::FRAME_VERSION`].
 //!
@@ -12,7 +12,7 @@
 /// Version of the messages in this crate; raised by any change of a message.
 pub const PROTOCOL_VERSION: u16 = 10;
 /// Oldest protocol version that this build supports.
-pub const OLDEST_PROTOCOL: u16 = 10;
+pub const MIN_PROTOCOL_VERSION: u16 = 10;
 
 /// Separator between the crate version and the protocol version in a build ID.
 const SEPARATOR: &str = "+protocol.";
@@ -31,7 +31,7 @@ pub enum BuildError {
     #[error("`{0}` is not a build ID: expected VERSION{SEPARATOR}NUMBER, such as `{example}`", example = build_id())]
     Malformed(String),
     /// The other build's protocol is too old.
-    #[error("build {build} is too old: it speaks protocol {got}, build {own} speaks {OLDEST_PROTOCOL} to {PROTOCOL_VERSION}", own = build_id())]
+    #[error("build {build} is too old: it speaks protocol {got}, build {own} speaks {MIN_PROTOCOL_VERSION} to {PROTOCOL_VERSION}", own = build_id())]
     TooOld {
         /// ID of the other build.
         build: String,
@@ -39,7 +39,7 @@ pub enum BuildError {
         got: u16,
     },
     /// The other build's protocol is too new.
-    #[error("build {build} is too new: it speaks protocol {got}, build {own} speaks {OLDEST_PROTOCOL} to {PROTOCOL_VERSION}", own = build_id())]
+    #[error("build {build} is too new: it speaks protocol {got}, build {own} speaks {MIN_PROTOCOL_VERSION} to {PROTOCOL_VERSION}", own = build_id())]
     TooNew {
         /// ID of the other build.
         build: String,
@@ -50,11 +50,11 @@ pub enum BuildError {
 
 /// Returns the protocol version in another process's [build ID](build_id), if this build supports
 /// it.
-pub fn spoken_with(build: &str) -> Result<u16, BuildError> {
+pub fn check_compatible(build: &str) -> Result<u16, BuildError> {
     let got = protocol_of(build)
         .ok_or_else(|| BuildError::Malformed(build.escape_debug().take(80).collect()))?;
     let build = build.to_owned();
-    if got < OLDEST_PROTOCOL {
+    if got < MIN_PROTOCOL_VERSION {
         Err(BuildError::TooOld { build, got })
     } else if got > PROTOCOL_VERSION {
         Err(BuildError::TooNew { build, got })
@@ -79,19 +79,19 @@ mod tests {
     // VERSION-1: compatibility depends on the protocol version, not the crate version, and
     // malformed build IDs are reported as such.
     #[test]
-    fn builds_are_told_apart_by_their_protocol() {
-        assert_eq!(spoken_with(&build_id()), Ok(PROTOCOL_VERSION));
+    fn compatibility_depends_on_protocol_version() {
+        assert_eq!(check_compatible(&build_id()), Ok(PROTOCOL_VERSION));
         let other = |protocol: u16| format!("9.8.7-rc.1+protocol.{protocol}");
-        for protocol in OLDEST_PROTOCOL..=PROTOCOL_VERSION {
-            assert_eq!(spoken_with(&other(protocol)), Ok(protocol));
+        for protocol in MIN_PROTOCOL_VERSION..=PROTOCOL_VERSION {
+            assert_eq!(check_compatible(&other(protocol)), Ok(protocol));
         }
-        let error = spoken_with(&other(PROTOCOL_VERSION + 1)).unwrap_err();
+        let error = check_compatible(&other(PROTOCOL_VERSION + 1)).unwrap_err();
         assert!(
             error.to_string().contains("9.8.7-rc.1+protocol."),
             "{error}"
         );
         assert!(matches!(error, BuildError::TooNew { .. }), "{error}");
-        let error = spoken_with(&other(OLDEST_PROTOCOL - 1)).unwrap_err();
+        let error = check_compatible(&other(MIN_PROTOCOL_VERSION - 1)).unwrap_err();
         assert!(matches!(error, BuildError::TooOld { .. }), "{error}");
         let long = format!("{}+protocol.{PROTOCOL_VERSION}", "1".repeat(65));
         for text in [
@@ -107,7 +107,7 @@ mod tests {
             "0.1.0+protocol.2+protocol.2",
             &long,
         ] {
-            let error = spoken_with(text).unwrap_err();
+            let error = check_compatible(text).unwrap_err();
             assert!(matches!(error, BuildError::Malformed(_)), "{text:?}");
             assert!(!error.to_string().contains('\n') && error.to_string().len() < 250);
         }

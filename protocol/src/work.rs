@@ -1,6 +1,6 @@
 //! Descriptions of work, as sent from the coordinator through an agent to an executor.
 
-use crate::bounded::{Holds, at_most, bytes, result_bytes};
+use crate::bounded::{Nested, at_most, bytes, result_bytes};
 use crate::limits::{
     EXECUTOR_FRAME_BYTES, GANG_RANKS, INPUTS, KERNEL_NAME_BYTES, LEASE_ITEMS, PROGRESS_VALUES,
 };
@@ -139,8 +139,8 @@ pub struct Lease {
     pub mac: [u8; 32],
 }
 
-impl Holds for Lease {
-    fn held(&self) -> usize {
+impl Nested for Lease {
+    fn nested_len(&self) -> usize {
         self.items.len()
     }
 }
@@ -176,13 +176,13 @@ pub enum FailureCause {
     /// The work failed, but a retry may succeed (full disk, out of memory).
     Failed,
     /// The work failed permanently (for example, on a corrupt data file).
-    Final,
+    Permanent,
 }
 
 impl FailureCause {
     /// Returns whether another attempt may succeed.
     pub fn can_retry(self) -> bool {
-        self != Self::Final
+        self != Self::Permanent
     }
 }
 
@@ -247,7 +247,7 @@ pub struct HeldRank {
 pub const SHARD_MS: &str = "shard ms";
 /// Key of a [`Progress`] value: the percentage of time that a rank spends in communication, mostly
 /// waiting for other ranks.
-pub const EXCHANGING: &str = "communication %";
+pub const COMMUNICATION_PERCENT: &str = "communication %";
 
 /// Progress of a job or gang, with its live metrics. Each value appears as a curve in the CLI and
 /// as a gauge in `/metrics`.

@@ -20,12 +20,12 @@ use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
 /// Timeout for an agent's attempt to connect to one coordinator.
-pub const CONNECT_MS: u64 = 2_000;
+pub const CONNECT_TIMEOUT_MS: u64 = 2_000;
 /// Delay before an agent tries the next coordinator in parallel. It exceeds a handshake within one
 /// continent, yet two dead coordinators cost only half a second.
-pub const HEAD_START_MS: u64 = 250;
+pub const CONNECT_STAGGER_MS: u64 = 250;
 /// Timeout for one round of connection attempts to five coordinators.
-pub const ROUND_MS: u64 = CONNECT_MS + 4 * HEAD_START_MS;
+pub const CONNECT_ROUND_MS: u64 = CONNECT_TIMEOUT_MS + 4 * CONNECT_STAGGER_MS;
 /// Maximum backoff between an agent's rounds of connection attempts.
 pub const RECONNECT_MS: u64 = 1_000;
 
@@ -33,10 +33,10 @@ pub const RECONNECT_MS: u64 = 1_000;
 /// before that peer, which knows the real cause (a corrupt file, a signal). A worker only gets the
 /// gang's next ranks once a message from it arrives this long after the roster broke, so that a
 /// permanent failure does not cost a second attempt.
-pub const EXPLAINED_MS: u64 = 100;
+pub const ROOT_CAUSE_GRACE_MS: u64 = 100;
 
 /// Placeholder for the blob store URL, meaning that agents transfer blobs through the leader.
-pub const BLOBS_BY_COORDINATORS: &str = "coordinators:";
+pub const COORDINATOR_BLOB_STORE: &str = "coordinators:";
 
 /// Handshake that an agent sends to the coordinator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -118,7 +118,7 @@ pub enum WorkerReport {
         /// Last lines of the executor's standard error.
         last_lines: String,
         /// Work that the executor was running, if any.
-        ran: Option<Ran>,
+        running: Option<RunningWork>,
     },
     /// Log lines for `evoring logs`. Delivery is best-effort.
     Log {
@@ -129,12 +129,12 @@ pub enum WorkerReport {
         lines: Vec<String>,
     },
     /// Where other agents reach this one, so that its ranks can train with theirs.
-    Listens {
+    LinkAddress {
         /// Address that this agent accepts links on.
         address: SocketAddr,
     },
     /// The agent that listens at this address is not reached by this one. May be lost.
-    Unreached {
+    PeerUnreachable {
         /// Link address of the unreachable agent.
         address: SocketAddr,
     },
@@ -142,7 +142,7 @@ pub enum WorkerReport {
 
 /// Identifies the work that an executor was running.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ran {
+pub enum RunningWork {
     /// Items of a lease.
     Lease {
         /// Raft term of the lease.
@@ -179,7 +179,7 @@ pub enum WorkerCommand {
         term: Term,
         /// Heartbeat interval, in milliseconds.
         heartbeat_ms: u64,
-        /// URL of the blob store (`file:///…`), or [`BLOBS_BY_COORDINATORS`].
+        /// URL of the blob store (`file:///…`), or [`COORDINATOR_BLOB_STORE`].
         blobs: String,
         /// Leases from the hello whose results are still needed. The agent may drop all others.
         #[serde(deserialize_with = "at_most::<_, _, HELLO_LEASES>")]

@@ -5,8 +5,8 @@ use evoring_protocol::client::{
     WorkerView,
 };
 use evoring_protocol::codec::{
-    self, CodecError, FRAME_VERSION, FrameKind, HEADER_BYTES, Message, OLDEST_FRAME, WRITTEN_FRAME,
-    decode_body, decode_header, encode, read_frame, write_frame,
+    self, CodecError, FRAME_VERSION, FrameKind, HEADER_BYTES, MIN_FRAME_VERSION, Message,
+    WRITTEN_FRAME_VERSION, decode_body, decode_header, encode, read_frame, write_frame,
 };
 use evoring_protocol::event::{Event, EventKind};
 use evoring_protocol::executor::{ExecutorCommand, ExecutorReport};
@@ -211,20 +211,20 @@ fn huge_inner_lengths_are_errors() {
     for variant in 0..=16u8 {
         for padding in 0..8 {
             let body = [&[variant][..], &vec![1; padding], &huge].concat();
-            refuse_or_understand::<WorkerReport>(&body);
-            refuse_or_understand::<WorkerCommand>(&body);
-            refuse_or_understand::<ClientRequest>(&body);
-            refuse_or_understand::<ClientReply>(&body);
-            refuse_or_understand::<ExecutorCommand>(&body);
-            refuse_or_understand::<ExecutorReport>(&body);
-            refuse_or_understand::<PeerMessage>(&body);
-            refuse_or_understand::<PeerReply>(&body);
+            assert_rejected_or_round_trips::<WorkerReport>(&body);
+            assert_rejected_or_round_trips::<WorkerCommand>(&body);
+            assert_rejected_or_round_trips::<ClientRequest>(&body);
+            assert_rejected_or_round_trips::<ClientReply>(&body);
+            assert_rejected_or_round_trips::<ExecutorCommand>(&body);
+            assert_rejected_or_round_trips::<ExecutorReport>(&body);
+            assert_rejected_or_round_trips::<PeerMessage>(&body);
+            assert_rejected_or_round_trips::<PeerReply>(&body);
         }
     }
 }
 
 /// Asserts that `body` either fails to decode or decodes to a message that round-trips.
-fn refuse_or_understand<M: Message>(body: &[u8]) {
+fn assert_rejected_or_round_trips<M: Message>(body: &[u8]) {
     if let Ok(message) = decode_body::<M>(body) {
         let again = encode(&message).expect("a decoded message fits into a frame");
         let decoded =
@@ -240,13 +240,13 @@ proptest! {
     fn headers(
         bytes in any::<u32>(),
         kind in prop_oneof![Just(FrameKind::ClientRequest as u8), any::<u8>()],
-        version in prop_oneof![OLDEST_FRAME..=FRAME_VERSION, any::<u8>()],
+        version in prop_oneof![MIN_FRAME_VERSION..=FRAME_VERSION, any::<u8>()],
         shift in 0..32u32,
     ) {
         let bytes = bytes >> shift;
         let decoded = decode_header::<ClientRequest>(header(bytes, kind, version));
         let fits = bytes as usize <= limits::CLIENT_REQUEST_BYTES;
-        let is_read = (OLDEST_FRAME..=FRAME_VERSION).contains(&version);
+        let is_read = (MIN_FRAME_VERSION..=FRAME_VERSION).contains(&version);
         let right = kind == FrameKind::ClientRequest as u8 && is_read && fits;
         prop_assert_eq!(decoded.ok(), right.then_some(bytes as usize));
     }
@@ -254,14 +254,14 @@ proptest! {
     /// Decoding arbitrary bytes as any frame kind never panics.
     #[test]
     fn hostile_bodies(body in proptest::collection::vec(any::<u8>(), 0..512)) {
-        refuse_or_understand::<WorkerReport>(&body);
-        refuse_or_understand::<WorkerCommand>(&body);
-        refuse_or_understand::<ClientRequest>(&body);
-        refuse_or_understand::<ClientReply>(&body);
-        refuse_or_understand::<ExecutorCommand>(&body);
-        refuse_or_understand::<ExecutorReport>(&body);
-        refuse_or_understand::<PeerMessage>(&body);
-        refuse_or_understand::<PeerReply>(&body);
+        assert_rejected_or_round_trips::<WorkerReport>(&body);
+        assert_rejected_or_round_trips::<WorkerCommand>(&body);
+        assert_rejected_or_round_trips::<ClientRequest>(&body);
+        assert_rejected_or_round_trips::<ClientReply>(&body);
+        assert_rejected_or_round_trips::<ExecutorCommand>(&body);
+        assert_rejected_or_round_trips::<ExecutorReport>(&body);
+        assert_rejected_or_round_trips::<PeerMessage>(&body);
+        assert_rejected_or_round_trips::<PeerReply>(&body);
     }
 
     /// The blocking reader never panics on arbitrary streams.
@@ -560,7 +560,7 @@ fn lists_of_the_coordinator_are_bounded() {
 /// Executor and leased-item lists decode up to their limits and no further, both per lease and
 /// summed over a hello.
 #[test]
-fn what_workers_list_is_bounded() {
+fn worker_lists_are_bounded() {
     fn fits<M: Message>(message: &M) -> bool {
         decode_body::<M>(&postcard::to_allocvec(message).unwrap()).is_ok()
     }
@@ -633,17 +633,20 @@ fn bodies_are_read_as_they_come() {
 fn versions_of_frames() {
     let kind = FrameKind::ClientRequest as u8;
     let written = codec::encode(&ClientRequest::Status).unwrap()[5];
-    assert_eq!(written, WRITTEN_FRAME);
+    assert_eq!(written, WRITTEN_FRAME_VERSION);
     for version in 0..=u8::MAX {
         let is_read = decode_header::<ClientRequest>(header(1, kind, version)).is_ok();
-        assert_eq!(is_read, (OLDEST_FRAME..=FRAME_VERSION).contains(&version));
+        assert_eq!(
+            is_read,
+            (MIN_FRAME_VERSION..=FRAME_VERSION).contains(&version)
+        );
         assert!(is_read || version != written);
     }
 }
 
 /// Error messages name the actual and the expected value.
 #[test]
-fn errors_say_what_to_do() {
+fn errors_are_descriptive() {
     let wrong = |kind, version| {
         decode_header::<WorkerCommand>(header(1, kind, version))
             .unwrap_err()
@@ -659,7 +662,7 @@ fn errors_say_what_to_do() {
     );
     let error = WorkError {
         message: "train-images: offset 16: truncated".to_owned(),
-        cause: FailureCause::Final,
+        cause: FailureCause::Permanent,
     };
     assert_eq!(error.to_string(), error.message);
     assert!(

@@ -16,7 +16,7 @@ use evoring_protocol::peer::{GroupId, PeerHealth, PeerHello, PeerMessage, PeerRe
 use evoring_protocol::version::PROTOCOL_VERSION;
 use evoring_protocol::work::*;
 use evoring_protocol::worker::{
-    Hello, LinkReady, LinkRequest, Ran, RankEvent, WorkerCommand, WorkerReport,
+    Hello, LinkReady, LinkRequest, RankEvent, RunningWork, WorkerCommand, WorkerReport,
 };
 use evoring_protocol::*;
 use std::fmt::Debug;
@@ -140,7 +140,7 @@ fn worker_reports() {
         process: 1234,
         status: "x".to_owned(),
         last_lines: String::new(),
-        ran: Some(Ran::Lease {
+        running: Some(RunningWork::Lease {
             term: Term(4),
             number: 5,
         }),
@@ -293,7 +293,7 @@ fn executors() {
     );
     let error = WorkError {
         message: "no".to_owned(),
-        cause: FailureCause::Final,
+        cause: FailureCause::Permanent,
     };
     pinned(
         &ExecutorReport::RankFailed { task: 3, error },
@@ -346,23 +346,26 @@ fn groups() {
         &label,
         "17000000 03 04 10ac02016b017622222222222222222222222222222222",
     );
-    let tell = ClientRequest::Tell {
+    let tell = ClientRequest::SendToJob {
         job: JobId(300),
         message: vec![9],
     };
     pinned(&tell, "05000000 03 04 11ac020109");
-    let listen = ClientRequest::Listen {
+    let listen = ClientRequest::Subscribe {
         job: JobId(300),
         after: 5,
     };
     pinned(&listen, "04000000 03 04 12ac0205");
-    pinned(&ClientRequest::Piece(vec![9]), "03000000 03 04 140109");
-    let answers = ClientReply::Answers {
+    pinned(
+        &ClientRequest::UploadChunk(vec![9]),
+        "03000000 03 04 140109",
+    );
+    let answers = ClientReply::JobResponses {
         first: 6,
-        answers: vec![vec![9]],
+        responses: vec![vec![9]],
     };
     pinned(&answers, "05000000 04 04 0f06010109");
-    pinned(&ClientReply::Wanted, "01000000 04 04 10");
+    pinned(&ClientReply::ContinueUpload, "01000000 04 04 10");
     let leader = Some(LeaderHint {
         name: "c2".to_owned(),
         address: "h:1".to_owned(),
@@ -453,7 +456,7 @@ fn peers() {
         message: "no".to_owned(),
     };
     pinned(&refused, "05000000 08 04 0101026e6f");
-    pinned(&PeerReply::SnapshotTaken, "01000000 08 04 02");
+    pinned(&PeerReply::SnapshotReceived, "01000000 08 04 02");
 }
 
 #[test]
@@ -498,7 +501,7 @@ fn joining() {
          1101dddddddddddddddddddddddddddddddddddddddddddddddddddddddddddd \
          dddd030103ac020103772d31",
     );
-    let make = ClientRequest::MakeToken {
+    let make = ClientRequest::CreateToken {
         secret: Digest([0xdd; 32]),
         role: Role::Coordinator,
         uses: None,
@@ -522,7 +525,7 @@ fn joining() {
 fn gangs_across_hosts() {
     let address = "10.0.0.1:7401".parse().unwrap();
     pinned(
-        &WorkerReport::Listens { address },
+        &WorkerReport::LinkAddress { address },
         "08000000 01 04 07000a000001e939",
     );
     let request = LinkRequest {

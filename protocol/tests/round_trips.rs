@@ -10,7 +10,7 @@ use evoring_protocol::join::{Certificate, JoinReply, JoinRequest, Secret, TokenV
 use evoring_protocol::numerics::NumericsClass;
 use evoring_protocol::peer::{GroupId, PeerHealth, PeerHello, PeerMessage, PeerRefusal, PeerReply};
 use evoring_protocol::work::*;
-use evoring_protocol::worker::{Hello, Ran, RankEvent, WorkerCommand, WorkerReport};
+use evoring_protocol::worker::{Hello, RankEvent, RunningWork, WorkerCommand, WorkerReport};
 use evoring_protocol::*;
 use proptest::{collection::vec, option, prelude::*};
 use std::net::{IpAddr, SocketAddr};
@@ -84,7 +84,7 @@ fn work_error() -> BoxedStrategy<WorkError> {
         cause: prop_oneof![
             Just(FailureCause::Lost),
             Just(FailureCause::Failed),
-            Just(FailureCause::Final)
+            Just(FailureCause::Permanent)
         ]
     })
 }
@@ -209,11 +209,11 @@ fn worker_report() -> impl Strategy<Value = WorkerReport> {
         ranks: vec(held(), 0..3),
     });
     let ran = prop_oneof![
-        build!(Ran::Lease {
+        build!(RunningWork::Lease {
             term: term(),
             number: any::<u64>()
         }),
-        held().prop_map(Ran::Rank),
+        held().prop_map(RunningWork::Rank),
     ];
     let rank_event = prop_oneof![
         Just(RankEvent::Started),
@@ -245,13 +245,13 @@ fn worker_report() -> impl Strategy<Value = WorkerReport> {
             process: any::<u32>(),
             status: text(),
             last_lines: text(),
-            ran: option::of(ran)
+            running: option::of(ran)
         }),
         build!(WorkerReport::Log {
             job: job(),
             lines: vec(text(), 0..5)
         }),
-        build!(WorkerReport::Listens { address: address() }),
+        build!(WorkerReport::LinkAddress { address: address() }),
     ]
 }
 
@@ -378,7 +378,7 @@ fn client_request() -> impl Strategy<Value = ClientRequest> {
         build!(ClientRequest::Events {
             from: any::<u64>(),
             follow: any::<bool>(),
-            of: option::of(build!(EventsPlace {
+            cursor: option::of(build!(EventCursor {
                 coordinator: text(),
                 after: any::<u64>()
             }))
@@ -405,21 +405,21 @@ fn client_request() -> impl Strategy<Value = ClientRequest> {
             value: text(),
             request: any::<[u8; 16]>().prop_map(RequestKey)
         }),
-        build!(ClientRequest::Tell {
+        build!(ClientRequest::SendToJob {
             job: job(),
             message: bytes()
         }),
-        build!(ClientRequest::Listen {
+        build!(ClientRequest::Subscribe {
             job: job(),
             after: any::<u64>()
         }),
-        build!(ClientRequest::Store {
+        build!(ClientRequest::Upload {
             digest: digest(),
             bytes: any::<u64>()
         }),
-        bytes().prop_map(ClientRequest::Piece),
+        bytes().prop_map(ClientRequest::UploadChunk),
         Just(ClientRequest::Access),
-        build!(ClientRequest::MakeToken {
+        build!(ClientRequest::CreateToken {
             secret: digest(),
             role: role(),
             uses: option::of(any::<u32>()),
@@ -656,7 +656,7 @@ fn peer_reply() -> impl Strategy<Value = PeerReply> {
             refusal: refusals,
             message: text()
         }),
-        Just(PeerReply::SnapshotTaken),
+        Just(PeerReply::SnapshotReceived),
     ]
 }
 
@@ -712,11 +712,11 @@ fn client_reply() -> impl Strategy<Value = ClientReply> {
         }),
         cluster_view().prop_map(|view| ClientReply::Cluster(Box::new(view))),
         build!(ClientReply::MemberAdded { id: any::<u64>() }),
-        build!(ClientReply::Answers {
+        build!(ClientReply::JobResponses {
             first: any::<u64>(),
-            answers: vec(bytes(), 0..3)
+            responses: vec(bytes(), 0..3)
         }),
-        Just(ClientReply::Wanted),
+        Just(ClientReply::ContinueUpload),
         build!(ClientReply::Access {
             tokens: vec(
                 build!(TokenView {

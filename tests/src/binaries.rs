@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 ///
 /// # Panics
 /// If they cannot be built.
-pub fn folder() -> &'static Path {
+pub fn dir() -> &'static Path {
     static FOLDER: OnceLock<PathBuf> = OnceLock::new();
     FOLDER.get_or_init(build)
 }
@@ -64,7 +64,7 @@ fn build() -> PathBuf {
 
 /// Returns the path of the named binary.
 pub fn binary(name: &str) -> PathBuf {
-    folder().join(name)
+    dir().join(name)
 }
 
 /// Returns an `evoring` command that runs in `folder` and sees only the clusters started there.

@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const KEYS: usize = 4;
 /// Operations per key before it is replaced, which bounds the checker's work and exercises jobs in
 /// every state.
-const OPERATIONS_OF_KEY: usize = 24;
+const OPERATIONS_PER_KEY: usize = 24;
 /// Names of labels.
 const LABELS: [&str; 2] = ["stage", "note"];
 
@@ -102,14 +102,14 @@ impl Clients {
     ///
     /// # Panics
     /// Panics if a response does not match its request.
-    pub async fn ask_on(&self, number: u64) {
+    pub async fn run_client(&self, number: u64) {
         let mut client = Client::new(self.access.clone(), TIMEOUT);
         let mut random = SplitMix(number);
         let mut operations = 0usize;
         while !self.stop.load(Ordering::Relaxed) {
             operations += 1;
             // All clients advance to the next set of keys at roughly the same time.
-            let key = operations / OPERATIONS_OF_KEY * KEYS + random.below(KEYS as u64) as usize;
+            let key = operations / OPERATIONS_PER_KEY * KEYS + random.below(KEYS as u64) as usize;
             let operation = self.choose(&mut random, key, number, operations);
             match operation {
                 Operation::Job(input, job) => self.job(&mut client, number, key, input, job).await,
@@ -157,7 +157,7 @@ impl Clients {
         };
         let called = self.now();
         let handle = self.record().jobs.invoke(number, key, input, called);
-        let answer = client.ask(&request).await;
+        let answer = client.request(&request).await;
         let answered = self.now();
         let mut record = self.record();
         let output = match answer {
@@ -203,13 +203,13 @@ impl Clients {
             .record()
             .labels
             .invoke(number, (job.0, label), input, called);
-        let answer = client.ask(&request).await;
+        let answer = client.request(&request).await;
         let answered = self.now();
         let output = match answer {
             Ok(ClientReply::Done) => Some(LabelOutput::Put),
             Ok(ClientReply::Job(view)) => Some(LabelOutput::Read(value(&view, label))),
             Ok(other) => panic!("unexpected response {other:?} to {request:?}"),
-            Err(failure) if is_for_now(&failure) => None,
+            Err(failure) if is_transient(&failure) => None,
             Err(failure) => panic!("{request:?}: {failure}"),
         };
         let mut record = self.record();
@@ -258,7 +258,7 @@ impl Record {
 /// Converts a failure to the job output that it implies, or `None` if the outcome is unknown.
 fn refusal(failure: &Failure, input: JobInput) -> Option<JobOutput> {
     match (failure.exit, input) {
-        _ if is_for_now(failure) => None,
+        _ if is_transient(failure) => None,
         (Exit::Refused, JobInput::Cancel) => Some(JobOutput::CancelRefused),
         (Exit::Refused, JobInput::Show) if failure.message.contains(ErrorCode::NotFound.name()) => {
             Some(JobOutput::Shown(JobStatus::Absent))
@@ -268,7 +268,7 @@ fn refusal(failure: &Failure, input: JobInput) -> Option<JobOutput> {
 }
 
 /// Returns whether the failure is transient, in which case the outcome of the request is unknown.
-fn is_for_now(failure: &Failure) -> bool {
+fn is_transient(failure: &Failure) -> bool {
     let is = |code: ErrorCode| failure.message.contains(code.name());
     failure.exit == Exit::Unreachable || is(ErrorCode::NotReady) || is(ErrorCode::Busy)
 }

@@ -1,7 +1,7 @@
 //! A local cluster of real processes, driven through the CLI.
 
 use crate::binaries;
-use crate::namespace::{NotAllowed, with_tmpfs};
+use crate::namespace::{NamespaceUnavailable, with_tmpfs};
 use crate::network::Network;
 use crate::process::Process;
 use evoring_protocol::event::{Event, EventKind};
@@ -17,7 +17,7 @@ use tempfile::TempDir;
 /// Timeout for every wait on observable state; generous because test machines are slow and shared.
 pub const TIMEOUT: Duration = Duration::from_secs(120);
 /// Name of the network namespace that contains the workers and CLI commands.
-pub const EVERYBODY_ELSE: &str = "others";
+pub const SHARED_NAMESPACE: &str = "others";
 /// Name of the file that captures the output of `evoring local`.
 const LOCAL_LOG: &str = "local.log";
 /// Polling interval for observable state.
@@ -25,7 +25,7 @@ const POLL: Duration = Duration::from_millis(50);
 
 /// Acquires the lock that serializes cluster tests. The test machine has two cores, and a
 /// CPU-starved worker would be declared lost.
-pub fn alone() -> MutexGuard<'static, ()> {
+pub fn exclusive() -> MutexGuard<'static, ()> {
     static ALONE: Mutex<()> = Mutex::new(());
     ALONE.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -46,7 +46,7 @@ pub enum Kernels {
 pub struct Cluster {
     // Declared first so that it is dropped before the directory and the network.
     local: Process,
-    folder: TempDir,
+    dir: TempDir,
     size: Size,
     network: Option<Network>,
 }
@@ -81,7 +81,7 @@ impl Cluster {
     /// # Panics
     /// Panics if the cluster does not start.
     pub fn start_with_kernels(kernels: Kernels, coordinators: usize, workers: usize) -> Self {
-        let folder = temporary_folder();
+        let folder = temporary_dir();
         let mut command = Command::new(match kernels {
             Kernels::Real => binaries::binary("evoring"),
             Kernels::Fake | Kernels::FakeWithoutDelay => install_with_fake_kernels(folder.path()),
@@ -107,24 +107,27 @@ impl Cluster {
             coordinators: 1,
             workers: 1,
         };
-        Self::start_by(command, temporary_folder(), size, None)
+        Self::start_by(command, temporary_dir(), size, None)
     }
 
     /// Starts a cluster like [`Cluster::start_group`], with each coordinator in a network namespace
-    /// named after it. All other processes, including CLI commands, run in [`EVERYBODY_ELSE`].
+    /// named after it. All other processes, including CLI commands, run in [`SHARED_NAMESPACE`].
     ///
     /// # Errors
     /// Returns an error if the machine does not allow network namespaces.
     ///
     /// # Panics
     /// Panics if the cluster does not start.
-    pub fn start_apart(coordinators: usize, workers: usize) -> Result<Self, NotAllowed> {
-        let folder = temporary_folder();
+    pub fn start_in_namespaces(
+        coordinators: usize,
+        workers: usize,
+    ) -> Result<Self, NamespaceUnavailable> {
+        let folder = temporary_dir();
         let names = coordinator_names(coordinators);
-        let nodes = names.iter().map(String::as_str).chain([EVERYBODY_ELSE]);
+        let nodes = names.iter().map(String::as_str).chain([SHARED_NAMESPACE]);
         let network = Network::new(&nodes.collect::<Vec<_>>())?;
-        let program = programs_apart(folder.path(), &network, &names);
-        let command = network.enter(EVERYBODY_ELSE, &program);
+        let program = namespaced_binaries(folder.path(), &network, &names);
+        let command = network.enter(SHARED_NAMESPACE, &program);
         let size = Size {
             coordinators,
             workers,
@@ -145,7 +148,7 @@ impl Cluster {
         coordinators: usize,
         workers: usize,
         bytes: u64,
-    ) -> Result<Self, NotAllowed> {
+    ) -> Result<Self, NamespaceUnavailable> {
         let folder = TempDir::new().expect("create a temporary directory");
         let disk = folder.path().join("cluster").join(process);
         std::fs::create_dir_all(&disk).expect("create the mount point");
@@ -169,7 +172,7 @@ impl Cluster {
         } = size;
         let cluster = Self {
             local: spawn(&mut evoring, folder.path(), size),
-            folder,
+            dir: folder,
             size,
             network,
         };
@@ -194,27 +197,27 @@ impl Cluster {
     pub fn restart(&mut self, meanwhile: impl FnOnce(&Path)) {
         self.local.signal(rustix::process::Signal::TERM);
         self.local.wait();
-        meanwhile(&self.folder());
+        meanwhile(&self.dir());
         let mut evoring = Command::new(binaries::binary("evoring"));
-        self.local = spawn(&mut evoring, self.folder.path(), self.size);
+        self.local = spawn(&mut evoring, self.dir.path(), self.size);
     }
 
     /// Returns the output of `evoring local` since its last start.
-    pub fn said(&self) -> String {
-        let log = self.folder.path().join(LOCAL_LOG);
+    pub fn supervisor_log(&self) -> String {
+        let log = self.dir.path().join(LOCAL_LOG);
         std::fs::read_to_string(log).unwrap_or_default()
     }
 
     /// Returns the cluster's state directory.
-    pub fn folder(&self) -> PathBuf {
-        self.folder.path().join("cluster")
+    pub fn dir(&self) -> PathBuf {
+        self.dir.path().join("cluster")
     }
 
     /// Returns the state directory of a coordinator or worker, resolved in the cluster's mount
     /// namespace.
-    pub fn folder_of(&self, process: &str) -> PathBuf {
+    pub fn dir_of(&self, process: &str) -> PathBuf {
         let seen = format!("/proc/{}/root", self.local.id());
-        let folder = self.folder().join(process);
+        let folder = self.dir().join(process);
         Path::new(&seen).join(folder.strip_prefix("/").expect("an absolute path"))
     }
 
@@ -223,7 +226,7 @@ impl Cluster {
         coordinator_names(self.size.coordinators)
     }
 
-    /// Returns the network of a cluster started with [`Cluster::start_apart`].
+    /// Returns the network of a cluster started with [`Cluster::start_in_namespaces`].
     ///
     /// # Panics
     /// Panics if the cluster has no virtual network.
@@ -238,12 +241,12 @@ impl Cluster {
 
     /// Returns a scratch directory for job files and results.
     pub fn scratch(&self) -> &Path {
-        self.folder.path()
+        self.dir.path()
     }
 
     /// Returns the path of the cluster file that CLI commands use to connect.
     pub fn cluster_file(&self) -> PathBuf {
-        self.folder().join("cluster.json")
+        self.dir().join("cluster.json")
     }
 
     /// Runs a CLI command against this cluster and waits for it to exit.
@@ -256,7 +259,7 @@ impl Cluster {
         let program = binaries::binary("evoring");
         let command = match &self.network {
             None => Command::new(program),
-            Some(network) => network.enter(EVERYBODY_ELSE, &program),
+            Some(network) => network.enter(SHARED_NAMESPACE, &program),
         };
         output_of(command, file, arguments)
     }
@@ -349,7 +352,7 @@ impl Cluster {
     ///
     /// # Panics
     /// Panics if they cannot be fetched.
-    pub fn repeatable_bytes(&self, job: u64) -> RepeatableBytes {
+    pub fn reproducible_artifacts(&self, job: u64) -> ReproducibleArtifacts {
         let out = self.scratch().join(format!("out-{job}"));
         let output = self.run(&["fetch", &job.to_string(), out.to_str().expect("UTF-8")]);
         assert!(
@@ -358,7 +361,7 @@ impl Cluster {
             String::from_utf8_lossy(&output.stderr),
             self.logs()
         );
-        RepeatableBytes::read(&out)
+        ReproducibleArtifacts::read(&out)
     }
 
     /// Returns the PID of the only coordinator, from its announcement file.
@@ -368,7 +371,7 @@ impl Cluster {
 
     /// Returns the PID of the named coordinator, from its announcement file.
     pub fn process_of(&self, coordinator: &str) -> Option<i32> {
-        let file = self.folder().join(format!("{coordinator}.json"));
+        let file = self.dir().join(format!("{coordinator}.json"));
         let text = std::fs::read_to_string(file).ok()?;
         let value: Value = serde_json::from_str(&text).ok()?;
         i32::try_from(value["process"].as_i64()?).ok()
@@ -377,7 +380,7 @@ impl Cluster {
     /// Returns the tail of every log, for failure messages.
     pub fn logs(&self) -> String {
         let mut text = String::new();
-        let folders = [self.scratch().to_owned(), self.folder()];
+        let folders = [self.scratch().to_owned(), self.dir()];
         let files = folders
             .iter()
             .filter_map(|f| std::fs::read_dir(f).ok())
@@ -413,7 +416,7 @@ fn spawn(evoring: &mut Command, folder: &Path, size: Size) -> Process {
 
 /// Job artifacts that must be byte-identical across runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RepeatableBytes {
+pub struct ReproducibleArtifacts {
     /// Contents of `population.json`.
     pub population: Vec<u8>,
     /// Contents of `model.safetensors`.
@@ -422,7 +425,7 @@ pub struct RepeatableBytes {
     pub result: Vec<u8>,
 }
 
-impl RepeatableBytes {
+impl ReproducibleArtifacts {
     /// Reads the artifacts from a directory.
     ///
     /// # Panics
@@ -502,7 +505,7 @@ fn output_of(mut command: Command, file: &Path, arguments: &[&str]) -> Output {
 }
 
 /// Creates a temporary directory with a space in its name, to exercise path quoting.
-fn temporary_folder() -> TempDir {
+fn temporary_dir() -> TempDir {
     let folder = tempfile::Builder::new().prefix("evoring tests ").tempdir();
     folder.expect("create a temporary directory")
 }
@@ -532,7 +535,7 @@ fn install_with_fake_kernels(folder: &Path) -> PathBuf {
 
 /// Like [`install_with_fake_kernels`], with a wrapper that starts each coordinator in the network namespace of its
 /// name.
-fn programs_apart(folder: &Path, network: &Network, coordinators: &[String]) -> PathBuf {
+fn namespaced_binaries(folder: &Path, network: &Network, coordinators: &[String]) -> PathBuf {
     let evoring = install_with_fake_kernels(folder);
     let program = binaries::binary("evoring-coordinator");
     let cases = coordinators.iter().map(|name| {

@@ -12,7 +12,7 @@ mod merged;
 mod rosters;
 
 use crate::cluster::stage_of;
-use crate::scenario::{Struck, Victim};
+use crate::scenario::{KilledWorker, Victim};
 use evoring_protocol::event::{Event, EventKind};
 use evoring_protocol::{DemandId, ItemIndex, JobId, WorkerId};
 use rosters::LostRoster;
@@ -25,9 +25,9 @@ pub use rosters::is_growth;
 pub type Item = (JobId, DemandId, ItemIndex);
 
 /// Returns whether the events show that a victim died during `stage` while it held work.
-pub fn kill_counts(events: &[Event], stage: &str, victim: Victim, struck: &[Struck]) -> bool {
+pub fn kill_counts(events: &[Event], stage: &str, victim: Victim, struck: &[KilledWorker]) -> bool {
     let has_rank = |dead| lost_rosters(events, stage, victim, dead).next().is_some();
-    let has_items = |(dead, since): (&Struck, &[Event])| {
+    let has_items = |(dead, since): (&KilledWorker, &[Event])| {
         died(since, dead, victim).is_some_and(|held| held.items > 0)
     };
     let within = within(events, stage);
@@ -36,29 +36,30 @@ pub fn kill_counts(events: &[Event], stage: &str, victim: Victim, struck: &[Stru
         // coordinator's event is unreliable. Only require that the agent was lost.
         Victim::Agent => {
             let has_died = |(dead, since)| died(since, dead, victim).is_some() && has_rank(dead);
-            strikes(within, struck).any(has_items) || strikes(events, struck).any(has_died)
+            events_per_kill(within, struck).any(has_items)
+                || events_per_kill(events, struck).any(has_died)
         }
         Victim::Executor => {
             let has_ranks = |(dead, since)| {
                 died(since, dead, victim).is_some_and(|held| held.ranks > 0) && has_rank(dead)
             };
-            strikes(within, struck).any(|strike| has_items(strike) || has_ranks(strike))
+            events_per_kill(within, struck).any(|strike| has_items(strike) || has_ranks(strike))
         }
         Victim::Coordinator => held_at_starts(within)
             .iter()
             .any(|held| held.has_items() || held.has_gang()),
         Victim::AgentAndCoordinator => struck.iter().any(|dead| {
             let orphans = || orphans(within, dead).is_some_and(|(items, _)| !items.is_empty());
-            !came_back(events, dead) && (orphans() || has_rank(dead))
+            !rejoined(events, dead) && (orphans() || has_rank(dead))
         }),
     }
 }
 
 /// Returns whether the victim's work was retried. Always true if only the coordinator died, since
 /// its workers continue.
-pub fn was_tried_again(events: &[Event], stage: &str, victim: Victim, struck: &[Struck]) -> bool {
+pub fn was_retried(events: &[Event], stage: &str, victim: Victim, struck: &[KilledWorker]) -> bool {
     let within = within(events, stage);
-    let has_retry = |dead: &Struck| {
+    let has_retry = |dead: &KilledWorker| {
         // Holders of each item granted before the kill; two under speculative execution.
         let mut holders: BTreeMap<Item, BTreeSet<&WorkerId>> = BTreeMap::new();
         within.iter().any(|event| match &event.kind {
@@ -92,11 +93,11 @@ pub fn was_tried_again(events: &[Event], stage: &str, victim: Victim, struck: &[
             _ => false,
         })
     };
-    let has_new_roster = |dead: &Struck| {
+    let has_new_roster = |dead: &KilledWorker| {
         let mut lost = lost_rosters(events, stage, victim, dead);
         lost.any(|roster| roster.is_formed_again())
     };
-    let was_granted = |dead: &Struck| {
+    let was_granted = |dead: &KilledWorker| {
         orphans(within, dead).is_some_and(|(items, later)| was_granted(later, &items))
     };
     match victim {
@@ -116,7 +117,7 @@ fn lost_rosters<'a>(
     events: &'a [Event],
     stage: &'a str,
     victim: Victim,
-    dead: &'a Struck,
+    dead: &'a KilledWorker,
 ) -> impl Iterator<Item = LostRoster<'a>> {
     let is_start = |event: &&Event| matches!(event.kind, EventKind::CoordinatorStarted { .. });
     let moment = match victim {
@@ -138,7 +139,7 @@ struct HeldAtDeath {
 }
 
 /// Returns the work held by the killed agent or executor, if its death was reported.
-fn died(events: &[Event], dead: &Struck, victim: Victim) -> Option<HeldAtDeath> {
+fn died(events: &[Event], dead: &KilledWorker, victim: Victim) -> Option<HeldAtDeath> {
     events
         .iter()
         .find_map(|event| match (&event.kind, victim) {
@@ -170,10 +171,10 @@ fn died(events: &[Event], dead: &Struck, victim: Victim) -> Option<HeldAtDeath> 
 
 /// Pairs each kill with the events up to the next kill, so that a later kill of the same worker is
 /// not credited to an earlier one.
-fn strikes<'a>(
+fn events_per_kill<'a>(
     events: &'a [Event],
-    struck: &'a [Struck],
-) -> impl Iterator<Item = (&'a Struck, &'a [Event])> {
+    struck: &'a [KilledWorker],
+) -> impl Iterator<Item = (&'a KilledWorker, &'a [Event])> {
     let ends = struck.iter().skip(1).map(|next| next.seen);
     let strikes = struck.iter().zip(ends.chain([u64::MAX]));
     strikes.map(|(dead, end)| {
@@ -247,7 +248,7 @@ pub fn current_leader(events: &[Event]) -> Option<u32> {
 
 /// Returns whether `process` lost leadership during `stage` while workers held work.
 pub fn lost_leadership_at_work(events: &[Event], stage: &str, process: u32) -> bool {
-    let is_followed = |held: &&Held<'_>| {
+    let is_followed = |held: &&HeldAtFailover<'_>| {
         let before = events.partition_point(|event| event.number < held.start);
         held.process != process && current_leader(&events[..before]) == Some(process)
     };
@@ -258,7 +259,7 @@ pub fn lost_leadership_at_work(events: &[Event], stage: &str, process: u32) -> b
 }
 
 /// Work held by workers when a coordinator became the leader.
-struct Held<'a> {
+struct HeldAtFailover<'a> {
     /// PID of the new leader.
     process: u32,
     /// Workers running each item; two under speculative execution.
@@ -271,7 +272,7 @@ struct Held<'a> {
     later: &'a [Event],
 }
 
-impl Held<'_> {
+impl HeldAtFailover<'_> {
     fn has_items(&self) -> bool {
         !self.items.is_empty()
     }
@@ -287,13 +288,13 @@ impl Held<'_> {
 }
 
 /// Returns the work held at each leader change in `events`.
-fn held_at_starts(events: &[Event]) -> Vec<Held<'_>> {
+fn held_at_starts(events: &[Event]) -> Vec<HeldAtFailover<'_>> {
     let mut items: BTreeMap<Item, BTreeSet<&WorkerId>> = BTreeMap::new();
     let mut gangs = BTreeSet::new();
     let mut found = Vec::new();
     for (position, event) in events.iter().enumerate() {
         match &event.kind {
-            EventKind::CoordinatorStarted { process, .. } => found.push(Held {
+            EventKind::CoordinatorStarted { process, .. } => found.push(HeldAtFailover {
                 process: *process,
                 items: items.clone(),
                 gangs: gangs.clone(),
@@ -344,7 +345,7 @@ fn held_at_starts(events: &[Event]) -> Vec<Held<'_>> {
 
 /// Returns the items held solely by an agent that died with its coordinator, as of the next leader
 /// change, and the events since then.
-fn orphans<'a>(events: &'a [Event], dead: &Struck) -> Option<(BTreeSet<Item>, &'a [Event])> {
+fn orphans<'a>(events: &'a [Event], dead: &KilledWorker) -> Option<(BTreeSet<Item>, &'a [Event])> {
     let starts = held_at_starts(events);
     let held = starts.iter().find(|held| held.start > dead.seen)?;
     let alone = BTreeSet::from([&dead.worker]);
@@ -353,7 +354,7 @@ fn orphans<'a>(events: &'a [Event], dead: &Struck) -> Option<(BTreeSet<Item>, &'
 }
 
 /// Returns whether the same agent process rejoined, which means that it was not the one killed.
-fn came_back(events: &[Event], dead: &Struck) -> bool {
+fn rejoined(events: &[Event], dead: &KilledWorker) -> bool {
     let is_its = |event: &Event| {
         matches!(&event.kind, EventKind::WorkerJoined { worker, process, .. }
             if *worker == dead.worker && i64::from(*process) == dead.agent)

@@ -19,7 +19,7 @@ pub struct Leader {
 
 /// A fault to inject into the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Strike {
+pub enum LeaderFault {
     /// Kills the leader, which is restarted immediately.
     Kill,
     /// Kills all coordinators.
@@ -35,14 +35,14 @@ pub enum Strike {
 
 /// Cause of an outage of all coordinators.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Away {
+pub enum Outage {
     /// The coordinators are killed with SIGKILL and restarted afterwards.
     Killed,
     /// The coordinators are suspended with SIGSTOP and resumed with SIGCONT.
     Stopped,
 }
 
-impl Away {
+impl Outage {
     fn signal(self) -> Signal {
         match self {
             Self::Killed => Signal::KILL,
@@ -52,13 +52,13 @@ impl Away {
 }
 
 /// Time for which a suspended leader stays suspended after a new leader is elected.
-const STOPPED: Duration = Duration::from_secs(2);
+const SUSPEND_TIME: Duration = Duration::from_secs(2);
 /// Maximum time since last contact, in milliseconds, for a coordinator to count as alive.
-const HEARD_MS: u64 = 2_000;
+const MAX_SILENCE_MS: u64 = 2_000;
 /// Replication lag, in log entries, below which a follower counts as caught up.
-const CLOSE: u64 = 50;
+const MAX_LAG: u64 = 50;
 /// Maximum number of attempts to inject a fault while workers hold work.
-const STRIKES: usize = 4;
+const MAX_FAULT_ATTEMPTS: usize = 4;
 
 impl Cluster {
     /// Returns the output of `evoring cluster status --json` if the leader served it.
@@ -95,7 +95,7 @@ impl Cluster {
     /// # Panics
     /// Panics if the file cannot be parsed.
     pub fn events_of(&self, coordinator: &str) -> Vec<Event> {
-        let text = std::fs::read_to_string(self.folder_of(coordinator).join("events"));
+        let text = std::fs::read_to_string(self.dir_of(coordinator).join("events"));
         let text = text.unwrap_or_default();
         // The last line may be partially written.
         let whole = text.rfind('\n').map_or("", |end| &text[..end]);
@@ -111,7 +111,7 @@ impl Cluster {
         let mut last = Value::Null;
         let is_whole = wait_for(|| {
             last = self.status()?;
-            is_whole(&last, count).then_some(())
+            is_healthy(&last, count).then_some(())
         });
         assert!(
             is_whole.is_some(),
@@ -124,7 +124,7 @@ impl Cluster {
     ///
     /// # Panics
     /// Panics on timeout.
-    pub fn wait_until_applied_alike(&self) {
+    pub fn wait_until_converged(&self) {
         let last = |name: &String| {
             let events = self.events_of(name);
             events.iter().rev().find_map(|event| event.entry)
@@ -149,13 +149,13 @@ impl Cluster {
     ///
     /// # Panics
     /// Panics if the stage completes first or the attempts are exhausted.
-    pub fn strike_in(&self, stage: &str, strike: Strike) {
+    pub fn inject_fault_in(&self, stage: &str, strike: LeaderFault) {
         self.wait_for(&format!("work in stage {stage}"), || {
             let events = self.merged_events();
             events.iter().any(|e| is_work(e, stage)).then_some(())
         });
         for strikes in 1.. {
-            let leader = self.strike(strike);
+            let leader = self.inject_fault(strike);
             let counts = self.wait_for("the effect of the injected fault", || {
                 verdict(&self.merged_events(), stage, &leader)
             });
@@ -164,7 +164,7 @@ impl Cluster {
             }
             let is_over = self.merged_events().iter().any(|e| is_end(e, stage));
             assert!(
-                strikes < STRIKES && !is_over,
+                strikes < MAX_FAULT_ATTEMPTS && !is_over,
                 "injected {strike:?} {strikes} times in stage {stage}, but never while work was held\n{}",
                 self.logs()
             );
@@ -172,15 +172,15 @@ impl Cluster {
     }
 
     /// Injects a fault into the leader and waits for a failover. Returns the former leader.
-    pub fn strike(&self, strike: Strike) -> Leader {
+    pub fn inject_fault(&self, strike: LeaderFault) -> Leader {
         let leader = self.leader();
         match strike {
-            Strike::Kill => kill(leader.process.into()),
-            Strike::KillAll => self.kill_beside(&leader, usize::MAX),
-            Strike::KillMinority => {
+            LeaderFault::Kill => kill(leader.process.into()),
+            LeaderFault::KillAll => self.kill_leader_and_followers(&leader, usize::MAX),
+            LeaderFault::KillMinority => {
                 // Suspend the supervisor so that it does not restart the killed processes.
                 self.signal_supervisor(Signal::STOP);
-                self.kill_beside(
+                self.kill_leader_and_followers(
                     &leader,
                     ((self.coordinators().len() - 1) / 2).saturating_sub(1),
                 );
@@ -188,13 +188,13 @@ impl Cluster {
                 self.wait_for_progress();
                 self.signal_supervisor(Signal::CONT);
             }
-            Strike::Stop => {
+            LeaderFault::Stop => {
                 signal(leader.process, Signal::STOP);
                 self.wait_for_another_leader(leader.process);
-                std::thread::sleep(STOPPED);
+                std::thread::sleep(SUSPEND_TIME);
                 signal(leader.process, Signal::CONT);
             }
-            Strike::Cut(cut) => {
+            LeaderFault::Cut(cut) => {
                 self.network().cut(&leader.name, cut);
                 self.wait_for_another_leader(leader.process);
                 self.wait_for_progress();
@@ -206,7 +206,7 @@ impl Cluster {
     }
 
     /// Kills the leader and at most `others` more coordinators.
-    fn kill_beside(&self, leader: &Leader, others: usize) {
+    fn kill_leader_and_followers(&self, leader: &Leader, others: usize) {
         let names = self.coordinators();
         let processes = names.iter().filter_map(|name| self.process_of(name));
         let others = processes
@@ -237,7 +237,7 @@ impl Cluster {
     ///
     /// # Panics
     /// Panics if a coordinator is not running at the start.
-    pub fn without_coordinators(&self, how: Away, outage: Duration, mut meanwhile: impl FnMut()) {
+    pub fn without_coordinators(&self, how: Outage, outage: Duration, mut meanwhile: impl FnMut()) {
         let names = self.coordinators();
         let process = |name: &String| self.process_of(name).expect("a coordinator");
         let processes: Vec<i32> = names.iter().map(process).collect();
@@ -252,7 +252,7 @@ impl Cluster {
             // This sleep is part of the simulated outage, not a wait for state.
             std::thread::sleep(Duration::from_millis(100));
         }
-        if how == Away::Stopped {
+        if how == Outage::Stopped {
             for process in &processes {
                 signal(*process, Signal::CONT);
             }
@@ -276,14 +276,14 @@ fn verdict(events: &[Event], stage: &str, struck: &Leader) -> Option<bool> {
 }
 
 /// Returns whether all `count` coordinators are voters, reachable and caught up with the leader.
-fn is_whole(view: &Value, count: usize) -> bool {
+fn is_healthy(view: &Value, count: usize) -> bool {
     let members = view["members"].as_array().map_or(&[][..], Vec::as_slice);
     let is_there = |member: &Value| {
         let is_heard = member["heard_ms"]
             .as_u64()
-            .is_some_and(|ago| ago < HEARD_MS);
+            .is_some_and(|ago| ago < MAX_SILENCE_MS);
         // A known, small lag shows that the member accepts entries from this leader.
-        let is_close = member["lag"].as_u64().is_some_and(|lag| lag < CLOSE);
+        let is_close = member["lag"].as_u64().is_some_and(|lag| lag < MAX_LAG);
         is_heard && is_close && member["problem"].is_null()
     };
     let have = |role: &str| members.iter().filter(|m| m["role"] == role).count();
@@ -318,6 +318,6 @@ pub fn signal(process: i32, signal: Signal) {
 ///
 /// # Panics
 /// Panics after [`crate::cluster::TIMEOUT`].
-pub fn awaited<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
+pub fn wait_or_panic<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
     wait_for(look).unwrap_or_else(|| panic!("timed out waiting for {what}"))
 }

@@ -21,12 +21,12 @@ const FASHION_TEST: u32 = 1_000;
 pub fn fashion() -> &'static Path {
     static FOLDER: OnceLock<PathBuf> = OnceLock::new();
     FOLDER.get_or_init(|| {
-        let place = binaries::folder().join("first-of-fashion-mnist");
+        let place = binaries::dir().join("first-of-fashion-mnist");
         if !place.exists() {
             // Other test binaries may race with this one, so create the directory atomically by
             // renaming.
-            let made = tempfile::TempDir::new_in(binaries::folder())
-                .expect("create a temporary directory");
+            let made =
+                tempfile::TempDir::new_in(binaries::dir()).expect("create a temporary directory");
             for (name, count) in [("train", FASHION_TRAIN), ("t10k", FASHION_TEST)] {
                 for (kind, header, size) in [
                     ("images-idx3", IMAGES_HEADER, SIDE * SIDE),

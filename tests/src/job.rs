@@ -30,7 +30,7 @@ pub struct PruneJob {
     /// Random seed.
     pub seed: u64,
     /// Enables all baselines, so that the results table has every row.
-    pub every_row: bool,
+    pub all_baselines: bool,
 }
 
 impl Default for PruneJob {
@@ -41,14 +41,14 @@ impl Default for PruneJob {
             generations: 3,
             ranks: "1..4",
             seed: 1,
-            every_row: false,
+            all_baselines: false,
         }
     }
 }
 
 impl PruneJob {
     /// Creates a job whose stages last just long enough for fault injection.
-    pub fn to_be_struck(generations: u32) -> Self {
+    pub fn for_fault_injection(generations: u32) -> Self {
         Self {
             epochs: 10,
             finetune_epochs: 6,
@@ -65,7 +65,7 @@ impl PruneJob {
             generations,
             ranks,
             seed,
-            every_row,
+            all_baselines: every_row,
         } = self;
         let l1_allocations = if *every_row { 3 } else { 0 };
         format!(

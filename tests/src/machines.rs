@@ -122,7 +122,7 @@ impl Machines {
     ///
     /// # Panics
     /// Panics if the hosts file cannot be written.
-    pub fn name(&mut self, addresses: &[(&str, IpAddr)]) {
+    pub fn set_host_names(&mut self, addresses: &[(&str, IpAddr)]) {
         let lines = addresses
             .iter()
             .map(|(name, address)| format!("{address} {name}\n"));
@@ -153,7 +153,7 @@ impl Machines {
     /// # Panics
     /// Panics on timeout.
     pub fn start(&mut self, machine: &str, line: &str) {
-        self.begin(machine, line);
+        self.spawn(machine, line);
         let said = wait_for(|| Some(self.log(machine)).filter(|log| log.contains("Ctrl-C")));
         let said = said.unwrap_or_else(|| panic!("{machine}$ {line}\n{}", self.log(machine)));
         self.note_token(&said);
@@ -164,7 +164,7 @@ impl Machines {
     ///
     /// # Panics
     /// Panics if the process cannot be spawned.
-    pub fn begin(&mut self, machine: &str, line: &str) {
+    pub fn spawn(&mut self, machine: &str, line: &str) {
         drop(self.running.remove(machine));
         let log = File::create(self.path(&format!("{machine}.log"))).expect("a log");
         let mut command = self.command(machine, line);
@@ -205,7 +205,7 @@ impl Machines {
     ///
     /// # Panics
     /// Panics if the command fails.
-    pub fn told(&mut self, machine: &str, line: &str) -> String {
+    pub fn stdout_of(&mut self, machine: &str, line: &str) -> String {
         let output = self.run(machine, line);
         let said = String::from_utf8_lossy(&output.stderr);
         let logs: String = self.running.keys().map(|name| self.log(name)).collect();
@@ -220,7 +220,7 @@ impl Machines {
     /// # Panics
     /// Panics if the command fails.
     pub fn json(&mut self, machine: &str, line: &str) -> Value {
-        let text = self.told(machine, &format!("{line} --json"));
+        let text = self.stdout_of(machine, &format!("{line} --json"));
         serde_json::from_str(&text).unwrap_or_else(|e| panic!("{line}: {e}: {text}"))
     }
 

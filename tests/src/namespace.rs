@@ -9,21 +9,21 @@ use std::process::{Command, Output, Stdio};
 
 /// Alternative `unshare` options for creating a mount namespace: unprivileged with user namespaces,
 /// or as root without them.
-const WAYS: [&[&str]; 2] = [&["--user", "--map-root-user", "--mount"], &["--mount"]];
+const UNSHARE_OPTIONS: [&[&str]; 2] = [&["--user", "--map-root-user", "--mount"], &["--mount"]];
 /// Shell script that mounts a tmpfs of `$0` bytes at `$1` and executes the remaining arguments.
 const SCRIPT: &str = "mount -t tmpfs -o size=\"$0\" none \"$1\" && shift && exec \"$@\"";
 
 /// Error indicating that this machine cannot create a namespace. Lists the attempts and how to
 /// enable support.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NotAllowed {
+pub struct NamespaceUnavailable {
     kind: &'static str,
     needed: &'static str,
     capability: &'static str,
     tried: Vec<String>,
 }
 
-impl NotAllowed {
+impl NamespaceUnavailable {
     fn mount(tried: Vec<String>) -> Self {
         Self {
             kind: "a mount namespace",
@@ -55,7 +55,7 @@ pub fn not_run(test: &str, reason: &dyn Display) {
     written.expect("standard error");
 }
 
-impl Display for NotAllowed {
+impl Display for NamespaceUnavailable {
     /// Formats the error on a single line.
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         write!(
@@ -74,7 +74,11 @@ impl Display for NotAllowed {
 ///
 /// # Errors
 /// Returns an error if the machine does not allow mount namespaces.
-pub fn with_tmpfs(place: &Path, bytes: u64, program: &Path) -> Result<Command, NotAllowed> {
+pub fn with_tmpfs(
+    place: &Path,
+    bytes: u64,
+    program: &Path,
+) -> Result<Command, NamespaceUnavailable> {
     let command = |way: &[&str], program: &Path| {
         let mut command = Command::new("unshare");
         command.args(way).args(["sh", "-c", SCRIPT]);
@@ -82,13 +86,13 @@ pub fn with_tmpfs(place: &Path, bytes: u64, program: &Path) -> Result<Command, N
         command
     };
     let mut tried = Vec::new();
-    for way in WAYS {
+    for way in UNSHARE_OPTIONS {
         match attempt(command(way, Path::new("true"))) {
             Ok(()) => return Ok(command(way, program)),
             Err(said) => tried.push(format!("`unshare {}`: {said}", way.join(" "))),
         }
     }
-    Err(NotAllowed::mount(tried))
+    Err(NamespaceUnavailable::mount(tried))
 }
 
 /// Creates a file and writes to it until its file system is full.
@@ -131,14 +135,14 @@ mod tests {
     // A namespace error is a single line with the cause and the remedy, both for a denied and for a
     // missing command.
     #[test]
-    fn refusals_are_told_in_one_line() {
+    fn errors_are_formatted_on_one_line() {
         let mut refused = Command::new("sh");
         refused.args(["-c", "echo 'unshare failed:\nNot permitted' >&2; exit 1"]);
         let said = attempt(refused).expect_err("the command should fail");
         assert_eq!(said, "exit status: 1, unshare failed: Not permitted");
         let absent =
             attempt(Command::new("evoring-absent")).expect_err("the command should not exist");
-        let text = NotAllowed::mount(vec![said, absent]).to_string();
+        let text = NamespaceUnavailable::mount(vec![said, absent]).to_string();
         for part in [
             "Not permitted",
             "No such file",

@@ -4,7 +4,7 @@
 //! Requires `unshare` and `nsenter` (package util-linux), `ip` (package iproute2), a kernel with
 //! virtual Ethernet and policy routing, and either user namespaces or root.
 
-use crate::namespace::NotAllowed;
+use crate::namespace::NamespaceUnavailable;
 use crate::process::Process;
 use std::fmt::Write as _;
 use std::io::{BufRead as _, BufReader};
@@ -14,12 +14,12 @@ use std::process::{ChildStdin, Command, Stdio};
 
 /// Alternative `unshare` and `nsenter` options for creating and entering a network namespace:
 /// unprivileged with user namespaces, or as root without them.
-const WAYS: [Way; 2] = [
-    Way {
+const NAMESPACE_OPTIONS: [NamespaceOptions; 2] = [
+    NamespaceOptions {
         unshare: &["--user", "--map-root-user", "--net"],
         nsenter: &["--user", "--preserve-credentials", "--net"],
     },
-    Way {
+    NamespaceOptions {
         unshare: &["--net"],
         nsenter: &["--net"],
     },
@@ -29,7 +29,7 @@ const WAYS: [Way; 2] = [
 const HOLDER: &str = "echo here && exec cat";
 
 #[derive(Debug, Clone, Copy)]
-struct Way {
+struct NamespaceOptions {
     unshare: &'static [&'static str],
     nsenter: &'static [&'static str],
 }
@@ -51,7 +51,7 @@ struct Namespace {
     // Closing standard input makes the holder exit.
     _input: ChildStdin,
     holder: Process,
-    way: Way,
+    way: NamespaceOptions,
 }
 
 /// A set of connected network namespaces, destroyed once this is dropped and their last process
@@ -68,18 +68,18 @@ impl Network {
     ///
     /// # Errors
     /// Returns an error if the machine does not allow network namespaces.
-    pub fn new(names: &[&str]) -> Result<Self, NotAllowed> {
+    pub fn new(names: &[&str]) -> Result<Self, NamespaceUnavailable> {
         let mut tried = Vec::new();
-        for way in WAYS {
+        for way in NAMESPACE_OPTIONS {
             match Self::try_new(names, way) {
                 Ok(network) => return Ok(network),
                 Err(said) => tried.push(format!("`unshare {}`: {said}", way.unshare.join(" "))),
             }
         }
-        Err(NotAllowed::network(tried))
+        Err(NamespaceUnavailable::network(tried))
     }
 
-    fn try_new(names: &[&str], way: Way) -> Result<Self, String> {
+    fn try_new(names: &[&str], way: NamespaceOptions) -> Result<Self, String> {
         let mut unshare = Command::new("unshare");
         let router = Namespace::hold(unshare.args(way.unshare), way)?;
         let mut nodes = Vec::new();
@@ -142,10 +142,10 @@ impl Network {
     ///
     /// # Errors
     /// Returns an error if the machine does not support IPv6.
-    pub fn add_ipv6(&self) -> Result<Vec<Ipv6Addr>, NotAllowed> {
+    pub fn add_ipv6(&self) -> Result<Vec<Ipv6Addr>, NamespaceUnavailable> {
         let address =
             |index: usize, last: u16| Ipv6Addr::from([0xfd77, index as u16, 0, 0, 0, 0, 0, last]);
-        let no_ipv6 = |said| NotAllowed::network(vec![format!("IPv6: {said}")]);
+        let no_ipv6 = |said| NamespaceUnavailable::network(vec![format!("IPv6: {said}")]);
         let mut forward = "echo 1 > /proc/sys/net/ipv6/conf/all/forwarding".to_owned();
         for index in 0..self.nodes.len() {
             let gateway = address(index, 254);
@@ -249,7 +249,7 @@ impl Network {
 }
 
 impl Namespace {
-    fn hold(unshare: &mut Command, way: Way) -> Result<Self, String> {
+    fn hold(unshare: &mut Command, way: NamespaceOptions) -> Result<Self, String> {
         let command = unshare.args(["sh", "-c", HOLDER]);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = command

@@ -68,7 +68,7 @@ impl Drop for Process {
 }
 
 /// Returns the PID and command line of every running process whose arguments contain `path`.
-pub fn living_with(path: &Path) -> Vec<(u32, String)> {
+pub fn running_with_path(path: &Path) -> Vec<(u32, String)> {
     let wanted = path.as_os_str().as_bytes();
     let entries = std::fs::read_dir("/proc").expect("/proc").flatten();
     let processes = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
@@ -107,12 +107,12 @@ mod tests {
 
     // A process is found by a path in its arguments while it runs, but not once it is a zombie.
     #[test]
-    fn the_living_are_found() {
+    fn finds_running_processes_but_not_zombies() {
         let folder = tempfile::TempDir::new().expect("create a temporary directory");
         let mut command = Command::new("sh");
         command.args(["-c", "cat; exit 0"]).arg(folder.path());
         let mut process = Process::spawn(command.stdin(Stdio::piped()));
-        let found = || living_with(folder.path());
+        let found = || running_with_path(folder.path());
         wait_for(|| (found().len() == 1).then_some(())).expect("the process");
         assert_eq!(found()[0].0, process.id());
         process.signal(Signal::KILL);

@@ -7,9 +7,9 @@
 //! arrives, so it is killed repeatedly until a kill counts. The test fails if the stage completes
 //! first.
 
-use crate::cluster::{Cluster, Kernels, RepeatableBytes, executors, kill, wait_for};
+use crate::cluster::{Cluster, Kernels, ReproducibleArtifacts, executors, kill, wait_for};
 use crate::evidence::{
-    assert_nothing_recorded_is_repeated, is_end, is_work, kill_counts, was_tried_again,
+    assert_nothing_recorded_is_repeated, is_end, is_work, kill_counts, was_retried,
 };
 use crate::job::PruneJob;
 use evoring_protocol::WorkerId;
@@ -31,7 +31,7 @@ pub enum Victim {
 
 /// The worker targeted by a kill, and its processes at that time.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Struck {
+pub struct KilledWorker {
     /// ID of the worker.
     pub worker: WorkerId,
     /// PID of the worker's agent.
@@ -44,13 +44,13 @@ pub struct Struck {
 
 /// Maximum number of kills per victim in one scenario; a fifth death within a minute would shut
 /// down the cluster.
-const KILLS: usize = 4;
+const MAX_KILLS: usize = 4;
 
 /// Returns the reference artifacts of `job`: those of a run on two workers without faults.
 ///
 /// # Panics
 /// Panics if the job does not finish.
-pub fn undisturbed(kernels: Kernels, job: &PruneJob) -> RepeatableBytes {
+pub fn reference_artifacts(kernels: Kernels, job: &PruneJob) -> ReproducibleArtifacts {
     let kernels = match kernels {
         Kernels::Real => Kernels::Real,
         Kernels::Fake | Kernels::FakeWithoutDelay => Kernels::FakeWithoutDelay,
@@ -59,7 +59,7 @@ pub fn undisturbed(kernels: Kernels, job: &PruneJob) -> RepeatableBytes {
     let number = cluster.submit(&job.text());
     let view = cluster.wait_for_end(number);
     assert_eq!(view["status"], "finished", "{view}\n{}", cluster.logs());
-    cluster.repeatable_bytes(number)
+    cluster.reproducible_artifacts(number)
 }
 
 /// Runs the job file `text` on two single-slot workers, killing each victim in its stage until a
@@ -71,7 +71,7 @@ pub fn run_with_kills(kernels: Kernels, text: &str, kills: &[(&str, Victim)]) ->
     let cluster = Cluster::start_with_kernels(kernels, 1, 2);
     let job = cluster.submit(text);
     let mut killed = Vec::new();
-    let struck: Vec<(&str, Victim, Vec<Struck>)> = kills
+    let struck: Vec<(&str, Victim, Vec<KilledWorker>)> = kills
         .iter()
         .map(|&(stage, victim)| (stage, victim, kill_in(&cluster, stage, victim, &mut killed)))
         .collect();
@@ -84,7 +84,7 @@ pub fn run_with_kills(kernels: Kernels, text: &str, kills: &[(&str, Victim)]) ->
             "the events no longer show the kill in {stage}"
         );
         assert!(
-            was_tried_again(&events, stage, victim, struck),
+            was_retried(&events, stage, victim, struck),
             "no work was retried after {victim:?} died in {stage}"
         );
     }
@@ -98,7 +98,7 @@ fn kill_in(
     stage: &str,
     victim: Victim,
     killed: &mut Vec<Victim>,
-) -> Vec<Struck> {
+) -> Vec<KilledWorker> {
     cluster.wait_for(&format!("work in stage {stage}"), || {
         let events = cluster.events()?;
         events.iter().any(|e| is_work(e, stage)).then_some(())
@@ -108,7 +108,7 @@ fn kill_in(
         killed.push(victim);
         let kills = killed.iter().filter(|&&each| each == victim).count();
         let seen = cluster.wait_for("events", || cluster.events()).len();
-        struck.extend(strike(cluster, victim, killed.len()));
+        struck.extend(kill_victim(cluster, victim, killed.len()));
         let (counts, events) = cluster.wait_for("the effect of the kill", || {
             let events = cluster.events()?;
             verdict(&events, seen, stage, victim, &struck).map(|counts| (counts, events))
@@ -120,7 +120,7 @@ fn kill_in(
             return struck;
         }
         assert!(
-            kills < KILLS && !events.iter().any(|e| is_end(e, stage)),
+            kills < MAX_KILLS && !events.iter().any(|e| is_end(e, stage)),
             "{victim:?} was killed {kills} times, in stage {stage} never while it held work\n{}",
             cluster.logs()
         );
@@ -133,7 +133,7 @@ fn verdict(
     seen: usize,
     stage: &str,
     victim: Victim,
-    struck: &[Struck],
+    struck: &[KilledWorker],
 ) -> Option<bool> {
     if kill_counts(events, stage, victim, struck) {
         return Some(true);
@@ -158,7 +158,7 @@ fn is_consequence(victim: Victim) -> impl Fn(&Event) -> bool {
 }
 
 /// Kills the victim and returns the targeted worker, if any.
-fn strike(cluster: &Cluster, victim: Victim, kills: usize) -> Option<Struck> {
+fn kill_victim(cluster: &Cluster, victim: Victim, kills: usize) -> Option<KilledWorker> {
     let coordinator =
         || i64::from(wait_for(|| cluster.coordinator_process()).expect("a coordinator"));
     if victim == Victim::Coordinator {
@@ -171,7 +171,7 @@ fn strike(cluster: &Cluster, victim: Victim, kills: usize) -> Option<Struck> {
         let worker = workers.get(kills % workers.len().max(1))?;
         let is_busy = worker["busy"].as_u64().is_some_and(|busy| busy > 0);
         let seen = cluster.events()?.last()?.number;
-        whole(worker, seen).filter(|_| is_busy)
+        worker_processes(worker, seen).filter(|_| is_busy)
     });
     match victim {
         Victim::Executor => kill(struck.executor),
@@ -186,12 +186,12 @@ fn strike(cluster: &Cluster, victim: Victim, kills: usize) -> Option<Struck> {
 }
 
 /// Returns the processes of a connected worker as of event `seen`, or `None` while one is missing.
-fn whole(worker: &Value, seen: u64) -> Option<Struck> {
+fn worker_processes(worker: &Value, seen: u64) -> Option<KilledWorker> {
     let [executor] = executors(worker)[..] else {
         return None;
     };
     let agent = worker["process"].as_i64()?;
-    (worker["connected"] == true && executor != 0).then(|| Struck {
+    (worker["connected"] == true && executor != 0).then(|| KilledWorker {
         worker: WorkerId::new(worker["worker"].as_str().expect("a name")).expect("a valid name"),
         agent,
         executor,
@@ -200,11 +200,13 @@ fn whole(worker: &Value, seen: u64) -> Option<Struck> {
 }
 
 /// Asserts that each killed executor was replaced while its agent kept running.
-fn assert_agents_live(cluster: &Cluster, struck: &[Struck]) {
+fn assert_agents_live(cluster: &Cluster, struck: &[KilledWorker]) {
     for before in struck {
         let after = cluster.wait_for("the worker with a new executor", || {
             let workers = cluster.workers()?;
-            let mut now = workers.iter().filter_map(|w| whole(w, before.seen));
+            let mut now = workers
+                .iter()
+                .filter_map(|w| worker_processes(w, before.seen));
             now.find(|now| now.worker == before.worker)
         });
         assert_eq!(

@@ -5,7 +5,7 @@
 use evoring_protocol::transport::{Authority, Role};
 use evoring_protocol::{ClusterId, EXIT_REMOVED};
 use evoring_tests::binaries;
-use evoring_tests::cluster::{alone, run_at, wait_for};
+use evoring_tests::cluster::{exclusive, run_at, wait_for};
 use evoring_tests::process::Process;
 use rustix::process::Signal;
 use serde_json::Value;
@@ -95,7 +95,7 @@ impl ManualCluster {
     }
 
     /// Runs a command that must succeed and returns its standard output.
-    fn told(&self, arguments: &[&str]) -> String {
+    fn stdout_of(&self, arguments: &[&str]) -> String {
         let output = self.run(arguments);
         let said = String::from_utf8_lossy(&output.stderr);
         let logs = || self.logs();
@@ -105,7 +105,7 @@ impl ManualCluster {
 
     /// Runs a command with `--json` and parses its output.
     fn json(&self, arguments: &[&str]) -> Value {
-        let text = self.told(&[arguments, &["--json"]].concat());
+        let text = self.stdout_of(&[arguments, &["--json"]].concat());
         serde_json::from_str(&text).unwrap_or_else(|e| panic!("{arguments:?}: {e}: {text}"))
     }
 
@@ -155,20 +155,20 @@ fn voters(leader: usize, size: usize) -> Vec<(String, String)> {
 /// `add` grows the group to three voters, `status` shows them as text and JSON, `transfer` moves
 /// leadership, and `remove` makes a member exit with code 79 while the others continue.
 #[test]
-fn one_becomes_three_and_two() {
-    let _alone = alone();
+fn group_grows_transfers_leadership_and_shrinks() {
+    let _alone = exclusive();
     let mut cluster = ManualCluster::new();
     cluster.start();
     assert_eq!(cluster.roles(), voters(1, 1));
     for number in 2..=3 {
         let address = cluster.start();
         let name = format!("c{number}");
-        let added = cluster.told(&["cluster", "add", &name, &address]);
+        let added = cluster.stdout_of(&["cluster", "add", &name, &address]);
         let expected = format!("member {number} ({name} at {address}) is a voter\n");
         assert_eq!(added, expected);
     }
     assert_eq!(cluster.roles(), voters(1, 3));
-    let text = cluster.told(&["cluster", "status"]);
+    let text = cluster.stdout_of(&["cluster", "status"]);
     assert!(text.contains("leader      c1 at 127.0.0.1:"), "{text}");
     assert!(text.contains("reported by c1\n"), "{text}");
     let row = |number: usize| {
@@ -188,7 +188,7 @@ fn one_becomes_three_and_two() {
 
     let leaves = 5 - leader;
     let name = format!("c{leaves}");
-    let removed = cluster.told(&["cluster", "remove", &name]);
+    let removed = cluster.stdout_of(&["cluster", "remove", &name]);
     assert!(
         removed.starts_with(&format!("member {leaves} ({name}) is removed")),
         "{removed}"
@@ -213,8 +213,8 @@ fn one_becomes_three_and_two() {
 /// Invalid operations change nothing and report the problem: unknown members, removing the only
 /// member, malformed addresses, an unreachable new member and an unreachable cluster.
 #[test]
-fn what_cannot_be_is_refused() {
-    let _alone = alone();
+fn invalid_operations_are_rejected() {
+    let _alone = exclusive();
     let mut cluster = ManualCluster::new();
     cluster.start();
     let before = voters(1, 1);

@@ -3,7 +3,7 @@
 //! another directory.
 
 use evoring_tests::binaries;
-use evoring_tests::cluster::{Cluster, Kernels, alone};
+use evoring_tests::cluster::{Cluster, Kernels, exclusive};
 use evoring_tests::scenario::{Victim, run_with_kills};
 use std::path::Path;
 
@@ -29,8 +29,8 @@ fn draw(folder: &Path, number: u32, is_ring: bool) {
 }
 
 #[test]
-fn a_folder_becomes_a_classifier() {
-    let _alone = alone();
+fn trains_a_classifier_from_a_directory() {
+    let _alone = exclusive();
     let folder = tempfile::TempDir::new().expect("create a temporary directory");
     let (images, others) = (folder.path().join("images"), folder.path().join("others"));
     for number in 0..75 {

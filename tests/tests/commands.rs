@@ -5,7 +5,7 @@
 
 use evoring_protocol::event::{Event, EventKind};
 use evoring_tests::binaries;
-use evoring_tests::cluster::{Cluster, RepeatableBytes, alone, wait_for};
+use evoring_tests::cluster::{Cluster, ReproducibleArtifacts, exclusive, wait_for};
 use evoring_tests::images;
 use evoring_tests::job::PruneJob;
 use evoring_tests::process::{Process, http_body};
@@ -36,7 +36,7 @@ generations = 10_000
 "#;
 
 /// Asserts that a command succeeded and returns its standard output.
-fn told(output: &Output) -> String {
+fn stdout_of(output: &Output) -> String {
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{}: {said}", output.status);
     String::from_utf8(output.stdout.clone()).expect("UTF-8")
@@ -59,7 +59,7 @@ fn submit(cluster: &Cluster) -> u64 {
 }
 
 /// Returns the worker and expected start log line of every rank in the events' rosters.
-fn starts_of_ranks(events: &[Event]) -> BTreeSet<(String, String)> {
+fn rank_start_lines(events: &[Event]) -> BTreeSet<(String, String)> {
     let rosters = events.iter().filter_map(|event| match &event.kind {
         EventKind::RosterCommitted {
             stage,
@@ -83,18 +83,18 @@ fn starts_of_ranks(events: &[Event]) -> BTreeSet<(String, String)> {
 /// `logs` shows the coordinator's lines and each worker's lines under its name, as text and as
 /// JSON. With `-f` it prints the same and exits when the job completes.
 #[test]
-fn logs_show_what_each_worker_said() {
-    let _alone = alone();
+fn logs_show_each_workers_output() {
+    let _alone = exclusive();
     let cluster = Cluster::start(2);
     let job = submit(&cluster);
-    let followed = told(&cluster.run(&["logs", "latest", "-f"]));
+    let followed = stdout_of(&cluster.run(&["logs", "latest", "-f"]));
     let view = cluster.job(job).expect("a view");
     assert_eq!(view["status"], "finished", "{view}\n{}", cluster.logs());
 
     let number = job.to_string();
-    let printed = told(&cluster.run(&["logs", &number]));
+    let printed = stdout_of(&cluster.run(&["logs", &number]));
     assert_eq!(followed, printed, "-f must neither drop nor repeat lines");
-    let lines: Vec<Value> = told(&cluster.run(&["logs", &number, "--json"]))
+    let lines: Vec<Value> = stdout_of(&cluster.run(&["logs", &number, "--json"]))
         .lines()
         .map(|line| serde_json::from_str(line).expect("JSON"))
         .collect();
@@ -111,7 +111,7 @@ fn logs_show_what_each_worker_said() {
         .iter()
         .map(|line| (field(line, "worker"), field(line, "text")))
         .collect();
-    let expected = starts_of_ranks(&cluster.events().expect("events"));
+    let expected = rank_start_lines(&cluster.events().expect("events"));
     let workers: BTreeSet<&str> = expected.iter().map(|(worker, _)| worker.as_str()).collect();
     assert_eq!(workers, BTreeSet::from(["w1", "w2"]), "{expected:?}");
     assert!(said.is_superset(&expected), "{said:?} lacks {expected:?}");
@@ -133,14 +133,14 @@ fn logs_show_what_each_worker_said() {
 /// directory. It reports an error for a job that has no results yet.
 #[test]
 fn plots_show_the_results() {
-    let _alone = alone();
+    let _alone = exclusive();
     let cluster = Cluster::start(1);
     let job = submit(&cluster);
     let view = cluster.wait_for_end(job);
     assert_eq!(view["status"], "finished", "{view}\n{}", cluster.logs());
     let job = job.to_string();
     let fetched = cluster.scratch().join("fetched");
-    told(&cluster.run(&["fetch", &job, text(&fetched)]));
+    stdout_of(&cluster.run(&["fetch", &job, text(&fetched)]));
     let model = json(&fetched.join("model.json"));
     let report = json(&fetched.join("report.json"));
     let population = json(&fetched.join("population.json"));
@@ -182,7 +182,7 @@ fn plots_show_the_results() {
         let [of_job, of_folder] = [job.as_str(), text(&fetched)].map(|source| {
             let file = cluster.scratch().join("picture.svg");
             let arguments = ["plot", source, "--what", what, "-o", text(&file), "--json"];
-            let reply = told(&cluster.run(&arguments));
+            let reply = stdout_of(&cluster.run(&arguments));
             let reply: Value = serde_json::from_str(&reply).expect("JSON");
             assert_eq!(reply["file"], text(&file));
             std::fs::read_to_string(&file).expect("read the plot")
@@ -199,7 +199,7 @@ fn plots_show_the_results() {
         }
         // Without --what, the file name selects the plot.
         let file = cluster.scratch().join(&name);
-        told(&cluster.run(&["plot", "latest", "-o", text(&file)]));
+        stdout_of(&cluster.run(&["plot", "latest", "-o", text(&file)]));
         assert_eq!(std::fs::read_to_string(&file).expect("read the plot"), made);
     }
 
@@ -241,7 +241,7 @@ fn completions_complete() {
     let script = |shell: &str| {
         let mut command = Command::new(binaries::binary("evoring"));
         command.args(["completions", shell]).stdin(Stdio::null());
-        told(&command.output().expect("evoring starts"))
+        stdout_of(&command.output().expect("evoring starts"))
     };
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let script = script(shell);
@@ -259,7 +259,7 @@ fn completions_complete() {
         let mut command = Command::new("bash");
         command.args(["--norc", "-c", ask, "bash"]).args(words);
         let output = command.env("EVORING_SCRIPT", &bash).output();
-        let printed = told(&output.expect("bash starts"));
+        let printed = stdout_of(&output.expect("bash starts"));
         printed.lines().map(str::to_owned).collect()
     };
     let set = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
@@ -276,7 +276,7 @@ fn completions_complete() {
 /// types, and counters increase.
 #[test]
 fn metrics_are_those_documented() {
-    let _alone = alone();
+    let _alone = exclusive();
     let cluster = Cluster::start(2);
     let job = submit(&cluster);
     let view = cluster.wait_for_end(job);
@@ -291,7 +291,7 @@ fn metrics_are_those_documented() {
             Some((name.split('{').next()?, kind))
         })
         .collect();
-    let announced = json(&cluster.folder().join("coordinator.json"));
+    let announced = json(&cluster.dir().join("coordinator.json"));
     let workers = cluster.workers().expect("workers");
     let field = |value: &Value| value.as_str().expect("an address").to_owned();
     let pages_of = workers.iter().map(|worker| {
@@ -342,13 +342,13 @@ fn metrics_are_those_documented() {
 /// `submit --follow` survives a restart of `evoring local` in the same directory, and the
 /// Prometheus addresses do not change.
 #[test]
-fn a_restart_loses_no_follower() {
-    let _alone = alone();
+fn follow_survives_a_restart() {
+    let _alone = exclusive();
     let mut cluster = Cluster::start(1);
     let job = cluster.scratch().join("job.toml");
     std::fs::write(&job, LONG_JOB.replace("10_000", "20")).expect("a job file");
     let metrics = |cluster: &Cluster| {
-        let announced = json(&cluster.folder().join("coordinator.json"));
+        let announced = json(&cluster.dir().join("coordinator.json"));
         let worker = cluster.wait_for("the worker", || {
             let worker = cluster.workers()?.pop()?;
             (worker["connected"] == true).then_some(worker)
@@ -369,7 +369,7 @@ fn a_restart_loses_no_follower() {
     });
     cluster.restart(|_| {});
     let followed = follower.wait_with_output().expect("the follower exits");
-    told(&followed);
+    stdout_of(&followed);
     assert_eq!(metrics(&cluster), before);
 }
 
@@ -377,8 +377,8 @@ fn a_restart_loses_no_follower() {
 /// commands require one to be selected by name, directory or cluster file. `--http` sets the
 /// metrics address.
 #[test]
-fn two_clusters_are_told_apart() {
-    let _alone = alone();
+fn two_local_clusters_are_distinguished() {
+    let _alone = exclusive();
     let folder = tempfile::TempDir::new().expect("create a temporary directory");
     let command = |arguments: &[&str]| {
         let mut command = binaries::evoring(folder.path());
@@ -402,14 +402,14 @@ fn two_clusters_are_told_apart() {
         process
     });
     assert!(http_body(&http, "/metrics").contains("evoring_coordinator_is_leader 1"));
-    let listed = told(&evoring(&["cluster", "list"]));
+    let listed = stdout_of(&evoring(&["cluster", "list"]));
     assert!(
         listed.contains("first") && listed.contains("second"),
         "{listed}"
     );
 
     let asked = evoring(&["jobs"]);
-    assert!(told(&asked).contains("no jobs"));
+    assert!(stdout_of(&asked).contains("no jobs"));
     let said = String::from_utf8_lossy(&asked.stderr);
     assert!(
         said.contains("using cluster second; also running here: first"),
@@ -421,10 +421,10 @@ fn two_clusters_are_told_apart() {
     assert_eq!(refused.status.code(), Some(2));
     assert!(String::from_utf8_lossy(&refused.stderr).contains("second, first"));
     for cluster in ["first", "x/first", "x/first/cluster.json"] {
-        told(&evoring(&["submit", "job.toml", "--cluster", cluster]));
+        stdout_of(&evoring(&["submit", "job.toml", "--cluster", cluster]));
     }
-    told(&evoring(&["cancel", "1-2", "latest", "--cluster", "first"]));
-    let ended = told(&evoring(&[
+    stdout_of(&evoring(&["cancel", "1-2", "latest", "--cluster", "first"]));
+    let ended = stdout_of(&evoring(&[
         "jobs",
         "--status",
         "cancelled",
@@ -432,24 +432,24 @@ fn two_clusters_are_told_apart() {
         "first",
     ]));
     assert_eq!(ended.lines().count(), 4, "{ended}");
-    assert!(told(&evoring(&["jobs", "--cluster", "second"])).contains("no jobs"));
+    assert!(stdout_of(&evoring(&["jobs", "--cluster", "second"])).contains("no jobs"));
 }
 
 /// The artifacts of a cancelled job can be fetched, and its report records the cancellation.
 #[test]
 fn an_unfinished_job_can_be_fetched() {
-    let _alone = alone();
+    let _alone = exclusive();
     let cluster = Cluster::start(2);
     let job = cluster
-        .submit(&PruneJob::to_be_struck(900).text())
+        .submit(&PruneJob::for_fault_injection(900).text())
         .to_string();
     cluster.wait_for("the trained model", || {
         let view = cluster.json(&["show", &job])?;
         view["artifacts"].get("full.safetensors").map(drop)
     });
-    told(&cluster.run(&["cancel", &job]));
+    stdout_of(&cluster.run(&["cancel", &job]));
     let fetched = cluster.scratch().join("fetched");
-    told(&cluster.run(&["fetch", &job, text(&fetched)]));
+    stdout_of(&cluster.run(&["fetch", &job, text(&fetched)]));
     let report = json(&fetched.join("report.json"));
     assert_eq!(report["run"]["status"], "cancelled", "{report}");
     assert!(report["result"].is_null() && fetched.join("full.safetensors").exists());
@@ -459,7 +459,7 @@ fn an_unfinished_job_can_be_fetched() {
 /// coordinator.
 #[test]
 fn run_with_several_coordinators() {
-    let _alone = alone();
+    let _alone = exclusive();
     let folder = tempfile::TempDir::new().expect("create a temporary directory");
     let place = folder.path().join("images");
     images::write(&place);
@@ -476,8 +476,8 @@ fn run_with_several_coordinators() {
             .args(["--out", text(&out)])
             .output()
             .expect("evoring starts");
-        told(&run);
-        (cluster, RepeatableBytes::read(&out))
+        stdout_of(&run);
+        (cluster, ReproducibleArtifacts::read(&out))
     };
     let (cluster, of_three) = made("3");
     let knew = ["c1", "c2", "c3"].map(|name| {

@@ -8,14 +8,14 @@
 use evoring_protocol::event::{Event, EventKind};
 use evoring_simulator::linearizability::{JobModel, LabelModel, check};
 use evoring_tests::client::Clients;
-use evoring_tests::cluster::{Cluster, Kernels, alone, kill};
+use evoring_tests::cluster::{Cluster, Kernels, exclusive, kill};
 use evoring_tests::evidence::{Item, assert_nothing_recorded_is_repeated, is_end};
-use evoring_tests::group::{Away, Strike, awaited};
+use evoring_tests::group::{LeaderFault, Outage, wait_or_panic};
 use evoring_tests::job::PruneJob;
 use evoring_tests::namespace::not_run;
 use evoring_tests::network::Cut;
 use evoring_tests::process::http_body;
-use evoring_tests::scenario::undisturbed;
+use evoring_tests::scenario::reference_artifacts;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -25,15 +25,15 @@ use std::time::{Duration, Instant};
 const OUTAGE_SECONDS: u64 = 12;
 /// Faults injected into the leader while clients send requests. A resumed leader may act as if it
 /// were still the leader, on requests that clients have since retried elsewhere.
-const STRIKES: [Strike; 8] = [
-    Strike::Kill,
-    Strike::Stop,
-    Strike::Stop,
-    Strike::KillAll,
-    Strike::Stop,
-    Strike::Kill,
-    Strike::Stop,
-    Strike::Kill,
+const FAULTS: [LeaderFault; 8] = [
+    LeaderFault::Kill,
+    LeaderFault::Stop,
+    LeaderFault::Stop,
+    LeaderFault::KillAll,
+    LeaderFault::Stop,
+    LeaderFault::Kill,
+    LeaderFault::Stop,
+    LeaderFault::Kill,
 ];
 /// Minimum number of client operations to record.
 const OPERATIONS: usize = 2_000;
@@ -47,7 +47,7 @@ fn outage() -> Duration {
 }
 
 fn job() -> PruneJob {
-    PruneJob::to_be_struck(8)
+    PruneJob::for_fault_injection(8)
 }
 
 /// Waits for the job to finish successfully and returns its final view.
@@ -59,32 +59,32 @@ fn finish(cluster: &Cluster, job: u64) -> Value {
 
 /// Asserts that the job's artifacts match the reference, no result was recomputed, and the
 /// coordinators converge.
-fn assert_undisturbed(cluster: &Cluster, job: u64, what: &str) {
+fn assert_matches_reference(cluster: &Cluster, job: u64, what: &str) {
     finish(cluster, job);
     cluster
-        .repeatable_bytes(job)
-        .assert_equals(&undisturbed(Kernels::Fake, &self::job()), what);
+        .reproducible_artifacts(job)
+        .assert_equals(&reference_artifacts(Kernels::Fake, &self::job()), what);
     assert_nothing_recorded_is_repeated(&cluster.merged_events());
     cluster.wait_for_group();
-    cluster.wait_until_applied_alike();
+    cluster.wait_until_converged();
 }
 
 /// Runs the job on `size` coordinators and injects each fault in its stage.
-fn check_strikes(size: usize, strikes: &[(&str, Strike)]) {
-    let _alone = alone();
+fn check_faults(size: usize, strikes: &[(&str, LeaderFault)]) {
+    let _alone = exclusive();
     let cluster = Cluster::start_group(size, 2);
     let job = cluster.submit(&self::job().text());
     for &(stage, strike) in strikes {
-        cluster.strike_in(stage, strike);
+        cluster.inject_fault_in(stage, strike);
     }
-    assert_undisturbed(&cluster, job, &format!("{strikes:?}"));
+    assert_matches_reference(&cluster, job, &format!("{strikes:?}"));
 }
 
 macro_rules! strike_tests {
     ($($name:ident of $size:literal: $($strike:ident in $stage:literal),*;)*) => {
         $(#[test]
         fn $name() {
-            check_strikes($size, &[$(($stage, Strike::$strike)),*]);
+            check_faults($size, &[$(($stage, LeaderFault::$strike)),*]);
         })*
     };
 }
@@ -100,9 +100,9 @@ strike_tests! {
 /// An asynchronous search neither loses nor double-counts an evaluation when a third of the workers
 /// and the leader are killed together, and `replay --verify` reproduces its decisions.
 #[test]
-fn a_struck_search_counts_each_evaluation_once() {
+fn search_counts_each_evaluation_once_despite_kills() {
     const EVALUATIONS: u64 = 2_000;
-    let _alone = alone();
+    let _alone = exclusive();
     let cluster = Cluster::start_group(3, 3);
     let job = cluster.submit(
         "name = \"struck\"\nkind = \"evolve.function\"\n[function]\nname = \"rastrigin\"\ndelay_ms = 20\n\
@@ -114,7 +114,7 @@ fn a_struck_search_counts_each_evaluation_once() {
             workers[worker]["process"].as_i64()
         });
         kill(process);
-        cluster.strike_in("search", Strike::Kill);
+        cluster.inject_fault_in("search", LeaderFault::Kill);
     }
     finish(&cluster, job);
     assert_nothing_recorded_is_repeated(&cluster.merged_events());
@@ -129,16 +129,16 @@ fn a_struck_search_counts_each_evaluation_once() {
 /// follower is tolerated. The job continues, and the group converges once the partition heals.
 #[test]
 fn coordinators_cut_off() {
-    let _alone = alone();
-    let cluster = match Cluster::start_apart(3, 2) {
+    let _alone = exclusive();
+    let cluster = match Cluster::start_in_namespaces(3, 2) {
         Ok(cluster) => cluster,
         Err(reason) => return not_run("coordinators_cut_off", &reason),
     };
     let job = cluster.submit(&self::job().text());
-    cluster.strike_in("train", Strike::Cut(Cut::Both));
+    cluster.inject_fault_in("train", LeaderFault::Cut(Cut::Both));
     for cut in [Cut::Sends, Cut::Receives] {
         cluster.wait_for_group();
-        cluster.strike_in("search", Strike::Cut(cut));
+        cluster.inject_fault_in("search", LeaderFault::Cut(cut));
     }
     cluster.wait_for_group();
     let leader = cluster.leader();
@@ -147,14 +147,14 @@ fn coordinators_cut_off() {
     cluster.network().cut(&names[0], Cut::Both);
     cluster.wait_for_progress();
     cluster.network().heal(&names[0], Cut::Both);
-    assert_undisturbed(&cluster, job, "partitioned coordinators");
+    assert_matches_reference(&cluster, job, "partitioned coordinators");
 }
 
 /// A coordinator with a corrupt log is reported, and the group continues without it. Once its
 /// directory is deleted, it rejoins with a new member ID.
 #[test]
-fn a_damaged_coordinator_is_done_without() {
-    let _alone = alone();
+fn group_tolerates_a_corrupt_coordinator() {
+    let _alone = exclusive();
     let mut cluster = Cluster::start_group(3, 0);
     let job = cluster.submit(&PruneJob::default().text());
     let number_of = |cluster: &Cluster, name: &str| {
@@ -175,7 +175,7 @@ fn a_damaged_coordinator_is_done_without() {
     cluster.wait_for(
         "the report that c3 is corrupt and the others are running",
         || {
-            let said = cluster.said();
+            let said = cluster.supervisor_log();
             let traces =
                 said.contains("the other coordinators keep running") && said.contains("corrupt");
             (traces && said.contains("cluster file:")).then_some(())
@@ -217,7 +217,7 @@ fn counts(events: &[Event]) -> (BTreeMap<Item, usize>, usize) {
 }
 
 /// Returns the events about leader changes, worker joins and losses, and retries.
-fn of_workers(events: &[Event]) -> Vec<&Event> {
+fn membership_events(events: &[Event]) -> Vec<&Event> {
     let is_such = |event: &&Event| {
         matches!(
             event.kind,
@@ -233,9 +233,9 @@ fn of_workers(events: &[Event]) -> Vec<&Event> {
 }
 
 /// Metrics addresses of the workers, which stay reachable during a coordinator outage.
-struct WorkerPages(Vec<String>);
+struct WorkerMetrics(Vec<String>);
 
-impl WorkerPages {
+impl WorkerMetrics {
     fn of(cluster: &Cluster) -> Self {
         let workers = cluster.wait_for("the workers", || cluster.workers());
         let address = |worker: &Value| {
@@ -270,15 +270,15 @@ impl WorkerPages {
 /// before the outage may never reach a worker.
 #[test]
 fn work_outlives_its_coordinators() {
-    let _alone = alone();
+    let _alone = exclusive();
     let cluster = Cluster::start_group(3, 2);
-    let workers = WorkerPages::of(&cluster);
+    let workers = WorkerMetrics::of(&cluster);
     let job = cluster.submit(&self::job().text());
-    let before = outage_of_gang(&cluster, Away::Killed);
-    outage_of_search(&cluster, &workers, Away::Stopped);
+    let before = outage_of_gang(&cluster, Outage::Killed);
+    outage_of_search(&cluster, &workers, Outage::Stopped);
     let view = finish(&cluster, job);
     let events = cluster.merged_events();
-    let told = || format!("{:#?}\n{}", of_workers(&events), cluster.logs());
+    let told = || format!("{:#?}\n{}", membership_events(&events), cluster.logs());
     assert_eq!(view["retries"], 0, "{}", told());
 
     let rosters = |events: &[Event]| {
@@ -300,11 +300,11 @@ fn work_outlives_its_coordinators() {
         "{again:?} items were recomputed, but only {copied} were speculative copies: {}",
         told()
     );
-    assert_undisturbed(&cluster, job, "total coordinator outage");
+    assert_matches_reference(&cluster, job, "total coordinator outage");
 }
 
 /// Takes all coordinators down during training and returns the events up to the outage.
-fn outage_of_gang(cluster: &Cluster, how: Away) -> Vec<Event> {
+fn outage_of_gang(cluster: &Cluster, how: Outage) -> Vec<Event> {
     cluster.wait_for("a training checkpoint", || {
         let is_checkpoint = |e: &Event| matches!(e.kind, EventKind::Checkpointed { .. });
         cluster
@@ -315,7 +315,7 @@ fn outage_of_gang(cluster: &Cluster, how: Away) -> Vec<Event> {
     });
     let (mut seen, mut before) = (BTreeSet::new(), Vec::new());
     cluster.without_coordinators(how, outage(), || {
-        seen.insert(files_below(&cluster.folder().join("blobs")));
+        seen.insert(files_below(&cluster.dir().join("blobs")));
         before = cluster.merged_events();
     });
     assert!(
@@ -330,7 +330,7 @@ fn outage_of_gang(cluster: &Cluster, how: Away) -> Vec<Event> {
     before
 }
 
-fn outage_of_search(cluster: &Cluster, workers: &WorkerPages, how: Away) {
+fn outage_of_search(cluster: &Cluster, workers: &WorkerMetrics, how: Outage) {
     cluster.wait_for("work on a second generation", || {
         let is_progress = |e: &Event| matches!(e.kind, EventKind::Progressed { .. });
         let is_begun = cluster.merged_events().iter().any(is_progress);
@@ -366,8 +366,8 @@ fn files_below(folder: &std::path::Path) -> usize {
 /// Concurrent submit, cancel, show and label operations are linearizable while leaders are
 /// repeatedly killed and suspended.
 #[test]
-fn answers_are_linearizable() {
-    let _alone = alone();
+fn responses_are_linearizable() {
+    let _alone = exclusive();
     let cluster = Cluster::start_group(3, 0);
     let text = PruneJob::default().text();
     let clients = Clients::new(&cluster.cluster_file(), &text);
@@ -379,17 +379,17 @@ fn answers_are_linearizable() {
     std::thread::scope(|scope| {
         scope.spawn(|| {
             runtime.block_on(async {
-                let asking = (0..CLIENTS).map(|number| clients.ask_on(number));
+                let asking = (0..CLIENTS).map(|number| clients.run_client(number));
                 futures::future::join_all(asking).await;
             });
         });
         let _stop = StopOnDrop(&clients);
-        for (number, strike) in (1..).zip(STRIKES) {
-            let goal = number * OPERATIONS / (STRIKES.len() + 1);
-            awaited("answers", || (clients.answered() >= goal).then_some(()));
-            cluster.strike(strike);
+        for (number, strike) in (1..).zip(FAULTS) {
+            let goal = number * OPERATIONS / (FAULTS.len() + 1);
+            wait_or_panic("answers", || (clients.answered() >= goal).then_some(()));
+            cluster.inject_fault(strike);
         }
-        awaited("answers", || {
+        wait_or_panic("answers", || {
             (clients.answered() >= OPERATIONS).then_some(())
         });
     });

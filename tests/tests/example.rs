@@ -7,7 +7,7 @@
 //! (`EVORING_WHOLE_EXAMPLE`) and requires 90% test accuracy of the full network.
 
 use evoring_tests::binaries;
-use evoring_tests::cluster::alone;
+use evoring_tests::cluster::exclusive;
 use evoring_tests::job::ROWS;
 use serde_json::Value;
 use std::path::Path;
@@ -16,7 +16,7 @@ use std::process::Command;
 /// Number of genes for LeNet 20-50-500.
 const GENES: usize = 570;
 /// Job file substitutions that shorten the default run.
-const LESS: [(&str, &str); 5] = [
+const QUICK_OVERRIDES: [(&str, &str); 5] = [
     (
         "validation_images = 8_000",
         "validation_images = 8_000\ntrain_images = 16_000",
@@ -32,7 +32,7 @@ const FITNESS_IMAGES: u64 = 4_000;
 
 #[test]
 fn the_example_job_keeps_its_promises() {
-    let _alone = alone();
+    let _alone = exclusive();
     let folder = tempfile::TempDir::new().expect("create a temporary directory");
     let out = folder.path().join("out");
     let is_whole = std::env::var_os("EVORING_WHOLE_EXAMPLE").is_some();
@@ -40,7 +40,7 @@ fn the_example_job_keeps_its_promises() {
     let job = folder.path().join("job.toml");
     let example = binaries::repository().join("examples/prune-fashion.toml");
     let mut text = std::fs::read_to_string(example).expect("the example");
-    for (much, less) in LESS {
+    for (much, less) in QUICK_OVERRIDES {
         assert!(text.contains(much), "the example has no {much:?}");
         if !is_whole {
             text = text.replace(much, less);
@@ -67,7 +67,7 @@ fn the_example_job_keeps_its_promises() {
     tensors(&out.join("full.safetensors"));
     let selection = json(&out.join("finalists.json"));
     assert!(!array(&selection["finalists"]).is_empty(), "{selection}");
-    check_pictures(&out);
+    check_plots(&out);
 }
 
 fn check_rows(report: &Value, accuracy: f64) {
@@ -160,7 +160,7 @@ fn tensors(file: &Path) -> serde_json::Map<String, Value> {
 
 /// Parses the SVG plots with Python's XML parser, which is independent of our code and available on
 /// every build machine.
-fn check_pictures(out: &Path) {
+fn check_plots(out: &Path) {
     let script = "import sys, xml.etree.ElementTree as e\n\
         for f in sys.argv[1:]: assert e.parse(f).getroot().tag == '{http://www.w3.org/2000/svg}svg', f";
     let pictures = ["fitness.svg", "comparison.svg", "filters.svg"].map(|name| out.join(name));

@@ -10,7 +10,7 @@
 
 use evoring_protocol::event::{Event, EventKind};
 use evoring_protocol::{DemandId, ItemIndex, JobId};
-use evoring_tests::cluster::{Cluster, alone, kill};
+use evoring_tests::cluster::{Cluster, exclusive, kill};
 use evoring_tests::evidence::{assert_nothing_recorded_is_repeated, is_work};
 use evoring_tests::job::PruneJob;
 use evoring_tests::namespace::{fill, not_run};
@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 const DISK_BYTES: u64 = 32 << 20;
 
 /// Returns a job file that stays queued because it needs more slots than the cluster has.
-fn waiting() -> String {
+fn unschedulable_job() -> String {
     let job = PruneJob {
         ranks: "4",
         ..PruneJob::default()
@@ -33,7 +33,7 @@ fn waiting() -> String {
 /// before then are added to `accepted`.
 fn refusal(cluster: &Cluster, accepted: &mut Vec<u64>) -> String {
     cluster.wait_for("a rejected submission", || {
-        let output = cluster.try_submit(&waiting());
+        let output = cluster.try_submit(&unschedulable_job());
         match output.status.code() {
             Some(4) => Some(String::from_utf8_lossy(&output.stderr).into_owned()),
             Some(0) => {
@@ -82,14 +82,14 @@ fn jobs(cluster: &Cluster) -> Vec<u64> {
 }
 
 /// Returns whether the search stage has recorded any results.
-fn is_searched(events: &[Event]) -> bool {
+fn has_search_results(events: &[Event]) -> bool {
     let is_recorded = |kind: &EventKind| matches!(kind, EventKind::ItemsRecorded { stage, .. } if stage == "search");
     events.iter().any(|e| is_work(e, "search")) && events.iter().any(|e| is_recorded(&e.kind))
 }
 
 #[test]
 fn full_disk_loses_nothing() {
-    let _alone = alone();
+    let _alone = exclusive();
     let cluster = match Cluster::start_on_small_disk("coordinator", 1, 2, DISK_BYTES) {
         Ok(cluster) => cluster,
         Err(reason) => return not_run("full_disk_loses_nothing", &reason),
@@ -99,16 +99,16 @@ fn full_disk_loses_nothing() {
         ..PruneJob::default()
     };
     let job = cluster.submit(&running.text());
-    let queued = cluster.submit(&waiting());
+    let queued = cluster.submit(&unschedulable_job());
     let mut accepted = vec![job, queued];
     cluster.wait_for("results of the search", || {
-        is_searched(&cluster.events()?).then_some(())
+        has_search_results(&cluster.events()?).then_some(())
     });
-    let filler = cluster.folder_of("coordinator").join("filler");
+    let filler = cluster.dir_of("coordinator").join("filler");
     fill(&filler);
 
     let said = refusal(&cluster, &mut accepted);
-    let disk = cluster.folder().join("coordinator").display().to_string();
+    let disk = cluster.dir().join("coordinator").display().to_string();
     for part in ["read_only", "read-only", &disk, "free up space"] {
         assert!(said.contains(part), "no {part:?}: {said}");
     }
@@ -150,16 +150,16 @@ fn full_disk_loses_nothing() {
     let numbers: Vec<u64> = events.iter().map(|event| event.number).collect();
     assert_eq!(numbers, (1..=numbers.len() as u64).collect::<Vec<_>>());
     assert_nothing_recorded_is_repeated(&events);
-    cluster.repeatable_bytes(job);
-    accepted.push(cluster.submit(&waiting()));
+    cluster.reproducible_artifacts(job);
+    accepted.push(cluster.submit(&unschedulable_job()));
     assert_eq!(jobs(&cluster), accepted);
 }
 
 /// When the leader's disk fills up, another coordinator takes over and the group keeps accepting
 /// writes. The status shows the cause, and the former leader catches up once space is freed.
 #[test]
-fn full_disk_of_a_leader_stops_nobody() {
-    let _alone = alone();
+fn leader_with_full_disk_is_replaced() {
+    let _alone = exclusive();
     let cluster = match Cluster::start_on_small_disk("c1", 3, 2, DISK_BYTES) {
         Ok(cluster) => cluster,
         Err(reason) => return not_run("leader_with_full_disk_is_replaced", &reason),
@@ -174,12 +174,12 @@ fn full_disk_of_a_leader_stops_nobody() {
     });
     let job = cluster.submit(&PruneJob::default().text());
     cluster.wait_for("results of the search", || {
-        is_searched(&cluster.merged_events()).then_some(())
+        has_search_results(&cluster.merged_events()).then_some(())
     });
-    let filler = cluster.folder_of(&full).join("filler");
+    let filler = cluster.dir_of(&full).join("filler");
     fill(&filler);
     // The CLI finds a writable leader by itself, regardless of which node leads now.
-    let mut accepted = vec![job, cluster.submit(&waiting())];
+    let mut accepted = vec![job, cluster.submit(&unschedulable_job())];
     cluster.wait_for("a new leader and the former leader's disk problem", || {
         let view = cluster.status()?;
         let members = view["members"].as_array()?;
@@ -187,12 +187,12 @@ fn full_disk_of_a_leader_stops_nobody() {
         let trouble = ailing["trouble"].as_str()?;
         (ailing["role"] == "voter" && trouble.contains("free")).then_some(())
     });
-    accepted.push(cluster.submit(&waiting()));
+    accepted.push(cluster.submit(&unschedulable_job()));
     let view = cluster.wait_for_end(job);
     assert_eq!(view["status"], "finished", "{view}\n{}", cluster.logs());
     std::fs::remove_file(&filler).expect("remove the filler file");
     cluster.wait_for_group();
-    accepted.push(cluster.submit(&waiting()));
+    accepted.push(cluster.submit(&unschedulable_job()));
     assert_eq!(jobs(&cluster), accepted);
     assert_nothing_recorded_is_repeated(&cluster.merged_events());
 }
@@ -201,18 +201,18 @@ fn full_disk_of_a_leader_stops_nobody() {
 /// without a retry once space is freed.
 #[test]
 fn a_training_waits_for_space() {
-    let _alone = alone();
+    let _alone = exclusive();
     let cluster = match Cluster::start_on_small_disk("w1", 1, 2, DISK_BYTES) {
         Ok(cluster) => cluster,
         Err(reason) => return not_run("a_training_waits_for_space", &reason),
     };
-    let job = cluster.submit(&PruneJob::to_be_struck(1).text());
+    let job = cluster.submit(&PruneJob::for_fault_injection(1).text());
     let number = job.to_string();
     let log = || String::from_utf8_lossy(&cluster.run(&["logs", &number]).stdout).into_owned();
     cluster.wait_for("training to start", || {
         log().contains("starts at step 0").then_some(())
     });
-    let filler = cluster.folder_of("w1").join("filler");
+    let filler = cluster.dir_of("w1").join("filler");
     fill(&filler);
     cluster.wait_for("the worker to log that its disk is full", || {
         log().contains("the disk is full").then_some(())

@@ -2,7 +2,7 @@
 //! and performs every requested evaluation in asynchronous mode.
 
 use evoring_tests::binaries;
-use evoring_tests::cluster::alone;
+use evoring_tests::cluster::exclusive;
 use serde_json::Value;
 
 /// Runs `evoring function onemax` with `options` and returns its `report.json`.
@@ -22,8 +22,8 @@ fn report(options: &[&str]) -> Value {
 }
 
 #[test]
-fn workers_do_not_change_the_numbers() {
-    let _alone = alone();
+fn results_do_not_depend_on_worker_count() {
+    let _alone = exclusive();
     let results = ["1", "3"].map(|workers| report(&["--workers", workers])["result"].take());
     assert_eq!(results[0]["metrics"]["best"], 0.0, "{}", results[0]);
     assert_eq!(results[0], results[1]);
@@ -31,7 +31,7 @@ fn workers_do_not_change_the_numbers() {
 
 #[test]
 fn all_evaluations_without_generations() {
-    let _alone = alone();
+    let _alone = exclusive();
     let report = report(&["--asynchronous", "true", "--delay-ms", "1"]);
     let metrics = &report["result"]["metrics"];
     assert_eq!(metrics["evaluations"], 12.0 * 61.0, "{report}");

@@ -10,7 +10,7 @@
 
 #![expect(clippy::unwrap_used, reason = "test helpers")]
 
-use evoring_tests::fuzz::campaign::{self, Corpus, Fault, Finding, Meter, Plan};
+use evoring_tests::fuzz::campaign::{self, Corpus, Fault, Finding, MemoryMeter, Plan};
 use evoring_tests::fuzz::seeds::{self, PREFIX};
 use evoring_tests::fuzz::{PER_BYTE, TARGETS, Target, crowds, target};
 use peak_alloc::PeakAlloc;
@@ -32,7 +32,7 @@ const CORPUS_BYTES: usize = 300_000;
 
 struct Process;
 
-impl Meter for Process {
+impl MemoryMeter for Process {
     fn begin(&self) -> usize {
         MEMORY.reset_peak_usage();
         MEMORY.current_usage()
@@ -45,7 +45,7 @@ impl Meter for Process {
 
 /// Serializes the tests, because allocation tracking is process-wide. Also sets the address space
 /// limit.
-fn alone() -> MutexGuard<'static, ()> {
+fn serialize_tests() -> MutexGuard<'static, ()> {
     static ALONE: Mutex<()> = Mutex::new(());
     static BOUND: Once = Once::new();
     let guard = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
@@ -62,7 +62,7 @@ fn checkout() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-fn corpus_folder(name: &str) -> PathBuf {
+fn corpus_dir(name: &str) -> PathBuf {
     checkout().join("fuzz/corpus").join(name)
 }
 
@@ -84,7 +84,7 @@ fn number(variable: &str, default: u64) -> u64 {
 
 /// Fuzzes a target with the settings from the environment.
 fn check(name: &str) {
-    let _alone = alone();
+    let _alone = serialize_tests();
     let target = target(name).unwrap();
     let plan = Plan {
         seed: number("EVORING_FUZZ_SEED", SEED),
@@ -98,17 +98,17 @@ fn check(name: &str) {
                 ..plan
             },
         ),
-        Err(_) => (campaign::corpus(&corpus_folder(name)).unwrap(), plan),
+        Err(_) => (campaign::corpus(&corpus_dir(name)).unwrap(), plan),
     };
     let path = last_path(name);
     // If an input aborts the process (out of memory, stack overflow), it remains in this file.
     let last = File::create(&path).unwrap();
     if let Some(finding) = campaign::run(&target, &corpus, plan, &last, &Process).unwrap() {
-        panic!("{}", told(name, plan.seed, &finding, &path));
+        panic!("{}", failure_message(name, plan.seed, &finding, &path));
     }
 }
 
-fn told(name: &str, seed: u64, finding: &Finding, path: &Path) -> String {
+fn failure_message(name: &str, seed: u64, finding: &Finding, path: &Path) -> String {
     let hexadecimal =
         |bytes: &[u8]| -> String { bytes.iter().map(|byte| format!("{byte:02x}")).collect() };
     let Finding {
@@ -152,7 +152,7 @@ targets! {
 /// Every target has a test, a libFuzzer binary, a corpus and a row in `docs/fuzzing.md`.
 #[test]
 fn targets_are_complete() {
-    let _alone = alone();
+    let _alone = serialize_tests();
     let names: Vec<&str> = TARGETS.iter().map(|target| target.name).collect();
     assert_eq!(TESTED, names);
     let manifest = fs::read_to_string(checkout().join("fuzz/Cargo.toml")).unwrap();
@@ -194,11 +194,11 @@ fn targets_are_complete() {
 /// regenerates them.
 #[test]
 fn seeds_are_current() {
-    let _alone = alone();
+    let _alone = serialize_tests();
     let mut bytes = 0;
     for Target { name, .. } in TARGETS {
-        let folder = corpus_folder(name);
-        let made = seeds::of(name);
+        let folder = corpus_dir(name);
+        let made = seeds::for_target(name);
         let mut made: Corpus = made
             .into_iter()
             .map(|(word, bytes)| (format!("{PREFIX}{word}"), bytes))
@@ -240,8 +240,8 @@ fn seeds_are_current() {
 
 /// Stress inputs stay within each target's memory limit and the one-second time limit.
 #[test]
-fn crowds_are_stood() {
-    let _alone = alone();
+fn stress_inputs_stay_within_limits() {
+    let _alone = serialize_tests();
     for (name, what, input) in crowds::all() {
         let path = last_path(name);
         let last = File::create(&path).unwrap();
@@ -253,7 +253,7 @@ fn crowds_are_stood() {
                 origin,
                 what: fault,
             };
-            panic!("{}", told(name, SEED, &finding, &path));
+            panic!("{}", failure_message(name, SEED, &finding, &path));
         }
     }
 }
@@ -320,7 +320,7 @@ fn injected_defects_are_found() {
             }
         }
     }
-    let _alone = alone();
+    let _alone = serialize_tests();
     assert_eq!(findings_of(good, RECORD), None);
     let panic = findings_of(panics, RECORD).unwrap();
     assert_eq!(panic.what, Fault::Panic("injected".to_owned()));
@@ -331,6 +331,6 @@ fn injected_defects_are_found() {
     );
     let slow = findings_of(is_slow, RECORD).unwrap();
     assert!(matches!(slow.what, Fault::Slow(_)), "{slow:?}");
-    let told = told("injected", SEED, &panic, Path::new("last"));
+    let told = failure_message("injected", SEED, &panic, Path::new("last"));
     assert!(told.contains("EVORING_FUZZ_INPUT=last cargo test") && told.contains("input: "));
 }

@@ -5,7 +5,7 @@
 //! tested by `ops/gpu/check.sh`.
 
 use evoring_tests::binaries::binary;
-use evoring_tests::cluster::alone;
+use evoring_tests::cluster::exclusive;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -71,19 +71,19 @@ impl Machine {
     }
 }
 
-fn said(output: &Output) -> String {
+fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
 #[test]
 fn slots_have_their_gpu() {
-    let _alone = alone();
+    let _alone = exclusive();
     let machine = Machine::new();
     let script = "echo \"\\\"${CUDA_VISIBLE_DEVICES-all}\\\"\"; sleep 0.2";
     let seen = |gpus: &str| {
         let map = ["map", "--array", "1-8", "--gpus", gpus];
         let output = machine.run(&map, &["--", "sh", "-c", script]);
-        assert!(output.status.success(), "{}", said(&output));
+        assert!(output.status.success(), "{}", stderr(&output));
         let lines = std::fs::read_to_string(machine.path("out/results.jsonl")).expect("results");
         let value =
             |line: &str| serde_json::from_str::<Value>(line).expect("JSON")["value"].clone();
@@ -103,7 +103,7 @@ fn slots_have_their_gpu() {
 /// too much GPU memory are rejected, with the available resources in the message.
 #[test]
 fn ranks_have_their_gpus() {
-    let _alone = alone();
+    let _alone = exclusive();
     let machine = Machine::new();
     let job = |text: &str| {
         let program =
@@ -115,14 +115,14 @@ fn ranks_have_their_gpus() {
         machine.run(&["run", &file], &[])
     };
     let output = job("[train]\nranks = 2");
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", stderr(&output));
     let output = job("[train]\nranks = 3");
     assert!(
-        said(&output).contains("3 slots with a GPU at once, 2 present"),
+        stderr(&output).contains("3 slots with a GPU at once, 2 present"),
         "{}",
-        said(&output)
+        stderr(&output)
     );
     let output = job("gpu_memory = \"32 GB\"\n[train]\nranks = 2");
     let expected = "needs 2 slots with a GPU of 30518 MiB or more, 0 present";
-    assert!(said(&output).contains(expected), "{}", said(&output));
+    assert!(stderr(&output).contains(expected), "{}", stderr(&output));
 }

@@ -4,20 +4,20 @@
 //! stage while it holds a rank or a lease (see `evidence`). It then compares `population.json`,
 //! `model.safetensors` and the `result` of `report.json` with a fault-free run.
 
-use evoring_tests::cluster::{Kernels, alone};
+use evoring_tests::cluster::{Kernels, exclusive};
 use evoring_tests::job::PruneJob;
-use evoring_tests::scenario::{Victim, run_with_kills, undisturbed};
+use evoring_tests::scenario::{Victim, reference_artifacts, run_with_kills};
 
 fn job() -> PruneJob {
-    PruneJob::to_be_struck(6)
+    PruneJob::for_fault_injection(6)
 }
 
 fn check(kernels: Kernels, kills: &[(&str, Victim)]) {
-    let _alone = alone();
-    let reference = undisturbed(kernels, &job());
+    let _alone = exclusive();
+    let reference = reference_artifacts(kernels, &job());
     let (cluster, job) = run_with_kills(kernels, &job().text(), kills);
     cluster
-        .repeatable_bytes(job)
+        .reproducible_artifacts(job)
         .assert_equals(&reference, &format!("kills {kills:?}"));
 }
 

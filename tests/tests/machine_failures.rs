@@ -3,7 +3,7 @@
 //!
 //! As in `machines.rs`, each machine is a network namespace running the real binaries.
 
-use evoring_tests::cluster::{alone, executors, wait_for};
+use evoring_tests::cluster::{exclusive, executors, wait_for};
 use evoring_tests::images;
 use evoring_tests::machines::Machines;
 use evoring_tests::namespace::{fill, not_run};
@@ -51,8 +51,8 @@ fn wait_for_ranks(machines: &mut Machines, job: u64, slots: u64) {
 /// training without changing its results: it resumes on the connected ranks, and `explain` names
 /// the unreachable machine.
 #[test]
-fn ranks_that_are_apart_change_no_number() {
-    let _alone = alone();
+fn partitioned_ranks_do_not_change_results() {
+    let _alone = exclusive();
     let names = ["gpu1", "gpu2", "gpu3"];
     let Some(mut machines) = Machines::new("partitioned_ranks_do_not_change_results", &names)
     else {
@@ -64,9 +64,9 @@ fn ranks_that_are_apart_change_no_number() {
     }
     machines.wait_for_workers("gpu1", 2);
     let alone = training(&machines, "1..1", 20);
-    machines.told("gpu1", &format!("evoring submit {alone} --follow"));
+    machines.stdout_of("gpu1", &format!("evoring submit {alone} --follow"));
     let both = training(&machines, "1..2", 20);
-    machines.told("gpu1", &format!("evoring submit {both}"));
+    machines.stdout_of("gpu1", &format!("evoring submit {both}"));
     wait_for_ranks(&mut machines, 2, 2);
     let third = worker_of(&mut machines, "gpu3");
     let victim = Pid::from_raw(executors(&third)[0] as i32).expect("an executor");
@@ -78,26 +78,26 @@ fn ranks_that_are_apart_change_no_number() {
     let named = wait_for(|| {
         // Let the executor run only between polls, to make it a straggler.
         signal(Signal::STOP);
-        let said = machines.told("gpu1", "evoring explain 2");
+        let said = machines.stdout_of("gpu1", "evoring explain 2");
         signal(Signal::CONT);
         said.contains(&slow).then_some(())
     });
     assert!(
         named.is_some(),
         "{}",
-        machines.told("gpu1", "evoring explain 2")
+        machines.stdout_of("gpu1", "evoring explain 2")
     );
     machines.network.cut_between("gpu2", "gpu3");
     signal(Signal::STOP);
     let explained = wait_for(|| {
-        let said = machines.told("gpu1", "evoring explain 2");
+        let said = machines.stdout_of("gpu1", "evoring explain 2");
         said.contains("multi-host training paused").then_some(said)
     });
     let explained = explained.expect("`explain` reports the unreachable machine");
     assert!(explained.contains("is UDP blocked?"), "{explained}");
     let [expected, made] = [1, 2].map(|job| machines.artifacts("gpu1", job));
     assert_eq!(made, expected);
-    let events = machines.told("gpu1", "evoring events");
+    let events = machines.stdout_of("gpu1", "evoring events");
     assert!(
         events.contains("killed after a heartbeat timeout"),
         "{events}"
@@ -108,8 +108,8 @@ fn ranks_that_are_apart_change_no_number() {
 /// address. Joining with a duplicate name is reported, as is running two agents from copies of one
 /// state directory.
 #[test]
-fn names_may_lead_elsewhere() {
-    let _alone = alone();
+fn host_names_are_resolved_again() {
+    let _alone = exclusive();
     const TEST: &str = "host_names_are_resolved_again";
     let Some(mut machines) = Machines::new(TEST, &["gpu1", "gpu2", "gpu3"]) else {
         return;
@@ -118,7 +118,7 @@ fn names_may_lead_elsewhere() {
         Ok(addresses) => addresses,
         Err(reason) => return not_run(TEST, &reason),
     };
-    machines.name(&[("gpu1", addresses[0].into()), ("gpu2", addresses[1].into())]);
+    machines.set_host_names(&[("gpu1", addresses[0].into()), ("gpu2", addresses[1].into())]);
     machines.start(
         "gpu1",
         "evoring init --address gpu1:7400 --slots 1 --name one",
@@ -131,20 +131,20 @@ fn names_may_lead_elsewhere() {
         "evoring join gpu1 --token evoring- --slots 1 --name two",
     );
     machines.wait_for_workers("gpu1", 2);
-    machines.told("gpu1", "evoring token --role submitter");
+    machines.stdout_of("gpu1", "evoring token --role submitter");
     let login = format!("evoring login {} --token evoring-", addresses[0]);
-    machines.told("gpu2", &login);
+    machines.stdout_of("gpu2", &login);
     let both = training(&machines, "2", 1);
-    machines.told("gpu1", &format!("evoring submit {both} --follow"));
+    machines.stdout_of("gpu1", &format!("evoring submit {both} --follow"));
 
     let addresses = ["gpu1", "gpu2"].map(|name| (name, machines.network.address(name).into()));
-    machines.name(&addresses);
+    machines.set_host_names(&addresses);
     machines.network.remove_ipv6("gpu1");
     let is_back = |events: &str| {
         let mut joined = events.lines().filter(|line| line.contains("worker_joined"));
         joined.any(|line| line.contains("\"two\"")) && joined.any(|line| line.contains("\"two\""))
     };
-    let back = wait_for(|| is_back(&machines.told("gpu1", "evoring events")).then_some(()));
+    let back = wait_for(|| is_back(&machines.stdout_of("gpu1", "evoring events")).then_some(()));
     assert!(back.is_some(), "{}", machines.log("gpu2"));
     machines.wait_for_workers("gpu1", 2);
 
@@ -153,7 +153,7 @@ fn names_may_lead_elsewhere() {
         .args(["gpu2", "gpu3"].map(|name| machines.path(name)))
         .status();
     assert!(copy.expect("cp starts").success());
-    machines.begin("gpu3", "evoring join");
+    machines.spawn("gpu3", "evoring join");
     let ended = machines.take("gpu2").wait();
     let said = machines.log("gpu2");
     assert!(
@@ -165,8 +165,8 @@ fn names_may_lead_elsewhere() {
 
 /// A machine with a full disk does not fail the job, and the job's log names it.
 #[test]
-fn a_full_machine_costs_no_job() {
-    let _alone = alone();
+fn a_full_disk_does_not_fail_the_job() {
+    let _alone = exclusive();
     let Some(mut machines) = Machines::new("a_full_disk_does_not_fail_the_job", &["gpu1", "gpu2"])
     else {
         return;
@@ -177,10 +177,10 @@ fn a_full_machine_costs_no_job() {
     machines.wait_for_workers("gpu1", 2);
     fill(&machines.state_of("gpu2").join("filler"));
     let both = training(&machines, "1..2", 2);
-    machines.told("gpu1", &format!("evoring submit {both} --follow"));
+    machines.stdout_of("gpu1", &format!("evoring submit {both} --follow"));
     let second = worker_of(&mut machines, "gpu2");
     let blamed = format!("worker {}: ", second["worker"].as_str().expect("a name"));
-    let logs = machines.told("gpu1", "evoring logs 1");
+    let logs = machines.stdout_of("gpu1", "evoring logs 1");
     let is_why = |line: &str| line.contains(&blamed) && line.contains("No space left on device");
     assert!(logs.lines().any(is_why), "{logs}");
 }

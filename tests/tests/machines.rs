@@ -5,7 +5,7 @@
 //! Each machine is a network namespace with its own state directory, running the real binaries.
 
 use evoring_tests::binaries::repository;
-use evoring_tests::cluster::{alone, executors, kill, wait_for};
+use evoring_tests::cluster::{exclusive, executors, kill, wait_for};
 use evoring_tests::images;
 use evoring_tests::machines::Machines;
 use evoring_tests::namespace::not_run;
@@ -19,8 +19,8 @@ use std::process::Stdio;
 
 /// Every command in the guide works verbatim, apart from substituting addresses and the token.
 #[test]
-fn the_guide_can_be_typed() {
-    let _alone = alone();
+fn commands_in_the_guide_work() {
+    let _alone = exclusive();
     let Some(mut machines) =
         Machines::new("commands_in_the_guide_work", &["gpu1", "gpu2", "laptop"])
     else {
@@ -36,7 +36,7 @@ fn the_guide_can_be_typed() {
         if line.starts_with("evoring init") || line.starts_with("evoring join") {
             machines.start(machine, line);
         } else {
-            let said = machines.told(machine, line);
+            let said = machines.stdout_of(machine, line);
             if line == "evoring jobs" {
                 assert!(
                     said.contains("shapes") && said.contains("finished"),
@@ -52,8 +52,8 @@ fn the_guide_can_be_typed() {
 /// artifacts as a single rank. Images present only on the first machine are transferred to the
 /// second.
 #[test]
-fn machines_give_the_bytes_of_one() {
-    let _alone = alone();
+fn two_machines_match_one_rank() {
+    let _alone = exclusive();
     let Some(mut machines) = Machines::new("two_machines_match_one_rank", &["gpu1", "gpu2"]) else {
         return;
     };
@@ -70,7 +70,7 @@ fn machines_give_the_bytes_of_one() {
         fs::write(machines.path(name), job(ranks)).expect("a job file");
     }
     let wide = machines.path("wide.toml");
-    machines.told("gpu1", &format!("evoring submit {}", wide.display()));
+    machines.stdout_of("gpu1", &format!("evoring submit {}", wide.display()));
     // Remove the images, or the second machine would see them on the shared disk.
     fs::remove_dir_all(&place).expect("remove the images");
     let progress = |view: &Value| view["progress"].to_string();
@@ -87,7 +87,7 @@ fn machines_give_the_bytes_of_one() {
     });
     kill(victim.expect("training runs on four slots"));
     images::write(&place);
-    machines.told(
+    machines.stdout_of(
         "gpu1",
         &format!(
             "evoring submit {} --follow",
@@ -99,7 +99,7 @@ fn machines_give_the_bytes_of_one() {
     assert_eq!(spread, alone);
     let view = machines.json("gpu1", "evoring show 1");
     assert!(view["retries"].as_u64() >= Some(1), "{view}");
-    let log = machines.told("gpu1", "evoring logs 1");
+    let log = machines.stdout_of("gpu1", "evoring logs 1");
     assert!(log.contains("resuming after step"), "{log}");
 }
 
@@ -126,7 +126,7 @@ ghost_batch_size = 4
 /// 1 or 2 + 2) as with one rank. An unmodified PyTorch script also trains across both.
 #[test]
 fn any_spread_gives_the_same_bytes() {
-    let _alone = alone();
+    let _alone = exclusive();
     let Some(mut machines) = Machines::new("any_spread_gives_the_same_bytes", &["gpu1", "gpu2"])
     else {
         return;
@@ -140,7 +140,7 @@ fn any_spread_gives_the_same_bytes() {
         let file = machines.path("job.toml");
         let text = text.replace("ranks = \"1..4\"", &format!("ranks = {ranks}"));
         fs::write(&file, text).expect("a job file");
-        machines.told(
+        machines.stdout_of(
             "gpu1",
             &format!("evoring submit {} --follow", file.display()),
         );
@@ -150,7 +150,7 @@ fn any_spread_gives_the_same_bytes() {
     machines.wait_for_workers("gpu1", 2);
     // Pretrain the encoder only once, since that takes longer than the rest of the test.
     digests(&mut machines, &REID.replace("epochs = 1", "epochs = 0"), 1);
-    machines.told("gpu1", "evoring fetch latest result");
+    machines.stdout_of("gpu1", "evoring fetch latest result");
     let learned = machines.path("result/model.safetensors");
     let reid = REID.replace("[encoder]", &format!("[encoder]\nweights = {learned:?}"));
     let [expected, spread] =
@@ -171,7 +171,7 @@ fn any_spread_gives_the_same_bytes() {
         .replace("\".\"", &format!("{examples:?}"))
         .replace("ranks = 2", "ranks = \"1..4\"");
     digests(&mut machines, &example, 3);
-    machines.told("gpu1", "evoring fetch latest trained");
+    machines.stdout_of("gpu1", "evoring fetch latest trained");
     assert!(machines.path("trained/files/0/model.pt").exists());
 }
 
@@ -180,14 +180,14 @@ fn any_spread_gives_the_same_bytes() {
 /// reported as such.
 #[test]
 fn the_first_machine_may_be_lost() {
-    let _alone = alone();
+    let _alone = exclusive();
     let names = ["gpu1", "gpu2", "gpu3", "gpu4"];
     let Some(mut machines) = Machines::new("the_first_machine_may_be_lost", &names) else {
         return;
     };
     machines.start("gpu1", "evoring init --slots 1");
-    machines.told("gpu1", "evoring submit examples/machines.toml --follow");
-    machines.told("gpu1", "evoring token --role coordinator");
+    machines.stdout_of("gpu1", "evoring submit examples/machines.toml --follow");
+    machines.stdout_of("gpu1", "evoring token --role coordinator");
     let token = machines.token.clone();
     for machine in ["gpu2", "gpu3"] {
         machines.token.clone_from(&token);
@@ -204,11 +204,11 @@ fn the_first_machine_may_be_lost() {
 
     machines.network.cut("gpu1", Cut::Both);
     drop(machines.take("gpu1"));
-    machines.told("gpu2", "evoring fetch latest result");
+    machines.stdout_of("gpu2", "evoring fetch latest result");
     assert!(machines.path("result/model.safetensors").exists());
-    machines.told("gpu3", "evoring submit examples/machines.toml --follow");
+    machines.stdout_of("gpu3", "evoring submit examples/machines.toml --follow");
 
-    let line = machines.told("gpu2", "evoring token --uses 1");
+    let line = machines.stdout_of("gpu2", "evoring token --uses 1");
     let lost = machines.network.address("gpu1").to_string();
     assert!(!line.contains(&lost), "{line}");
     machines.start("gpu4", "evoring join gpu3 --token evoring- --name late");
@@ -219,10 +219,10 @@ fn the_first_machine_may_be_lost() {
     let said = String::from_utf8_lossy(&again.stderr);
     assert!(said.contains("no uses left"), "{said}");
 
-    machines.told("gpu2", "evoring token");
+    machines.stdout_of("gpu2", "evoring token");
     machines.start("gpu4", "evoring join gpu3 --token evoring- --name later");
     machines.wait_for_workers("gpu2", 3);
-    machines.told("gpu2", "evoring revoke later");
+    machines.stdout_of("gpu2", "evoring revoke later");
     let mut shut_out = machines.take("gpu4");
     assert!(!shut_out.wait().success());
     let said = machines.log("gpu4");
@@ -232,8 +232,8 @@ fn the_first_machine_may_be_lost() {
 /// A named dataset needs to exist only on the submitting machine, and the job produces the same
 /// model as when workers have it locally.
 #[test]
-fn sets_by_name_travel() {
-    let _alone = alone();
+fn named_datasets_are_uploaded() {
+    let _alone = exclusive();
     let names = ["gpu1", "gpu2", "gpu3"];
     let Some(mut machines) = Machines::new("named_datasets_are_uploaded", &names) else {
         return;
@@ -258,9 +258,9 @@ shards = 2
     let file = machines.path("named.toml");
     fs::write(&file, job).expect("a job file");
     let file = file.display();
-    machines.told("gpu1", &format!("evoring submit {file} --follow"));
+    machines.stdout_of("gpu1", &format!("evoring submit {file} --follow"));
     let sent = machines.artifacts("gpu1", 1);
-    machines.told(
+    machines.stdout_of(
         "gpu3",
         &format!("evoring run {file} --workers 1 --out result"),
     );
@@ -273,23 +273,23 @@ shards = 2
 /// first machine can leave too, but the last coordinator requires `--last`.
 #[test]
 fn machines_leave() {
-    let _alone = alone();
+    let _alone = exclusive();
     let names = ["gpu1", "gpu2", "gpu3"];
     let Some(mut machines) = Machines::new("machines_leave", &names) else {
         return;
     };
     machines.start("gpu1", "evoring init --slots 1");
     machines.start("gpu3", "evoring join gpu1 --token evoring- --slots 1");
-    machines.told("gpu1", "evoring token --role coordinator");
+    machines.stdout_of("gpu1", "evoring token --role coordinator");
     let join = "evoring join gpu1 --coordinator --token evoring- --slots 1";
     machines.start("gpu2", join);
     machines.wait_for_workers("gpu1", 3);
     let job = fs::read_to_string(repository().join("examples/machines.toml")).expect("a job");
     let file = machines.path("long.toml");
     fs::write(&file, job.replace("epochs = 2", "epochs = 20")).expect("a job file");
-    machines.told("gpu1", &format!("evoring submit {}", file.display()));
+    machines.stdout_of("gpu1", &format!("evoring submit {}", file.display()));
     for machine in ["gpu3", "gpu1"] {
-        let said = machines.told(machine, "evoring leave");
+        let said = machines.stdout_of(machine, "evoring leave");
         assert!(said.contains("has left its cluster"), "{said}");
         assert!(!machines.path(machine).join("evoring/machine").exists());
         machines.take(machine).wait();
@@ -298,11 +298,11 @@ fn machines_leave() {
     let view = machines.json("gpu2", "evoring cluster status");
     assert_eq!(view["members"].as_array().map(Vec::len), Some(1), "{view}");
     machines.artifacts("gpu2", 1);
-    machines.told("gpu2", "evoring fetch latest result");
+    machines.stdout_of("gpu2", "evoring fetch latest result");
     let refused = machines.run("gpu2", "evoring leave");
     let said = String::from_utf8_lossy(&refused.stderr);
     assert!(said.contains("the cluster's only one"), "{said}");
-    machines.told("gpu2", "evoring leave --last");
+    machines.stdout_of("gpu2", "evoring leave --last");
     let again = machines.run("gpu2", "evoring leave");
     let said = String::from_utf8_lossy(&again.stderr);
     assert!(said.contains("belongs to no cluster"), "{said}");
@@ -312,7 +312,7 @@ fn machines_leave() {
 /// fetched. No blobs are stored with the coordinator.
 #[test]
 fn files_in_an_object_store() {
-    let _alone = alone();
+    let _alone = exclusive();
     let test = "files_in_an_object_store";
     let Some(python) = python("moto.server, boto3", test) else {
         return;
@@ -353,11 +353,11 @@ fn files_in_an_object_store() {
     images::write(&place);
     let file = machines.path("job.toml");
     fs::write(&file, images::job(&place)).expect("a job file");
-    machines.told(
+    machines.stdout_of(
         "gpu1",
         &format!("evoring submit {} --follow", file.display()),
     );
-    machines.told("gpu1", "evoring fetch latest result");
+    machines.stdout_of("gpu1", "evoring fetch latest result");
     assert!(machines.path("result/model.safetensors").exists());
     assert!(machines.blobs("gpu1").is_empty());
     let count = ask(
@@ -378,7 +378,7 @@ const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1";
 /// gets an error that points to its clock.
 #[test]
 fn clocks_may_be_off() {
-    let _alone = alone();
+    let _alone = exclusive();
     let test = "clocks_may_be_off";
     if !Path::new(FAKETIME).exists() {
         return not_run(
@@ -404,11 +404,11 @@ fn clocks_may_be_off() {
         .replace("epochs = 2", "epochs = 1");
     fs::write(&file, job).expect("a job file");
     let submit = format!("evoring submit {} --follow", file.display());
-    machines.told("gpu1", &submit);
+    machines.stdout_of("gpu1", &submit);
     drop(machines.take("gpu3"));
     fs::remove_dir_all(machines.path("gpu3")).expect("remove the images");
     let join = format!("{} evoring join gpu1 --token evoring-", off("-60d"));
-    machines.begin("gpu3", &join);
+    machines.spawn("gpu3", &join);
     let is_told = || {
         machines
             .log("gpu3")

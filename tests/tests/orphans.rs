@@ -5,10 +5,10 @@
 //! until none is left. Idle child processes are covered in `cli/tests`.
 
 use evoring_tests::binaries;
-use evoring_tests::cluster::{alone, run_at, wait_for};
+use evoring_tests::cluster::{exclusive, run_at, wait_for};
 use evoring_tests::evidence::is_work;
 use evoring_tests::job::PruneJob;
-use evoring_tests::process::{Process, living_with};
+use evoring_tests::process::{Process, running_with_path};
 use rustix::process::Signal;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -21,7 +21,7 @@ const WORKERS: usize = 2;
 
 #[test]
 fn a_killed_run_leaves_no_process() {
-    let _alone = alone();
+    let _alone = exclusive();
     let scratch = tempfile::TempDir::new().expect("create a temporary directory");
     let folder = scratch.path().join("cluster");
     let job = scratch.path().join("job.toml");
@@ -46,7 +46,7 @@ fn a_killed_run_leaves_no_process() {
         events.any(|event| is_work(&event, "train")).then_some(())
     })
     .expect("work in stage train");
-    let before = living_with(&folder);
+    let before = running_with_path(&folder);
     for (program, count) in [
         ("evoring-coordinator", 1),
         ("evoring-worker", WORKERS),
@@ -59,7 +59,7 @@ fn a_killed_run_leaves_no_process() {
     run.signal(Signal::KILL);
     assert_eq!(run.wait().code(), None, "expected death by signal");
     let killed = Instant::now();
-    let left = || living_with(&folder);
+    let left = || running_with_path(&folder);
     wait_for(|| (left().is_empty() || killed.elapsed() > BOUND).then_some(()));
     assert_eq!(
         left(),

@@ -7,7 +7,7 @@ mod sandbox;
 mod verify;
 
 use evoring_tests::binaries;
-use evoring_tests::cluster::{Cluster, alone, kill, wait_for};
+use evoring_tests::cluster::{Cluster, exclusive, kill, wait_for};
 use evoring_tests::process::Process;
 use evoring_tests::python::python;
 use rustix::process::Signal;
@@ -23,7 +23,7 @@ fn text(path: &Path) -> &str {
     path.to_str().expect("UTF-8")
 }
 
-fn told(output: &Output) -> String {
+fn stdout_of(output: &Output) -> String {
     let said = String::from_utf8_lossy(&output.stderr);
     let told = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{}: {told}\n{said}", output.status);
@@ -52,8 +52,8 @@ fn with_package(python: &Path, state: &Path) -> Command {
 /// `map` runs a program for each item of an array or file and returns the results in order, with
 /// output files. A missing program fails the job promptly and is named in the error.
 #[test]
-fn a_program_answers_every_item() {
-    let _alone = alone();
+fn a_program_processes_every_item() {
+    let _alone = exclusive();
     let cluster = Cluster::start(2);
     let out = cluster.scratch().join("out");
     let empty = cluster.scratch().join("empty");
@@ -61,7 +61,7 @@ fn a_program_answers_every_item() {
     let options = ["--workdir", text(&empty), "--out", text(&out), "--"];
     let script = "echo $(( {} * 2 )); test {} = 7 && echo seven > $EVORING_OUTPUT/it; true";
     let map = |first: &[&str], program: &[&str]| cluster.run(&[first, &options, program].concat());
-    told(&map(&["map", "--array", "1-300"], &["sh", "-c", script]));
+    stdout_of(&map(&["map", "--array", "1-300"], &["sh", "-c", script]));
     let found = results(&out);
     assert_eq!(found.len(), 300);
     for (number, line) in (1..).zip(&found) {
@@ -78,7 +78,7 @@ fn a_program_answers_every_item() {
 
     let items = cluster.scratch().join("items.jsonl");
     std::fs::write(&items, "\"a b\"\n[1,2]\n").expect("items");
-    told(&map(&["map", "--each", text(&items)], &["sh", "-c", "cat"]));
+    stdout_of(&map(&["map", "--each", text(&items)], &["sh", "-c", "cat"]));
     let values: Vec<Value> = results(&out)
         .iter()
         .map(|line| line["value"].clone())
@@ -95,14 +95,14 @@ fn a_program_answers_every_item() {
 /// It starts a cluster if there is none, and shuts it down afterwards.
 #[test]
 fn python_calls() {
-    let _alone = alone();
+    let _alone = exclusive();
     let state = tempfile::tempdir().expect("create a directory");
     let tests = root().join("python/tests");
     let Some(interpreter) = python("deap, pymoo, nevergrad", "the Python package") else {
         return;
     };
     let mut command = with_package(&interpreter, state.path());
-    told(
+    stdout_of(
         &command
             .args(["-m", "unittest"])
             .current_dir(&tests)
@@ -112,7 +112,7 @@ fn python_calls() {
     let examples = root().join("examples/programs");
     let mut command = with_package(&interpreter, state.path());
     let output = command.arg("libraries.py").current_dir(&examples).output();
-    let said = told(&output.expect("python"));
+    let said = stdout_of(&output.expect("python"));
     let expected = "DEAP: 20 of 20 ones\n";
     assert!(
         said.starts_with(expected) && said.contains("Nevergrad: [1. 1.]"),
@@ -131,8 +131,8 @@ fn pids(file: &Path) -> Vec<String> {
 /// When a Python program is killed, its job is cancelled and its running calls are terminated, even
 /// if its helper process is killed too and cannot notify the cluster.
 #[test]
-fn calls_end_with_their_caller() {
-    let _alone = alone();
+fn calls_are_cancelled_when_the_caller_dies() {
+    let _alone = exclusive();
     let cluster = Cluster::start(2);
     let Some(interpreter) = python("json", "calls of a killed program") else {
         return;
@@ -179,7 +179,7 @@ fn calls_end_with_their_caller() {
 /// times.
 #[test]
 fn calls_outlive_the_coordinator() {
-    let _alone = alone();
+    let _alone = exclusive();
     let cluster = Cluster::start(2);
     let Some(interpreter) = python("json", "calls while the coordinator is killed") else {
         return;
@@ -204,7 +204,7 @@ fn calls_outlive_the_coordinator() {
         rustix::process::kill_process(process.expect("a coordinator"), Signal::KILL)
             .expect("kill the coordinator");
     }
-    told(&caller.wait_with_output().expect("the caller exits"));
+    stdout_of(&caller.wait_with_output().expect("the caller exits"));
     assert_eq!(cluster.wait_for_end(1)["status"], "finished");
 }
 
@@ -224,7 +224,7 @@ fn parent(process: &str) -> String {
 /// program's child processes.
 #[test]
 fn items_outlive_their_worker() {
-    let _alone = alone();
+    let _alone = exclusive();
     let cluster = Cluster::start(2);
     for kills_agent in [false, true] {
         let marker = cluster.scratch().join(format!("kills-agent-{kills_agent}"));
@@ -247,7 +247,7 @@ fn items_outlive_their_worker() {
         let view = cluster.wait_for_end(job);
         assert_eq!(view["status"], "finished", "{view}");
         let out = cluster.scratch().join(format!("results-{job}"));
-        told(&cluster.run(&["fetch", &job.to_string(), text(&out)]));
+        stdout_of(&cluster.run(&["fetch", &job.to_string(), text(&out)]));
         let values: Vec<Value> = results(&out)
             .iter()
             .map(|line| line["value"].clone())
@@ -263,12 +263,12 @@ fn items_outlive_their_worker() {
 /// then starts.
 #[test]
 fn jobs_of_a_million_items() {
-    let _alone = alone();
+    let _alone = exclusive();
     let cluster = Cluster::start(2);
     let text = "name = \"million\"\nkind = \"map.command\"\n[program]\ncommand = [\"sed\", \"-u\", \"s/.*/{\\\"value\\\": &}/\"]\nstart = \"once\"\n[items]\narray = \"1-1000000\"\n";
     let jobs = [1, 2, 3].map(|_| cluster.submit(text));
     let cancel = |job: u64| {
-        told(&cluster.run(&["cancel", &job.to_string()]));
+        stdout_of(&cluster.run(&["cancel", &job.to_string()]));
         assert_eq!(cluster.wait_for_end(job)["status"], "cancelled");
     };
     cancel(jobs[1]);
@@ -285,7 +285,7 @@ fn jobs_of_a_million_items() {
 /// restarts all ranks; a persistent failure fails the job with the program's error output.
 #[test]
 fn a_program_as_ranks() {
-    let _alone = alone();
+    let _alone = exclusive();
     let cluster = Cluster::start(2);
     let program = |script: &str| {
         format!(
@@ -301,7 +301,7 @@ fn a_program_as_ranks() {
     let view = cluster.wait_for_end(job);
     assert_eq!(view["status"], "finished", "{view}");
     assert_eq!(view["retries"], 1);
-    let logs = told(&cluster.run(&["logs", &job.to_string()]));
+    let logs = stdout_of(&cluster.run(&["logs", &job.to_string()]));
     assert!(logs.contains("rank 1 of 2 at 127.0.0.1"), "{logs}");
     let job = cluster.submit(&program(
         "test $RANK = 0 || { echo no memory >&2; exit 1; }; sleep 60",
@@ -324,7 +324,7 @@ fn a_program_as_ranks() {
     let view = cluster.wait_for_end(cluster.submit(&example));
     assert_eq!(view["status"], "finished", "{view}");
     let out = cluster.scratch().join("trained");
-    told(&cluster.run(&["fetch", "latest", text(&out)]));
+    stdout_of(&cluster.run(&["fetch", "latest", text(&out)]));
     assert!(out.join("files/0/model.pt").exists());
 }
 
@@ -339,7 +339,7 @@ fn run_file(folder: &Path, file: &str) -> (Value, Vec<Value>) {
         .arg(out.path().join("results"))
         .current_dir(folder)
         .env("XDG_STATE_HOME", state);
-    told(&command.output().expect("evoring"));
+    stdout_of(&command.output().expect("evoring"));
     let folder = out.path().join("results");
     let report = std::fs::read_to_string(folder.join("report.json")).expect("a report");
     let report: Value = serde_json::from_str(&report).expect("JSON");
@@ -349,7 +349,7 @@ fn run_file(folder: &Path, file: &str) -> (Value, Vec<Value>) {
 /// The example search with a program as fitness function finds both light and stiff springs.
 #[test]
 fn a_program_as_fitness() {
-    let _alone = alone();
+    let _alone = exclusive();
     let (result, lines) = run_file(&root().join("examples"), "evolve-program.toml");
     let best = result["best"].as_array().expect("solutions");
     let values = |at: usize| best[at]["values"].as_array().expect("values").clone();
@@ -362,8 +362,8 @@ fn a_program_as_fitness() {
 /// warm-started from any number of earlier results. The program simulates eight epochs with the
 /// genome as learning rate.
 #[test]
-fn searches_end_early_and_go_on() {
-    let _alone = alone();
+fn searches_support_early_stopping_and_warm_start() {
+    let _alone = exclusive();
     let folder = tempfile::tempdir().expect("create a directory");
     let write = |name: &str, text: &str| {
         std::fs::write(folder.path().join(name), text).expect("a file");

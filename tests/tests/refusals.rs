@@ -8,11 +8,11 @@
 use evoring_protocol::JobId;
 use evoring_protocol::event::{Event, EventKind};
 use evoring_tests::binaries;
-use evoring_tests::cluster::{Cluster, alone, run_at, wait_for};
+use evoring_tests::cluster::{Cluster, exclusive, run_at, wait_for};
 use evoring_tests::evidence::is_growth;
 use evoring_tests::images::{self, IMAGES_HEADER, SIDE, TEST};
 use evoring_tests::job::PruneJob;
-use evoring_tests::process::{Process, living_with};
+use evoring_tests::process::{Process, running_with_path};
 use rustix::process::Signal;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 /// A corruption of a dataset file, with the expected error.
-struct Broken {
+struct Corruption {
     file: &'static str,
     damage: fn(&mut Vec<u8>),
     offset: u64,
@@ -66,18 +66,18 @@ fn stderr(output: &Output) -> String {
 /// offset, and the cluster then runs the next job.
 #[test]
 fn broken_data_fails_the_job_at_once() {
-    let _alone = alone();
+    let _alone = exclusive();
     let cluster = Cluster::start(2);
     let image = u64::from(SIDE * SIDE);
     let cases = [
-        Broken {
+        Corruption {
             file: "train-images-idx3-ubyte",
             damage: |bytes| bytes.truncate(50_000),
             offset: 50_000,
             reason: "the file ends after",
             stage: "train",
         },
-        Broken {
+        Corruption {
             file: "train-labels-idx1-ubyte",
             damage: |bytes| bytes[131] ^= 0x80,
             offset: 131,
@@ -85,7 +85,7 @@ fn broken_data_fails_the_job_at_once() {
             stage: "train",
         },
         // Only the last stage needs this file, but it is validated before the first.
-        Broken {
+        Corruption {
             file: "t10k-images-idx3-ubyte",
             damage: |bytes| bytes.push(0),
             offset: IMAGES_HEADER + u64::from(TEST) * image,
@@ -229,7 +229,7 @@ fn with_job(folder: &Path, command: &str, text: &str) -> Output {
 /// blocking later jobs, and `explain` shows why.
 #[test]
 fn too_many_ranks_are_queued_and_explained() {
-    let _alone = alone();
+    let _alone = exclusive();
     let large = PruneJob {
         ranks: "4",
         ..PruneJob::default()
@@ -261,13 +261,13 @@ fn too_many_ranks_are_queued_and_explained() {
 /// forms of cluster file.
 #[test]
 fn foreign_certificates_are_refused() {
-    let _alone = alone();
+    let _alone = exclusive();
     let [ours, theirs] = [Cluster::start(1), Cluster::start(1)];
-    let announce = theirs.folder().join("coordinator.json");
+    let announce = theirs.dir().join("coordinator.json");
     let announced = std::fs::read(&announce).expect("an announcement");
     let announced: Value = serde_json::from_slice(&announced).expect("JSON");
     let listed = serde_json::json!([announced["listen"]]);
-    let identity = |cluster: &Cluster| cluster.folder().join("identity").join("client");
+    let identity = |cluster: &Cluster| cluster.dir().join("identity").join("client");
     let file = ours.scratch().join("mixed.json");
     for place in [
         serde_json::json!({ "coordinators": listed }),
@@ -324,7 +324,7 @@ impl Coordinator {
         Process::spawn(&mut command)
     }
 
-    fn said(&self) -> String {
+    fn stderr(&self) -> String {
         std::fs::read_to_string(self.folder.with_extension("stderr")).expect("a log file")
     }
 
@@ -335,7 +335,7 @@ impl Coordinator {
             let announced: Value = serde_json::from_slice(&text).ok()?;
             announced["listen"].as_str()?.parse().ok()
         });
-        seen.unwrap_or_else(|| panic!("no announcement: {}", self.said()))
+        seen.unwrap_or_else(|| panic!("no announcement: {}", self.stderr()))
     }
 }
 
@@ -344,10 +344,10 @@ impl Coordinator {
 /// one is taken.
 #[test]
 fn taken_ports_are_named() {
-    let _alone = alone();
+    let _alone = exclusive();
     let cluster = Cluster::start(1);
     let coordinator = Coordinator {
-        identity: cluster.folder().join("identity").join("coordinator"),
+        identity: cluster.dir().join("identity").join("coordinator"),
         folder: cluster.scratch().join("by-hand"),
     };
     let free: SocketAddr = "127.0.0.1:0".parse().expect("an address");
@@ -376,12 +376,12 @@ fn taken_ports_are_named() {
     ];
     for ((listen, http), says) in cases {
         let status = coordinator.start(listen, http).wait();
-        let said = coordinator.said();
+        let said = coordinator.stderr();
         assert_eq!(status.code(), Some(1), "{said}");
         for part in says {
             assert!(said.contains(&part), "no {part:?}: {said}");
         }
-        assert_eq!(living_with(&coordinator.folder), []);
+        assert_eq!(running_with_path(&coordinator.folder), []);
         assert!(!coordinator.announcement().exists(), "announced: {said}");
     }
 
@@ -443,7 +443,7 @@ fn replace(program: &mut [u8], path: &[u8]) -> usize {
 /// Uses copies of the binaries in which the path to libtorch is overwritten.
 #[test]
 fn a_node_without_libtorch_runs_programs() {
-    let _alone = alone();
+    let _alone = exclusive();
     let scratch = tempfile::TempDir::new().expect("create a temporary directory");
     let programs = scratch.path().join("programs");
     programs_without_libtorch(&programs);

@@ -3,7 +3,7 @@
 //! the right identity from a directory of synthetic images.
 
 use evoring_tests::binaries;
-use evoring_tests::cluster::{Cluster, Kernels, alone};
+use evoring_tests::cluster::{Cluster, Kernels, exclusive};
 use evoring_tests::scenario::{Victim, run_with_kills};
 use serde_json::Value;
 use std::path::Path;
@@ -26,7 +26,7 @@ fn show(cluster: &Cluster, job: u64) -> Value {
 }
 
 /// Writes images of six identities with distinct clothing from two cameras, one of them darker.
-fn write_people(folder: &Path) {
+fn write_gallery(folder: &Path) {
     let clothes = [
         [[200, 40, 40], [40, 40, 160]],
         [[40, 180, 60], [90, 60, 30]],
@@ -52,8 +52,8 @@ fn write_people(folder: &Path) {
 }
 
 #[test]
-fn people_are_found_whatever_dies() {
-    let _alone = alone();
+fn reid_training_is_reproducible_and_retrieves_identities() {
+    let _alone = exclusive();
     let calm = Cluster::start(1);
     let job = calm.submit(JOB);
     let view = calm.wait_for_end(job);
@@ -75,7 +75,7 @@ fn people_are_found_whatever_dies() {
     drop(cluster);
     let people = folder.path().join("people");
     std::fs::create_dir(&people).expect("create the gallery directory");
-    write_people(&people);
+    write_gallery(&people);
     let search = binaries::evoring(folder.path())
         .args(["reid", "search", "model", "people/0003_c1.png", "people"])
         .args(["--top-k", "3", "--out", "out"])

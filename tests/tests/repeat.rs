@@ -13,7 +13,7 @@ use serde_json::Value;
 fn one_two_and_four_workers_give_equal_bytes() {
     let job = PruneJob {
         generations: 2,
-        every_row: true,
+        all_baselines: true,
         ..PruneJob::default()
     };
     let runs = [1, 2, 4].map(|workers| {
@@ -33,7 +33,7 @@ fn one_two_and_four_workers_give_equal_bytes() {
             Some(workers),
             "the gang must use every slot for the comparison to be meaningful"
         );
-        cluster.repeatable_bytes(number)
+        cluster.reproducible_artifacts(number)
     });
     let result: Value = serde_json::from_slice(&runs[0].result).expect("the result is JSON");
     let rows = result["rows"].as_array().expect("rows");

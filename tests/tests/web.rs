@@ -5,7 +5,7 @@
 //! `ops/deploy/test_compose.py`.
 
 use evoring_tests::binaries;
-use evoring_tests::cluster::{Cluster, alone};
+use evoring_tests::cluster::{Cluster, exclusive};
 use evoring_tests::process::{Process, http_body};
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
@@ -15,7 +15,7 @@ use std::process::{Command, Stdio};
 const JOB: &str = include_str!("../../examples/function.toml");
 
 /// Sends an arbitrary HTTP/1.0 request and returns the response's status and body.
-fn answer(address: &str, request: &str, host: &str) -> (String, Vec<u8>) {
+fn http_request(address: &str, request: &str, host: &str) -> (String, Vec<u8>) {
     let mut stream = TcpStream::connect(address).expect("connect to the UI");
     write!(stream, "{request} HTTP/1.0\r\nHost: {host}\r\n\r\n").expect("a request");
     let mut answer = Vec::new();
@@ -29,14 +29,14 @@ fn answer(address: &str, request: &str, host: &str) -> (String, Vec<u8>) {
 
 #[test]
 fn pages_show_the_cluster_and_only_that() {
-    let _alone = alone();
+    let _alone = exclusive();
     let cluster = Cluster::start(1);
     let job = cluster.submit(JOB);
     assert_eq!(cluster.wait_for_end(job)["status"], "finished");
     let markup = format!("note=<img src=x onerror=alert({job})>");
     assert!(cluster.run(&["label", "latest", &markup]).status.success());
 
-    let mut ui = Command::new(binaries::folder().join("evoring"));
+    let mut ui = Command::new(binaries::dir().join("evoring"));
     ui.args(["ui", "--no-browser", "--cluster"])
         .arg(cluster.cluster_file())
         .env("XDG_STATE_HOME", cluster.scratch())
@@ -68,7 +68,7 @@ fn pages_show_the_cluster_and_only_that() {
     assert!(http_body(address, "/").contains(&format!("/jobs/{job}\"")));
     assert!(http_body(address, "/cluster").contains("0 of 1 busy"));
     assert!(http_body(address, &format!("/jobs/{job}/pictures")).contains("<svg"));
-    let (status, archive) = answer(
+    let (status, archive) = http_request(
         address,
         &format!("GET /jobs/{job}/results.tar"),
         "localhost",
@@ -84,7 +84,11 @@ fn pages_show_the_cluster_and_only_that() {
         ("GET /jobs/x", "localhost", "400"),
         ("GET /../../etc/passwd", "localhost", "404"),
     ] {
-        assert_eq!(answer(address, request, host).0, expected, "{request}");
+        assert_eq!(
+            http_request(address, request, host).0,
+            expected,
+            "{request}"
+        );
     }
 
     // Simulate 200 browsers that each reload a page.

@@ -47,7 +47,7 @@ struct Arguments {
     http: SocketAddr,
     /// Address at which other workers reach this one for multi-host training; port 0 picks a free
     /// port
-    #[arg(long, value_name = "ADDRESS:PORT", value_parser = own_address)]
+    #[arg(long, value_name = "ADDRESS:PORT", value_parser = parse_advertised_address)]
     listen: Option<SocketAddr>,
     /// Blob store of a coordinator on this machine (file:///DIR), read directly instead of over the
     /// network
@@ -80,7 +80,7 @@ fn host_and_port(text: &str) -> Result<String, String> {
 }
 
 /// Parses an address that other workers can connect to, rejecting wildcard IPs.
-fn own_address(text: &str) -> Result<SocketAddr, String> {
+fn parse_advertised_address(text: &str) -> Result<SocketAddr, String> {
     match text.parse::<SocketAddr>() {
         Ok(address) if !address.ip().is_unspecified() => Ok(address),
         _ => Err(
@@ -130,12 +130,13 @@ fn start(arguments: Arguments) -> anyhow::Result<()> {
     let announced = arguments.announce.into_iter().map(Address::Announced);
     let fixed = arguments.coordinator.into_iter().map(Address::Named);
     let gpus = match arguments.gpus {
-        true => gpus::of_slots(arguments.slots).map_err(|error| ConfigError(error.to_string()))?,
+        true => gpus::assign_to_slots(arguments.slots)
+            .map_err(|error| ConfigError(error.to_string()))?,
         false => Vec::new(),
     };
     let settings = Settings {
         worker: WorkerId::new(&arguments.name)?,
-        folder: arguments.dir,
+        dir: arguments.dir,
         identity: arguments.identity,
         coordinators: announced.chain(fixed).collect(),
         slots: match gpus.len() {
@@ -145,7 +146,7 @@ fn start(arguments: Arguments) -> anyhow::Result<()> {
         gpus,
         http: arguments.http,
         listen: arguments.listen,
-        near_blobs: arguments.near_blobs,
+        local_blob_store: arguments.near_blobs,
         sandbox: arguments.sandbox,
         program_bytes: arguments.program_memory,
         program_processes: arguments.program_processes,
@@ -163,7 +164,7 @@ fn start(arguments: Arguments) -> anyhow::Result<()> {
                 biased;
                 _ = terminate.recv() => {}
                 _ = interrupt.recv() => {}
-                () = end_of_lifeline(lifeline) => {}
+                () = lifeline_closed(lifeline) => {}
             }
         };
         run(settings, stop).await
@@ -180,7 +181,7 @@ fn open_lifeline(descriptor: u32) -> anyhow::Result<File> {
 }
 
 /// Completes when the parent process exits, or never if there is no lifeline.
-async fn end_of_lifeline(lifeline: Option<File>) {
+async fn lifeline_closed(lifeline: Option<File>) {
     let Some(lifeline) = lifeline else {
         return std::future::pending().await;
     };

@@ -4,7 +4,7 @@ use evoring_protocol::limits::TEXT_BYTES;
 use evoring_protocol::work::WorkError;
 
 /// Truncates `text` to [`TEXT_BYTES`] at a character boundary, marking the cut with an ellipsis.
-pub fn cut(mut text: String) -> String {
+pub fn truncate_text(mut text: String) -> String {
     if text.len() > TEXT_BYTES {
         let end = text.floor_char_boundary(TEXT_BYTES - '…'.len_utf8());
         text.truncate(end);
@@ -13,10 +13,10 @@ pub fn cut(mut text: String) -> String {
     text
 }
 
-/// Truncates the message of `error` to the same limit as [`cut`].
-pub fn bounded(error: WorkError) -> WorkError {
+/// Truncates the message of `error` to the same limit as [`truncate_text`].
+pub fn truncate_error(error: WorkError) -> WorkError {
     WorkError {
-        message: cut(error.message),
+        message: truncate_text(error.message),
         ..error
     }
 }
@@ -28,9 +28,9 @@ mod tests {
     /// Long strings are truncated at a character boundary, and short ones are unchanged.
     #[test]
     fn long_texts_are_cut() {
-        let text = cut("é".repeat(TEXT_BYTES));
+        let text = truncate_text("é".repeat(TEXT_BYTES));
         assert!(text.len() <= TEXT_BYTES && text.ends_with('…'));
         let whole = "é".repeat(TEXT_BYTES / 2);
-        assert_eq!(cut(whole.clone()), whole);
+        assert_eq!(truncate_text(whole.clone()), whole);
     }
 }

@@ -265,7 +265,7 @@ fn get(address: SocketAddr, request: &str) -> String {
 /// An agent connects, sends its hello and reports its executor's PID. A killed executor is reported
 /// with its signal and restarted. The executor exits when the agent gets SIGKILL.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_executor_dies_and_comes_back_and_ends_with_its_agent() {
+async fn executor_restarts_and_exits_with_agent() {
     let mut agent = Agent::start();
     let mut listener = agent.announce();
     let (mut session, hello) = Session::accept(&mut listener).await;
@@ -393,7 +393,7 @@ async fn http_is_read_only_and_local() {
 
 /// A permanently rejected agent exits and prints the coordinator's message.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refused_agent_ends() {
+async fn refused_agent_exits() {
     let mut agent = Agent::start();
     let mut listener = agent.announce();
     let (session, _) = Session::accept(&mut listener).await;
@@ -412,7 +412,7 @@ async fn a_refused_agent_ends() {
 
 /// An agent and its executor exit when the parent closes the lifeline pipe.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_agent_ends_with_its_parent() {
+async fn agent_exits_with_parent() {
     let mut agent = Agent::start();
     let mut listener = agent.announce();
     let (mut session, _) = Session::accept(&mut listener).await;

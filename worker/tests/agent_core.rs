@@ -11,13 +11,13 @@ use evoring_protocol::work::{
     Assignment, FailureCause, HeldRank, ItemOutcome, KernelName, Lease, LeasedItem, Roster,
     WorkError,
 };
-use evoring_protocol::worker::{Ran, RankEvent, WorkerCommand, WorkerReport};
+use evoring_protocol::worker::{RankEvent, RunningWork, WorkerCommand, WorkerReport};
 use evoring_protocol::{
     Attempt, DemandId, Digest, ErrorCode, ItemIndex, JobId, Rank, RemoteError, RosterNumber,
     SlotIndex, Step, Term, WorkerId,
 };
 use evoring_worker::agent::core::Core;
-use evoring_worker::agent::work::{Action, Event, Profile, Purpose};
+use evoring_worker::agent::work::{Action, Event, Profile, UploadPurpose};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ fn ready_core() -> Core {
         host: "h".into(),
         slots: 1,
         metrics: None,
-        listens: None,
+        link_address: None,
     };
     let mut core = Core::new(profile);
     assert!(
@@ -303,11 +303,13 @@ fn causes(actions: &[Action]) -> Vec<(u32, FailureCause)> {
     outcomes.flatten().map(cause).collect()
 }
 
-fn ran(actions: &[Action]) -> Option<Ran> {
+fn ran(actions: &[Action]) -> Option<RunningWork> {
     let mut reports = sent(actions).into_iter();
     let ran = reports.find_map(|report| match report {
         WorkerReport::ExecutorExited {
-            process: 7, ran, ..
+            process: 7,
+            running: ran,
+            ..
         } => Some(ran.clone()),
         _ => None,
     });
@@ -335,7 +337,7 @@ fn a_dead_executors_items_may_be_tried_again() {
         (0, FailureCause::Lost),
     ];
     assert_eq!(causes(&actions), expected);
-    let lease = Ran::Lease {
+    let lease = RunningWork::Lease {
         term: Term(1),
         number: 1,
     };
@@ -376,7 +378,10 @@ fn a_dead_executors_rank_is_named() {
             _ => None,
         });
         assert_eq!(cause, Some(expected));
-        assert_eq!(ran(&actions), is_handed_over.then(|| Ran::Rank(held())));
+        assert_eq!(
+            ran(&actions),
+            is_handed_over.then(|| RunningWork::Rank(held()))
+        );
     }
 }
 
@@ -410,7 +415,7 @@ fn reports_carry_their_session() {
 /// executor's last output, but five in five minutes do not. A missing library terminates it
 /// immediately, with a suggested fix.
 #[test]
-fn an_executor_that_cannot_live_ends_the_agent() {
+fn crash_looping_executor_stops_the_agent() {
     let die = |core: &mut Core, at: u64, last_lines: &str| {
         let exit = Event::ExecutorExited {
             slot: SLOT,
@@ -446,7 +451,7 @@ fn an_executor_that_cannot_live_ends_the_agent() {
 /// AGENT-4: a rank can finish while disconnected. Its file is stored first, and the result is
 /// delivered on the next connection.
 #[test]
-fn a_rank_finishes_while_nobody_answers() {
+fn rank_finishes_while_disconnected() {
     let mut core = connected_core();
     let task = run_of(&core.handle(start_rank(), seconds(0))).unwrap();
     core.handle(Event::Disconnected, seconds(1));
@@ -457,7 +462,7 @@ fn a_rank_finishes_while_nobody_answers() {
         blobs: blobs.clone(),
     };
     let actions = core.handle(Event::Report { slot: SLOT, report }, seconds(2));
-    let purpose = Purpose::Result(held(), vec![9]);
+    let purpose = UploadPurpose::Result(held(), vec![9]);
     assert!(actions.contains(&Action::Store {
         purpose: purpose.clone(),
         files: blobs
@@ -480,7 +485,7 @@ fn a_rank_finishes_while_nobody_answers() {
 /// AGENT-4: work continues through a `NotLeader` reply, and its results are delivered to the
 /// leader.
 #[test]
-fn work_goes_on_while_the_leader_is_looked_for() {
+fn work_continues_during_leader_discovery() {
     let mut core = connected_core();
     let task = run_of(&core.handle(grant(1, 1), seconds(0))).unwrap();
     core.handle(Event::Disconnected, seconds(1));
@@ -513,7 +518,7 @@ fn a_checkpoint_is_stored_before_it_is_reported() {
     let actions = core.handle(Event::Report { slot: SLOT, report }, seconds(1));
     assert!(sent(&actions).is_empty(), "{actions:?}");
     let stored = Event::Stored {
-        purpose: Purpose::Checkpoint(held(), Step(50)),
+        purpose: UploadPurpose::Checkpoint(held(), Step(50)),
         outcome: Ok(Some(Digest::of(b"c"))),
     };
     let actions = core.handle(stored, seconds(1));
@@ -595,7 +600,7 @@ fn unwanted_work_is_stopped() {
 /// A permanent refusal terminates the agent with the coordinator's message, and a retryable one
 /// does not.
 #[test]
-fn a_refused_agent_says_why() {
+fn refused_agent_reports_the_reason() {
     let refuse = |code| {
         Event::Command(WorkerCommand::Refuse(RemoteError::new(
             code,
@@ -615,7 +620,7 @@ fn a_refused_agent_says_why() {
 /// AGENT-6: the hello stays within the decoder's limits however many leases the worker holds, and
 /// truncation is logged.
 #[test]
-fn a_hello_lists_no_more_than_is_taken() {
+fn hello_respects_decoder_limits() {
     let mut core = connected_core();
     let leases = HELLO_ITEMS / LEASE_ITEMS + 2;
     for number in 1..=leases {

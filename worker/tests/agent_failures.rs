@@ -14,7 +14,7 @@ use evoring_protocol::{
     Attempt, DemandId, ItemIndex, JobId, Rank, RosterNumber, SlotIndex, Term, WorkerId,
 };
 use evoring_worker::agent::core::Core;
-use evoring_worker::agent::work::{Action, Event, Profile, Purpose};
+use evoring_worker::agent::work::{Action, Event, Profile, UploadPurpose};
 use std::time::Duration;
 
 const SLOT: SlotIndex = SlotIndex(0);
@@ -30,7 +30,7 @@ fn core() -> Core {
         host: "h".into(),
         slots: 1,
         metrics: None,
-        listens: None,
+        link_address: None,
     };
     let mut core = Core::new(profile);
     core.handle(Event::Tick, START);
@@ -182,7 +182,7 @@ fn outcomes(actions: &[Action]) -> Vec<ItemOutcome> {
 /// A panic fails only its own item. Later items in the lease are lost, not failed, and the dying
 /// executor gets no more work.
 #[test]
-fn a_panic_is_its_items_alone() {
+fn panic_fails_only_its_item() {
     let mut core = core();
     let task = run_of(&core.handle(grant(1, 3), START)).unwrap();
     core.handle(prepared(7, task), START);
@@ -217,7 +217,10 @@ fn a_panic_is_its_items_alone() {
         matches!(
             action,
             Action::Send {
-                report: WorkerReport::ExecutorExited { ran: Some(_), .. },
+                report: WorkerReport::ExecutorExited {
+                    running: Some(_),
+                    ..
+                },
                 ..
             }
         )
@@ -294,7 +297,7 @@ fn an_executor_that_was_ready_may_die_often() {
 /// An executor that ignores a stop is killed once, after two seconds. The stopped work is not
 /// reported as failed, and the next work runs.
 #[test]
-fn a_deaf_executor_is_killed_and_its_slot_goes_on() {
+fn unresponsive_executor_is_killed() {
     let mut core = core();
     let task = run_of(&core.handle(grant(1, 1), START)).unwrap();
     core.handle(prepared(7, task), START);
@@ -325,7 +328,7 @@ fn a_deaf_executor_is_killed_and_its_slot_goes_on() {
 /// Work stopped while its inputs are being fetched never reaches the executor. The executor is not
 /// killed, and the next work starts immediately.
 #[test]
-fn a_stop_overtakes_the_hand_over() {
+fn stop_during_input_fetch() {
     let mut core = core();
     let task = run_of(&core.handle(grant(1, 1), START)).unwrap();
     core.handle(grant(2, 1), START);
@@ -349,7 +352,7 @@ fn a_stop_overtakes_the_hand_over() {
 
 /// A command prepared for a dead executor is not sent to its replacement.
 #[test]
-fn a_hand_over_to_the_dead_is_dropped() {
+fn command_for_dead_executor_is_dropped() {
     let mut core = core();
     let task = run_of(&core.handle(grant(1, 2), START)).unwrap();
     let actions = core.handle(dies(7), START);
@@ -383,7 +386,7 @@ fn waiting_work_can_be_stopped() {
 
 /// A lease granted twice runs once, and an outcome reported twice is forwarded once.
 #[test]
-fn what_comes_twice_counts_once() {
+fn duplicates_are_ignored() {
     let mut core = core();
     let task = run_of(&core.handle(grant(1, 1), START)).unwrap();
     assert_eq!(core.handle(grant(1, 1), START), []);
@@ -431,9 +434,9 @@ fn a_newer_roster_voids_the_older() {
 /// A stopped rank still reports its own failure, which may be the root cause, but does not report
 /// merely being stopped.
 #[test]
-fn a_stopped_rank_says_why_it_failed() {
+fn stopped_rank_reports_its_failure() {
     for cause in [
-        FailureCause::Final,
+        FailureCause::Permanent,
         FailureCause::Failed,
         FailureCause::Lost,
     ] {
@@ -479,7 +482,7 @@ fn a_kept_lease_runs_on() {
 /// A failed upload of result files is a retryable failure. A failed checkpoint upload only loses
 /// that checkpoint.
 #[test]
-fn what_cannot_be_stored_is_not_promised() {
+fn failed_uploads_are_not_reported_as_stored() {
     let mut core = core();
     let task = run_of(&core.handle(start_rank(1), START)).unwrap();
     let full = || {
@@ -488,7 +491,7 @@ fn what_cannot_be_stored_is_not_promised() {
             cause: FailureCause::Failed,
         })
     };
-    let purpose = Purpose::Checkpoint(held(1), evoring_protocol::Step(10));
+    let purpose = UploadPurpose::Checkpoint(held(1), evoring_protocol::Step(10));
     let actions = core.handle(
         Event::Stored {
             purpose,
@@ -508,7 +511,7 @@ fn what_cannot_be_stored_is_not_promised() {
         blobs: vec!["weights".into()],
     };
     core.handle(report(finished), START);
-    let purpose = Purpose::Result(held(1), vec![1]);
+    let purpose = UploadPurpose::Result(held(1), vec![1]);
     let outcome = full();
     let actions = core.handle(Event::Stored { purpose, outcome }, START);
     let is_failure = |action: &Action| matches!(action, Action::Send { report: WorkerReport::Rank { event: RankEvent::Failed(error), .. }, .. } if error.cause.can_retry());
@@ -557,7 +560,7 @@ fn every_report_fits_into_a_frame() {
     let told = outcomes(&actions);
     assert_eq!(told.len(), 300);
     let oversized = told[1].result.as_ref().unwrap_err();
-    assert_eq!(oversized.cause, FailureCause::Final);
+    assert_eq!(oversized.cause, FailureCause::Permanent);
     let exit = Event::ExecutorExited {
         slot: SLOT,
         process: 7,

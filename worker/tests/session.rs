@@ -8,7 +8,7 @@ use evoring_protocol::transport::{
 };
 use evoring_protocol::worker::{WorkerCommand, WorkerReport};
 use evoring_worker::agent::shell::cluster::{Address, Cluster};
-use evoring_worker::agent::shell::session::{Addressed, keep_connected};
+use evoring_worker::agent::shell::session::{SessionReport, keep_connected};
 use evoring_worker::agent::work::Event;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 struct Agent {
     authority: Authority,
     events: mpsc::Receiver<Event>,
-    reports: mpsc::Sender<Addressed>,
+    reports: mpsc::Sender<SessionReport>,
     _ready: watch::Sender<bool>,
     task: JoinHandle<()>,
 }

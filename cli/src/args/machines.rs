@@ -238,8 +238,8 @@ fn role(text: &str) -> Result<Role, String> {
 
 /// Parses a machine name, leaving room for the suffix of its GPU worker's ID.
 fn machine_name(text: &str) -> Result<String, String> {
-    let is_free = !text.ends_with(WorkerId::GPUS);
-    match WorkerId::new(&format!("{text}{}", WorkerId::GPUS)) {
+    let is_free = !text.ends_with(WorkerId::GPU_SUFFIX);
+    match WorkerId::new(&format!("{text}{}", WorkerId::GPU_SUFFIX)) {
         Ok(_) if is_free => Ok(text.to_owned()),
         _ => Err("expected 1 to 58 characters from a-z, 0-9 and `-`, not starting or ending with `-` and not ending with `-gpus`".to_owned()),
     }

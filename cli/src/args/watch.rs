@@ -39,7 +39,7 @@ pub enum PlotSource {
     /// A job on a cluster.
     Job(JobRef),
     /// A results directory.
-    Folder(PathBuf),
+    Directory(PathBuf),
 }
 
 impl FromStr for PlotSource {
@@ -52,7 +52,7 @@ impl FromStr for PlotSource {
             return Ok(Self::Job(job));
         }
         refuse_tilde(Path::new(text))?;
-        Ok(Self::Folder(text.into()))
+        Ok(Self::Directory(text.into()))
     }
 }
 

@@ -3,7 +3,7 @@
 use super::{download, fetch_memory};
 use crate::client::Client;
 use crate::exit::{Exit, Failure};
-use evoring_jobs::kinds::program::Answer;
+use evoring_jobs::kinds::program::ProgramResult;
 use evoring_protocol::Digest;
 use evoring_protocol::client::JobView;
 use evoring_protocol::limits::BLOB_BYTES;
@@ -20,7 +20,7 @@ const PIECES: &str = "results/";
 /// Directory for output files of programs, with one subdirectory per item.
 const FILES: &str = "files";
 /// Maximum number of large-result blobs cached in memory.
-const KEPT: usize = 8;
+const MAX_CACHED_BLOBS: usize = 8;
 
 /// Returns whether the artifact is a chunk of [`RESULTS`].
 pub fn is_piece(name: &str) -> bool {
@@ -65,7 +65,7 @@ pub async fn write(client: &mut Client, view: &JobView, to: &Path) -> Result<Vec
     let error = |error| Failure::local(path.display(), error);
     let mut file = BufWriter::new(File::create(&path).map_err(error)?);
     let mut written = vec![RESULTS.to_owned()];
-    let mut texts = Texts::default();
+    let mut texts = ResultBlobCache::default();
     for (item, mut line) in lines {
         let parsed: Line = serde_json::from_str(&line).map_err(|error| wrong(RESULTS, &error))?;
         if let Some((field, digest, at, bytes)) = parsed.stored {
@@ -92,9 +92,9 @@ pub async fn write(client: &mut Client, view: &JobView, to: &Path) -> Result<Vec
 /// Formats a large result as a JSON field. The bytes are untrusted: no coordinator has validated
 /// the worker's blob.
 fn stored_field(field: &str, text: &[u8]) -> String {
-    match Answer::json_line(text) {
+    match ProgramResult::json_line(text) {
         Some(text) => format!("\"{field}\":{text}"),
-        None => format!("\"error\":\"{}\"", Answer::MALFORMED),
+        None => format!("\"error\":\"{}\"", ProgramResult::MALFORMED),
     }
 }
 
@@ -105,11 +105,11 @@ fn digest_of(text: &str) -> Result<Digest, Failure> {
 
 /// Cache of the most recently downloaded blobs that hold large results.
 #[derive(Default)]
-pub struct Texts {
+pub struct ResultBlobCache {
     blobs: Vec<(Digest, Vec<u8>)>,
 }
 
-impl Texts {
+impl ResultBlobCache {
     /// Returns a byte range of a blob, downloading the blob if it is not cached.
     pub async fn bytes(
         &mut self,
@@ -121,7 +121,7 @@ impl Texts {
         if !self.blobs.iter().any(|(known, _)| *known == digest) {
             let mut blob = Vec::new();
             download::blob(client, "result blob", digest, BLOB_BYTES, &mut blob).await?;
-            if self.blobs.len() == KEPT {
+            if self.blobs.len() == MAX_CACHED_BLOBS {
                 self.blobs.remove(0);
             }
             self.blobs.push((digest, blob));

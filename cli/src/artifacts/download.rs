@@ -14,7 +14,7 @@ pub trait Sink {
     /// Discards the bytes received so far.
     fn restart(&mut self) -> std::io::Result<()>;
     /// Appends the next chunk.
-    fn piece(&mut self, bytes: &[u8]) -> std::io::Result<()>;
+    fn write_chunk(&mut self, bytes: &[u8]) -> std::io::Result<()>;
 }
 
 impl Sink for Vec<u8> {
@@ -23,7 +23,7 @@ impl Sink for Vec<u8> {
         Ok(())
     }
 
-    fn piece(&mut self, bytes: &[u8]) -> std::io::Result<()> {
+    fn write_chunk(&mut self, bytes: &[u8]) -> std::io::Result<()> {
         self.extend_from_slice(bytes);
         Ok(())
     }
@@ -35,7 +35,7 @@ impl Sink for File {
         self.rewind()
     }
 
-    fn piece(&mut self, bytes: &[u8]) -> std::io::Result<()> {
+    fn write_chunk(&mut self, bytes: &[u8]) -> std::io::Result<()> {
         self.write_all(bytes)
     }
 }
@@ -65,21 +65,21 @@ async fn attempt(
     sink: &mut impl Sink,
 ) -> Result<(), RequestError> {
     let local = |error: std::io::Error| {
-        RequestError::Final(Failure::local(format!("artifact {name}"), error))
+        RequestError::Permanent(Failure::local(format!("artifact {name}"), error))
     };
     let mut replies = client
         .open(&ClientRequest::Blob { digest })
         .await
-        .map_err(RequestError::Final)?;
+        .map_err(RequestError::Permanent)?;
     sink.restart().map_err(local)?;
     let expected = match replies.next().await? {
         Some(ClientReply::BlobStart { bytes }) => bytes,
-        Some(other) => return Err(RequestError::Final(unexpected("Blob", &other))),
-        None => return Err(broken_off(name, 0, 0)),
+        Some(other) => return Err(RequestError::Permanent(unexpected("Blob", &other))),
+        None => return Err(truncated(name, 0, 0)),
     };
     if expected > limit {
         let message = format!("artifact {name} has {expected} bytes: expected at most {limit}");
-        return Err(RequestError::Final(Failure::new(Exit::Local, message)));
+        return Err(RequestError::Permanent(Failure::new(Exit::Local, message)));
     }
     let (mut got, mut hash) = (0u64, Sha256::new());
     while got < expected {
@@ -89,10 +89,10 @@ async fn attempt(
             {
                 got += piece.len() as u64;
                 hash.update(&piece);
-                sink.piece(&piece).map_err(local)?;
+                sink.write_chunk(&piece).map_err(local)?;
             }
-            Some(other) => return Err(RequestError::Final(unexpected("Blob", &other))),
-            None => return Err(broken_off(name, got, expected)),
+            Some(other) => return Err(RequestError::Permanent(unexpected("Blob", &other))),
+            None => return Err(truncated(name, got, expected)),
         }
     }
     let found = Digest(hash.finalize().into());
@@ -102,10 +102,10 @@ async fn attempt(
     let message = format!(
         "artifact {name} is corrupt: expected digest {digest}, got {found}; restore the cluster's blob store"
     );
-    Err(RequestError::Final(Failure::new(Exit::Local, message)))
+    Err(RequestError::Permanent(Failure::new(Exit::Local, message)))
 }
 
-fn broken_off(name: &str, got: u64, expected: u64) -> RequestError {
+fn truncated(name: &str, got: u64, expected: u64) -> RequestError {
     let message = format!(
         "download of artifact {name} was interrupted: expected {expected} bytes, got {got}"
     );

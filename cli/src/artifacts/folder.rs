@@ -9,7 +9,7 @@
 use super::report;
 use crate::exit::{Exit, Failure};
 use crate::local::registry::now_ms;
-use crate::output::say;
+use crate::output::print_stderr;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
@@ -23,19 +23,19 @@ const PARTIAL: &str = ".evoring-partial-";
 /// place. Artifact names never start with a dot.
 const EARLIER: &str = ".earlier";
 /// Minimum free disk space required to start a job.
-const LEAST_FREE_BYTES: u64 = 16 << 20;
+const MIN_FREE_BYTES: u64 = 16 << 20;
 /// Contents of the temporary file that tests write access.
 const PROBE: &[u8] = b"evoring checks that it can write here\n";
 
-/// A staged output directory, removed if dropped before [`OutFolder::put_in_place`].
+/// A staged output directory, removed if dropped before [`OutputDir::commit`].
 #[derive(Debug)]
-pub struct OutFolder {
-    place: PathBuf,
+pub struct OutputDir {
+    destination: PathBuf,
     staging: PathBuf,
     is_done: bool,
 }
 
-impl OutFolder {
+impl OutputDir {
     /// Checks that `place` is writable and creates a staging directory: inside `place` if it exists
     /// (its parent may be read-only), otherwise next to it.
     pub fn prepare(place: &Path) -> Result<Self, Failure> {
@@ -71,7 +71,7 @@ impl OutFolder {
         };
         fs::create_dir(&staging).map_err(cannot)?;
         let folder = Self {
-            place: place.clone(),
+            destination: place.clone(),
             staging,
             is_done: false,
         };
@@ -85,14 +85,14 @@ impl OutFolder {
     }
 
     /// Returns the final output directory.
-    pub fn place(&self) -> &Path {
-        &self.place
+    pub fn destination(&self) -> &Path {
+        &self.destination
     }
 
     /// Moves `files`, the complete list of staged files, to the output directory, and returns
     /// whether earlier results were replaced. On failure the files stay staged and the output
     /// directory is unchanged.
-    pub fn put_in_place(mut self, files: &[String]) -> Result<bool, Failure> {
+    pub fn commit(mut self, files: &[String]) -> Result<bool, Failure> {
         self.is_done = true;
         let failed = |reason: String| {
             let staging = self.staging.display();
@@ -101,29 +101,30 @@ impl OutFolder {
                 format!("{reason}; the new results are complete, in {staging}"),
             )
         };
-        let earlier = earlier_files(&self.place).map_err(|failure| failed(failure.message))?;
-        let is_foreign = |name: &&String| match found(&self.place, name) {
-            Found::Nothing => false,
-            Found::File => !earlier.contains(name),
-            Found::Other => true,
+        let earlier =
+            earlier_files(&self.destination).map_err(|failure| failed(failure.message))?;
+        let is_foreign = |name: &&String| match found(&self.destination, name) {
+            PathKind::Missing => false,
+            PathKind::File => !earlier.contains(name),
+            PathKind::Other => true,
         };
         if let Some(name) = files.iter().find(is_foreign) {
-            let path = self.place.join(name);
+            let path = self.destination.join(name);
             return Err(failed(format!(
                 "{} is in the way and was not written by an earlier run; move it or choose another directory",
                 path.display()
             )));
         }
-        let is_new = fs::symlink_metadata(&self.place).is_err();
+        let is_new = fs::symlink_metadata(&self.destination).is_err();
         let moved = if is_new {
-            fs::rename(&self.staging, &self.place)
+            fs::rename(&self.staging, &self.destination)
         } else {
             self.replace(&earlier, files)
         };
         moved.map_err(|error| {
             failed(format!(
                 "results cannot be moved to {}: {error}",
-                self.place.display()
+                self.destination.display()
             ))
         })?;
         if !is_new {
@@ -131,7 +132,7 @@ impl OutFolder {
             // does not affect the new ones.
             if let Err(error) = fs::remove_dir_all(&self.staging) {
                 let staging = self.staging.display();
-                say(format!(
+                print_stderr(format!(
                     "cannot remove the previous results in {staging}: {error}"
                 ));
             }
@@ -141,7 +142,7 @@ impl OutFolder {
 
     /// Replaces the previous files with the new ones, rolling back on failure.
     fn replace(&self, earlier: &[String], files: &[String]) -> std::io::Result<()> {
-        let is_there = |name: &&String| found(&self.place, name) == Found::File;
+        let is_there = |name: &&String| found(&self.destination, name) == PathKind::File;
         let mut outgoing: Vec<&String> = earlier.iter().filter(is_there).collect();
         outgoing.sort_by_key(|name| *name != REPORT);
         let mut incoming: Vec<&String> = files.iter().collect();
@@ -150,14 +151,14 @@ impl OutFolder {
         let mut moves = Moves::default();
         let moved = outgoing
             .iter()
-            .try_for_each(|name| moves.add(self.place.join(name), aside.join(name)))
+            .try_for_each(|name| moves.add(self.destination.join(name), aside.join(name)))
             .and_then(|()| {
-                incoming
-                    .iter()
-                    .try_for_each(|name| moves.add(self.staging.join(name), self.place.join(name)))
+                incoming.iter().try_for_each(|name| {
+                    moves.add(self.staging.join(name), self.destination.join(name))
+                })
             });
         if moved.is_err() {
-            moves.take_back();
+            moves.roll_back();
         }
         moved
     }
@@ -170,16 +171,16 @@ impl OutFolder {
         fs::remove_file(&path)?;
         let space = rustix::fs::statvfs(&self.staging)?;
         let free = space.f_bavail.saturating_mul(space.f_frsize);
-        if free < LEAST_FREE_BYTES {
+        if free < MIN_FREE_BYTES {
             return Err(std::io::Error::other(format!(
-                "{free} bytes are free, expected at least {LEAST_FREE_BYTES}"
+                "{free} bytes are free, expected at least {MIN_FREE_BYTES}"
             )));
         }
         Ok(())
     }
 }
 
-impl Drop for OutFolder {
+impl Drop for OutputDir {
     fn drop(&mut self) {
         if !self.is_done {
             let _ = fs::remove_dir_all(&self.staging);
@@ -201,7 +202,7 @@ impl Moves {
         Ok(())
     }
 
-    fn take_back(self) {
+    fn roll_back(self) {
         for (from, to) in self.0.into_iter().rev() {
             // Report the original error rather than a rollback error.
             let _ = fs::rename(to, from);
@@ -211,15 +212,15 @@ impl Moves {
 
 /// Kind of file system entry at a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Found {
-    Nothing,
+enum PathKind {
+    Missing,
     File,
     /// A directory, a symlink, or a path with a parent that is not a directory.
     Other,
 }
 
 /// Classifies the relative path `name` under `place`, without following symlinks.
-fn found(place: &Path, name: &str) -> Found {
+fn found(place: &Path, name: &str) -> PathKind {
     let mut path = place.to_owned();
     let mut parts = name.split('/').peekable();
     while let Some(part) = parts.next() {
@@ -227,14 +228,14 @@ fn found(place: &Path, name: &str) -> Found {
         let fits = match fs::symlink_metadata(&path) {
             Ok(metadata) if parts.peek().is_some() => metadata.is_dir(),
             Ok(metadata) => metadata.is_file(),
-            Err(error) if error.kind() == ErrorKind::NotFound => return Found::Nothing,
+            Err(error) if error.kind() == ErrorKind::NotFound => return PathKind::Missing,
             Err(_) => false,
         };
         if !fits {
-            return Found::Other;
+            return PathKind::Other;
         }
     }
-    Found::File
+    PathKind::File
 }
 
 /// Lists the result files in `place`; none if it is empty or missing. Any other directory is
@@ -263,11 +264,11 @@ fn earlier_files(place: &Path) -> Result<Vec<String>, Failure> {
     }
     match found(place, REPORT) {
         _ if is_empty => Ok(Vec::new()),
-        Found::Nothing if has_partial => refuse(&format!(
+        PathKind::Missing if has_partial => refuse(&format!(
             "contains other files than results (no report.json), and a directory {PARTIAL}… left by a killed run; if that run was replacing results, the previous ones are in its {EARLIER} subdirectory"
         )),
-        Found::Nothing => refuse("contains other files than results (no report.json)"),
-        Found::File | Found::Other => match report::files_of(&place.join(REPORT)) {
+        PathKind::Missing => refuse("contains other files than results (no report.json)"),
+        PathKind::File | PathKind::Other => match report::files_of(&place.join(REPORT)) {
             Some(files) => Ok(files),
             None => refuse(
                 "contains a report.json that this version of evoring did not write, so it is left untouched",
@@ -287,7 +288,7 @@ mod tests {
     }
 
     /// Stages the results of a run; each file contains the run's name.
-    fn write(out: &OutFolder, run: &str, files: &[&str]) -> Vec<String> {
+    fn write(out: &OutputDir, run: &str, files: &[&str]) -> Vec<String> {
         for name in files {
             let path = out.staging().join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -299,9 +300,9 @@ mod tests {
     }
 
     fn run(place: &Path, run: &str, files: &[&str]) -> Result<bool, Failure> {
-        let out = OutFolder::prepare(place).unwrap();
+        let out = OutputDir::prepare(place).unwrap();
         let written = write(&out, run, files);
-        out.put_in_place(&written)
+        out.commit(&written)
     }
 
     /// Returns the path and contents of every file under `folder`.
@@ -365,7 +366,7 @@ mod tests {
             fs::write(base.path().join(REPORT), &report).unwrap();
             fs::write(base.path().join("thesis.tex"), "").unwrap();
             let before = contents(base.path());
-            let failure = OutFolder::prepare(base.path()).unwrap_err();
+            let failure = OutputDir::prepare(base.path()).unwrap_err();
             assert_eq!(failure.exit, Exit::Usage);
             assert!(failure.message.contains("did not write"), "{failure}");
             assert_eq!(contents(base.path()), before, "{report}");
@@ -376,7 +377,7 @@ mod tests {
             (base.path().to_owned(), "other files"),
             (base.path().join("thesis.tex"), "not a directory"),
         ] {
-            let failure = OutFolder::prepare(&place).unwrap_err();
+            let failure = OutputDir::prepare(&place).unwrap_err();
             assert!(failure.message.contains(reason), "{failure}");
         }
         assert_eq!(contents(base.path()).len(), 1);
@@ -397,10 +398,10 @@ mod tests {
         std::os::unix::fs::symlink(&elsewhere, place.join("front.svg")).unwrap();
         let before = contents(&place);
         for name in ["fitness.svg", "front.svg", "notes/a"] {
-            let out = OutFolder::prepare(&place).unwrap();
+            let out = OutputDir::prepare(&place).unwrap();
             let staging = out.staging().to_owned();
             let files = write(&out, "2", &["model.json", name]);
-            let failure = out.put_in_place(&files).unwrap_err();
+            let failure = out.commit(&files).unwrap_err();
             assert_eq!(failure.exit, Exit::Local);
             assert!(
                 failure.message.contains("in the way")
@@ -423,11 +424,11 @@ mod tests {
         let place = base.path().join("result");
         run(&place, "1", &["model.json", "deep/a"]).unwrap();
         let before = contents(&place);
-        let out = OutFolder::prepare(&place).unwrap();
+        let out = OutputDir::prepare(&place).unwrap();
         let staging = out.staging().to_owned();
         let mut files = write(&out, "2", &["model.json"]);
         files.push("absent".to_owned());
-        let failure = out.put_in_place(&files).unwrap_err();
+        let failure = out.commit(&files).unwrap_err();
         assert!(failure.message.contains("cannot be moved"), "{failure}");
         assert_eq!(text(&staging, "model.json"), "2");
         fs::remove_dir_all(staging).unwrap();
@@ -436,14 +437,14 @@ mod tests {
 
     // After a kill during replacement, the error points to the previous results.
     #[test]
-    fn half_replaced_results_are_told() {
+    fn half_replaced_results_are_reported() {
         let base = tempfile::tempdir().unwrap();
         let place = base.path().join("result");
         let aside = place.join(format!("{PARTIAL}1-1-0")).join(EARLIER);
         fs::create_dir_all(&aside).unwrap();
         fs::write(aside.join(REPORT), report(&[REPORT])).unwrap();
         fs::write(place.join("model.json"), "1").unwrap();
-        let failure = OutFolder::prepare(&place).unwrap_err();
+        let failure = OutputDir::prepare(&place).unwrap_err();
         assert!(
             failure.message.contains(PARTIAL) && failure.message.contains(EARLIER),
             "{failure}"
@@ -457,14 +458,14 @@ mod tests {
     fn abandoned_run_leaves_no_trace() {
         let base = tempfile::tempdir().unwrap();
         let place = base.path().join("result");
-        drop(OutFolder::prepare(&place).unwrap());
+        drop(OutputDir::prepare(&place).unwrap());
         assert_eq!(fs::read_dir(base.path()).unwrap().count(), 0);
         fs::create_dir(&place).unwrap();
-        drop(OutFolder::prepare(&place).unwrap());
+        drop(OutputDir::prepare(&place).unwrap());
         assert_eq!(fs::read_dir(&place).unwrap().count(), 0);
-        std::mem::forget(OutFolder::prepare(&place).unwrap());
+        std::mem::forget(OutputDir::prepare(&place).unwrap());
         assert!(!run(&place, "1", &["model.json"]).unwrap());
-        drop(OutFolder::prepare(&place).unwrap());
+        drop(OutputDir::prepare(&place).unwrap());
         assert_eq!(text(&place, "model.json"), "1");
         assert_eq!(fs::read_dir(&place).unwrap().count(), 3);
     }

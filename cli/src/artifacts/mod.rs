@@ -8,16 +8,16 @@ pub mod report;
 
 use crate::client::Client;
 use crate::exit::{Exit, Failure};
-use crate::output::say;
+use crate::output::print_stderr;
 use crate::picture;
 use evoring_jobs::kinds;
-use evoring_jobs::report::{Files, Picture, Report, Table};
+use evoring_jobs::report::{Figure, Files, Report, Table};
 use evoring_protocol::Digest;
 use evoring_protocol::client::JobView;
 use evoring_protocol::limits::{BLOB_BYTES, DRIVER_BLOB_BYTES};
 use folder::REPORT;
 use population::{PopulationWriter, generation_number};
-use report::RunFacts;
+use report::RunMetadata;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{BufWriter, Read};
@@ -30,7 +30,7 @@ const IN_REPORT: [&str; 2] = ["result.json", "measured.json"];
 
 /// Output of [`fetch`].
 #[derive(Debug)]
-pub struct Written {
+pub struct FetchOutput {
     /// Names of the files written, in display order.
     pub files: Vec<String>,
     /// Tables to print.
@@ -38,12 +38,12 @@ pub struct Written {
 }
 
 /// A job's files, looked up in memory first and then in a directory.
-struct Fetched {
+struct JobFiles {
     memory: BTreeMap<String, Vec<u8>>,
     folder: Option<PathBuf>,
 }
 
-impl Files for Fetched {
+impl Files for JobFiles {
     fn open(&self, name: &str) -> Option<Box<dyn Read + '_>> {
         if let Some(bytes) = self.memory.get(name) {
             return Some(Box::new(bytes.as_slice()));
@@ -53,7 +53,7 @@ impl Files for Fetched {
     }
 }
 
-impl Fetched {
+impl JobFiles {
     fn report(&self, kind: &str, title: &str) -> Result<Report, Failure> {
         kinds::report(kind, title, self)
             .map_err(|error| Failure::new(Exit::Local, error.to_string()))
@@ -64,12 +64,12 @@ impl Fetched {
 pub async fn fetch(
     client: &mut Client,
     view: &JobView,
-    facts: &RunFacts,
+    facts: &RunMetadata,
     to: &Path,
-) -> Result<Written, Failure> {
+) -> Result<FetchOutput, Failure> {
     check_names(view)?;
     let mut written = vec![REPORT.to_owned()];
-    let mut files = Fetched {
+    let mut files = JobFiles {
         memory: BTreeMap::new(),
         folder: Some(to.to_owned()),
     };
@@ -99,37 +99,37 @@ pub async fn fetch(
     let shown = files
         .report(&view.kind, &view.name)
         .unwrap_or_else(|failure| {
-            say(format_args!(
+            print_stderr(format_args!(
                 "cannot render tables and plots: {}",
                 failure.message
             ));
             Report::default()
         });
-    for drawn in &shown.pictures {
+    for drawn in &shown.figures {
         let name = format!("{}.svg", drawn.name);
         match picture::draw(drawn) {
             Ok(svg) => {
                 save(to, &name, svg.as_bytes())?;
                 written.push(name);
             }
-            Err(failure) => say(format_args!("cannot draw {name}: {}", failure.message)),
+            Err(failure) => print_stderr(format_args!("cannot draw {name}: {}", failure.message)),
         }
     }
     let [result, measured] = IN_REPORT.map(|name| files.memory.get(name).map(Vec::as_slice));
     let report = report::report(view, result.unwrap_or(b"null"), measured, facts, &written)?;
     save(to, REPORT, &report)?;
-    Ok(Written {
+    Ok(FetchOutput {
         files: written,
         tables: shown.tables,
     })
 }
 
 /// Returns the plots of a possibly running job, reading at most `generations_read` generations.
-pub async fn pictures(
+pub async fn plots(
     client: &mut Client,
     view: &JobView,
     generations_read: usize,
-) -> Result<Vec<Picture>, Failure> {
+) -> Result<Vec<Figure>, Failure> {
     check_names(view)?;
     let mut memory = BTreeMap::new();
     for (name, digest) in &view.artifacts {
@@ -142,12 +142,12 @@ pub async fn pictures(
         memory.insert("population.json".to_owned(), population);
     }
     let folder = None;
-    let report = Fetched { memory, folder }.report(&view.kind, &view.name)?;
-    Ok(report.pictures)
+    let report = JobFiles { memory, folder }.report(&view.kind, &view.name)?;
+    Ok(report.figures)
 }
 
 /// Returns the plots of a results directory written by [`fetch`].
-pub fn pictures_of_folder(folder: &Path) -> Result<Vec<Picture>, Failure> {
+pub fn plots_from_dir(folder: &Path) -> Result<Vec<Figure>, Failure> {
     let path = folder.join(REPORT);
     let missing = || {
         Failure::usage(format!(
@@ -169,11 +169,11 @@ pub fn pictures_of_folder(folder: &Path) -> Result<Vec<Picture>, Failure> {
         }
     }
     let text = |name: &str| report["run"][name].as_str().unwrap_or_default();
-    let files = Fetched {
+    let files = JobFiles {
         memory,
         folder: Some(folder.to_owned()),
     };
-    Ok(files.report(text("kind"), text("name"))?.pictures)
+    Ok(files.report(text("kind"), text("name"))?.figures)
 }
 
 /// Validates artifact names, which are used as file paths.
@@ -237,7 +237,7 @@ fn generations(view: &JobView) -> Result<Vec<(&str, Digest)>, Failure> {
     Ok(numbered.into_iter().map(|(_, artifact)| artifact).collect())
 }
 
-/// Returns the number of generations that a job has written, and how many of them [`pictures`]
+/// Returns the number of generations that a job has written, and how many of them [`plots`]
 /// reads given the limit `most`.
 pub fn generations_read(view: &JobView, most: usize) -> (usize, usize) {
     let names = view.artifacts.iter().map(|(name, _)| name);

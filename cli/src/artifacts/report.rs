@@ -19,7 +19,7 @@ const REPORT_BYTES: u64 = 3 * DRIVER_BLOB_BYTES as u64;
 
 /// Run metadata: everything that may differ between two runs of the same job.
 #[derive(Debug, Clone, Default)]
-pub struct RunFacts {
+pub struct RunMetadata {
     /// Workers known to the cluster when the job completed.
     pub workers: Vec<WorkerView>,
     /// Number of process restarts in a local cluster; `None` for other clusters.
@@ -35,7 +35,7 @@ pub fn report(
     view: &JobView,
     result: &[u8],
     measured: Option<&[u8]>,
-    facts: &RunFacts,
+    facts: &RunMetadata,
     files: &[String],
 ) -> Result<Vec<u8>, Failure> {
     let check = |name: &str, bytes: &[u8]| {
@@ -73,7 +73,7 @@ pub fn files_of(path: &Path) -> Option<Vec<String>> {
     (report.format == FORMAT && files.iter().all(|name| is_plain(name))).then_some(files)
 }
 
-fn run(view: &JobView, measured: Option<Value>, facts: &RunFacts, files: &[String]) -> Value {
+fn run(view: &JobView, measured: Option<Value>, facts: &RunMetadata, files: &[String]) -> Value {
     let seconds =
         |from: Option<u64>, to: Option<u64>| Some(to?.saturating_sub(from?) as f64 / 1_000.0);
     json!({
@@ -112,9 +112,9 @@ mod tests {
             &view(),
             result,
             Some(b"{\"rows\":[]}"),
-            &RunFacts {
+            &RunMetadata {
                 restarts: Some(2),
-                ..RunFacts::default()
+                ..RunMetadata::default()
             },
             &["report.json".to_owned(), "deep/model.json".to_owned()],
         )
@@ -131,6 +131,6 @@ mod tests {
         let value: Value = serde_json::from_str(&text).unwrap();
         assert_eq!(value["run"]["restarts"], 2);
         assert_eq!(value["run"]["measured"]["rows"], json!([]));
-        assert!(report(&view(), b"{", None, &RunFacts::default(), &[]).is_err());
+        assert!(report(&view(), b"{", None, &RunMetadata::default(), &[]).is_err());
     }
 }

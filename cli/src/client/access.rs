@@ -2,11 +2,12 @@
 //! files.
 
 use crate::exit::Failure;
-use crate::output::say;
+use crate::output::print_stderr;
 use evoring_jobs::job_file::refuse_tilde;
 use evoring_protocol::client::{ClientReply, ClientRequest, is_address};
 use evoring_protocol::transport::{
-    Announcement, Connection, Connector, Identity, Role, is_renewal_due, look_up, renew, small_file,
+    Announcement, Connection, Connector, Identity, Role, is_renewal_due, look_up, read_small_file,
+    renew,
 };
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fs::Permissions;
@@ -20,14 +21,14 @@ use tokio::time::timeout;
 /// Maximum size of a cluster file.
 const FILE_BYTES: u64 = 64 << 10;
 /// Age at which the saved list of coordinators is refreshed.
-const LEARN: Duration = Duration::from_secs(60);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 /// Refresh age for a list with a single coordinator: others may have just joined, and the client
 /// needs them to survive its loss.
-const LEARN_OTHERS: Duration = Duration::from_secs(2);
+const SINGLE_REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout for refreshing the list of coordinators.
-const LEARN_TIMEOUT: Duration = Duration::from_millis(500);
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of coordinators in a cluster file.
-const COORDINATORS: usize = 16;
+const MAX_COORDINATORS: usize = 16;
 
 /// The cluster file, written by `evoring local` or by an operator. Relative paths are resolved
 /// against the file's directory.
@@ -95,7 +96,7 @@ impl ClusterFile {
 #[derive(Debug, Clone)]
 pub struct Access {
     /// Address source of each coordinator.
-    places: Vec<Place>,
+    places: Vec<CoordinatorSource>,
     connector: Connector,
     identity: Identity,
     /// Directory containing the identity.
@@ -105,12 +106,12 @@ pub struct Access {
 }
 
 #[derive(Debug, Clone)]
-enum Place {
+enum CoordinatorSource {
     Announced(PathBuf),
     Listed(String),
 }
 
-impl Place {
+impl CoordinatorSource {
     fn announcement(&self) -> Option<Announcement> {
         match self {
             Self::Announced(path) => Announcement::read(path).ok(),
@@ -127,7 +128,7 @@ impl Access {
     pub fn from_file(path: &Path) -> Result<Self, Failure> {
         let wrong =
             |reason: String| Failure::usage(format!("cluster file {}: {reason}", path.display()));
-        let text = small_file(path, FILE_BYTES).map_err(|error| {
+        let text = read_small_file(path, FILE_BYTES).map_err(|error| {
             wrong(format!(
                 "{error}; `evoring local` prints the path of its cluster file"
             ))
@@ -136,9 +137,9 @@ impl Access {
             wrong(format!("{error}; expected {{\"announce\": FILE, \"identity\": DIR}} or {{\"coordinators\": [\"HOST:PORT\"], \"identity\": DIR}}"))
         })?;
         let count = file.coordinators.len().max(file.announce.len());
-        if count > COORDINATORS {
+        if count > MAX_COORDINATORS {
             return Err(wrong(format!(
-                "{count} coordinators: at most {COORDINATORS}"
+                "{count} coordinators: at most {MAX_COORDINATORS}"
             )));
         }
         for path in [&file.identity].into_iter().chain(&file.announce) {
@@ -152,9 +153,14 @@ impl Access {
         let is_ours = file.cluster.is_some() && file.announce.is_empty();
         let beside = path.parent().unwrap_or(Path::new("."));
         let announced = file.announce.iter().map(|path| beside.join(path));
-        let mut places: Vec<Place> = announced.map(Place::Announced).collect();
+        let mut places: Vec<CoordinatorSource> =
+            announced.map(CoordinatorSource::Announced).collect();
         if places.is_empty() {
-            places = file.coordinators.into_iter().map(Place::Listed).collect();
+            places = file
+                .coordinators
+                .into_iter()
+                .map(CoordinatorSource::Listed)
+                .collect();
         }
         if places.is_empty() {
             return Err(wrong(
@@ -167,7 +173,7 @@ impl Access {
         let (connector, identity) = loaded.map_err(|error| wrong(error.to_string()))?;
         let connector = match places.len() {
             1 => connector,
-            _ => connector.watchful(),
+            _ => connector.with_fast_failover(),
         };
         Ok(Self {
             places,
@@ -189,26 +195,29 @@ impl Access {
     }
 
     /// Returns how long the list of coordinators stays fresh.
-    pub(super) fn is_good_for(&self) -> Duration {
+    pub(super) fn refresh_interval(&self) -> Duration {
         match self.is_group() {
-            true => LEARN,
-            false => LEARN_OTHERS,
+            true => REFRESH_INTERVAL,
+            false => SINGLE_REFRESH_INTERVAL,
         }
     }
 
     /// Refreshes the list of coordinators over `connection`, and renews the certificate once half
     /// its lifetime has passed.
-    pub(super) async fn keep_up(&mut self, connection: &Connection) {
+    pub(super) async fn refresh(&mut self, connection: &Connection) {
         if let Some(path) = &self.listed_in {
             // An unresponsive coordinator must not delay the user's request.
-            let learned = timeout(LEARN_TIMEOUT, learn(connection, path, self.is_good_for()));
+            let learned = timeout(
+                REFRESH_TIMEOUT,
+                refresh_coordinators(connection, path, self.refresh_interval()),
+            );
             match learned
                 .await
                 .unwrap_or(Ok(()))
                 .and_then(|()| Self::from_file(path))
             {
                 Ok(access) => *self = access,
-                Err(failure) => say(format_args!("evoring: {failure}")),
+                Err(failure) => print_stderr(format_args!("evoring: {failure}")),
             }
         }
         // Operator certificates effectively never expire.
@@ -217,7 +226,7 @@ impl Access {
             && is_renewal_due(&self.folder).unwrap_or(false)
             && let Err(error) = renew(connection, &self.folder).await
         {
-            say(format_args!(
+            print_stderr(format_args!(
                 "evoring: the certificate in {} expires soon and could not be renewed: {error}",
                 self.folder.display()
             ));
@@ -237,7 +246,10 @@ impl Access {
     /// Reads the current announcements; an entry is `None` if its file is missing or its address is
     /// static.
     pub fn announced(&self) -> Announcements {
-        self.places.iter().map(Place::announcement).collect()
+        self.places
+            .iter()
+            .map(CoordinatorSource::announcement)
+            .collect()
     }
 
     /// Reads the current announcement of one coordinator.
@@ -248,7 +260,7 @@ impl Access {
     /// Returns whether addresses come from announcement files, so that a stale one may soon be
     /// updated.
     pub fn is_announced(&self) -> bool {
-        matches!(self.places[..], [Place::Announced(_), ..])
+        matches!(self.places[..], [CoordinatorSource::Announced(_), ..])
     }
 
     /// Returns the addresses to try, in order, or the reason that there are none.
@@ -257,9 +269,13 @@ impl Access {
         let mut problems = Vec::new();
         for (place, announcement) in self.places.iter().zip(announced) {
             match (place, announcement) {
-                (Place::Announced(_), Some(announcement)) => addresses.push(announcement.listen),
-                (Place::Announced(path), None) => problems.push(path.display().to_string()),
-                (Place::Listed(name), _) => match look_up(name).await {
+                (CoordinatorSource::Announced(_), Some(announcement)) => {
+                    addresses.push(announcement.listen)
+                }
+                (CoordinatorSource::Announced(path), None) => {
+                    problems.push(path.display().to_string())
+                }
+                (CoordinatorSource::Listed(name), _) => match look_up(name).await {
                     Ok(found) => addresses.extend(found),
                     Err(error) => problems.push(format!("{name}: {error}")),
                 },
@@ -279,7 +295,11 @@ impl Access {
 }
 
 /// Updates the coordinator list in a cluster file if the file is older than `after`.
-async fn learn(connection: &Connection, path: &Path, after: Duration) -> Result<(), Failure> {
+async fn refresh_coordinators(
+    connection: &Connection,
+    path: &Path,
+    after: Duration,
+) -> Result<(), Failure> {
     let written = std::fs::metadata(path).and_then(|file| file.modified());
     let age = written.map(|time| time.elapsed().unwrap_or_default());
     if age.is_ok_and(|age| age < after) {
@@ -296,7 +316,7 @@ async fn learn(connection: &Connection, path: &Path, after: Duration) -> Result<
         return Ok(());
     };
     let local = |error: std::io::Error| Failure::local(path.display(), error);
-    let text = small_file(path, FILE_BYTES).map_err(local)?;
+    let text = read_small_file(path, FILE_BYTES).map_err(local)?;
     let file = serde_json::from_slice(&text).map_err(|error| local(error.into()))?;
     let members = view.members.into_iter().map(|member| member.address);
     let coordinators: Vec<String> = members.filter(|address| is_address(address)).collect();

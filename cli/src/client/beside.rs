@@ -1,13 +1,13 @@
 //! Hedged requests, for when a coordinator does not respond.
 //!
-//! CLIENT-4: a coordinator that is silent for [`SILENCE`] may be dead or just slow. The client
+//! CLIENT-4: a coordinator that is silent for [`HEDGE_DELAY`] may be dead or just slow. The client
 //! polls the other coordinators with backoff, also sends the request to one that reports itself as
 //! leader, and takes the first response. Timely requests and non-idempotent requests are never
 //! hedged.
 
 use super::access::Access;
-use super::{Current, GROUP_CONNECT, Replies, RequestError, seen};
-use crate::client::group::{is_told_by_leader, leader};
+use super::{ActiveConnection, GROUP_CONNECT, Replies, RequestError, seen};
+use crate::client::group::{is_from_leader, leader};
 use evoring_protocol::client::{ClientReply, ClientRequest, ClusterView};
 use evoring_protocol::transport::{Connection, Connector, Role, TransportError, look_up};
 use std::collections::BTreeSet;
@@ -16,37 +16,37 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 
 /// Delay before hedging: longer than a durable write in a healthy group, shorter than an election.
-pub(super) const SILENCE: Duration = Duration::from_millis(150);
+pub(super) const HEDGE_DELAY: Duration = Duration::from_millis(150);
 /// Initial interval between leader probes; an election takes less than half a second.
-const FIRST_ROUND: Duration = Duration::from_millis(40);
+const MIN_PROBE_INTERVAL: Duration = Duration::from_millis(40);
 /// Maximum probe interval, and the delay after a hedged request fails.
-const LAST_ROUND: Duration = Duration::from_millis(500);
+const MAX_PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of addresses to probe, from the cluster file and from leader hints.
-const ADDRESSES: usize = 32;
+const MAX_PROBED_ADDRESSES: usize = 32;
 
-/// Waits for [`SILENCE`], then sends `request` to another coordinator that is leader and returns
+/// Waits for [`HEDGE_DELAY`], then sends `request` to another coordinator that is leader and returns
 /// that connection and the response. Never completes if there is none. Cancel-safe, because
 /// `request` is idempotent.
-pub(super) async fn ask_beside(
+pub(super) async fn hedge_request(
     access: &Access,
-    asked: &Current,
+    asked: &ActiveConnection,
     request: &ClientRequest,
-) -> (Current, Result<ClientReply, RequestError>) {
-    tokio::time::sleep(SILENCE).await;
+) -> (ActiveConnection, Result<ClientReply, RequestError>) {
+    tokio::time::sleep(HEDGE_DELAY).await;
     loop {
         let connection = other_leader(access, &asked.connection).await;
-        let current = Current {
+        let current = ActiveConnection {
             seen: seen(access.announced(), connection.remote_address()),
             connection,
         };
         let answer = match Replies::open(access.clone(), current.clone(), request).await {
             Ok(mut replies) => replies.first().await,
-            Err(error) => Err(RequestError::of_transport(&error, access.is_announced())),
+            Err(error) => Err(RequestError::from_transport(&error, access.is_announced())),
         };
         match answer {
             // The new leader was deposed or died; the original coordinator may still respond.
-            Err(RequestError::Elsewhere { .. } | RequestError::Temporary(_)) => {
-                tokio::time::sleep(LAST_ROUND).await;
+            Err(RequestError::NotLeader { .. } | RequestError::Temporary(_)) => {
+                tokio::time::sleep(MAX_PROBE_INTERVAL).await;
             }
             answer => return (current, answer),
         }
@@ -61,28 +61,28 @@ async fn other_leader(access: &Access, asked: &Connection) -> Connection {
     let mut next = access.addresses(&access.announced()).await;
     loop {
         for address in next.unwrap_or_default() {
-            if addresses.len() < ADDRESSES && addresses.insert(address) {
+            if addresses.len() < MAX_PROBED_ADDRESSES && addresses.insert(address) {
                 let probe = Probe {
                     connector: access.connector().clone(),
                     asked: asked.peer().name.clone(),
                     address,
                     connection: None,
-                    pause: FIRST_ROUND,
+                    pause: MIN_PROBE_INTERVAL,
                 };
-                probes.spawn(probe.look());
+                probes.spawn(probe.run());
             }
         }
         let Some(looked) = probes.join_next().await else {
             return std::future::pending().await;
         };
         next = match looked {
-            Ok((_, Told::Leads(connection))) => return connection,
-            Ok((mut probe, Told::Names(named))) => {
+            Ok((_, ProbeOutcome::IsLeader(connection))) => return connection,
+            Ok((mut probe, ProbeOutcome::Hint(named))) => {
                 let pause = probe.pause;
-                probe.pause = LAST_ROUND.min(pause * 9 / 8);
+                probe.pause = MAX_PROBE_INTERVAL.min(pause * 9 / 8);
                 probes.spawn(async move {
                     tokio::time::sleep(pause).await;
-                    probe.look().await
+                    probe.run().await
                 });
                 Ok(named)
             }
@@ -104,28 +104,30 @@ struct Probe {
 }
 
 /// Result of a leader probe.
-enum Told {
+enum ProbeOutcome {
     /// The probed coordinator is the leader.
-    Leads(Connection),
+    IsLeader(Connection),
     /// Addresses of the leader; empty if it is unknown or is the unresponsive coordinator.
-    Names(Vec<SocketAddr>),
+    Hint(Vec<SocketAddr>),
 }
 
 impl Probe {
-    async fn look(mut self) -> (Self, Told) {
+    async fn run(mut self) -> (Self, ProbeOutcome) {
         let told = match tokio::time::timeout(GROUP_CONNECT, self.view()).await {
             Ok(Ok(Some((connection, view)))) => {
                 let leader = leader(&view).filter(|leader| leader.name != self.asked);
                 match leader {
-                    Some(_) if is_told_by_leader(&view) => Told::Leads(connection),
-                    Some(leader) => Told::Names(look_up(&leader.address).await.unwrap_or_default()),
-                    None => Told::Names(Vec::new()),
+                    Some(_) if is_from_leader(&view) => ProbeOutcome::IsLeader(connection),
+                    Some(leader) => {
+                        ProbeOutcome::Hint(look_up(&leader.address).await.unwrap_or_default())
+                    }
+                    None => ProbeOutcome::Hint(Vec::new()),
                 }
             }
             // No valid response; a later probe may succeed.
             _ => {
                 self.connection = None;
-                Told::Names(Vec::new())
+                ProbeOutcome::Hint(Vec::new())
             }
         };
         (self, told)
@@ -137,7 +139,7 @@ impl Probe {
             None => {
                 let connect =
                     self.connector
-                        .connect_within(GROUP_CONNECT, self.address, Role::Coordinator);
+                        .connect_timeout(GROUP_CONNECT, self.address, Role::Coordinator);
                 connect.await?
             }
         };

@@ -12,7 +12,7 @@ pub fn leader(view: &ClusterView) -> Option<&MemberView> {
 }
 
 /// Returns whether the view came from the leader, which alone knows the replication progress.
-pub fn is_told_by_leader(view: &ClusterView) -> bool {
+pub fn is_from_leader(view: &ClusterView) -> bool {
     leader(view).is_some_and(|leader| leader.name == view.answered_by)
 }
 
@@ -34,12 +34,12 @@ impl Client {
         let mut best: Option<ClusterView> = None;
         // One attempt per coordinator, one for the last hint, and one for a stale hint.
         for _ in 0..self.access.coordinators() + 2 {
-            let view = match self.try_ask(&ClientRequest::Cluster).await {
+            let view = match self.try_request(&ClientRequest::Cluster).await {
                 Ok(ClientReply::Cluster(view)) => *view,
-                Ok(other) => return Err(RequestError::Final(unexpected("Cluster", &other))),
+                Ok(other) => return Err(RequestError::Permanent(unexpected("Cluster", &other))),
                 Err(error) => return best.ok_or(error),
             };
-            if is_told_by_leader(&view) {
+            if is_from_leader(&view) {
                 return Ok(view);
             }
             let leader = leader(&view).map(|leader| LeaderHint {
@@ -47,7 +47,8 @@ impl Client {
                 address: leader.address.clone(),
             });
             if let Some(asked) = self.address() {
-                self.heed(&RequestError::Elsewhere { asked, leader }).await;
+                self.handle_error(&RequestError::NotLeader { asked, leader })
+                    .await;
             }
             let knowledge = |view: &ClusterView| (!view.members.is_empty(), view.term, view.commit);
             if best
@@ -62,7 +63,7 @@ impl Client {
 
     /// Sends a non-idempotent request, retrying only if it was definitely not executed. Returns
     /// `None` if the outcome is unknown.
-    pub async fn ask_unrepeated(
+    pub async fn request_at_most_once(
         &mut self,
         request: &ClientRequest,
     ) -> Result<Option<ClientReply>, Failure> {
@@ -70,7 +71,7 @@ impl Client {
         loop {
             let error = match self.connection().await {
                 Err(error) => error,
-                Ok(current) => match self.ask_on(current, request).await {
+                Ok(current) => match self.request_on(current, request).await {
                     Ok(reply) => return Ok(Some(reply)),
                     Err(RequestError::Temporary(_)) => return Ok(None),
                     Err(error) => error,

@@ -1,6 +1,6 @@
 //! Cluster client: sends requests to the leader and retries across restarts and failovers.
 //!
-//! CLIENT-1: all requests except those of [`Client::ask_unrepeated`] are idempotent (a submission
+//! CLIENT-1: all requests except those of [`Client::request_at_most_once`] are idempotent (a submission
 //! carries a key), so they are retried if the response is lost.
 //! CLIENT-2: a coordinator that restarts at a new address is detected from its announcement,
 //! without waiting for the old connection to time out.
@@ -16,14 +16,15 @@ mod request_error;
 mod store;
 
 pub use access::{Access, ClusterFile};
-pub use group::{is_told_by_leader, leader};
+pub use group::{is_from_leader, leader};
 pub use request_error::{RequestError, unexpected};
 
 use crate::exit::{Exit, Failure};
 use access::Announcements;
 use evoring_protocol::client::{ClientReply, ClientRequest};
 use evoring_protocol::transport::{
-    Announcement, CONNECT_TIMEOUT, Connection, Identity, Role, Search, TransportError, look_up,
+    Announcement, CONNECT_TIMEOUT, Connection, Identity, LeaderDiscovery, Role, TransportError,
+    look_up,
 };
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -45,31 +46,31 @@ const RETRY: Duration = Duration::from_millis(150);
 const FIRST_RETRY: Duration = Duration::from_millis(40);
 const FIRST_RETRIES: u32 = 15;
 /// Interval for polling announcements while a request is pending.
-const LOOK: Duration = Duration::from_millis(200);
+const ANNOUNCEMENT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A client of one cluster.
 #[derive(Debug)]
 pub struct Client {
     access: Access,
     timeout: Duration,
-    current: Option<Current>,
+    current: Option<ActiveConnection>,
     /// Time of the last refresh of the coordinator list.
-    kept_up: Instant,
-    search: Search,
+    refreshed_at: Instant,
+    search: LeaderDiscovery,
     /// Whether to skip the delay before the next attempt.
-    at_once: bool,
+    retry_immediately: bool,
     /// Number of consecutive errors.
     errors: u32,
 }
 
 #[derive(Debug, Clone)]
-struct Current {
+struct ActiveConnection {
     connection: Connection,
-    seen: Seen,
+    seen: SourceAnnouncement,
 }
 
 /// Index and contents of the announcement that a connection was made from, if any.
-type Seen = Option<(usize, Announcement)>;
+type SourceAnnouncement = Option<(usize, Announcement)>;
 
 impl Client {
     /// Creates a client that fails if the cluster is unresponsive for `timeout`.
@@ -78,9 +79,9 @@ impl Client {
             access,
             timeout,
             current: None,
-            kept_up: Instant::now(),
-            search: Search::default(),
-            at_once: false,
+            refreshed_at: Instant::now(),
+            search: LeaderDiscovery::default(),
+            retry_immediately: false,
             errors: 0,
         }
     }
@@ -106,10 +107,10 @@ impl Client {
     }
 
     /// Sends a request with retries and returns its reply. An error reply becomes a `Failure`.
-    pub async fn ask(&mut self, request: &ClientRequest) -> Result<ClientReply, Failure> {
+    pub async fn request(&mut self, request: &ClientRequest) -> Result<ClientReply, Failure> {
         let began = Instant::now();
         loop {
-            match self.try_ask(request).await {
+            match self.try_request(request).await {
                 Ok(reply) => return Ok(reply),
                 Err(error) => self.wait_or_fail(error, began).await?,
             }
@@ -117,36 +118,39 @@ impl Client {
     }
 
     /// Sends a request once, ignoring the client's timeout. Errors must be passed to
-    /// [`Client::heed`]. Cancel-safe, because requests are idempotent (CLIENT-1).
-    pub async fn try_ask(&mut self, request: &ClientRequest) -> Result<ClientReply, RequestError> {
+    /// [`Client::handle_error`]. Cancel-safe, because requests are idempotent (CLIENT-1).
+    pub async fn try_request(
+        &mut self,
+        request: &ClientRequest,
+    ) -> Result<ClientReply, RequestError> {
         let current = self.connection().await?;
         let access = self.access.clone();
         let asked = current.clone();
         let (current, answer) = tokio::select! {
             biased;
-            answer = self.ask_on(current, request) => return answer,
-            answered = beside::ask_beside(&access, &asked, request) => answered,
+            answer = self.request_on(current, request) => return answer,
+            answered = beside::hedge_request(&access, &asked, request) => answered,
         };
         self.current = Some(current);
         if answer.is_ok() {
-            self.found();
+            self.record_success();
         }
         answer
     }
 
-    async fn ask_on(
+    async fn request_on(
         &mut self,
-        current: Current,
+        current: ActiveConnection,
         request: &ClientRequest,
     ) -> Result<ClientReply, RequestError> {
         let mut replies = self.open_on(current, request).await?;
         let reply = replies.first().await?;
-        self.found();
+        self.record_success();
         Ok(reply)
     }
 
-    fn found(&mut self) {
-        self.search.found();
+    fn record_success(&mut self) {
+        self.search.on_leader_found();
         self.errors = 0;
     }
 
@@ -173,16 +177,16 @@ impl Client {
             true => self.timeout.max(GROUP_TIMEOUT),
             false => self.timeout,
         };
-        if matches!(error, RequestError::Final(_)) || began.elapsed() >= timeout {
+        if matches!(error, RequestError::Permanent(_)) || began.elapsed() >= timeout {
             return Err(error.into_failure());
         }
-        tokio::time::sleep(self.heed(&error).await).await;
+        tokio::time::sleep(self.handle_error(&error).await).await;
         Ok(())
     }
 
     /// Updates the leader search after an error and returns the delay before the next attempt.
-    pub async fn heed(&mut self, error: &RequestError) -> Duration {
-        if let RequestError::Elsewhere { asked, leader } = error {
+    pub async fn handle_error(&mut self, error: &RequestError) -> Duration {
+        if let RequestError::NotLeader { asked, leader } = error {
             let hinted = match leader {
                 // If the hint does not resolve, try the other coordinators.
                 Some(leader) => look_up(&leader.address).await.unwrap_or_default(),
@@ -192,7 +196,7 @@ impl Client {
         }
         self.leave_lost();
         self.errors = self.errors.saturating_add(1);
-        match std::mem::take(&mut self.at_once) {
+        match std::mem::take(&mut self.retry_immediately) {
             true => Duration::ZERO,
             false if self.errors <= FIRST_RETRIES => FIRST_RETRY,
             false => RETRY,
@@ -213,7 +217,7 @@ impl Client {
 
     async fn open_on(
         &mut self,
-        current: Current,
+        current: ActiveConnection,
         request: &ClientRequest,
     ) -> Result<Replies, RequestError> {
         let access = self.access.clone();
@@ -228,12 +232,12 @@ impl Client {
     }
 
     /// Returns the current connection, or connects to the most likely leader that responds.
-    async fn connection(&mut self) -> Result<Current, RequestError> {
+    async fn connection(&mut self) -> Result<ActiveConnection, RequestError> {
         self.leave_lost();
         if let Some(current) = self.current.clone() {
-            if self.kept_up.elapsed() >= self.access.is_good_for() {
-                self.kept_up = Instant::now();
-                self.access.keep_up(&current.connection).await;
+            if self.refreshed_at.elapsed() >= self.access.refresh_interval() {
+                self.refreshed_at = Instant::now();
+                self.access.refresh(&current.connection).await;
             }
             return Ok(current);
         }
@@ -254,17 +258,20 @@ impl Client {
         };
         match connected {
             Ok(connection) => {
-                self.kept_up = Instant::now();
-                self.access.keep_up(&connection).await;
-                let current = Current {
+                self.refreshed_at = Instant::now();
+                self.access.refresh(&connection).await;
+                let current = ActiveConnection {
                     seen: seen(announced, connection.remote_address()),
                     connection,
                 };
                 Ok(self.current.insert(current).clone())
             }
             Err(failures) => {
-                self.search.nobody();
-                Err(RequestError::of_all(&failures, self.access.is_announced()))
+                self.search.on_unreachable();
+                Err(RequestError::from_attempts(
+                    &failures,
+                    self.access.is_announced(),
+                ))
             }
         }
     }
@@ -279,7 +286,7 @@ impl Client {
         if let Some(address) = self.address() {
             self.leave(address, Vec::new());
         }
-        RequestError::of_transport(error, self.access.is_announced())
+        RequestError::from_transport(error, self.access.is_announced())
     }
 
     /// Drops the current connection if it is closed or its coordinator has moved.
@@ -298,7 +305,7 @@ impl Client {
             self.current = None;
         }
         let known = self.access.coordinators();
-        self.at_once = self.search.elsewhere(left, hinted, known);
+        self.retry_immediately = self.search.on_not_leader(left, hinted, known);
     }
 }
 
@@ -307,13 +314,13 @@ impl Client {
 pub struct Replies {
     queue: mpsc::Receiver<Result<ClientReply, TransportError>>,
     access: Access,
-    current: Current,
+    current: ActiveConnection,
 }
 
 impl Replies {
     async fn open(
         access: Access,
-        current: Current,
+        current: ActiveConnection,
         request: &ClientRequest,
     ) -> Result<Self, TransportError> {
         let (mut sender, receiver) = current.connection.open().await?;
@@ -345,12 +352,12 @@ impl Replies {
             Some(Ok(ClientReply::Error(error))) => {
                 Err(RequestError::refused(&error, self.access.is_group()))
             }
-            Some(Ok(ClientReply::NotLeader { leader })) => Err(RequestError::Elsewhere {
+            Some(Ok(ClientReply::NotLeader { leader })) => Err(RequestError::NotLeader {
                 asked: self.current.connection.remote_address(),
                 leader,
             }),
             Some(Ok(reply)) => Ok(Some(reply)),
-            Some(Err(error)) => Err(RequestError::of_transport(
+            Some(Err(error)) => Err(RequestError::from_transport(
                 &error,
                 self.access.is_announced(),
             )),
@@ -363,7 +370,7 @@ fn has_moved() -> RequestError {
 }
 
 /// Finds the announcement for `address`.
-fn seen(announced: Announcements, address: SocketAddr) -> Seen {
+fn seen(announced: Announcements, address: SocketAddr) -> SourceAnnouncement {
     let mut numbered = announced.into_iter().enumerate();
     numbered.find_map(|(index, announcement)| {
         let announcement = announcement.filter(|announcement| announcement.listen == address)?;
@@ -372,22 +379,22 @@ fn seen(announced: Announcements, address: SocketAddr) -> Seen {
 }
 
 /// Returns whether the connected coordinator now announces a different process or address.
-fn is_moved(access: &Access, seen: &Seen) -> bool {
+fn is_moved(access: &Access, seen: &SourceAnnouncement) -> bool {
     seen.as_ref()
         .is_some_and(|(index, seen)| access.announced_at(*index).is_some_and(|now| now != *seen))
 }
 
 /// Waits until the coordinator moves; never completes if its address is static.
-async fn moved(access: &Access, seen: &Seen) {
+async fn moved(access: &Access, seen: &SourceAnnouncement) {
     while !is_moved(access, seen) {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(ANNOUNCEMENT_POLL_INTERVAL).await;
     }
 }
 
 /// Waits until any coordinator's announcement changes.
 async fn changed(access: &Access, announced: &Announcements) {
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(ANNOUNCEMENT_POLL_INTERVAL).await;
         let mut pairs = access.announced().into_iter().zip(announced);
         if pairs.any(|(now, before)| now.is_some() && now != *before) {
             return;

@@ -14,24 +14,26 @@ pub enum RequestError {
     Temporary(Failure),
     /// The coordinator responded but is temporarily unable to serve the request. A write may have
     /// been executed before it lost leadership or ran out of disk space; other requests were not.
-    NotNow(Failure),
+    Unavailable(Failure),
     /// The coordinator is not the leader and did not execute the request.
-    Elsewhere {
+    NotLeader {
         /// Address of the coordinator that responded.
         asked: SocketAddr,
         /// Current leader, if that coordinator knows it.
         leader: Option<LeaderHint>,
     },
     /// Retrying cannot succeed.
-    Final(Failure),
+    Permanent(Failure),
 }
 
 impl RequestError {
     /// Converts the error into the failure to report once the timeout has expired.
     pub fn into_failure(self) -> Failure {
         match self {
-            Self::Temporary(failure) | Self::NotNow(failure) | Self::Final(failure) => failure,
-            Self::Elsewhere {
+            Self::Temporary(failure) | Self::Unavailable(failure) | Self::Permanent(failure) => {
+                failure
+            }
+            Self::NotLeader {
                 asked,
                 leader: None,
             } => Failure::new(
@@ -40,7 +42,7 @@ impl RequestError {
                     "no leader is elected, according to the coordinator at {asked}: a majority may be down; see `evoring cluster status`"
                 ),
             ),
-            Self::Elsewhere {
+            Self::NotLeader {
                 asked,
                 leader: Some(leader),
             } => Failure::new(
@@ -63,15 +65,15 @@ impl RequestError {
     pub(super) fn refused(error: &RemoteError, is_group: bool) -> Self {
         let failure = Failure::refused(error);
         match error.code {
-            ErrorCode::NotReady | ErrorCode::Busy => Self::NotNow(failure),
-            ErrorCode::ReadOnly if is_group => Self::NotNow(failure),
-            _ => Self::Final(failure),
+            ErrorCode::NotReady | ErrorCode::Busy => Self::Unavailable(failure),
+            ErrorCode::ReadOnly if is_group => Self::Unavailable(failure),
+            _ => Self::Permanent(failure),
         }
     }
 
     /// Classifies a transport error. An announced port may briefly belong to another process, so a
     /// wrong peer there is retryable.
-    pub(super) fn of_transport(error: &TransportError, is_announced: bool) -> Self {
+    pub(super) fn from_transport(error: &TransportError, is_announced: bool) -> Self {
         let failure = |exit| Failure::new(exit, error.to_string());
         match error {
             TransportError::OtherCluster { .. }
@@ -87,26 +89,26 @@ impl RequestError {
             | TransportError::Expired { .. }
             | TransportError::Refused { .. }
             | TransportError::NoCertificate { .. }
-            | TransportError::Codec { .. } => Self::Final(failure(Exit::Refused)),
-            TransportError::Identity(_) => Self::Final(failure(Exit::Usage)),
+            | TransportError::Codec { .. } => Self::Permanent(failure(Exit::Refused)),
+            TransportError::Identity(_) => Self::Permanent(failure(Exit::Usage)),
             _ => Self::Temporary(failure(Exit::Unreachable)),
         }
     }
 
     /// Combines the errors of concurrent connection attempts; the result is permanent only if all
     /// are.
-    pub(super) fn of_all(failures: &[TransportError], is_announced: bool) -> Self {
+    pub(super) fn from_attempts(failures: &[TransportError], is_announced: bool) -> Self {
         let errors: Vec<Self> = failures
             .iter()
-            .map(|failure| Self::of_transport(failure, is_announced))
+            .map(|failure| Self::from_transport(failure, is_announced))
             .collect();
         let all: Vec<String> = failures.iter().map(ToString::to_string).collect();
         let all = all.join("; ");
-        let is_final = |error: &&Self| matches!(error, Self::Final(_));
+        let is_final = |error: &&Self| matches!(error, Self::Permanent(_));
         match errors.iter().find(|error| !is_final(error)) {
             Some(error) => Self::Temporary(Failure::new(error.clone().into_failure().exit, all)),
             None => match errors.into_iter().next() {
-                Some(error) => Self::Final(Failure::new(error.into_failure().exit, all)),
+                Some(error) => Self::Permanent(Failure::new(error.into_failure().exit, all)),
                 None => Self::unreachable("no address"),
             },
         }
@@ -134,7 +136,7 @@ mod tests {
     #[test]
     fn final_only_if_all_are() {
         let address = SocketAddr::from(([127, 0, 0, 1], 1));
-        let silent = || TransportError::NoAnswer {
+        let silent = || TransportError::ConnectTimeout {
             address,
             expected: Role::Coordinator,
             waited: Duration::from_secs(2),
@@ -143,24 +145,24 @@ mod tests {
             address,
             whose: "the peer's",
         };
-        let error = RequestError::of_all(&[expired(), silent()], false);
+        let error = RequestError::from_attempts(&[expired(), silent()], false);
         let RequestError::Temporary(failure) = error else {
             panic!("{error:?}")
         };
         assert_eq!(failure.exit, Exit::Unreachable);
         assert!(failure.message.contains("has expired") && failure.message.contains("2.0 s"));
-        let error = RequestError::of_all(&[expired(), expired()], false);
+        let error = RequestError::from_attempts(&[expired(), expired()], false);
         assert!(
-            matches!(&error, RequestError::Final(failure) if failure.exit == Exit::Refused),
+            matches!(&error, RequestError::Permanent(failure) if failure.exit == Exit::Refused),
             "{error:?}"
         );
     }
 
     // A not-leader reply is reported in terms of its cause, with or without a known leader.
     #[test]
-    fn elsewhere_says_what_it_means() {
+    fn not_leader_message_names_the_cause() {
         let asked = SocketAddr::from(([127, 0, 0, 1], 1));
-        let nobody = RequestError::Elsewhere {
+        let nobody = RequestError::NotLeader {
             asked,
             leader: None,
         };
@@ -170,7 +172,7 @@ mod tests {
                 .message
                 .contains("no leader is elected")
         );
-        let gone = RequestError::Elsewhere {
+        let gone = RequestError::NotLeader {
             asked,
             leader: Some(LeaderHint {
                 name: "c2".to_owned(),

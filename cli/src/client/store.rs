@@ -20,7 +20,7 @@ impl Client {
 
     async fn try_store(&mut self, upload: &Upload) -> Result<(), RequestError> {
         let connection = self.connection().await?.connection;
-        let local = |error| RequestError::Final(Failure::local("uploaded file", error));
+        let local = |error| RequestError::Permanent(Failure::local("uploaded file", error));
         let file = upload.open().map_err(local)?;
         let sent = send_blob(&connection, upload.digest, upload.bytes, file).await;
         sent.map_err(|error| match error {

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Request handler of a fake coordinator; its first argument counts the requests so far.
-type Answer = Arc<dyn Fn(usize, &ClientRequest) -> Option<ClientReply> + Send + Sync>;
+type Handler = Arc<dyn Fn(usize, &ClientRequest) -> Option<ClientReply> + Send + Sync>;
 
 /// A group of fake coordinators.
 struct Group {
@@ -40,7 +40,7 @@ impl Group {
     }
 
     /// Starts and announces coordinator `index`.
-    fn start(&self, index: usize, answer: Answer) -> SocketAddr {
+    fn start(&self, index: usize, answer: Handler) -> SocketAddr {
         let name = format!("c{index}");
         let identity = self
             .authority
@@ -74,7 +74,7 @@ fn announce(folder: &Path, index: usize, address: SocketAddr) {
     std::fs::rename(path.with_extension("part"), path).unwrap();
 }
 
-async fn listen(mut listener: Listener, answer: Answer) {
+async fn listen(mut listener: Listener, answer: Handler) {
     let count = Arc::new(AtomicUsize::new(0));
     while let Some(accepted) = listener.accept().await {
         // A client that got its reply elsewhere abandons half-open connections.
@@ -86,7 +86,7 @@ async fn listen(mut listener: Listener, answer: Answer) {
 
 async fn serve(
     connection: Connection,
-    answer: Answer,
+    answer: Handler,
     count: Arc<AtomicUsize>,
 ) -> Result<(), TransportError> {
     loop {
@@ -103,7 +103,7 @@ async fn serve(
     }
 }
 
-fn leads() -> Answer {
+fn leads() -> Handler {
     Arc::new(|_, _| Some(ClientReply::Done))
 }
 
@@ -214,7 +214,7 @@ async fn the_leader_is_found() {
     }
     group.start(2, leads());
     assert_eq!(
-        group.client().ask(&REQUEST).await.unwrap(),
+        group.client().request(&REQUEST).await.unwrap(),
         ClientReply::Done
     );
 
@@ -222,7 +222,7 @@ async fn the_leader_is_found() {
     let leader = other.start(7, leads());
     other.start(0, Arc::new(move |_, _| Some(not_leader(Some(leader)))));
     let mut client = other.client();
-    assert_eq!(client.ask(&REQUEST).await.unwrap(), ClientReply::Done);
+    assert_eq!(client.request(&REQUEST).await.unwrap(), ClientReply::Done);
     assert_eq!(client.address(), Some(leader));
 
     let dead = silent();
@@ -232,7 +232,7 @@ async fn the_leader_is_found() {
     let asked = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&asked);
     // This coordinator becomes leader only at its third request.
-    let elected: Answer = Arc::new(move |number, _| {
+    let elected: Handler = Arc::new(move |number, _| {
         counter.fetch_add(1, Ordering::SeqCst);
         Some(match number {
             0..2 => not_leader(Some(dead_address)),
@@ -246,7 +246,7 @@ async fn the_leader_is_found() {
     let leader = group.start(2, elected);
     let mut client = group.client();
     for _ in 0..3 {
-        assert_eq!(client.ask(&REQUEST).await.unwrap(), ClientReply::Done);
+        assert_eq!(client.request(&REQUEST).await.unwrap(), ClientReply::Done);
     }
     assert_eq!(client.address(), Some(leader));
     assert_eq!(asked.load(Ordering::SeqCst), 5);
@@ -260,7 +260,7 @@ async fn a_dying_leader_is_left() {
     group.start(0, Arc::new(|_, _| None));
     let heir = group.start(1, leads());
     let mut client = group.client();
-    assert_eq!(client.ask(&REQUEST).await.unwrap(), ClientReply::Done);
+    assert_eq!(client.request(&REQUEST).await.unwrap(), ClientReply::Done);
     assert_eq!(client.address(), Some(heir));
 
     let requests = Arc::new(Mutex::new(0));
@@ -282,19 +282,19 @@ async fn a_dying_leader_is_left() {
         }),
     );
     let request = ClientRequest::TransferLeadership;
-    let outcome = group.client().ask_unrepeated(&request).await.unwrap();
+    let outcome = group.client().request_at_most_once(&request).await.unwrap();
     assert_eq!((outcome, *requests.lock().unwrap()), (None, 1));
     // A follower has not executed the request, so it is safe to resend.
     let group = Group::new(2);
     let leader = group.start(1, leads());
     group.start(0, Arc::new(move |_, _| Some(not_leader(Some(leader)))));
-    let outcome = group.client().ask_unrepeated(&request).await.unwrap();
+    let outcome = group.client().request_at_most_once(&request).await.unwrap();
     assert_eq!(outcome, Some(ClientReply::Done));
 }
 
 // CLIENT-3. A stream resumes on the next leader when the old one closes it, steps down or dies.
 #[tokio::test]
-async fn streams_go_on_with_the_next_leader() {
+async fn streams_resume_on_the_next_leader() {
     let group = Group::new(3);
     let piece = |number: u64| ClientReply::BlobStart { bytes: number };
     let last = group.start(2, Arc::new(move |_, _| Some(piece(3))));
@@ -343,12 +343,12 @@ async fn a_leader_that_only_reads_gives_way() {
     let group = Group::new(2);
     let refused = Arc::new(AtomicUsize::new(0));
     let seen = Arc::clone(&refused);
-    let heir: Answer = Arc::new(move |_, _| match seen.load(Ordering::SeqCst) {
+    let heir: Handler = Arc::new(move |_, _| match seen.load(Ordering::SeqCst) {
         0..2 => Some(not_leader(None)),
         _ => Some(ClientReply::Done),
     });
     let count = Arc::clone(&refused);
-    let full: Answer = Arc::new(move |number, _| match number {
+    let full: Handler = Arc::new(move |number, _| match number {
         0..2 => {
             count.fetch_add(1, Ordering::SeqCst);
             refusal()
@@ -357,7 +357,7 @@ async fn a_leader_that_only_reads_gives_way() {
     });
     group.start(0, full);
     group.start(1, heir);
-    let reply = group.client().ask(&REQUEST).await;
+    let reply = group.client().request(&REQUEST).await;
     assert_eq!(reply.unwrap(), ClientReply::Done);
     assert_eq!(refused.load(Ordering::SeqCst), 2);
 
@@ -371,7 +371,7 @@ async fn a_leader_that_only_reads_gives_way() {
             refusal()
         }),
     );
-    let failure = alone.client().ask(&REQUEST).await.unwrap_err();
+    let failure = alone.client().request(&REQUEST).await.unwrap_err();
     assert!(failure.message.contains("the disk is full"), "{failure}");
     assert_eq!(asked.load(Ordering::SeqCst), 1);
 }
@@ -390,7 +390,7 @@ async fn a_coordinator_that_moved_is_noticed() {
     let mut holding = Listener::bind("127.0.0.1:0".parse().unwrap(), &identity).unwrap();
     announce(group.folder.path(), 1, holding.local_addr());
     let mut client = group.client();
-    let work = async { client.ask(&REQUEST).await };
+    let work = async { client.request(&REQUEST).await };
     let moves = async {
         let connection = holding.accept().await.unwrap().unwrap();
         let held = connection.accept().await.unwrap();
@@ -405,7 +405,7 @@ async fn a_coordinator_that_moved_is_noticed() {
 // CLIENT-3. A leaderless group is reported as such after the timeout, and its status can still be
 // queried.
 #[tokio::test]
-async fn no_leader_is_told() {
+async fn missing_leader_is_reported() {
     let group = Group::new(2);
     let view = |term| ClusterView {
         answered_by: "c1".to_owned(),
@@ -431,7 +431,7 @@ async fn no_leader_is_told() {
     let mut client = group.client();
     // The most up-to-date view wins.
     assert_eq!(client.cluster().await.unwrap(), view(5));
-    let error = client.try_ask(&REQUEST).await.unwrap_err();
+    let error = client.try_request(&REQUEST).await.unwrap_err();
     client.set_timeout(Duration::ZERO);
     let Some(long_ago) = Instant::now().checked_sub(GROUP_TIMEOUT) else {
         // The machine booted too recently to represent this instant.
@@ -447,7 +447,7 @@ async fn no_leader_is_told() {
 
 // The group status comes from the leader even if a follower responds first.
 #[tokio::test]
-async fn the_leader_tells_about_the_group() {
+async fn status_comes_from_the_leader() {
     let group = Group::new(2);
     let view = |answered_by: &str, leader: String| ClusterView {
         answered_by: answered_by.to_owned(),
@@ -473,13 +473,13 @@ async fn the_leader_tells_about_the_group() {
         }),
     );
     let view = group.client().cluster().await.unwrap();
-    assert!(is_told_by_leader(&view), "{view:?}");
+    assert!(is_from_leader(&view), "{view:?}");
 }
 
 // CLIENT-1, CLIENT-4. While a coordinator is unresponsive, the request is hedged with the same key
 // to another that confirms that it is leader, even one not in the cluster file.
 #[tokio::test]
-async fn a_silent_coordinator_is_asked_beside_another() {
+async fn requests_to_a_silent_coordinator_are_hedged() {
     let submit = ClientRequest::Submit {
         key: evoring_protocol::SubmissionKey([9; 16]),
         file: "a.toml".to_owned(),
@@ -489,7 +489,7 @@ async fn a_silent_coordinator_is_asked_beside_another() {
     let got = Arc::new(Mutex::new(Vec::new()));
     let leading = |group: &Group, index: usize| {
         let got = Arc::clone(&got);
-        let answer: Answer = Arc::new(move |_, request| {
+        let answer: Handler = Arc::new(move |_, request| {
             Some(match request {
                 ClientRequest::Cluster => led_by(index as u64, index as u64, no_address()),
                 _ => {
@@ -505,11 +505,11 @@ async fn a_silent_coordinator_is_asked_beside_another() {
     let leader = leading(&group, 7);
     group.start(1, Arc::new(move |_, _| Some(led_by(1, 7, leader))));
     let mut client = group.client();
-    assert_eq!(client.ask(&submit).await.unwrap(), ClientReply::Done);
+    assert_eq!(client.request(&submit).await.unwrap(), ClientReply::Done);
     assert_eq!(client.address(), Some(leader));
     assert_eq!(*silent.asked.lock().unwrap(), std::slice::from_ref(&submit));
     // The next request goes only to the new leader.
-    assert_eq!(client.ask(&REQUEST).await.unwrap(), ClientReply::Done);
+    assert_eq!(client.request(&REQUEST).await.unwrap(), ClientReply::Done);
     assert_eq!(*got.lock().unwrap(), [submit.clone(), REQUEST]);
     assert_eq!(*silent.asked.lock().unwrap(), [submit]);
 }
@@ -526,7 +526,7 @@ async fn a_slow_leader_is_waited_for() {
     for index in 1..3_u64 {
         let (asked, rounds) = (Arc::clone(&asked), Arc::clone(&rounds));
         let answers = slow.answers.clone();
-        let answer: Answer = Arc::new(move |_, request| {
+        let answer: Handler = Arc::new(move |_, request| {
             Some(match (request, index) {
                 (ClientRequest::Cluster, 1) => {
                     if rounds.fetch_add(1, Ordering::SeqCst) == 2 {
@@ -544,7 +544,7 @@ async fn a_slow_leader_is_waited_for() {
         group.start(index as usize, answer);
     }
     let mut client = group.client();
-    assert_eq!(client.ask(&REQUEST).await.unwrap(), ClientReply::Done);
+    assert_eq!(client.request(&REQUEST).await.unwrap(), ClientReply::Done);
     assert_eq!(client.address(), Some(slow.address));
     assert_eq!(slow.asked.lock().unwrap().len(), 1);
     assert!(asked.lock().unwrap().iter().all(|index| *index == 2));
@@ -552,7 +552,7 @@ async fn a_slow_leader_is_waited_for() {
 
 // CLIENT-1, CLIENT-4. A non-idempotent request is never hedged.
 #[tokio::test]
-async fn what_must_not_be_repeated_is_not_asked_beside() {
+async fn non_idempotent_requests_are_not_hedged() {
     let group = Group::new(2);
     let slow = Slow::start(&group, 0);
     let others = Arc::new(AtomicUsize::new(0));
@@ -566,11 +566,11 @@ async fn what_must_not_be_repeated_is_not_asked_beside() {
     );
     let mut client = group.client();
     let answers = async {
-        tokio::time::sleep(2 * beside::SILENCE).await;
+        tokio::time::sleep(2 * beside::HEDGE_DELAY).await;
         slow.answers.send_replace(true);
     };
     let request = ClientRequest::TransferLeadership;
-    let (outcome, ()) = tokio::join!(client.ask_unrepeated(&request), answers);
+    let (outcome, ()) = tokio::join!(client.request_at_most_once(&request), answers);
     assert_eq!(outcome.unwrap(), Some(ClientReply::Done));
     assert_eq!(slow.asked.lock().unwrap().len(), 1);
     assert_eq!(others.load(Ordering::SeqCst), 0);

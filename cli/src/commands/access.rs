@@ -9,10 +9,10 @@ use crate::local::registry;
 use crate::local::{CLUSTER_FILE, Machine, random};
 use crate::output::table::{Align, Table};
 use crate::output::time::minute;
-use crate::output::{print, print_json, say};
+use crate::output::{print, print_json, print_stderr};
 use evoring_protocol::client::{ClientReply, ClientRequest, MemberView};
 use evoring_protocol::join::{JoinReply, Secret, Token, TokenView};
-use evoring_protocol::transport::{Identity, Newcomer, Role, look_up};
+use evoring_protocol::transport::{Identity, JoinClient, Role, look_up};
 use evoring_protocol::{Digest, WorkerId};
 use std::time::{Duration, Instant};
 
@@ -21,12 +21,12 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay between attempts.
 const RETRY: Duration = Duration::from_millis(250);
 /// Time after which the reason for the wait is printed.
-const SILENT: Duration = Duration::from_secs(2);
+const NOTICE_DELAY: Duration = Duration::from_secs(2);
 /// Length of a token ID, in hex digits of the secret's digest.
-const ID: usize = 8;
+const TOKEN_ID_DIGITS: usize = 8;
 
 /// Parameters of a request to join a cluster.
-pub(super) struct Invitation<'a> {
+pub(super) struct JoinParams<'a> {
     pub coordinator: &'a str,
     pub token: &'a Token,
     pub role: Role,
@@ -34,34 +34,34 @@ pub(super) struct Invitation<'a> {
 }
 
 /// Credentials and addresses received on joining.
-pub(super) struct Admitted {
+pub(super) struct JoinOutcome {
     pub identity: Identity,
     pub coordinators: Vec<String>,
     pub authority_key: Option<String>,
 }
 
 /// Presents the token to the leader and returns the issued credentials.
-pub(super) async fn enter(invitation: &Invitation<'_>) -> Result<Admitted, Failure> {
-    let Invitation {
+pub(super) async fn redeem_token(invitation: &JoinParams<'_>) -> Result<JoinOutcome, Failure> {
+    let JoinParams {
         coordinator,
         token,
         role,
         name,
     } = invitation;
     let local = |error| Failure::local("identity", error);
-    let newcomer = Newcomer::new(token).map_err(local)?;
+    let newcomer = JoinClient::new(token).map_err(local)?;
     let began = Instant::now();
     let mut target = (*coordinator).to_owned();
     let mut has_told = false;
     loop {
         let addresses = look_up(&target).await.unwrap_or_default();
-        let problem = match newcomer.ask(&addresses, *role, name).await {
+        let problem = match newcomer.join(&addresses, *role, name).await {
             Ok(JoinReply::Joined {
                 certificate,
                 coordinators,
                 authority_key,
             }) => {
-                return Ok(Admitted {
+                return Ok(JoinOutcome {
                     identity: newcomer.identity(certificate, *role, name).map_err(local)?,
                     coordinators,
                     authority_key,
@@ -93,10 +93,10 @@ pub(super) async fn enter(invitation: &Invitation<'_>) -> Result<Admitted, Failu
         if began.elapsed() >= TIMEOUT {
             return Err(Failure::new(Exit::Unreachable, problem));
         }
-        if !has_told && began.elapsed() >= SILENT {
+        if !has_told && began.elapsed() >= NOTICE_DELAY {
             has_told = true;
             let seconds = (TIMEOUT - began.elapsed()).as_secs();
-            say(format_args!(
+            print_stderr(format_args!(
                 "evoring: {problem}; trying for another {seconds} s"
             ));
         }
@@ -122,20 +122,20 @@ pub(super) async fn make_token(
             .map_err(|error| Failure::local("identity", error))?,
         secret,
     };
-    let request = ClientRequest::MakeToken {
+    let request = ClientRequest::CreateToken {
         secret: secret.digest(),
         role,
         uses,
         lifetime_ms: hours * 3_600_000,
     };
-    match client.ask(&request).await? {
+    match client.request(&request).await? {
         ClientReply::Done => {}
         other => return Err(unexpected("MakeToken", &other)),
     }
     if let Some(owner) = owner {
         let (secret, owner) = (secret.digest(), owner.to_owned());
         let request = ClientRequest::AssignToken { secret, owner };
-        match client.ask(&request).await? {
+        match client.request(&request).await? {
             ClientReply::Done => {}
             other => return Err(unexpected("AssignToken", &other)),
         }
@@ -161,7 +161,10 @@ pub(super) async fn token(context: &Context, arguments: TokenArgs) -> Result<Exi
             let (tokens, _) = open_tokens(&mut client).await?;
             let secret = find(&tokens, &token)?;
             let id = id(secret);
-            match client.ask(&ClientRequest::RevokeToken { secret }).await? {
+            match client
+                .request(&ClientRequest::RevokeToken { secret })
+                .await?
+            {
                 ClientReply::Done if context.style.json => {
                     print_json(&serde_json::json!({ "id": id, "revoked": true }))?;
                 }
@@ -215,7 +218,7 @@ pub(super) async fn token(context: &Context, arguments: TokenArgs) -> Result<Exi
 }
 
 async fn open_tokens(client: &mut Client) -> Result<(Vec<TokenView>, Vec<WorkerId>), Failure> {
-    match client.ask(&ClientRequest::Access).await? {
+    match client.request(&ClientRequest::Access).await? {
         ClientReply::Access { tokens, drained } => Ok((tokens, drained)),
         other => Err(unexpected("Access", &other)),
     }
@@ -223,7 +226,7 @@ async fn open_tokens(client: &mut Client) -> Result<(Vec<TokenView>, Vec<WorkerI
 
 /// Derives a token's ID from the digest of its secret.
 fn id(secret: Digest) -> String {
-    secret.to_string().chars().take(ID).collect()
+    secret.to_string().chars().take(TOKEN_ID_DIGITS).collect()
 }
 
 /// Resolves a token or token ID to the digest of its secret.
@@ -263,7 +266,7 @@ fn list(context: &Context, tokens: &[TokenView]) -> Result<(), Failure> {
             minute(token.expires_ms),
         ]);
     }
-    print(&table.render(context.style.colour))
+    print(&table.render(context.style.color))
 }
 
 /// Runs `evoring login`.
@@ -276,15 +279,15 @@ pub(super) async fn login(context: &Context, arguments: LoginArgs) -> Result<Exi
     } = arguments;
     let name = name.map_or_else(Machine::new_name, Ok)?;
     let token = token.read().await?;
-    let invitation = Invitation {
+    let invitation = JoinParams {
         coordinator: &coordinator,
         token: &token,
         role,
         name,
     };
-    let admitted = enter(&invitation).await?;
+    let admitted = redeem_token(&invitation).await?;
     let cluster = admitted.identity.peer().cluster.to_string();
-    let state = registry::state_folder()?;
+    let state = registry::state_dir()?;
     let folder = state.join("logins").join(&cluster);
     let failed = |error| Failure::local("identity", error);
     let place = folder.join("identity");
@@ -314,7 +317,7 @@ pub(super) async fn revoke(context: &Context, arguments: RevokeArgs) -> Result<E
     let RevokeArgs { name, role } = arguments;
     // A GPU worker shares the certificate of its machine.
     let name = name
-        .strip_suffix(WorkerId::GPUS)
+        .strip_suffix(WorkerId::GPU_SUFFIX)
         .unwrap_or(&name)
         .to_owned();
     let mut client = context.client_for_changes()?;
@@ -322,7 +325,7 @@ pub(super) async fn revoke(context: &Context, arguments: RevokeArgs) -> Result<E
         role,
         name: name.clone(),
     };
-    match client.ask(&request).await? {
+    match client.request(&request).await? {
         ClientReply::Done if context.style.json => {
             print_json(&serde_json::json!({ "role": role.name(), "name": name, "revoked": true }))?;
         }
@@ -381,7 +384,7 @@ pub(super) async fn drain_worker(
 ) -> Result<(), Failure> {
     let worker = name.clone();
     match client
-        .ask(&ClientRequest::Drain { worker, is_drained })
+        .request(&ClientRequest::Drain { worker, is_drained })
         .await?
     {
         ClientReply::Done => Ok(()),
@@ -394,7 +397,7 @@ pub(super) async fn until_idle(client: &mut Client, name: &WorkerId) -> Result<(
     let mut told = None;
     while let Some(busy) = busy_slots(client, name).await?.filter(|busy| *busy > 0) {
         if told.replace(busy) != Some(busy) {
-            say(format_args!(
+            print_stderr(format_args!(
                 "evoring: {name} still has {busy} busy slots; training resumes elsewhere from its next checkpoint (Ctrl-C only stops waiting)"
             ));
         }
@@ -406,7 +409,7 @@ pub(super) async fn until_idle(client: &mut Client, name: &WorkerId) -> Result<(
 /// Returns the busy slots of a worker and its machine's GPU worker, or `None` if the worker is
 /// unknown.
 async fn busy_slots(client: &mut Client, name: &WorkerId) -> Result<Option<u32>, Failure> {
-    match client.ask(&ClientRequest::Workers).await? {
+    match client.request(&ClientRequest::Workers).await? {
         ClientReply::Workers(workers) => {
             let is_meant = |worker: &WorkerId| worker == name || worker.machine() == name.as_str();
             let found = workers.iter().filter(|view| is_meant(&view.worker));

@@ -3,9 +3,9 @@
 use super::signals::Signals;
 use super::{Context, resolve};
 use crate::args::{FetchArgs, JobRef};
-use crate::artifacts::folder::OutFolder;
-use crate::artifacts::report::RunFacts;
-use crate::artifacts::{Written, fetch as fetch_artifacts};
+use crate::artifacts::folder::OutputDir;
+use crate::artifacts::report::RunMetadata;
+use crate::artifacts::{FetchOutput, fetch as fetch_artifacts};
 use crate::client::{Client, unexpected};
 use crate::exit::{Exit, Failure};
 use crate::output::json::status_name;
@@ -19,7 +19,7 @@ pub(super) async fn fetch(context: &Context, arguments: FetchArgs) -> Result<Exi
     // Install the handlers first, so that a signal during the transfer removes the staging
     // directory.
     let mut signals = Signals::new()?;
-    let out = OutFolder::prepare(&arguments.dir)?;
+    let out = OutputDir::prepare(&arguments.dir)?;
     let (view, written) = tokio::select! {
         biased;
         exit = signals.next() => {
@@ -27,8 +27,8 @@ pub(super) async fn fetch(context: &Context, arguments: FetchArgs) -> Result<Exi
         }
         transferred = transfer(context, arguments.job, &out) => transferred?,
     };
-    let place = out.place().to_owned();
-    let replaced = out.put_in_place(&written.files)?;
+    let place = out.destination().to_owned();
+    let replaced = out.commit(&written.files)?;
     show(context.style, &view, &place, &written, replaced)?;
     Ok(Exit::Ok)
 }
@@ -37,11 +37,11 @@ pub(super) async fn fetch(context: &Context, arguments: FetchArgs) -> Result<Exi
 async fn transfer(
     context: &Context,
     job: JobRef,
-    out: &OutFolder,
-) -> Result<(Box<JobView>, Written), Failure> {
+    out: &OutputDir,
+) -> Result<(Box<JobView>, FetchOutput), Failure> {
     let mut client = context.client()?;
     let job = resolve(&mut client, job).await?;
-    let view = match client.ask(&ClientRequest::Show { job }).await? {
+    let view = match client.request(&ClientRequest::Show { job }).await? {
         ClientReply::Job(view) => view,
         other => return Err(unexpected("Show", &other)),
     };
@@ -62,9 +62,9 @@ async fn transfer(
         let message = format!("job {job} is {}: {reason}", status_name(view.status));
         return Err(Failure::new(Exit::Refused, message));
     }
-    let facts = RunFacts {
+    let facts = RunMetadata {
         workers: workers(&mut client).await?,
-        ..RunFacts::default()
+        ..RunMetadata::default()
     };
     let written = fetch_artifacts(&mut client, &view, &facts, out.staging()).await?;
     client.close().await;
@@ -73,7 +73,7 @@ async fn transfer(
 
 /// Lists the workers, for `report.json`.
 pub(super) async fn workers(client: &mut Client) -> Result<Vec<WorkerView>, Failure> {
-    match client.ask(&ClientRequest::Workers).await? {
+    match client.request(&ClientRequest::Workers).await? {
         ClientReply::Workers(workers) => Ok(workers),
         other => Err(unexpected("Workers", &other)),
     }
@@ -84,7 +84,7 @@ pub(super) fn show(
     style: Style,
     view: &JobView,
     place: &Path,
-    written: &Written,
+    written: &FetchOutput,
     replaced: bool,
 ) -> Result<(), Failure> {
     if style.json {
@@ -95,7 +95,7 @@ pub(super) fn show(
     }
     let mut text = String::new();
     for table in &written.tables {
-        let rendered = Table::from(table).render(style.colour);
+        let rendered = Table::from(table).render(style.color);
         text.push_str(&format!("\n{rendered}{}", table.note));
     }
     if !written.tables.is_empty() {

@@ -3,21 +3,21 @@
 use super::Context;
 use super::signals::Signals;
 use crate::args::{AddMemberArgs, GroupCommand, RemoveMemberArgs};
-use crate::client::{Client, LONG_TIMEOUT, is_told_by_leader, leader, unexpected};
+use crate::client::{Client, LONG_TIMEOUT, is_from_leader, leader, unexpected};
 use crate::exit::{Exit, Failure};
-use crate::local::group::has_vote;
+use crate::local::group::is_voter;
 use crate::local::registry::{self, Entry, Starter};
 use crate::output::json::{ClusterJson, lag};
 use crate::output::table::{Align, Table, thousands};
 use crate::output::time::{duration, minute};
-use crate::output::{print, print_json, say};
+use crate::output::{print, print_json, print_stderr};
 use evoring_protocol::client::{ClientReply, ClientRequest, ClusterView, MemberRole, MemberView};
 use std::time::{Duration, Instant};
 
 /// Interval for polling the group's status.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout for a leadership transfer, long enough for several elections.
-const HANDOVER: Duration = Duration::from_secs(10);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs a `cluster` subcommand. A signal stops the waiting but does not undo the change.
 pub(super) async fn group(context: &Context, command: GroupCommand) -> Result<Exit, Failure> {
@@ -48,7 +48,7 @@ pub(super) async fn group(context: &Context, command: GroupCommand) -> Result<Ex
 
 /// Lists the clusters running on this machine.
 fn list(context: &Context) -> Result<Exit, Failure> {
-    let running = registry::running(&registry::state_folder()?);
+    let running = registry::running(&registry::state_dir()?);
     let starter = |entry: &Entry| match entry.starter {
         Starter::Login => "login",
         Starter::Run => "run",
@@ -78,7 +78,7 @@ fn list(context: &Context) -> Result<Exit, Failure> {
             entry.cluster.display().to_string(),
         ]);
     }
-    print(&table.render(context.style.colour))?;
+    print(&table.render(context.style.color))?;
     Ok(Exit::Ok)
 }
 
@@ -87,7 +87,7 @@ async fn status(context: &Context, client: &mut Client) -> Result<(), Failure> {
     if context.style.json {
         return print_json(&ClusterJson::from(&view));
     }
-    print(&status_text(&view, context.style.colour))
+    print(&status_text(&view, context.style.color))
 }
 
 fn status_text(view: &ClusterView, is_bold: bool) -> String {
@@ -184,12 +184,12 @@ async fn add(
         name: name.clone(),
         address: address.clone(),
     };
-    let id = match client.ask(&request).await? {
+    let id = match client.request(&request).await? {
         ClientReply::MemberAdded { id } => id,
         other => return Err(unexpected("AddMember", &other)),
     };
     if !no_wait {
-        say(format_args!(
+        print_stderr(format_args!(
             "evoring: {name} is member {id}; waiting until it is a voter (Ctrl-C only stops waiting)"
         ));
         until(client, |view| awaited_vote(view, id, &name)).await?;
@@ -214,7 +214,7 @@ fn awaited_vote(view: &ClusterView, id: u64, name: &str) -> Result<Option<String
             format!("member {id} ({name}) was removed before it became a voter"),
         ));
     };
-    if has_vote(member) {
+    if is_voter(member) {
         return Ok(None);
     }
     let what = match (&member.problem, member.role) {
@@ -256,7 +256,7 @@ pub(super) async fn remove_member(
     name: &str,
     waits: bool,
 ) -> Result<(), Failure> {
-    match client.ask(&ClientRequest::RemoveMember { id }).await? {
+    match client.request(&ClientRequest::RemoveMember { id }).await? {
         ClientReply::Done if waits => {
             until(client, |view| {
                 let is_there = view.members.iter().any(|member| member.id == id);
@@ -303,30 +303,30 @@ fn find<'a>(view: &'a ClusterView, wanted: &str) -> Result<&'a MemberView, Failu
 async fn transfer(context: &Context, client: &mut Client) -> Result<(), Failure> {
     let before = client.cluster().await?;
     let reply = client
-        .ask_unrepeated(&ClientRequest::TransferLeadership)
+        .request_at_most_once(&ClientRequest::TransferLeadership)
         .await?;
     match reply {
         Some(ClientReply::Done) => {}
         Some(other) => return Err(unexpected("TransferLeadership", &other)),
         // The leader may have stepped down before responding; the next leader's ID shows whether
         // the transfer happened.
-        None => say(
+        None => print_stderr(
             "evoring: lost the connection to the leader before it responded; checking for a new leader",
         ),
     }
     let began = Instant::now();
     let after = loop {
         let view = client.cluster().await?;
-        if is_told_by_leader(&view) && view.leader != before.leader {
+        if is_from_leader(&view) && view.leader != before.leader {
             break view;
         }
-        if began.elapsed() >= HANDOVER {
+        if began.elapsed() >= TRANSFER_TIMEOUT {
             return Err(Failure::new(
                 Exit::Refused,
                 "leadership transfer failed: no other coordinator took over; see `evoring cluster status` and try again",
             ));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     };
     let name = |view: &ClusterView| leader(view).map(|leader| leader.name.clone());
     let (from, to) = (name(&before), name(&after));
@@ -351,19 +351,19 @@ async fn until(
     let mut told = String::new();
     loop {
         let view = client.cluster().await?;
-        let what = match is_told_by_leader(&view) {
+        let what = match is_from_leader(&view) {
             true => awaited(&view)?,
             false => Some("no leader is currently elected".to_owned()),
         };
         match what {
             None => return Ok(()),
             Some(what) if what != told => {
-                say(format_args!("evoring: {what}"));
+                print_stderr(format_args!("evoring: {what}"));
                 told = what;
             }
             Some(_) => {}
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -375,7 +375,7 @@ mod tests {
     // The status shows the leader, replication progress and problems, and flags a missing leader or
     // group.
     #[test]
-    fn status_for_people() {
+    fn status_text_is_stable() {
         let mut view = cluster_view();
         assert_eq!(
             status_text(&view, false),

@@ -7,7 +7,7 @@ use crate::args::machines::HealthArgs;
 use crate::exit::{Exit, Failure};
 use crate::local::Machine;
 use crate::output::{print, print_json};
-use evoring_protocol::http::reachable_here;
+use evoring_protocol::http::local_connect_address;
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
@@ -16,7 +16,7 @@ use std::time::Duration;
 /// Time after which an unresponsive process counts as unhealthy.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum size of a response.
-const ANSWER_BYTES: u64 = 64 << 10;
+const MAX_RESPONSE_BYTES: u64 = 64 << 10;
 
 /// Queries each process and prints its readiness.
 pub(super) async fn health(context: &Context, arguments: HealthArgs) -> Result<Exit, Failure> {
@@ -65,12 +65,14 @@ fn problem(folder: &Path) -> Option<String> {
 
 /// Requests `/readyz` and returns the status code and body.
 fn ask(address: SocketAddr) -> std::io::Result<(u16, String)> {
-    let address = reachable_here(address);
+    let address = local_connect_address(address);
     let mut stream = TcpStream::connect_timeout(&address, TIMEOUT)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     write!(stream, "GET /readyz HTTP/1.0\r\nHost: {address}\r\n\r\n")?;
     let mut answer = String::new();
-    stream.take(ANSWER_BYTES).read_to_string(&mut answer)?;
+    stream
+        .take(MAX_RESPONSE_BYTES)
+        .read_to_string(&mut answer)?;
     let parsed = answer.split_once("\r\n\r\n").and_then(|(head, text)| {
         let status = head.split(' ').nth(1)?.parse().ok()?;
         Some((status, text.to_owned()))

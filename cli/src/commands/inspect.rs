@@ -18,7 +18,7 @@ use evoring_protocol::client::{ClientReply, ClientRequest, JobView, WorkerView};
 /// Runs `evoring jobs`.
 pub(super) async fn jobs(context: &Context, arguments: JobsArgs) -> Result<Exit, Failure> {
     let mut client = context.client()?;
-    let mut views = match client.ask(&ClientRequest::Jobs).await? {
+    let mut views = match client.request(&ClientRequest::Jobs).await? {
         ClientReply::Jobs(views) => views,
         other => return Err(unexpected("Jobs", &other)),
     };
@@ -34,7 +34,7 @@ pub(super) async fn jobs(context: &Context, arguments: JobsArgs) -> Result<Exit,
     } else if views.is_empty() {
         print("no jobs; submit one with `evoring submit JOB.toml`\n")?;
     } else {
-        print(&jobs_table(&views, now_ms()).render(context.style.colour))?;
+        print(&jobs_table(&views, now_ms()).render(context.style.color))?;
     }
     client.close().await;
     Ok(Exit::Ok)
@@ -101,7 +101,7 @@ fn time_text(view: &JobView, now_ms: u64) -> String {
 pub(super) async fn show(context: &Context, job: JobRef) -> Result<Exit, Failure> {
     let mut client = context.client()?;
     let job = resolve(&mut client, job).await?;
-    let view = match client.ask(&ClientRequest::Show { job }).await? {
+    let view = match client.request(&ClientRequest::Show { job }).await? {
         ClientReply::Job(view) => view,
         other => return Err(unexpected("Show", &other)),
     };
@@ -189,7 +189,7 @@ fn job_text(view: &JobView, now_ms: u64) -> String {
 pub(super) async fn explain(context: &Context, job: JobRef) -> Result<Exit, Failure> {
     let mut client = context.client()?;
     let job = resolve(&mut client, job).await?;
-    let sentences = match client.ask(&ClientRequest::Explain { job }).await? {
+    let sentences = match client.request(&ClientRequest::Explain { job }).await? {
         ClientReply::Explanation(sentences) => sentences,
         other => return Err(unexpected("Explain", &other)),
     };
@@ -209,7 +209,7 @@ pub(super) async fn cancel(context: &Context, wanted: Vec<JobRange>) -> Result<E
     for wanted in wanted {
         match wanted {
             JobRange::One(job) => jobs.push(resolve(&mut client, job).await?),
-            JobRange::Range(range) => match client.ask(&ClientRequest::Jobs).await? {
+            JobRange::Range(range) => match client.request(&ClientRequest::Jobs).await? {
                 ClientReply::Jobs(views) => {
                     let in_range = views.iter().filter(|view| range.contains(&view.job.0));
                     let active = in_range.filter(|view| !view.status.is_final());
@@ -227,7 +227,7 @@ pub(super) async fn cancel(context: &Context, wanted: Vec<JobRange>) -> Result<E
     // A job that has completed in the meantime must not prevent cancelling the others.
     let mut refusals = Vec::new();
     for job in jobs {
-        match client.ask(&ClientRequest::Cancel { job }).await {
+        match client.request(&ClientRequest::Cancel { job }).await {
             Ok(ClientReply::Done) if context.style.json => {
                 print_json(&serde_json::json!({ "job": job.0, "cancelled": true }))?
             }
@@ -271,7 +271,7 @@ pub(super) async fn label(context: &Context, arguments: LabelArgs) -> Result<Exi
             request,
         }
     };
-    match client.ask(&request).await? {
+    match client.request(&request).await? {
         ClientReply::Done if context.style.json => {
             print_json(&serde_json::json!({ "job": job.0, "label": { key: value } }))?
         }
@@ -288,7 +288,7 @@ pub(super) async fn label(context: &Context, arguments: LabelArgs) -> Result<Exi
 /// Runs `evoring workers`.
 pub(super) async fn workers(context: &Context) -> Result<Exit, Failure> {
     let mut client = context.client()?;
-    let views = match client.ask(&ClientRequest::Workers).await? {
+    let views = match client.request(&ClientRequest::Workers).await? {
         ClientReply::Workers(views) => views,
         other => return Err(unexpected("Workers", &other)),
     };
@@ -297,7 +297,7 @@ pub(super) async fn workers(context: &Context) -> Result<Exit, Failure> {
     } else if views.is_empty() {
         print("no workers\n")?;
     } else {
-        print(&workers_table(&views).render(context.style.colour))?;
+        print(&workers_table(&views).render(context.style.color))?;
     }
     client.close().await;
     Ok(Exit::Ok)

@@ -8,8 +8,8 @@ use super::{Context, service};
 use crate::args::machines::LeaveArgs;
 use crate::client::{Client, LONG_TIMEOUT};
 use crate::exit::{Exit, Failure};
-use crate::local::{Folder, Machine};
-use crate::output::{print, print_json, say};
+use crate::local::{Machine, StateDir};
+use crate::output::{print, print_json, print_stderr};
 use crate::upload::Upload;
 use evoring_protocol::client::ClientRequest;
 use evoring_protocol::{Digest, Role, WorkerId};
@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 /// transfers leadership.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval for polling whether the processes have exited.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Drains the worker, removes the coordinator from the group, stops both and deletes their state.
 pub(super) async fn leave(context: &Context, arguments: LeaveArgs) -> Result<Exit, Failure> {
@@ -62,10 +62,10 @@ pub(super) async fn leave(context: &Context, arguments: LeaveArgs) -> Result<Exi
             biased;
             exit = signals.next() => {
                 let name = &machine.name;
-                say(format_args!("evoring: {name} has not left; resume scheduling with `evoring drain {name} --undo`"));
+                print_stderr(format_args!("evoring: {name} has not left; resume scheduling with `evoring drain {name} --undo`"));
                 return Ok(exit);
             }
-            gone = go(&mut client, &machine, &folder) => gone?,
+            gone = decommission(&mut client, &machine, &folder) => gone?,
         }
     }
     service::remove(&folder)?;
@@ -88,7 +88,11 @@ pub(super) async fn leave(context: &Context, arguments: LeaveArgs) -> Result<Exi
 
 /// Drains the worker, copies this machine's blobs to the other coordinators, and removes its
 /// coordinator from the group.
-async fn go(client: &mut Client, machine: &Machine, folder: &Path) -> Result<(), Failure> {
+async fn decommission(
+    client: &mut Client,
+    machine: &Machine,
+    folder: &Path,
+) -> Result<(), Failure> {
     if machine.slots + machine.gpus > 0 {
         let worker = WorkerId::new(&machine.name);
         let worker = worker.map_err(|error| Failure::usage(error.to_string()))?;
@@ -96,7 +100,7 @@ async fn go(client: &mut Client, machine: &Machine, folder: &Path) -> Result<(),
         until_idle(client, &worker).await?;
     }
     for blob in blobs(folder) {
-        client.store(&Upload::of_file(&blob)?).await?;
+        client.store(&Upload::from_file(&blob)?).await?;
     }
     let view = client.cluster().await?;
     let own = view.members.iter().find(|it| it.name == machine.name);
@@ -108,7 +112,7 @@ async fn go(client: &mut Client, machine: &Machine, folder: &Path) -> Result<(),
 
 /// Lists the blob files of this machine's coordinator; none if the cluster uses a shared store.
 fn blobs(folder: &Path) -> Vec<PathBuf> {
-    let places = std::fs::read_dir(folder.join("blobs").join(Digest::BLOB_FOLDER));
+    let places = std::fs::read_dir(folder.join("blobs").join(Digest::BLOB_DIR));
     let places = places.into_iter().flatten().flatten();
     let files = places.flat_map(|place| std::fs::read_dir(place.path()).into_iter().flatten());
     let is_blob = |path: &PathBuf| {
@@ -129,23 +133,23 @@ async fn revoke(client: &mut Client, machine: &Machine) {
     let request = |role| ClientRequest::Revoke { role, name: name() };
     if machine.coordinator.is_some() {
         for role in [Role::Worker, Role::Coordinator] {
-            let _ = client.ask(&request(role)).await;
+            let _ = client.request(&request(role)).await;
         }
     }
     // Revoke the client's own certificate last: the connection may close before the reply arrives.
     let own = client.identity().peer().role;
-    let _ = client.try_ask(&request(own)).await;
+    let _ = client.try_request(&request(own)).await;
 }
 
 /// Stops the command that supervises the machine's processes.
 async fn stop(folder: &Path) -> Result<(), Failure> {
     let began = Instant::now();
-    if let Some(holder) = Folder::holder(folder) {
+    if let Some(holder) = StateDir::holder(folder) {
         // Signal only once, since a second signal forces an unclean exit. The process may already
         // have exited.
         let _ = kill_process(holder, Signal::TERM);
     }
-    while Folder::is_in_use(folder) {
+    while StateDir::is_in_use(folder) {
         if began.elapsed() >= STOP_TIMEOUT {
             return Err(Failure::new(
                 Exit::Local,
@@ -156,7 +160,7 @@ async fn stop(folder: &Path) -> Result<(), Failure> {
                 ),
             ));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }

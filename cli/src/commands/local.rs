@@ -2,45 +2,45 @@
 
 use super::signals::Signals;
 use super::start::{StartTimeouts, form_group};
-use super::{Context, name_folder};
+use super::{Context, suggest_dir_option};
 use crate::args::LocalArgs;
 use crate::client::{Client, LONG_TIMEOUT};
 use crate::exit::{Exit, Failure};
-use crate::local::registry::{Starter, fresh_folder, register_if_possible, state_folder};
+use crate::local::registry::{Starter, new_cluster_dir, register_if_possible, state_dir};
 use crate::local::{
-    Binaries, ClusterEvent, Folder, LocalCluster, LocalCoordinator, Size, Stop, group,
+    Binaries, ClusterEvent, ClusterSize, LocalCluster, LocalCoordinator, StateDir, Stop, group,
 };
-use crate::output::{print, print_json, say};
+use crate::output::{print, print_json, print_stderr};
 use std::path::Path;
 
 /// Runs the cluster until a signal arrives or a process crashes too often.
 pub(super) async fn local(context: &Context, arguments: LocalArgs) -> Result<Exit, Failure> {
     let mut signals = Signals::new()?;
     let binaries = Binaries::beside_this_program(1, arguments.cluster.workers)?;
-    let state = state_folder();
+    let state = state_dir();
     let (root, is_fresh) = match &arguments.cluster.dir {
         Some(dir) => (dir.clone(), false),
         None => (
-            fresh_folder(state.as_ref().map_err(name_folder)?, Starter::Local),
+            new_cluster_dir(state.as_ref().map_err(suggest_dir_option)?, Starter::Local),
             true,
         ),
     };
     let size = arguments.cluster.size();
-    let mut cluster = LocalCluster::start(&binaries, Folder::open(&root)?, size, arguments.http)?;
+    let mut cluster = LocalCluster::start(&binaries, StateDir::open(&root)?, size, arguments.http)?;
     let file = cluster.folder().cluster_file();
     let registration = register_if_possible(state, &file, Starter::Local);
     let coordinators = cluster.coordinators().to_vec();
     let mut client = Client::new(cluster.access()?, LONG_TIMEOUT);
     let begin = async {
-        let note = |text: &str| say(format_args!("evoring: {text}"));
+        let note = |text: &str| print_stderr(format_args!("evoring: {text}"));
         form_group(&mut client, &coordinators, StartTimeouts::default(), note).await?;
         announce(context, &file, &coordinators, size)
     };
-    let outcome = attend(&mut cluster, &mut signals, begin).await;
+    let outcome = supervise(&mut cluster, &mut signals, begin).await;
     stop(&mut cluster, &mut signals).await;
     drop(registration);
     if is_fresh {
-        say(format_args!(
+        print_stderr(format_args!(
             "evoring: cluster state kept in {} (resume with `evoring local --dir`, or delete it)",
             root.display()
         ));
@@ -57,7 +57,7 @@ pub(super) async fn local(context: &Context, arguments: LocalArgs) -> Result<Exi
 
 /// Runs the startup future `begin` and supervises the cluster until a signal arrives or the cluster
 /// fails.
-pub(super) async fn attend(
+pub(super) async fn supervise(
     cluster: &mut LocalCluster,
     signals: &mut Signals,
     begin: impl Future<Output = Result<(), Failure>>,
@@ -69,8 +69,8 @@ pub(super) async fn attend(
             biased;
             exit = signals.next() => return Ok(exit),
             event = cluster.next_event() => match event {
-                ClusterEvent::Child(event) => say(format_args!("evoring: {event}")),
-                ClusterEvent::Lost { message } => say(format_args!("evoring: {message}")),
+                ClusterEvent::Child(event) => print_stderr(format_args!("evoring: {event}")),
+                ClusterEvent::Lost { message } => print_stderr(format_args!("evoring: {message}")),
                 ClusterEvent::Broken { message } => return Err(Failure::new(Exit::Unreachable, message)),
             },
             begun = &mut begin, if !has_begun => {
@@ -85,7 +85,7 @@ fn announce(
     context: &Context,
     file: &Path,
     coordinators: &[LocalCoordinator],
-    size: Size,
+    size: ClusterSize,
 ) -> Result<(), Failure> {
     if context.style.json {
         return print_json(&serde_json::json!({
@@ -110,7 +110,7 @@ fn announce(
 
 /// Stops all processes gracefully; a second signal kills them.
 pub(super) async fn stop(cluster: &mut LocalCluster, signals: &mut Signals) {
-    cluster.request_stop(Stop::Gently);
+    cluster.request_stop(Stop::Graceful);
     tokio::select! {
         () = cluster.wait_stopped() => return,
         _ = signals.next() => {}

@@ -1,16 +1,16 @@
 //! `evoring init` and `evoring join`: run one node of a multi-node cluster in the foreground.
 
-use super::access::{self, Invitation};
-use super::local::{attend, stop};
+use super::access::{self, JoinParams};
+use super::local::{stop, supervise};
 use super::signals::Signals;
-use super::{Context, name_folder, service, token_files};
+use super::{Context, service, suggest_dir_option, token_files};
 use crate::args::machines::{InitArgs, JoinArgs, MachineArgs, PORT};
 use crate::client::{Access, Client, LONG_TIMEOUT};
 use crate::exit::{Exit, Failure};
 use crate::local::group::LocalCoordinator;
-use crate::local::registry::{Starter, register_if_possible, state_folder};
-use crate::local::{AUTHORITY, Binaries, Folder, Machine, gpu_count, group, own_address, random};
-use crate::output::{print, print_json, say};
+use crate::local::registry::{Starter, register_if_possible, state_dir};
+use crate::local::{AUTHORITY, Binaries, Machine, StateDir, gpu_count, group, own_address, random};
+use crate::output::{print, print_json, print_stderr};
 use evoring_protocol::ClusterId;
 use evoring_protocol::limits::WORKER_SLOTS;
 use evoring_protocol::transport::{Authority, Role, look_up};
@@ -24,7 +24,7 @@ const HOURS: u64 = 24;
 /// Creates a cluster, or resumes the one in the state directory.
 pub(super) async fn init(context: &Context, arguments: InitArgs) -> Result<Exit, Failure> {
     let MachineArgs { dir, service, .. } = &arguments.machine;
-    let folder = Folder::open(&machine_folder(dir.as_ref())?)?;
+    let folder = StateDir::open(&machine_folder(dir.as_ref())?)?;
     let machine = match Machine::read(folder.root())? {
         Some(machine) => resized(machine, &arguments.machine, &folder)?,
         None => {
@@ -51,21 +51,21 @@ pub(super) async fn init(context: &Context, arguments: InitArgs) -> Result<Exit,
     if *service {
         return service::write(folder.root(), "init");
     }
-    let options = KeepOptions {
+    let options = NodeOptions {
         logs: arguments.machine.logs,
         tokens: arguments.tokens,
     };
-    keep(context, machine, folder, options).await
+    run_node(context, machine, folder, options).await
 }
 
 /// Joins this machine to a cluster, or resumes from the state directory.
 pub(super) async fn join(context: &Context, arguments: JoinArgs) -> Result<Exit, Failure> {
     let MachineArgs { dir, service, .. } = &arguments.machine;
-    let folder = Folder::open(&machine_folder(dir.as_ref())?)?;
+    let folder = StateDir::open(&machine_folder(dir.as_ref())?)?;
     let machine = match (Machine::read(folder.root())?, &arguments) {
         (Some(machine), _) => {
             if arguments.token.is_some() {
-                say(format_args!(
+                print_stderr(format_args!(
                     "evoring: this machine has already joined as {}; resuming from {} (use another --dir for another cluster)",
                     machine.name,
                     folder.root().display()
@@ -81,7 +81,7 @@ pub(super) async fn join(context: &Context, arguments: JoinArgs) -> Result<Exit,
                 ..
             },
         ) => {
-            let invitation = Invitation {
+            let invitation = JoinParams {
                 coordinator,
                 token: &token.read().await?,
                 role: match arguments.is_coordinator {
@@ -102,25 +102,25 @@ pub(super) async fn join(context: &Context, arguments: JoinArgs) -> Result<Exit,
     if *service {
         return service::write(folder.root(), "join");
     }
-    let options = KeepOptions {
+    let options = NodeOptions {
         logs: arguments.machine.logs,
         tokens: None,
     };
-    keep(context, machine, folder, options).await
+    run_node(context, machine, folder, options).await
 }
 
 /// Redeems the token and saves the credentials.
 async fn enter(
     arguments: &JoinArgs,
-    invitation: Invitation<'_>,
-    folder: &Folder,
+    invitation: JoinParams<'_>,
+    folder: &StateDir,
 ) -> Result<Machine, Failure> {
     if arguments.machine.blobs.is_some() && !arguments.is_coordinator {
         return Err(Failure::usage(
             "--blobs requires --coordinator; workers get the blob store from the coordinators",
         ));
     }
-    let admitted = access::enter(&invitation).await?;
+    let admitted = access::redeem_token(&invitation).await?;
     let cluster = admitted.identity.peer().cluster;
     let mut machine = Machine {
         name: invitation.name.clone(),
@@ -153,7 +153,7 @@ async fn enter(
 }
 
 /// Options for running a node.
-struct KeepOptions {
+struct NodeOptions {
     /// Whether to print the logs of the child processes.
     logs: bool,
     /// Directory in which to maintain token files.
@@ -161,11 +161,11 @@ struct KeepOptions {
 }
 
 /// Runs the machine's processes until a signal arrives.
-async fn keep(
+async fn run_node(
     context: &Context,
     machine: Machine,
-    folder: Folder,
-    options: KeepOptions,
+    folder: StateDir,
+    options: NodeOptions,
 ) -> Result<Exit, Failure> {
     let mut signals = Signals::new()?;
     let coordinators = u32::from(machine.coordinator.is_some());
@@ -177,21 +177,21 @@ async fn keep(
     let own = machine.local_coordinator(&folder).filter(is_new);
     let mut cluster = machine.start(folder, &binaries, options.logs)?;
     let registration = has_coordinator
-        .then(|| register_if_possible(state_folder(), &file, Starter::Local))
+        .then(|| register_if_possible(state_dir(), &file, Starter::Local))
         .flatten();
     let begin = async {
         if !has_coordinator {
-            return tell_worker(context, &machine);
+            return print_worker_banner(context, &machine);
         }
         let mut client = Client::new(Access::from_file(&file)?, LONG_TIMEOUT);
         let (Some(own), Some(address)) = (own, &machine.coordinator) else {
             if let Some(tokens) = &options.tokens {
-                token_files::keep(&mut client, tokens).await?;
+                token_files::ensure_tokens(&mut client, tokens).await?;
             }
-            return tell_coordinator(context, &machine, None);
+            return print_coordinator_banner(context, &machine, None);
         };
         if !own.creates {
-            say("evoring: waiting until this machine's coordinator is a voter");
+            print_stderr("evoring: waiting until this machine's coordinator is a voter");
             let own = LocalCoordinator {
                 name: machine.name.clone(),
                 ..own
@@ -201,12 +201,12 @@ async fn keep(
         }
         let token = access::make_token(&mut client, Role::Worker, None, None, HOURS).await?;
         if let Some(tokens) = &options.tokens {
-            token_files::keep(&mut client, tokens).await?;
+            token_files::ensure_tokens(&mut client, tokens).await?;
         }
         client.close().await;
-        tell_coordinator(context, &machine, Some(&token.to_string()))
+        print_coordinator_banner(context, &machine, Some(&token.to_string()))
     };
-    let outcome = attend(&mut cluster, &mut signals, begin).await;
+    let outcome = supervise(&mut cluster, &mut signals, begin).await;
     stop(&mut cluster, &mut signals).await;
     drop(registration);
     // Ctrl-C is the documented way to stop this command.
@@ -216,7 +216,7 @@ async fn keep(
     })
 }
 
-fn tell_worker(context: &Context, machine: &Machine) -> Result<(), Failure> {
+fn print_worker_banner(context: &Context, machine: &Machine) -> Result<(), Failure> {
     let (name, slots) = (&machine.name, machine.slots);
     if context.style.json {
         return print_json(
@@ -225,11 +225,11 @@ fn tell_worker(context: &Context, machine: &Machine) -> Result<(), Failure> {
     }
     print(&format!(
         "this machine has joined the cluster as {name}, with {}\nCtrl-C stops it; `evoring join` resumes it\n",
-        counted(machine)
+        slots_text(machine)
     ))
 }
 
-fn tell_coordinator(
+fn print_coordinator_banner(
     context: &Context,
     machine: &Machine,
     token: Option<&str>,
@@ -243,7 +243,7 @@ fn tell_coordinator(
     }
     let worker = match slots + machine.gpus {
         0 => String::new(),
-        _ => format!(" and a worker with {}", counted(machine)),
+        _ => format!(" and a worker with {}", slots_text(machine)),
     };
     let shown = access::without_port(address);
     let invitation = match token {
@@ -259,7 +259,7 @@ fn tell_coordinator(
     ))
 }
 
-fn counted(machine: &Machine) -> String {
+fn slots_text(machine: &Machine) -> String {
     let slots = match machine.slots {
         1 => "1 slot".to_owned(),
         slots => format!("{slots} slots"),
@@ -275,7 +275,7 @@ pub(super) fn machine_folder(named: Option<&PathBuf>) -> Result<PathBuf, Failure
     match named {
         Some(folder) => Ok(folder.clone()),
         None => {
-            let state = state_folder().map_err(|failure| name_folder(&failure))?;
+            let state = state_dir().map_err(|failure| suggest_dir_option(&failure))?;
             Ok(state.join("machine"))
         }
     }
@@ -289,7 +289,7 @@ fn name(arguments: &MachineArgs) -> Result<String, Failure> {
 fn resized(
     mut machine: Machine,
     arguments: &MachineArgs,
-    folder: &Folder,
+    folder: &StateDir,
 ) -> Result<Machine, Failure> {
     if arguments.blobs.is_some() && arguments.blobs != machine.blobs {
         let kept = machine.blobs.as_deref();

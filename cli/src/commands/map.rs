@@ -2,23 +2,23 @@
 
 use super::Context;
 use super::fetch;
-use super::run::{default_place, run};
+use super::run::{default_output_dir, run};
 use super::signals::Signals;
-use super::submit::{follow_until_signal, send, verdict};
+use super::submit::{follow_until_signal, job_exit_code, send};
 use crate::args::MapArgs;
 use crate::artifacts::fetch as fetch_artifacts;
-use crate::artifacts::folder::OutFolder;
-use crate::artifacts::report::RunFacts;
+use crate::artifacts::folder::OutputDir;
+use crate::artifacts::report::RunMetadata;
 use crate::exit::{Exit, Failure};
 use crate::job_file::JobFile;
 use evoring_protocol::client::JobStatus;
 
 /// Runs the map on a temporary cluster, or on the one given by `--cluster`.
 pub(super) async fn map(context: &Context, arguments: MapArgs) -> Result<Exit, Failure> {
-    let file = JobFile::of_command("map", job_file(&arguments))?;
+    let file = JobFile::from_command("map", job_file(&arguments))?;
     match context.cluster {
         None => run(context, file, arguments.options).await,
-        Some(_) if arguments.options.keep || arguments.options.cluster.is_given() => {
+        Some(_) if arguments.options.keep || arguments.options.cluster.is_customized() => {
             Err(Failure::usage(
                 "--workers, --slots-per-worker, --coordinators, --dir and --keep configure a temporary cluster and cannot be combined with --cluster or EVORING_CLUSTER",
             ))
@@ -34,7 +34,7 @@ async fn on_cluster(
 ) -> Result<Exit, Failure> {
     let mut signals = Signals::new()?;
     let place = arguments.options.out.clone();
-    let out = OutFolder::prepare(&place.unwrap_or_else(|| default_place(&file.spec.name)))?;
+    let out = OutputDir::prepare(&place.unwrap_or_else(|| default_output_dir(&file.spec.name)))?;
     let mut client = context.client_for_changes()?;
     let job = send(&mut client, file, false).await?;
     let view = match follow_until_signal(context, &mut client, job, &mut signals).await? {
@@ -42,17 +42,17 @@ async fn on_cluster(
         Err(exit) => return Ok(exit),
     };
     if view.status == JobStatus::Finished {
-        let facts = RunFacts {
+        let facts = RunMetadata {
             workers: fetch::workers(&mut client).await?,
-            ..RunFacts::default()
+            ..RunMetadata::default()
         };
         let written = fetch_artifacts(&mut client, &view, &facts, out.staging()).await?;
-        let place = out.place().to_owned();
-        let replaced = out.put_in_place(&written.files)?;
+        let place = out.destination().to_owned();
+        let replaced = out.commit(&written.files)?;
         fetch::show(context.style, &view, &place, &written, replaced)?;
     }
     client.close().await;
-    verdict(&view)
+    job_exit_code(&view)
 }
 
 /// Generates the job file from the arguments.

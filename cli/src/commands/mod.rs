@@ -31,7 +31,7 @@ use crate::job_file::JobFile;
 use crate::kind_commands;
 use crate::local::CLUSTER_FILE;
 use crate::local::registry::{self, Entry, Starter};
-use crate::output::{Style, print, say};
+use crate::output::{Style, print, print_stderr};
 use evoring_protocol::JobId;
 use evoring_protocol::client::{ClientReply, ClientRequest};
 use std::path::{Path, PathBuf};
@@ -74,7 +74,7 @@ async fn dispatch(context: &Context, command: Command) -> Result<Exit, Failure> 
             run::run(context, file, arguments.options).await
         }
         Command::OfKind(arguments) => {
-            let file = JobFile::of_command(arguments.name, arguments.job_file)?;
+            let file = JobFile::from_command(arguments.name, arguments.job_file)?;
             run::run(context, file, arguments.options).await
         }
         Command::Map(arguments) => map::map(context, arguments).await,
@@ -118,7 +118,7 @@ impl Context {
             let used = running.first().map(Entry::name).unwrap_or_default();
             let others = names(running.get(1..).unwrap_or_default());
             if !self.style.json {
-                say(format_args!(
+                print_stderr(format_args!(
                     "evoring: using cluster {used}; also running here: {others} (--cluster NAME)"
                 ));
             }
@@ -146,7 +146,7 @@ impl Context {
         let path = match &self.cluster {
             Some(named) => Some(named_cluster(named)?),
             None => {
-                let running = registry::state_folder().map(|state| registry::running(&state));
+                let running = registry::state_dir().map(|state| registry::running(&state));
                 let mut running = running.unwrap_or_default().into_iter();
                 let kept = running.find(|entry| entry.starter == Starter::Local);
                 kept.map(|entry| entry.cluster)
@@ -162,7 +162,7 @@ impl Context {
         let path = match &self.cluster {
             Some(named) => named_cluster(named)?,
             None => {
-                let running = registry::running(&registry::state_folder().map_err(|failure| {
+                let running = registry::running(&registry::state_dir().map_err(|failure| {
                     Failure::usage(format!("{failure}: specify a cluster with --cluster FILE"))
                 })?);
                 if running.len() > 1 {
@@ -182,7 +182,7 @@ impl Context {
 }
 
 /// Adds a hint to use `--dir` when there is no default state directory.
-fn name_folder(failure: &Failure) -> Failure {
+fn suggest_dir_option(failure: &Failure) -> Failure {
     Failure::usage(format!("{failure}: specify a state directory with --dir"))
 }
 
@@ -194,7 +194,7 @@ fn named_cluster(named: &Path) -> Result<PathBuf, Failure> {
         let file = if named.is_file() { named } else { &in_folder };
         return Ok(file.to_owned());
     }
-    let running = registry::state_folder().map(|state| registry::running(&state));
+    let running = registry::state_dir().map(|state| registry::running(&state));
     let mut found = running.unwrap_or_default();
     found.retain(|entry| Path::new(&entry.name()) == named);
     match &found[..] {
@@ -226,7 +226,7 @@ fn names(clusters: &[Entry]) -> String {
 async fn resolve(client: &mut Client, job: JobRef) -> Result<JobId, Failure> {
     match job {
         JobRef::Number(number) => Ok(JobId(number)),
-        JobRef::Latest => match client.ask(&ClientRequest::Jobs).await? {
+        JobRef::Latest => match client.request(&ClientRequest::Jobs).await? {
             ClientReply::Jobs(jobs) => {
                 let latest = jobs.iter().map(|view| view.job).max();
                 latest.ok_or_else(|| Failure::new(Exit::Refused, "this cluster has no job yet"))

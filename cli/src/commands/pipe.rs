@@ -13,16 +13,18 @@ use super::map::top_fields;
 use super::signals::Signals;
 use super::start::{StartTimeouts, form_group, wait_for_workers};
 use super::submit::send;
-use crate::artifacts::answers::Texts;
+use crate::artifacts::answers::ResultBlobCache;
 use crate::client::{Access, Client, LONG_TIMEOUT, RequestError, unexpected};
 use crate::exit::{Exit, Failure};
 use crate::job_file::JobFile;
-use crate::local::registry::{Starter, fresh_folder, state_folder};
-use crate::local::{Binaries, ClusterEvent, Folder, LocalCluster, Size, Stop, gpu_count};
+use crate::local::registry::{Starter, new_cluster_dir, state_dir};
+use crate::local::{Binaries, ClusterEvent, ClusterSize, LocalCluster, StateDir, Stop, gpu_count};
 use crate::upload::{self, Upload};
 use evoring_jobs::calls::{decode, encode};
 use evoring_jobs::driver::ProgramOutcome;
-use evoring_jobs::kinds::program::{Answer, AnswerKind, Calls, Reply, Telling, Text};
+use evoring_jobs::kinds::program::{
+    CallRequest, Calls, ProgramResult, ProgramResultKind, Reply, Text,
+};
 use evoring_protocol::JobId;
 use evoring_protocol::client::{ClientReply, ClientRequest, JobView};
 use evoring_protocol::limits::MAP_ITEMS;
@@ -44,13 +46,13 @@ const FILE_BYTES: usize = 64 << 20;
 const LARGE_PAUSE: Duration = Duration::from_millis(20);
 /// Maximum calls per message or file, leaving room for one more input chunk within the map's item
 /// limit.
-const MOST_CALLS: usize = MAP_ITEMS / 2;
+const MAX_CALLS: usize = MAP_ITEMS / 2;
 /// Size of the input read buffer, in bytes.
 const CHUNK: usize = 256 << 10;
 /// Number of input batches queued before the client is blocked.
-const WAITING: usize = 16;
+const INPUT_QUEUE_DEPTH: usize = 16;
 /// Maximum delay before written results are acknowledged, so that the job can drop them.
-const FORGET: Duration = Duration::from_millis(500);
+const ACK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Settings on the first line of the input.
 #[derive(Deserialize)]
@@ -80,12 +82,12 @@ struct Settings {
 
 /// A batch of input from the client program.
 #[derive(Debug, Default)]
-struct Asked {
+struct InputBatch {
     calls: Vec<Vec<u8>>,
     cancelled: Vec<u64>,
     is_last: bool,
     /// Whether standard input was closed.
-    is_over: bool,
+    is_eof: bool,
 }
 
 /// Serves calls until the client program has no more.
@@ -129,7 +131,7 @@ async fn serve(context: &Context) -> Result<Exit, Failure> {
         }
     };
     if let Some((mut cluster, folder)) = own {
-        cluster.request_stop(Stop::Gently);
+        cluster.request_stop(Stop::Graceful);
         cluster.wait_stopped().await;
         // Best effort: a leftover directory only wastes space.
         let _ = std::fs::remove_dir_all(folder);
@@ -147,8 +149,8 @@ async fn next_event(own: &mut Option<(LocalCluster, PathBuf)>) -> ClusterEvent {
 /// Starts a temporary cluster for this client.
 async fn start(settings: &Settings) -> Result<((LocalCluster, PathBuf), Access), Failure> {
     let binaries = Binaries::beside_this_program(1, settings.workers)?;
-    let folder = fresh_folder(&state_folder()?, Starter::Run);
-    let size = Size {
+    let folder = new_cluster_dir(&state_dir()?, Starter::Run);
+    let size = ClusterSize {
         coordinators: Some(1),
         workers: 1,
         slots_per_worker: settings.workers,
@@ -157,7 +159,7 @@ async fn start(settings: &Settings) -> Result<((LocalCluster, PathBuf), Access),
             _ => gpu_count(),
         },
     };
-    let cluster = LocalCluster::start(&binaries, Folder::open(&folder)?, size, None)?;
+    let cluster = LocalCluster::start(&binaries, StateDir::open(&folder)?, size, None)?;
     let access = cluster.access()?;
     let mut client = Client::new(access.clone(), LONG_TIMEOUT);
     let timeouts = StartTimeouts::default();
@@ -187,14 +189,14 @@ fn job_file(settings: &Settings) -> Result<JobFile, Failure> {
         text += &format!("{name} = {value}\n");
     }
     let folder = match &settings.project {
-        Some(project) => upload::folder(project, &settings.files)?,
+        Some(project) => upload::pack_workdir(project, &settings.files)?,
         None => {
             let empty = tempfile::tempdir().map_err(|error| Failure::local("folder", error))?;
-            upload::folder(empty.path(), &settings.files)?
+            upload::pack_workdir(empty.path(), &settings.files)?
         }
     };
     text += &format!("workdir = \"blob:{}\"\n", folder.digest);
-    let mut file = JobFile::of_command("pipe", text)?;
+    let mut file = JobFile::from_command("pipe", text)?;
     file.uploads.push(folder);
     Ok(file)
 }
@@ -206,14 +208,14 @@ async fn work(settings: &Settings, access: Access) -> Result<Exit, Failure> {
     write_line(&format!("#{}", json!({ "job": job.0 })))?;
     let mut input = read_input();
     let (written, progress) = tokio::sync::watch::channel(0);
-    let answers = Answers {
+    let answers = ResultReceiver {
         client: Client::new(access, LONG_TIMEOUT),
         job,
-        texts: Texts::default(),
+        texts: ResultBlobCache::default(),
         written,
     };
-    let mut answers = std::pin::pin!(answers.pass_on());
-    let mut teller = Teller {
+    let mut answers = std::pin::pin!(answers.run());
+    let mut teller = CallSender {
         client,
         job,
         number: 0,
@@ -221,22 +223,25 @@ async fn work(settings: &Settings, access: Access) -> Result<Exit, Failure> {
         progress,
     };
     let ended = tokio::select! {
-        told = teller.pass_on(&mut input) => told.map(|()| None),
+        told = teller.run(&mut input) => told.map(|()| None),
         ended = &mut answers => ended.map(Some),
     };
     match ended? {
-        Some(view) => super::submit::verdict(&view),
+        Some(view) => super::submit::job_exit_code(&view),
         // The client is gone, so the results are no longer needed.
         None => {
-            teller.client.ask(&ClientRequest::Cancel { job }).await?;
+            teller
+                .client
+                .request(&ClientRequest::Cancel { job })
+                .await?;
             Ok(Exit::Interrupted)
         }
     }
 }
 
 /// Reads standard input on a dedicated thread, batching the lines that are available together.
-fn read_input() -> mpsc::Receiver<Asked> {
-    let (sender, receiver) = mpsc::channel(WAITING);
+fn read_input() -> mpsc::Receiver<InputBatch> {
+    let (sender, receiver) = mpsc::channel(INPUT_QUEUE_DEPTH);
     std::thread::spawn(move || {
         let mut chunk = vec![0; CHUNK];
         let mut rest: Vec<u8> = Vec::new();
@@ -247,9 +252,9 @@ fn read_input() -> mpsc::Receiver<Asked> {
                 Err(rustix::io::Errno::INTR) => continue,
                 Err(_) => 0,
             };
-            let mut asked = Asked {
-                is_over: taken == 0,
-                ..Asked::default()
+            let mut asked = InputBatch {
+                is_eof: taken == 0,
+                ..InputBatch::default()
             };
             let new = &chunk[..taken];
             match new.iter().rposition(|byte| *byte == b'\n') {
@@ -262,7 +267,7 @@ fn read_input() -> mpsc::Receiver<Asked> {
                 }
                 None => rest.extend_from_slice(new),
             }
-            let is_over = asked.is_over;
+            let is_over = asked.is_eof;
             if sender.blocking_send(asked).is_err() || is_over {
                 return;
             }
@@ -271,7 +276,7 @@ fn read_input() -> mpsc::Receiver<Asked> {
     receiver
 }
 
-impl Asked {
+impl InputBatch {
     fn add(&mut self, line: &[u8]) {
         match line.first() {
             Some(b'.') => self.is_last = true,
@@ -289,7 +294,7 @@ impl Asked {
         self.calls.extend(more.calls);
         self.cancelled.extend(more.cancelled);
         self.is_last |= more.is_last;
-        self.is_over |= more.is_over;
+        self.is_eof |= more.is_eof;
     }
 
     fn bytes(&self) -> usize {
@@ -304,12 +309,12 @@ impl Asked {
 
 /// Adds pending input to the batch. Waits briefly for more large calls, since an upload costs more
 /// than a message.
-async fn gather(asked: &mut Asked, input: &mut mpsc::Receiver<Asked>) {
+async fn gather(asked: &mut InputBatch, input: &mut mpsc::Receiver<InputBatch>) {
     let mut bytes = asked.bytes();
     loop {
         let is_large = asked.is_large();
         let most = if is_large { FILE_BYTES } else { MESSAGE_BYTES };
-        let is_full = bytes >= most || asked.calls.len() >= MOST_CALLS;
+        let is_full = bytes >= most || asked.calls.len() >= MAX_CALLS;
         let more = match is_full {
             false if is_large => {
                 let next = tokio::time::timeout(LARGE_PAUSE, input.recv());
@@ -325,7 +330,7 @@ async fn gather(asked: &mut Asked, input: &mut mpsc::Receiver<Asked>) {
 }
 
 /// Sends calls, cancellations and acknowledgments to the job.
-struct Teller {
+struct CallSender {
     client: Client,
     job: JobId,
     /// Number of messages sent.
@@ -336,26 +341,26 @@ struct Teller {
     progress: tokio::sync::watch::Receiver<u64>,
 }
 
-impl Teller {
+impl CallSender {
     /// Forwards calls and acknowledgments until the client program exits.
-    async fn pass_on(&mut self, input: &mut mpsc::Receiver<Asked>) -> Result<(), Failure> {
+    async fn run(&mut self, input: &mut mpsc::Receiver<InputBatch>) -> Result<(), Failure> {
         let mut is_last = false;
         loop {
             let received = tokio::select! {
                 received = input.recv() => received,
                 // The job completes once all results are acknowledged.
-                _ = self.progress.changed(), if is_last => Some(Asked::default()),
-                () = tokio::time::sleep(FORGET) => Some(Asked::default()),
+                _ = self.progress.changed(), if is_last => Some(InputBatch::default()),
+                () = tokio::time::sleep(ACK_INTERVAL) => Some(InputBatch::default()),
             };
             let Some(mut asked) = received else {
                 return Ok(());
             };
             gather(&mut asked, input).await;
-            if asked.is_over {
+            if asked.is_eof {
                 return Ok(());
             }
             is_last |= asked.is_last;
-            let told = self.ask(asked).await;
+            let told = self.send_batch(asked).await;
             if told.is_err() && is_last {
                 // The job may have completed; the receiving side reports its final state.
                 std::future::pending::<()>().await;
@@ -366,13 +371,13 @@ impl Teller {
 
     /// Sends the calls in size-limited messages or as a file, followed by any cancellations and
     /// acknowledgments.
-    async fn ask(&mut self, asked: Asked) -> Result<(), Failure> {
+    async fn send_batch(&mut self, asked: InputBatch) -> Result<(), Failure> {
         if asked.is_large() {
             let count = asked.calls.len() as u32;
-            let upload = Upload::of_bytes(&asked.calls.join(&b'\n'))?;
+            let upload = Upload::from_bytes(&asked.calls.join(&b'\n'))?;
             self.client.store(&upload).await?;
             let calls = Calls::Lines(upload.digest, count);
-            self.tell(calls, Vec::new(), false).await?;
+            self.send_message(calls, Vec::new(), false).await?;
         } else {
             let mut waiting = Vec::new();
             let mut bytes = 0;
@@ -381,23 +386,25 @@ impl Teller {
                 waiting.push(call);
                 if bytes >= MESSAGE_BYTES {
                     let calls = Calls::Texts(std::mem::take(&mut waiting));
-                    self.tell(calls, Vec::new(), false).await?;
+                    self.send_message(calls, Vec::new(), false).await?;
                     bytes = 0;
                 }
             }
             if !waiting.is_empty() {
-                self.tell(Calls::Texts(waiting), Vec::new(), false).await?;
+                self.send_message(Calls::Texts(waiting), Vec::new(), false)
+                    .await?;
             }
         }
         let is_behind = *self.progress.borrow_and_update() > self.read;
         if !asked.cancelled.is_empty() || asked.is_last || is_behind {
             let none = Calls::Texts(Vec::new());
-            self.tell(none, asked.cancelled, asked.is_last).await?;
+            self.send_message(none, asked.cancelled, asked.is_last)
+                .await?;
         }
         Ok(())
     }
 
-    async fn tell(
+    async fn send_message(
         &mut self,
         calls: Calls,
         cancelled: Vec<u64>,
@@ -405,18 +412,18 @@ impl Teller {
     ) -> Result<(), Failure> {
         self.number += 1;
         self.read = *self.progress.borrow();
-        let telling = Telling {
+        let telling = CallRequest {
             number: self.number,
             read: self.read,
             calls,
             cancelled,
             is_last,
         };
-        let request = ClientRequest::Tell {
+        let request = ClientRequest::SendToJob {
             job: self.job,
             message: encode(&telling),
         };
-        match self.client.ask(&request).await? {
+        match self.client.request(&request).await? {
             ClientReply::Done => Ok(()),
             other => Err(unexpected("Tell", &other)),
         }
@@ -424,28 +431,31 @@ impl Teller {
 }
 
 /// Receives results from the job and writes them to standard output.
-struct Answers {
+struct ResultReceiver {
     client: Client,
     job: JobId,
-    texts: Texts,
+    texts: ResultBlobCache,
     /// Number of results written to standard output.
     written: tokio::sync::watch::Sender<u64>,
 }
 
-impl Answers {
+impl ResultReceiver {
     /// Writes results until the job completes, and returns its final state.
-    async fn pass_on(mut self) -> Result<JobView, Failure> {
+    async fn run(mut self) -> Result<JobView, Failure> {
         let mut silence_began = None;
         loop {
             let after = *self.written.borrow();
             let job = self.job;
             let mut replies = self
                 .client
-                .open(&ClientRequest::Listen { job, after })
+                .open(&ClientRequest::Subscribe { job, after })
                 .await?;
             let error = loop {
                 match replies.next().await {
-                    Ok(Some(ClientReply::Answers { first, answers })) => {
+                    Ok(Some(ClientReply::JobResponses {
+                        first,
+                        responses: answers,
+                    })) => {
                         silence_began = None;
                         self.write(first, &answers).await?;
                     }
@@ -485,21 +495,21 @@ impl Answers {
                     ProgramOutcome::Failed(message) => {
                         out.extend_from_slice(format!("?{}", json!(message)).as_bytes());
                     }
-                    ProgramOutcome::Answered(bytes) => {
-                        let answer: Answer = decode(&bytes).map_err(wrong)?;
+                    ProgramOutcome::Completed(bytes) => {
+                        let answer: ProgramResult = decode(&bytes).map_err(wrong)?;
                         out.push(match answer.kind {
-                            AnswerKind::Value => b'=',
-                            AnswerKind::Error => b'!',
+                            ProgramResultKind::Value => b'=',
+                            ProgramResultKind::Error => b'!',
                             // Only the trials of a search can be stopped early.
-                            AnswerKind::EndedEarly => {
+                            ProgramResultKind::StoppedEarly => {
                                 let message =
                                     "invalid result from the job: a call cannot be stopped early";
                                 return Err(Failure::new(Exit::Refused, message));
                             }
-                            AnswerKind::Timeout => b'~',
+                            ProgramResultKind::Timeout => b'~',
                         });
                         match answer.text {
-                            Text::Here(text) => out.extend_from_slice(&text),
+                            Text::Inline(text) => out.extend_from_slice(&text),
                             Text::Stored { digest, at, bytes } => {
                                 let text = self.texts.bytes(&mut self.client, digest, at, bytes);
                                 out.extend_from_slice(text.await?);
@@ -530,7 +540,7 @@ fn write_bytes(bytes: &[u8]) -> Result<(), Failure> {
 fn end_answer(out: &mut Vec<u8>, start: usize) {
     if out[start..].contains(&b'\n') {
         out.truncate(start);
-        out.extend_from_slice(format!("?{}", json!(Answer::MALFORMED)).as_bytes());
+        out.extend_from_slice(format!("?{}", json!(ProgramResult::MALFORMED)).as_bytes());
     }
     out.push(b'\n');
 }

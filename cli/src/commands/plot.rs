@@ -2,12 +2,12 @@
 
 use super::{Context, resolve};
 use crate::args::{PlotArgs, PlotSource};
-use crate::artifacts::{pictures, pictures_of_folder};
+use crate::artifacts::{plots, plots_from_dir};
 use crate::client::unexpected;
 use crate::exit::{Exit, Failure};
 use crate::output::{print, print_json};
 use crate::picture;
-use evoring_jobs::report::Picture;
+use evoring_jobs::report::Figure;
 use evoring_protocol::client::{ClientReply, ClientRequest};
 use std::path::Path;
 
@@ -17,15 +17,15 @@ pub(super) async fn plot(context: &Context, arguments: PlotArgs) -> Result<Exit,
         PlotSource::Job(job) => {
             let mut client = context.client()?;
             let job = resolve(&mut client, job).await?;
-            let view = match client.ask(&ClientRequest::Show { job }).await? {
+            let view = match client.request(&ClientRequest::Show { job }).await? {
                 ClientReply::Job(view) => view,
                 other => return Err(unexpected("Show", &other)),
             };
-            let pictures = pictures(&mut client, &view, usize::MAX).await?;
+            let pictures = plots(&mut client, &view, usize::MAX).await?;
             client.close().await;
             pictures
         }
-        PlotSource::Folder(folder) => pictures_of_folder(&folder)?,
+        PlotSource::Directory(folder) => plots_from_dir(&folder)?,
     };
     let chosen = choose(&pictures, arguments.what.as_deref(), &arguments.output)?;
     let svg = picture::draw(chosen)?;
@@ -41,10 +41,10 @@ pub(super) async fn plot(context: &Context, arguments: PlotArgs) -> Result<Exit,
 
 /// Selects the plot named by `what`, else the one named in the file name, else the first.
 fn choose<'a>(
-    pictures: &'a [Picture],
+    pictures: &'a [Figure],
     what: Option<&str>,
     file: &Path,
-) -> Result<&'a Picture, Failure> {
+) -> Result<&'a Figure, Failure> {
     let Some(first) = pictures.first() else {
         let message = "nothing to draw yet, or this job kind has no plots";
         return Err(Failure::new(Exit::Refused, message));

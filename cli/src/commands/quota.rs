@@ -13,7 +13,7 @@ pub(super) async fn quota(context: &Context, arguments: QuotaArgs) -> Result<Exi
     let QuotaArgs { owner, slots } = arguments;
     let Some((owner, Quota(slots))) = owner.zip(slots) else {
         let mut client = context.client()?;
-        let owners = match client.ask(&ClientRequest::Owners).await? {
+        let owners = match client.request(&ClientRequest::Owners).await? {
             ClientReply::Owners(owners) => owners,
             other => return Err(unexpected("Owners", &other)),
         };
@@ -25,7 +25,7 @@ pub(super) async fn quota(context: &Context, arguments: QuotaArgs) -> Result<Exi
         owner: owner.clone(),
         slots,
     };
-    match client.ask(&request).await? {
+    match client.request(&request).await? {
         ClientReply::Done if context.style.json => {
             print_json(&serde_json::json!({ "owner": owner, "quota": slots }))?;
         }
@@ -71,5 +71,5 @@ fn show_owners(context: &Context, owners: &[OwnerView]) -> Result<(), Failure> {
             view.jobs.to_string(),
         ]);
     }
-    print(&table.render(context.style.colour))
+    print(&table.render(context.style.color))
 }

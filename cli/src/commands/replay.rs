@@ -16,7 +16,7 @@ use evoring_protocol::limits::BLOB_BYTES;
 pub(super) async fn replay(context: &Context, arguments: ReplayArgs) -> Result<Exit, Failure> {
     let mut client = context.client()?;
     let job = resolve(&mut client, arguments.job).await?;
-    let view = match client.ask(&ClientRequest::Show { job }).await? {
+    let view = match client.request(&ClientRequest::Show { job }).await? {
         ClientReply::Job(view) => view,
         other => return Err(unexpected("Show", &other)),
     };
@@ -77,7 +77,7 @@ fn line(step: u64, event: &DriverEvent, actions: &[DriverAction]) -> String {
         Some(match action {
             DriverAction::Run { title, .. } => title.clone(),
             DriverAction::Extend { items, .. } => count(items.len() as u64, "evaluation"),
-            DriverAction::GiveUp { items, .. } => format!("{} abandoned", items.len()),
+            DriverAction::Cancel { items, .. } => format!("{} abandoned", items.len()),
             DriverAction::Finish { .. } => "finished".to_owned(),
             DriverAction::Fail { error } => format!("failed: {error}"),
             _ => return None,

@@ -4,24 +4,24 @@ use super::fetch;
 use super::local::stop;
 use super::signals::Signals;
 use super::start::{StartTimeouts, form_group, wait_for_workers};
-use super::submit::{send, verdict};
-use super::{Context, name_folder};
+use super::submit::{job_exit_code, send};
+use super::{Context, suggest_dir_option};
 use crate::args::RunOptions;
-use crate::artifacts::folder::OutFolder;
-use crate::artifacts::report::RunFacts;
-use crate::artifacts::{Written, fetch as fetch_artifacts};
+use crate::artifacts::folder::OutputDir;
+use crate::artifacts::report::RunMetadata;
+use crate::artifacts::{FetchOutput, fetch as fetch_artifacts};
 use crate::client::{Access, Client};
 use crate::exit::{Exit, Failure};
 use crate::follow::{Screen, follow};
 use crate::job_file::JobFile;
-use crate::local::registry::{Starter, fresh_folder, register_if_possible, state_folder};
+use crate::local::registry::{Starter, new_cluster_dir, register_if_possible, state_dir};
 use crate::local::{
-    Binaries, CLUSTER_FILE, ChildEvent, ClusterEvent, Folder, LocalCluster, LocalCoordinator, Size,
-    Stop,
+    Binaries, CLUSTER_FILE, ChildEvent, ClusterEvent, ClusterSize, LocalCluster, LocalCoordinator,
+    StateDir, Stop,
 };
 use crate::output::json::JobJson;
 use crate::output::table::count;
-use crate::output::{print_json, say};
+use crate::output::{print_json, print_stderr};
 use evoring_protocol::JobId;
 use evoring_protocol::client::{ClientReply, ClientRequest, JobStatus, JobView};
 use std::cell::Cell;
@@ -51,11 +51,11 @@ pub(super) async fn run(
     if file.spec.resources.gpu.is_none() {
         size.gpus = 0;
     }
-    let state = state_folder();
+    let state = state_dir();
     let (root, is_fresh) = match &arguments.cluster.dir {
         Some(dir) => (dir.clone(), false),
         None => (
-            fresh_folder(state.as_ref().map_err(name_folder)?, Starter::Run),
+            new_cluster_dir(state.as_ref().map_err(suggest_dir_option)?, Starter::Run),
             true,
         ),
     };
@@ -69,9 +69,9 @@ pub(super) async fn run(
     let place = arguments
         .out
         .clone()
-        .unwrap_or_else(|| default_place(&file.spec.name));
-    let out = OutFolder::prepare(&place)?;
-    let mut cluster = LocalCluster::start(&binaries, Folder::open(&root)?, size, None)?;
+        .unwrap_or_else(|| default_output_dir(&file.spec.name));
+    let out = OutputDir::prepare(&place)?;
+    let mut cluster = LocalCluster::start(&binaries, StateDir::open(&root)?, size, None)?;
     let registration = register_if_possible(state, &cluster.folder().cluster_file(), Starter::Run);
     let screen = Screen::new(context.style);
     let group = match cluster.coordinators().len() {
@@ -88,7 +88,7 @@ pub(super) async fn run(
         file,
         size,
         coordinators: cluster.coordinators().to_vec(),
-        place: out.place().to_owned(),
+        place: out.destination().to_owned(),
         screen,
         progress: Progress::default(),
     };
@@ -107,14 +107,14 @@ pub(super) async fn run(
         }
         Outcome::Failed(_) => false,
     };
-    tidy(&root, is_fresh && is_done && !arguments.keep);
+    clean_up(&root, is_fresh && is_done && !arguments.keep);
     run.report(context, outcome, unfetched)
 }
 
 /// State of one `evoring run` invocation.
 struct Run {
     file: JobFile,
-    size: Size,
+    size: ClusterSize,
     coordinators: Vec<LocalCoordinator>,
     /// Output directory.
     place: PathBuf,
@@ -185,13 +185,13 @@ impl Run {
                     }
                     (None, None) => "no job was submitted and nothing was written".to_owned(),
                 };
-                say(format_args!("evoring: interrupted; {what}"));
+                print_stderr(format_args!("evoring: interrupted; {what}"));
                 Ok(exit)
             }
             Outcome::Ended(ended) => {
-                let told = self.tell(context, &ended);
+                let told = self.print_results(context, &ended);
                 // A job failure takes precedence over a closed standard output.
-                let exit = verdict(&ended.view).map_err(|failure| match unfetched {
+                let exit = job_exit_code(&ended.view).map_err(|failure| match unfetched {
                     Some(hint) => Failure::new(failure.exit, format!("{failure}\n{hint}")),
                     None => failure,
                 })?;
@@ -201,7 +201,7 @@ impl Run {
     }
 
     /// Prints the job's final state and its results.
-    fn tell(&self, context: &Context, ended: &Ended) -> Result<(), Failure> {
+    fn print_results(&self, context: &Context, ended: &CompletedJob) -> Result<(), Failure> {
         if context.style.json {
             print_json(&serde_json::json!({ "type": "end", "view": JobJson::from(&ended.view) }))?;
         }
@@ -215,14 +215,14 @@ impl Run {
 }
 
 /// Final state of the job, and its saved results if it succeeded.
-struct Ended {
+struct CompletedJob {
     view: JobView,
-    results: Option<(Written, bool)>,
+    results: Option<(FetchOutput, bool)>,
 }
 
 /// Reason that the run stopped.
 enum Outcome {
-    Ended(Box<Ended>),
+    Ended(Box<CompletedJob>),
     Stopped(Exit),
     Failed(Failure),
 }
@@ -232,7 +232,7 @@ async fn supervise(
     cluster: &mut LocalCluster,
     signals: &mut Signals,
     run: &Run,
-    out: OutFolder,
+    out: OutputDir,
 ) -> Outcome {
     let access = match cluster.access() {
         Ok(access) => access,
@@ -279,11 +279,11 @@ async fn supervise(
 /// Cancels the job, or records its final status if it completed first.
 async fn cancel(access: Access, job: JobId, progress: &Progress) {
     let mut client = Client::new(access, CANCEL_TIMEOUT);
-    if client.ask(&ClientRequest::Cancel { job }).await.is_ok() {
+    if client.request(&ClientRequest::Cancel { job }).await.is_ok() {
         progress.is_cancelled.set(true);
         return;
     }
-    if let Ok(ClientReply::Job(view)) = client.ask(&ClientRequest::Show { job }).await {
+    if let Ok(ClientReply::Job(view)) = client.request(&ClientRequest::Show { job }).await {
         progress.is_finished.set(view.status == JobStatus::Finished);
         progress
             .is_cancelled
@@ -293,7 +293,7 @@ async fn cancel(access: Access, job: JobId, progress: &Progress) {
 }
 
 /// Submits the job, follows it and fetches its results.
-async fn work(client: &mut Client, run: &Run, out: OutFolder) -> Result<Ended, Failure> {
+async fn work(client: &mut Client, run: &Run, out: OutputDir) -> Result<CompletedJob, Failure> {
     let Run {
         screen, progress, ..
     } = run;
@@ -304,28 +304,28 @@ async fn work(client: &mut Client, run: &Run, out: OutFolder) -> Result<Ended, F
     progress.job.set(Some(job));
     let view = follow(client, job, screen).await?;
     if view.status != JobStatus::Finished {
-        return Ok(Ended {
+        return Ok(CompletedJob {
             view,
             results: None,
         });
     }
     progress.is_finished.set(true);
     screen.note("fetching results");
-    let facts = RunFacts {
+    let facts = RunMetadata {
         workers: fetch::workers(client).await?,
         restarts: Some(progress.restarts.get()),
         wall_ms: Some(screen.elapsed().as_millis() as u64),
     };
     let written = fetch_artifacts(client, &view, &facts, out.staging()).await?;
-    let replaced = out.put_in_place(&written.files)?;
-    Ok(Ended {
+    let replaced = out.commit(&written.files)?;
+    Ok(CompletedJob {
         view,
         results: Some((written, replaced)),
     })
 }
 
 /// Rejects a job that needs more slots than the cluster would have.
-fn check_slots(file: &JobFile, size: Size) -> Result<(), Failure> {
+fn check_slots(file: &JobFile, size: ClusterSize) -> Result<(), Failure> {
     if file.spec.resources.gpu.is_some() {
         let needed = file.spec.min_ranks.max(1);
         let message = format!(
@@ -350,7 +350,7 @@ fn check_slots(file: &JobFile, size: Size) -> Result<(), Failure> {
 }
 
 /// Returns the default output directory, `evoring-out/JOB`.
-pub(super) fn default_place(name: &str) -> PathBuf {
+pub(super) fn default_output_dir(name: &str) -> PathBuf {
     let plain = |c: char| {
         if c.is_ascii_alphanumeric() || "._-".contains(c) {
             c
@@ -365,14 +365,14 @@ pub(super) fn default_place(name: &str) -> PathBuf {
 
 /// Removes the cluster's state directory, or prints where it is kept, for example to debug a
 /// failure.
-fn tidy(root: &Path, may_remove: bool) {
+fn clean_up(root: &Path, may_remove: bool) {
     let shown = root.display();
     if !may_remove {
-        say(format_args!(
+        print_stderr(format_args!(
             "evoring: state and logs of the cluster are kept in {shown}"
         ));
     } else if let Err(error) = std::fs::remove_dir_all(root) {
-        say(format_args!(
+        print_stderr(format_args!(
             "evoring: {shown} could not be removed: {error}"
         ));
     }
@@ -391,7 +391,10 @@ mod tests {
             ("..", "job"),
             ("λ", "-"),
         ] {
-            assert_eq!(default_place(name), Path::new("evoring-out").join(folder));
+            assert_eq!(
+                default_output_dir(name),
+                Path::new("evoring-out").join(folder)
+            );
         }
     }
 }

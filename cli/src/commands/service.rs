@@ -10,7 +10,7 @@ const UNIT: &str = "evoring.service";
 
 /// Returns the unit directory, `systemctl` command and install target: system-wide for root,
 /// otherwise per user.
-fn place() -> Result<(PathBuf, &'static str, &'static str), Failure> {
+fn systemd_scope() -> Result<(PathBuf, &'static str, &'static str), Failure> {
     if rustix::process::geteuid().is_root() {
         let units = PathBuf::from("/etc/systemd/system");
         return Ok((units, "systemctl", "multi-user.target"));
@@ -24,7 +24,7 @@ fn place() -> Result<(PathBuf, &'static str, &'static str), Failure> {
 pub(super) fn write(folder: &Path, command: &str) -> Result<Exit, Failure> {
     let program = std::env::current_exe()
         .map_err(|error| Failure::local("path of the current executable", error))?;
-    let (units, systemctl, target) = place()?;
+    let (units, systemctl, target) = systemd_scope()?;
     let path = units.join(UNIT);
     let text = unit(&program, command, folder, target);
     std::fs::create_dir_all(&units)
@@ -43,7 +43,7 @@ pub(super) fn write(folder: &Path, command: &str) -> Result<Exit, Failure> {
 
 /// Stops and removes the unit for this state directory, if there is one.
 pub(super) fn remove(folder: &Path) -> Result<(), Failure> {
-    let Ok((units, systemctl, _)) = place() else {
+    let Ok((units, systemctl, _)) = systemd_scope() else {
         return Ok(());
     };
     let path = units.join(UNIT);

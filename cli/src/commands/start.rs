@@ -2,30 +2,30 @@
 
 use crate::client::{Client, RequestError, unexpected};
 use crate::exit::{Exit, Failure};
-use crate::local::{LocalCoordinator, START_TIMEOUT, Size, group};
+use crate::local::{ClusterSize, LocalCoordinator, START_TIMEOUT, group};
 use crate::output::time::duration;
 use evoring_protocol::client::{ClientReply, ClientRequest};
 use std::cell::RefCell;
 use std::time::Duration;
 
 /// Interval for polling workers during startup.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Timeouts for cluster startup.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct StartTimeouts {
     /// Time after which the reason for the delay is printed.
-    pub told: Duration,
+    pub warn_after: Duration,
     /// Time after which startup fails.
-    pub ended: Duration,
+    pub fail_after: Duration,
 }
 
 impl Default for StartTimeouts {
     fn default() -> Self {
         Self {
             // Startup normally takes one or two seconds.
-            told: Duration::from_secs(5),
-            ended: START_TIMEOUT,
+            warn_after: Duration::from_secs(5),
+            fail_after: START_TIMEOUT,
         }
     }
 }
@@ -46,14 +46,14 @@ pub(super) async fn form_group(
 /// `timeout` applies regardless of the client's own.
 pub(super) async fn wait_for_workers(
     client: &mut Client,
-    size: Size,
+    size: ClusterSize,
     timeout: StartTimeouts,
     note: impl Fn(&str),
 ) -> Result<(), Failure> {
     let missing = RefCell::new("the coordinator is not responding".to_owned());
     let work = async {
         loop {
-            match client.try_ask(&ClientRequest::Workers).await {
+            match client.try_request(&ClientRequest::Workers).await {
                 Ok(ClientReply::Workers(workers)) => {
                     let connected = workers.iter().filter(|worker| worker.connected).count();
                     if connected >= size.processes() as usize {
@@ -65,13 +65,13 @@ pub(super) async fn wait_for_workers(
                     ));
                 }
                 Ok(other) => return Err(unexpected("Workers", &other)),
-                Err(RequestError::Final(failure)) => return Err(failure),
+                Err(RequestError::Permanent(failure)) => return Err(failure),
                 Err(error) => {
-                    client.heed(&error).await;
+                    client.handle_error(&error).await;
                     missing.replace(error.into_failure().message);
                 }
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     within(timeout, &missing, note, work).await
@@ -85,18 +85,18 @@ async fn within(
     work: impl Future<Output = Result<(), Failure>>,
 ) -> Result<(), Failure> {
     let mut work = std::pin::pin!(work);
-    if let Ok(outcome) = tokio::time::timeout(timeout.told, &mut work).await {
+    if let Ok(outcome) = tokio::time::timeout(timeout.warn_after, &mut work).await {
         return outcome;
     }
     note(&format!(
         "the cluster is still starting: {}",
         missing.borrow()
     ));
-    let rest = timeout.ended.saturating_sub(timeout.told);
+    let rest = timeout.fail_after.saturating_sub(timeout.warn_after);
     if let Ok(outcome) = tokio::time::timeout(rest, work).await {
         return outcome;
     }
-    let waited = duration(timeout.ended.as_millis() as u64);
+    let waited = duration(timeout.fail_after.as_millis() as u64);
     let message = format!(
         "the cluster did not come up within {waited}: {}; see the logs of its processes",
         missing.borrow()
@@ -135,15 +135,15 @@ mod tests {
 
     /// Waits for workers that never connect, and returns the printed notes and the failure.
     async fn fails(client: &mut Client) -> (Vec<String>, Failure) {
-        let size = Size {
+        let size = ClusterSize {
             coordinators: None,
             workers: 2,
             slots_per_worker: 1,
             gpus: 0,
         };
         let timeout = StartTimeouts {
-            told: Duration::from_millis(200),
-            ended: Duration::from_millis(600),
+            warn_after: Duration::from_millis(200),
+            fail_after: Duration::from_millis(600),
         };
         let notes = RefCell::new(Vec::new());
         let note = |text: &str| notes.borrow_mut().push(text.to_owned());

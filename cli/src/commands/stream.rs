@@ -9,7 +9,7 @@ use crate::output::json::LogLineJson;
 use crate::output::time::rfc3339;
 use crate::output::{one_line, print, print_json};
 use evoring_protocol::JobId;
-use evoring_protocol::client::{ClientReply, ClientRequest, EventsPlace, LogLine};
+use evoring_protocol::client::{ClientReply, ClientRequest, EventCursor, LogLine};
 use evoring_protocol::event::Event;
 use std::time::Instant;
 
@@ -17,7 +17,7 @@ use std::time::Instant;
 pub(super) async fn events(context: &Context, arguments: EventsArgs) -> Result<Exit, Failure> {
     let mut client = context.client()?;
     // The next event number, and the coordinator whose numbering it refers to.
-    let mut place: (u64, Option<EventsPlace>) = (arguments.from, None);
+    let mut place: (u64, Option<EventCursor>) = (arguments.from, None);
     let end = if arguments.follow {
         End::Never
     } else {
@@ -30,7 +30,7 @@ pub(super) async fn events(context: &Context, arguments: EventsArgs) -> Result<E
         |(from, of)| ClientRequest::Events {
             from: *from,
             follow: arguments.follow,
-            of: of.clone(),
+            cursor: of.clone(),
         },
         |(from, of), reply| match reply {
             ClientReply::Events {
@@ -51,7 +51,7 @@ pub(super) async fn events(context: &Context, arguments: EventsArgs) -> Result<E
                 let known = of.take().map_or(0, |of| of.after);
                 let newest = events.iter().filter_map(|event| event.entry).max();
                 let after = newest.unwrap_or(0).max(known);
-                *of = Some(EventsPlace { coordinator, after });
+                *of = Some(EventCursor { coordinator, after });
                 *from = events.last().map_or(*from, |last| last.number + 1);
                 Ok(())
             }
@@ -84,12 +84,12 @@ fn event_line(event: &Event) -> String {
 
 /// Position in a log, used to skip lines that are resent after a reconnect.
 #[derive(Debug, Default)]
-struct Printed {
+struct LogCursor {
     time_ms: u64,
     at_that_time: Vec<LogLine>,
 }
 
-impl Printed {
+impl LogCursor {
     /// Returns whether the line is new, and records it if so.
     fn is_new(&mut self, line: &LogLine) -> bool {
         if line.time_ms < self.time_ms || self.at_that_time.contains(line) {
@@ -109,7 +109,7 @@ pub(super) async fn logs(context: &Context, arguments: FollowJobArgs) -> Result<
     let mut client = context.client()?;
     let job = resolve(&mut client, arguments.job).await?;
     // Deduplicate only after a reconnect; before that, identical lines are genuine.
-    let mut printed = (Printed::default(), false);
+    let mut printed = (LogCursor::default(), false);
     let end = if arguments.follow {
         End::OfJob(job)
     } else {
@@ -203,7 +203,7 @@ async fn is_end(client: &mut Client, end: End) -> Result<bool, Failure> {
     match end {
         End::First => Ok(true),
         End::Never => Ok(false),
-        End::OfJob(job) => match client.ask(&ClientRequest::Show { job }).await? {
+        End::OfJob(job) => match client.request(&ClientRequest::Show { job }).await? {
             ClientReply::Job(view) => Ok(view.status.is_final()),
             other => Err(unexpected("Show", &other)),
         },
@@ -232,7 +232,7 @@ mod tests {
             worker: None,
             text: text.to_owned(),
         };
-        let mut printed = Printed::default();
+        let mut printed = LogCursor::default();
         let first = [line(1, "a"), line(2, "b"), line(2, "c")];
         assert!(first.iter().all(|line| printed.is_new(line)));
         let second = [

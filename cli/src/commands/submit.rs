@@ -9,7 +9,7 @@ use crate::follow::{Screen, follow};
 use crate::job_file::JobFile;
 use crate::local::random;
 use crate::output::json::JobJson;
-use crate::output::{print, print_json, say};
+use crate::output::{print, print_json, print_stderr};
 use evoring_protocol::client::{ClientReply, ClientRequest, JobStatus, JobView};
 use evoring_protocol::{JobId, Role, SubmissionKey};
 
@@ -47,7 +47,7 @@ pub(super) async fn submit(context: &Context, arguments: SubmitArgs) -> Result<E
     };
     client.close().await;
     // A job failure takes precedence over a closed standard output.
-    let exit = verdict(&view)?;
+    let exit = job_exit_code(&view)?;
     told.map(|()| exit)
 }
 
@@ -68,7 +68,7 @@ pub(super) async fn follow_until_signal(
     };
     screen.finish();
     if followed.is_err() {
-        say(format_args!(
+        print_stderr(format_args!(
             "evoring: job {job} keeps running; stop it with `evoring cancel {job}`, or get its results with `evoring fetch {job} DIR`"
         ));
     }
@@ -99,14 +99,14 @@ pub(super) async fn send(
         text,
         refuse_unless_fits,
     };
-    match client.ask(&request).await? {
+    match client.request(&request).await? {
         ClientReply::Submitted { job, .. } => Ok(job),
         other => Err(unexpected("Submit", &other)),
     }
 }
 
 /// Maps a job's final status to an exit code.
-pub(super) fn verdict(view: &JobView) -> Result<Exit, Failure> {
+pub(super) fn job_exit_code(view: &JobView) -> Result<Exit, Failure> {
     match view.status {
         JobStatus::Finished => Ok(Exit::Ok),
         JobStatus::Failed => {

@@ -6,7 +6,7 @@ use crate::args::TensorboardArgs;
 use crate::client::{Client, LONG_TIMEOUT, unexpected};
 use crate::exit::{Exit, Failure};
 use crate::local::registry::now_ms;
-use crate::output::say;
+use crate::output::print_stderr;
 use crc32c::crc32c;
 use evoring_protocol::JobId;
 use evoring_protocol::client::{ClientReply, ClientRequest, JobView};
@@ -40,7 +40,7 @@ pub(super) async fn tensorboard(
     let mut client = context.client()?;
     client.set_timeout(LONG_TIMEOUT);
     let (mut runs, mut ended) = (BTreeMap::new(), BTreeSet::new());
-    say(format_args!(
+    print_stderr(format_args!(
         "in another terminal: tensorboard --logdir {}",
         arguments.dir.display()
     ));
@@ -48,7 +48,7 @@ pub(super) async fn tensorboard(
         tokio::select! {
             biased;
             _ = signals.next() => return Ok(Exit::Ok),
-            looked = look(&mut client, &arguments.dir, &mut runs, &mut ended) => looked?,
+            looked = export_jobs(&mut client, &arguments.dir, &mut runs, &mut ended) => looked?,
         }
         if arguments.once {
             return Ok(Exit::Ok);
@@ -61,20 +61,20 @@ pub(super) async fn tensorboard(
     }
 }
 
-async fn look(
+async fn export_jobs(
     client: &mut Client,
     folder: &Path,
     runs: &mut BTreeMap<JobId, Run>,
     ended: &mut BTreeSet<JobId>,
 ) -> Result<(), Failure> {
-    let mut views = match client.ask(&ClientRequest::Jobs).await? {
+    let mut views = match client.request(&ClientRequest::Jobs).await? {
         ClientReply::Jobs(views) => views,
         other => return Err(unexpected("Jobs", &other)),
     };
     views.retain(|view| !ended.contains(&view.job));
     for view in views {
         let job = view.job;
-        let curves = match client.ask(&ClientRequest::Curves { job }).await? {
+        let curves = match client.request(&ClientRequest::Curves { job }).await? {
             ClientReply::Curves(curves) => curves,
             other => return Err(unexpected("Curves", &other)),
         };

@@ -4,9 +4,9 @@ use super::access::make_token;
 use crate::args::machines::TokenSource;
 use crate::client::Client;
 use crate::exit::Failure;
-use crate::output::say;
+use crate::output::print_stderr;
 use evoring_protocol::join::Token;
-use evoring_protocol::transport::{Role, small_file};
+use evoring_protocol::transport::{Role, read_small_file};
 use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
@@ -25,7 +25,7 @@ const HOURS: u64 = 10 * 365 * 24;
 /// Maximum size of a token file.
 const FILE_BYTES: u64 = 4 << 10;
 /// Interval for polling a token file that does not exist yet.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl TokenSource {
     /// Returns the token, waiting for its file to be written by the cluster's first machine if
@@ -41,7 +41,7 @@ impl TokenSource {
                 Ok(Some(token)) => return Ok(token),
                 Ok(None) if !has_told => {
                     has_told = true;
-                    say(format_args!(
+                    print_stderr(format_args!(
                         "evoring: waiting for the token in {}",
                         path.display()
                     ));
@@ -49,7 +49,7 @@ impl TokenSource {
                 Ok(None) => {}
                 Err(failure) => return Err(failure),
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -59,7 +59,7 @@ const TEAM: &str = "team";
 
 /// Reads a token file, or returns `None` if it does not exist.
 fn read(path: &Path) -> Result<Option<Token>, Failure> {
-    let text = match small_file(path, FILE_BYTES) {
+    let text = match read_small_file(path, FILE_BYTES) {
         Ok(text) => text,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(Failure::local(path.display(), error)),
@@ -71,7 +71,7 @@ fn read(path: &Path) -> Result<Option<Token>, Failure> {
 }
 
 /// Ensures that `folder` has a token of this cluster for each role, keeping existing ones.
-pub(super) async fn keep(client: &mut Client, folder: &Path) -> Result<(), Failure> {
+pub(super) async fn ensure_tokens(client: &mut Client, folder: &Path) -> Result<(), Failure> {
     for role in ROLES {
         let folder = folder.join(role.name());
         let path = folder.join("token");
@@ -121,7 +121,7 @@ mod tests {
         };
         let source = path.display().to_string().parse::<TokenSource>().unwrap();
         let (read, ()) = tokio::join!(source.read(), async {
-            tokio::time::sleep(3 * LOOK).await;
+            tokio::time::sleep(3 * POLL_INTERVAL).await;
             write(&path, &token).unwrap();
         });
         assert_eq!(read.unwrap().to_string(), token.to_string());

@@ -27,7 +27,7 @@ pub(super) async fn top(context: &Context) -> Result<Exit, Failure> {
         let text = tokio::select! {
             biased;
             _ = signals.next() => return Ok(Exit::Ok),
-            text = look(&mut client, context.style.colour) => text?,
+            text = render(&mut client, context.style.color) => text?,
         };
         if !context.style.live {
             print(&text)?;
@@ -42,12 +42,12 @@ pub(super) async fn top(context: &Context) -> Result<Exit, Failure> {
     }
 }
 
-async fn look(client: &mut Client, colour: bool) -> Result<String, Failure> {
-    let mut jobs = match client.ask(&ClientRequest::Jobs).await? {
+async fn render(client: &mut Client, colour: bool) -> Result<String, Failure> {
+    let mut jobs = match client.request(&ClientRequest::Jobs).await? {
         ClientReply::Jobs(views) => views,
         other => return Err(unexpected("Jobs", &other)),
     };
-    let workers = match client.ask(&ClientRequest::Workers).await? {
+    let workers = match client.request(&ClientRequest::Workers).await? {
         ClientReply::Workers(workers) => workers,
         other => return Err(unexpected("Workers", &other)),
     };

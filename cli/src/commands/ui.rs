@@ -4,28 +4,28 @@ use super::Context;
 use super::signals::Signals;
 use crate::args::UiArgs;
 use crate::exit::{Exit, Failure};
-use crate::local::registry::state_folder;
-use crate::output::{print, print_json, say};
+use crate::local::registry::state_dir;
+use crate::output::{print, print_json, print_stderr};
 use crate::web;
-use evoring_protocol::http::{HttpServer, reachable_here};
+use evoring_protocol::http::{HttpServer, local_connect_address};
 use std::process::{Command, Stdio};
 
 /// Serves the dashboard until a signal arrives, and opens a browser if one is available.
 pub(super) async fn ui(context: &Context, arguments: UiArgs) -> Result<Exit, Failure> {
     let mut signals = Signals::new()?;
     let access = context.client()?.access().clone();
-    let kept = state_folder()?.join("ui");
+    let kept = state_dir()?.join("ui");
     let server = HttpServer::start(arguments.http, &kept, None, web::router(access));
     let server = server
         .await
         .map_err(|error| Failure::local("web page", error))?;
-    let address = reachable_here(server.address());
+    let address = local_connect_address(server.address());
     let url = format!("http://{address}/");
     if context.style.json {
         print_json(&serde_json::json!({ "url": url }))?;
     } else {
         print(&format!("{url}\n"))?;
-        say("press Ctrl-C to stop");
+        print_stderr("press Ctrl-C to stop");
     }
     if !arguments.no_browser {
         // Ignore failures: the URL has already been printed.

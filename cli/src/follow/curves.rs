@@ -13,7 +13,7 @@ const LEVELS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█
 
 /// Downsampled history of one metric.
 #[derive(Debug)]
-struct Course {
+struct History {
     points: Vec<f64>,
     /// Sampling stride: one in this many steps is kept.
     every: u64,
@@ -23,7 +23,7 @@ struct Course {
 
 /// Histories of all metrics seen, keyed by progress title and metric name.
 #[derive(Debug, Default)]
-pub struct Curves(BTreeMap<(String, String), Course>);
+pub struct Curves(BTreeMap<(String, String), History>);
 
 impl Curves {
     /// Records the job's current metrics.
@@ -31,7 +31,7 @@ impl Curves {
         for (title, progress) in &view.progress {
             for (name, value) in &progress.values {
                 let key = (title.clone(), name.clone());
-                let course = self.0.entry(key).or_insert(Course {
+                let course = self.0.entry(key).or_insert(History {
                     points: Vec::new(),
                     every: 1,
                     seen: 0,
@@ -49,11 +49,11 @@ impl Curves {
     /// Returns a metric's sparkline, or an empty string if it has too few points.
     pub fn curve(&self, title: &str, name: &str) -> String {
         let key = (title.to_owned(), name.to_owned());
-        self.0.get(&key).map(Course::draw).unwrap_or_default()
+        self.0.get(&key).map(History::draw).unwrap_or_default()
     }
 }
 
-impl Course {
+impl History {
     fn add(&mut self, value: f64) {
         if self.seen.is_multiple_of(self.every) {
             self.points.push(value);
@@ -98,9 +98,9 @@ mod tests {
 
     // A sparkline covers the whole history at a bounded width, and a constant metric is flat.
     #[test]
-    fn curves_show_the_whole_course() {
+    fn curves_show_the_whole_history() {
         let course = |values: &mut dyn Iterator<Item = f64>| {
-            let mut course = Course {
+            let mut course = History {
                 points: Vec::new(),
                 every: 1,
                 seen: 0,

@@ -1,6 +1,6 @@
 //! Text formatting of job progress.
 
-use super::pace::Pace;
+use super::pace::RateEstimator;
 use crate::output::table::{count, thousands};
 use crate::output::time::duration;
 use evoring_protocol::client::JobView;
@@ -40,7 +40,7 @@ pub fn waiting(view: &JobView) -> String {
 }
 
 /// Formats the throughput, such as "35 evaluations/s".
-pub fn evaluation_speed(pace: &Pace) -> Option<String> {
+pub fn evaluation_speed(pace: &RateEstimator) -> Option<String> {
     pace.evaluations_per_second().map(|rate| {
         if rate < 10.0 {
             format!("{rate:.1} evaluations/s")
@@ -72,7 +72,7 @@ pub fn progress(title: &str, progress: &Progress) -> String {
 }
 
 /// Formats a progress entry with its estimated remaining time.
-pub fn progress_with_pace(title: &str, shown: &Progress, pace: &Pace) -> String {
+pub fn progress_with_pace(title: &str, shown: &Progress, pace: &RateEstimator) -> String {
     match left(pace.left(title)) {
         Some(left) => format!("{}, {left}", progress(title, shown)),
         None => progress(title, shown),
@@ -80,7 +80,7 @@ pub fn progress_with_pace(title: &str, shown: &Progress, pace: &Pace) -> String 
 }
 
 /// Formats the progress of the running items, if there are any.
-pub fn items(view: &JobView, pace: &Pace) -> Option<String> {
+pub fn items(view: &JobView, pace: &RateEstimator) -> Option<String> {
     let (done, all) = view.items;
     (all > 0).then(|| {
         let rate = evaluation_speed(pace)

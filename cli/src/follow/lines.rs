@@ -2,9 +2,9 @@
 
 use super::View;
 use super::describe;
-use super::pace::Pace;
+use super::pace::RateEstimator;
 use crate::output::json::status_name;
-use crate::output::say;
+use crate::output::print_stderr;
 use evoring_protocol::client::{JobStatus, JobView};
 use evoring_protocol::work::Progress;
 use std::collections::BTreeMap;
@@ -16,10 +16,10 @@ const EVERY: Duration = Duration::from_secs(5);
 /// Rate limiter that selects the progress lines to print.
 #[derive(Debug, Default)]
 pub struct Lines {
-    pace: Pace,
+    pace: RateEstimator,
     status: Option<String>,
     /// Last printed `done` count for each progress title.
-    told: BTreeMap<String, u64>,
+    printed: BTreeMap<String, u64>,
     last_line: Duration,
 }
 
@@ -47,8 +47,8 @@ impl Lines {
         // Map items have no values; a single line below summarizes them.
         let in_progress = view.progress.iter();
         for (title, progress) in in_progress.filter(|(_, shown)| !shown.values.is_empty()) {
-            if self.is_news(title, progress, is_due) {
-                self.told.insert(title.clone(), progress.done);
+            if self.should_print(title, progress, is_due) {
+                self.printed.insert(title.clone(), progress.done);
                 lines.push(describe::progress_with_pace(title, progress, &self.pace));
             }
         }
@@ -65,8 +65,8 @@ impl Lines {
 
     /// Returns whether an entry is new, has just completed, or has advanced and is due for an
     /// update.
-    fn is_news(&self, title: &str, progress: &Progress, is_due: bool) -> bool {
-        match self.told.get(title) {
+    fn should_print(&self, title: &str, progress: &Progress, is_due: bool) -> bool {
+        match self.printed.get(title) {
             None => true,
             Some(&told) => told != progress.done && (is_due || progress.done == progress.total),
         }
@@ -87,7 +87,7 @@ impl View for LineView {
     }
 
     fn note(&mut self, now: Duration, text: &str) {
-        say(format_args!("[{:>7.1} s] {text}", now.as_secs_f64()));
+        print_stderr(format_args!("[{:>7.1} s] {text}", now.as_secs_f64()));
     }
 }
 

@@ -3,11 +3,11 @@
 use super::View;
 use super::curves::Curves;
 use super::describe;
-use super::pace::Pace;
+use super::pace::RateEstimator;
 use crate::output::json::status_name;
 use crate::output::table::{count, thousands};
 use crate::output::time::duration;
-use crate::output::{harmless, one_line};
+use crate::output::{one_line, sanitize};
 use evoring_protocol::client::{JobStatus, JobView};
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::time::Duration;
@@ -60,7 +60,7 @@ impl Row {
 
 /// Terminal view with a job header, one bar per progress entry, and a status line.
 pub struct LiveView {
-    pace: Pace,
+    pace: RateEstimator,
     curves: Curves,
     bars: MultiProgress,
     head: ProgressBar,
@@ -79,7 +79,7 @@ impl LiveView {
         let line = || bars.add(ProgressBar::new(1).with_style(style(WORDS)));
         let (head, foot) = (line(), line());
         Self {
-            pace: Pace::default(),
+            pace: RateEstimator::default(),
             curves: Curves::default(),
             bars,
             head,
@@ -186,7 +186,7 @@ impl View for LiveView {
         // Fails only if the terminal is closed.
         let _ = self
             .bars
-            .println(harmless(&format!("[{:>7.1} s] {text}", now.as_secs_f64())));
+            .println(sanitize(&format!("[{:>7.1} s] {text}", now.as_secs_f64())));
     }
 
     fn finish(&mut self) {

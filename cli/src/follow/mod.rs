@@ -96,7 +96,7 @@ pub async fn follow(client: &mut Client, job: JobId, screen: &Screen) -> Result<
                 screen.tick();
                 if news.elapsed() >= QUIET {
                     news = Instant::now();
-                    health.look(client, screen).await;
+                    health.check(client, screen).await;
                 }
                 continue;
             };
@@ -117,7 +117,7 @@ pub async fn follow(client: &mut Client, job: JobId, screen: &Screen) -> Result<
         };
         let began = *silence_began.get_or_insert_with(|| {
             // Leader changes are handled transparently.
-            if !matches!(error, RequestError::Elsewhere { .. }) {
+            if !matches!(error, RequestError::NotLeader { .. }) {
                 screen.note(LOST);
             }
             Instant::now()
@@ -141,10 +141,10 @@ struct Health {
 }
 
 impl Health {
-    async fn look(&mut self, client: &mut Client, screen: &Screen) {
+    async fn check(&mut self, client: &mut Client, screen: &Screen) {
         // An unresponsive coordinator is detected by the stream instead.
         let Ok(Ok(ClientReply::Status(status))) =
-            tokio::time::timeout(QUIET, client.ask(&ClientRequest::Status)).await
+            tokio::time::timeout(QUIET, client.request(&ClientRequest::Status)).await
         else {
             return;
         };

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// Length of the sliding window for rates.
-const STRETCH: Duration = Duration::from_secs(10);
+const WINDOW: Duration = Duration::from_secs(10);
 /// Minimum spacing between retained samples.
 const SPACING: Duration = Duration::from_millis(200);
 
@@ -44,7 +44,7 @@ impl Counter {
             && self
                 .past
                 .get(1)
-                .is_some_and(|&(second, _)| now.saturating_sub(second) > STRETCH)
+                .is_some_and(|&(second, _)| now.saturating_sub(second) > WINDOW)
         {
             self.past.pop_front();
         }
@@ -65,13 +65,13 @@ impl Counter {
 
 /// Rate estimates for one job.
 #[derive(Debug, Default)]
-pub struct Pace {
+pub struct RateEstimator {
     evaluations: Counter,
     /// Counter, done count and total for each progress title.
     progress: BTreeMap<String, (Counter, u64, u64)>,
 }
 
-impl Pace {
+impl RateEstimator {
     /// Records the job's state at `now`, measured from any fixed instant.
     pub fn note(&mut self, now: Duration, view: &JobView) {
         self.evaluations.note(now, &view.stage, view.evaluated);
@@ -106,7 +106,7 @@ mod tests {
 
     // The rate reflects only the latest window, and resets when the subject changes.
     #[test]
-    fn rate_follows_the_last_stretch() {
+    fn rate_follows_the_latest_window() {
         let mut counter = Counter::default();
         let (mut count, mut now) = (0, Duration::ZERO);
         for step in [10, 100] {

@@ -4,7 +4,7 @@
 //! (close-on-exec, so no child inherits it). However this process exits, the child reads end of
 //! file and exits too.
 
-use super::lines::LineCutter;
+use super::lines::LineSplitter;
 use super::log::BoundedLog;
 use super::restart::{RestartPolicy, Verdict};
 use evoring_protocol::{EXIT_CONFIG, EXIT_REMOVED};
@@ -32,7 +32,7 @@ pub enum Stop {
     /// Keep running.
     No,
     /// SIGTERM first, SIGKILL after a grace period.
-    Gently,
+    Graceful,
     /// SIGKILL immediately.
     Now,
 }
@@ -152,7 +152,7 @@ pub async fn supervise(
             Verdict::GiveUp => {
                 let _ = events.send(ChildEvent::GaveUp {
                     name: spec.name.clone(),
-                    message: last_words(&spec, is_config_error, &status, &lock(&log)),
+                    message: failure_message(&spec, is_config_error, &status, &lock(&log)),
                 });
                 return;
             }
@@ -223,7 +223,7 @@ async fn copy_output(output: PipeReader, log: Arc<Mutex<BoundedLog>>) {
     else {
         return;
     };
-    let mut cutter = LineCutter::default();
+    let mut cutter = LineSplitter::default();
     let mut buffer = vec![0u8; 8 << 10];
     while let Ok(bytes) = output.read(&mut buffer).await {
         if bytes == 0 {
@@ -234,7 +234,12 @@ async fn copy_output(output: PipeReader, log: Arc<Mutex<BoundedLog>>) {
     cutter.finish(|line| lock(&log).line(line));
 }
 
-fn last_words(spec: &ChildSpec, is_config_error: bool, status: &str, log: &BoundedLog) -> String {
+fn failure_message(
+    spec: &ChildSpec,
+    is_config_error: bool,
+    status: &str,
+    log: &BoundedLog,
+) -> String {
     let lines: String = log.last_lines().map(|line| format!("\n  {line}")).collect();
     let what = match is_config_error {
         true => format!("cannot run here ({status})"),

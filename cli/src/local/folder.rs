@@ -13,13 +13,13 @@ pub const CLUSTER_FILE: &str = "cluster.json";
 
 /// A cluster's state directory, locked by one process at a time.
 #[derive(Debug)]
-pub struct Folder {
+pub struct StateDir {
     root: PathBuf,
     /// Lock file; the kernel releases the lock however this process exits.
     _lock: File,
 }
 
-impl Folder {
+impl StateDir {
     /// Locks the directory, creating it with mode 0700 if needed, since it holds private keys.
     pub fn open(root: &Path) -> Result<Self, Failure> {
         let what = || format!("cluster directory {}", root.display());
@@ -129,15 +129,15 @@ mod tests {
     fn folder_has_one_holder() {
         let base = tempfile::tempdir().unwrap();
         let root = base.path().join("a b");
-        let folder = Folder::open(&root).unwrap();
-        assert!(Folder::is_in_use(&root));
-        let holder = Folder::holder(&root).map(|holder| holder.as_raw_nonzero().get());
+        let folder = StateDir::open(&root).unwrap();
+        assert!(StateDir::is_in_use(&root));
+        let holder = StateDir::holder(&root).map(|holder| holder.as_raw_nonzero().get());
         assert_eq!(holder, Some(std::process::id() as i32));
-        let failure = Folder::open(&root).unwrap_err();
+        let failure = StateDir::open(&root).unwrap_err();
         assert!(failure.message.contains("used by another"), "{failure}");
         assert!(folder.blobs_url().unwrap().ends_with("/a%20b/blobs"));
         drop(folder);
-        assert!(!Folder::is_in_use(&root) && Folder::holder(&root).is_none());
-        Folder::open(&root).unwrap();
+        assert!(!StateDir::is_in_use(&root) && StateDir::holder(&root).is_none());
+        StateDir::open(&root).unwrap();
     }
 }

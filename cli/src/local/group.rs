@@ -1,8 +1,8 @@
 //! Forms a Raft group from the coordinators of a local cluster: the first creates it, and the
 //! others are added one at a time.
 
-use super::folder::Folder;
-use crate::client::{Client, RequestError, is_told_by_leader, unexpected};
+use super::folder::StateDir;
+use crate::client::{Client, RequestError, is_from_leader, unexpected};
 use crate::exit::Failure;
 
 use evoring_protocol::client::{ClientReply, ClientRequest, ClusterView, MemberRole, MemberView};
@@ -13,9 +13,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// Name of the first coordinator in a cluster that started with only one.
-const ALONE: &str = "coordinator";
+const SINGLE_COORDINATOR_NAME: &str = "coordinator";
 /// Interval for polling the group's status.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum wait for a coordinator that is already a voter.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -35,10 +35,13 @@ pub struct LocalCoordinator {
 /// Lists the coordinators of the cluster in `folder`: as many as requested, else as many as exist,
 /// else one. Names are stable: a single one is always `coordinator`; several are `c1`, `c2` and so
 /// on.
-pub fn coordinators(folder: &Folder, asked: Option<u32>) -> Result<Vec<LocalCoordinator>, Failure> {
+pub fn coordinators(
+    folder: &StateDir,
+    asked: Option<u32>,
+) -> Result<Vec<LocalCoordinator>, Failure> {
     let numbered = |number: usize| format!("c{number}");
     let is_there = |name: &str| folder.state(name).is_dir();
-    let is_first_there = is_there(ALONE) || is_there(&numbered(1));
+    let is_first_there = is_there(SINGLE_COORDINATOR_NAME) || is_there(&numbered(1));
     let others = (2..=MEMBERS).take_while(|&number| is_there(&numbered(number)));
     let known = others.count() + usize::from(is_first_there);
     let count = asked.map_or(known.max(1), |count| count as usize);
@@ -48,8 +51,8 @@ pub fn coordinators(folder: &Folder, asked: Option<u32>) -> Result<Vec<LocalCoor
             folder.root().display()
         )));
     }
-    let first = match is_there(ALONE) || (count == 1 && !is_first_there) {
-        true => ALONE.to_owned(),
+    let first = match is_there(SINGLE_COORDINATOR_NAME) || (count == 1 && !is_first_there) {
+        true => SINGLE_COORDINATOR_NAME.to_owned(),
         false => numbered(1),
     };
     let mut coordinators: Vec<LocalCoordinator> = std::iter::once(first)
@@ -111,7 +114,7 @@ pub async fn form(
             continue;
         }
         // Do not let a voter that cannot start block the others.
-        let mut votes = view.members.iter().filter(|member| has_vote(member));
+        let mut votes = view.members.iter().filter(|member| is_voter(member));
         let is_needed = !votes.any(is_member);
         let waits = tokio::time::timeout(MEMBER_TIMEOUT, address_of(coordinator, missing));
         let address = match waits.await {
@@ -147,7 +150,7 @@ pub async fn add(
     loop {
         let view = leaders_view(client, missing).await?;
         let member = view.members.iter().find(|member| member.id == id);
-        if member.is_some_and(has_vote) {
+        if member.is_some_and(is_voter) {
             return Ok(());
         }
         let name = &coordinator.name;
@@ -159,12 +162,12 @@ pub async fn add(
                     |problem| format!("{name} is not a voter yet: {problem}"),
                 ),
         );
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Returns whether a member takes part in elections.
-pub fn has_vote(member: &MemberView) -> bool {
+pub fn is_voter(member: &MemberView) -> bool {
     matches!(member.role, MemberRole::Leader | MemberRole::Voter)
 }
 
@@ -175,11 +178,11 @@ async fn leaders_view(
 ) -> Result<ClusterView, Failure> {
     loop {
         match client.try_cluster().await {
-            Ok(view) if is_told_by_leader(&view) => return Ok(view),
+            Ok(view) if is_from_leader(&view) => return Ok(view),
             Ok(_) => drop(missing.replace("no leader is elected yet".to_owned())),
             Err(error) => note(client, error, missing).await?,
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -193,7 +196,7 @@ async fn address_of(coordinator: &LocalCoordinator, missing: &RefCell<String>) -
             coordinator.name,
             coordinator.announce.display()
         ));
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -209,11 +212,11 @@ async fn ask(
     missing: &RefCell<String>,
 ) -> Result<ClientReply, Failure> {
     loop {
-        match client.try_ask(request).await {
+        match client.try_request(request).await {
             Ok(reply) => return Ok(reply),
             Err(error) => note(client, error, missing).await?,
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -222,10 +225,10 @@ async fn note(
     error: RequestError,
     missing: &RefCell<String>,
 ) -> Result<(), Failure> {
-    if let RequestError::Final(failure) = error {
+    if let RequestError::Permanent(failure) = error {
         return Err(failure);
     }
-    client.heed(&error).await;
+    client.handle_error(&error).await;
     missing.replace(error.into_failure().message);
     Ok(())
 }
@@ -234,12 +237,12 @@ async fn note(
 mod tests {
     use super::*;
 
-    fn names(folder: &Folder, asked: Option<u32>) -> Vec<String> {
+    fn names(folder: &StateDir, asked: Option<u32>) -> Vec<String> {
         let coordinators = coordinators(folder, asked).unwrap();
         coordinators.into_iter().map(|one| one.name).collect()
     }
 
-    fn give_log(folder: &Folder, name: &str) {
+    fn give_log(folder: &StateDir, name: &str) {
         std::fs::create_dir_all(folder.state(name)).unwrap();
         std::fs::write(folder.state(name).join("log.redb"), "").unwrap();
     }
@@ -249,14 +252,14 @@ mod tests {
     #[test]
     fn names_are_stable() {
         let base = tempfile::tempdir().unwrap();
-        let new = Folder::open(&base.path().join("new")).unwrap();
+        let new = StateDir::open(&base.path().join("new")).unwrap();
         assert_eq!(names(&new, None), ["coordinator"]);
         assert_eq!(names(&new, Some(3)), ["c1", "c2", "c3"]);
-        let one = Folder::open(&base.path().join("one")).unwrap();
+        let one = StateDir::open(&base.path().join("one")).unwrap();
         give_log(&one, "coordinator");
         assert_eq!(names(&one, None), ["coordinator"]);
         assert_eq!(names(&one, Some(3)), ["coordinator", "c2", "c3"]);
-        let three = Folder::open(&base.path().join("three")).unwrap();
+        let three = StateDir::open(&base.path().join("three")).unwrap();
         for name in ["c1", "c2", "c3"] {
             give_log(&three, name);
         }
@@ -276,7 +279,7 @@ mod tests {
             (false, true, false),
         ] {
             let base = tempfile::tempdir().unwrap();
-            let folder = Folder::open(base.path()).unwrap();
+            let folder = StateDir::open(base.path()).unwrap();
             for (name, is_there) in [("c1", first), ("c2", second)] {
                 if is_there {
                     give_log(&folder, name);

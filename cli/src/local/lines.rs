@@ -5,11 +5,11 @@ pub const LINE_BYTES: usize = 8 << 10;
 
 /// Buffer that splits a byte stream into lines.
 #[derive(Debug, Default)]
-pub struct LineCutter {
+pub struct LineSplitter {
     rest: Vec<u8>,
 }
 
-impl LineCutter {
+impl LineSplitter {
     /// Appends `bytes` and calls `line` for each completed line.
     pub fn push(&mut self, mut bytes: &[u8], mut line: impl FnMut(&str)) {
         while let Some(end) = bytes.iter().position(|&byte| byte == b'\n') {
@@ -45,7 +45,7 @@ mod tests {
 
     fn cut(pieces: &[&[u8]]) -> Vec<String> {
         let mut lines = Vec::new();
-        let mut cutter = LineCutter::default();
+        let mut cutter = LineSplitter::default();
         for piece in pieces {
             cutter.push(piece, |line| lines.push(line.to_owned()));
         }

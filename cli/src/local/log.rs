@@ -1,6 +1,6 @@
 //! A size-limited log file for a child's output, with its last lines kept in memory.
 
-use crate::output::say;
+use crate::output::print_stderr;
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -43,7 +43,7 @@ impl BoundedLog {
     /// disables the file.
     pub fn line(&mut self, text: &str) {
         if let Some(name) = &self.printed_as {
-            say(format_args!("{name}: {text}"));
+            print_stderr(format_args!("{name}: {text}"));
         }
         if self.last.len() == LAST_LINES {
             self.last.pop_front();

@@ -3,7 +3,7 @@
 
 use super::binaries::Binaries;
 use super::child::ChildSpec;
-use super::folder::Folder;
+use super::folder::StateDir;
 use super::group::LocalCoordinator;
 use super::{
     AUTHORITY, CLIENT, GPU_WORKER, HttpAddresses, LocalCluster, gpu_worker, known_cluster, random,
@@ -12,7 +12,7 @@ use crate::client::{Access, ClusterFile};
 use crate::exit::Failure;
 use evoring_protocol::ClusterId;
 use evoring_protocol::client::is_address;
-use evoring_protocol::transport::{Authority, Role, small_file};
+use evoring_protocol::transport::{Authority, Role, read_small_file};
 use serde::{Deserialize, Serialize};
 use std::ffi::{OsStr, OsString};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
@@ -58,7 +58,7 @@ impl Machine {
     /// Reads the configuration in `folder`, or returns `None` if there is none.
     pub fn read(folder: &Path) -> Result<Option<Self>, Failure> {
         let path = folder.join(FILE);
-        match small_file(&path, FILE_BYTES) {
+        match read_small_file(&path, FILE_BYTES) {
             Ok(text) => serde_json::from_slice(&text)
                 .map(Some)
                 .map_err(|error| Failure::local(path.display(), error)),
@@ -68,7 +68,7 @@ impl Machine {
     }
 
     /// Saves the configuration to the state directory.
-    pub fn write(&self, folder: &Folder) -> Result<(), Failure> {
+    pub fn write(&self, folder: &StateDir) -> Result<(), Failure> {
         let path = folder.root().join(FILE);
         let text = serde_json::to_vec_pretty(self).map_err(std::io::Error::other);
         text.and_then(|text| std::fs::write(&path, text))
@@ -93,10 +93,10 @@ impl Machine {
 
     /// Issues the identities of a machine with a coordinator, creating the certificate authority if
     /// needed. The CLI gets the operator role.
-    fn certify(&self, folder: &Folder, cluster: ClusterId) -> Result<(), Failure> {
+    fn certify(&self, folder: &StateDir, cluster: ClusterId) -> Result<(), Failure> {
         let now = SystemTime::now();
         let failed = |error| Failure::local("identity", error);
-        let authority = Authority::keep(&folder.identity(AUTHORITY), cluster, now);
+        let authority = Authority::load_or_create(&folder.identity(AUTHORITY), cluster, now);
         let authority = authority.map_err(failed)?;
         for (role, name, place) in [
             (Role::Coordinator, &*self.name, COORDINATOR),
@@ -112,7 +112,7 @@ impl Machine {
     }
 
     /// Returns the directory of the worker's identity.
-    pub fn worker_identity(folder: &Folder) -> PathBuf {
+    pub fn worker_identity(folder: &StateDir) -> PathBuf {
         folder.identity(WORKER)
     }
 
@@ -126,7 +126,7 @@ impl Machine {
     }
 
     /// Writes the cluster file that other commands on this machine use.
-    pub fn write_cluster_file(&self, folder: &Folder, cluster: ClusterId) -> Result<(), Failure> {
+    pub fn write_cluster_file(&self, folder: &StateDir, cluster: ClusterId) -> Result<(), Failure> {
         let file = ClusterFile {
             cluster: Some(cluster.to_string()),
             announce: Vec::new(),
@@ -166,7 +166,7 @@ impl Machine {
     }
 
     /// Returns the machine's coordinator, if it has one.
-    pub fn local_coordinator(&self, folder: &Folder) -> Option<LocalCoordinator> {
+    pub fn local_coordinator(&self, folder: &StateDir) -> Option<LocalCoordinator> {
         self.coordinator.as_ref().map(|_| LocalCoordinator {
             name: COORDINATOR.to_owned(),
             announce: folder.announce(COORDINATOR),
@@ -185,7 +185,7 @@ impl Machine {
     /// Starts the machine's processes, also printing their logs if `prints_logs`.
     pub fn start(
         &self,
-        folder: Folder,
+        folder: StateDir,
         binaries: &Binaries,
         prints_logs: bool,
     ) -> Result<LocalCluster, Failure> {
@@ -222,7 +222,7 @@ impl Machine {
 
     fn coordinator_spec(
         &self,
-        folder: &Folder,
+        folder: &StateDir,
         binaries: &Binaries,
         address: &str,
     ) -> Result<ChildSpec, Failure> {
@@ -257,7 +257,7 @@ impl Machine {
     /// Describes a worker process. All workers of a machine share its certificate.
     fn worker_spec(
         &self,
-        folder: &Folder,
+        folder: &StateDir,
         binaries: &Binaries,
         process: &str,
         own: &[OsString],
@@ -302,7 +302,7 @@ impl Machine {
 }
 
 /// Returns the arguments common to coordinators and workers.
-fn common(folder: &Folder, process: &str, identity: &str) -> Vec<OsString> {
+fn common(folder: &StateDir, process: &str, identity: &str) -> Vec<OsString> {
     let (state, identity) = (folder.state(process), folder.identity(identity));
     let arguments: [(&str, &OsStr); 3] = [
         ("--dir", state.as_os_str()),
@@ -372,9 +372,9 @@ mod tests {
     /// The configuration round-trips, a generated name is a valid worker ID, and an empty directory
     /// has no configuration.
     #[test]
-    fn kept_and_read() {
+    fn configuration_round_trips() {
         let base = tempfile::tempdir().unwrap();
-        let folder = Folder::open(base.path()).unwrap();
+        let folder = StateDir::open(base.path()).unwrap();
         assert_eq!(Machine::read(folder.root()).unwrap(), None);
         let machine = Machine {
             name: Machine::new_name().unwrap(),

@@ -13,7 +13,7 @@ mod restart;
 
 pub use binaries::Binaries;
 pub use child::{ChildEvent, Stop};
-pub use folder::{CLUSTER_FILE, Folder};
+pub use folder::{CLUSTER_FILE, StateDir};
 pub use group::LocalCoordinator;
 pub use machine::{Machine, own_address};
 
@@ -42,7 +42,7 @@ const GPU_WORKER: &str = "gpus";
 
 /// Numbers of processes and slots in a local cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Size {
+pub struct ClusterSize {
     /// Number of coordinators; `None` for as many as the state directory has, or one.
     pub coordinators: Option<u32>,
     /// Number of CPU worker processes.
@@ -53,7 +53,7 @@ pub struct Size {
     pub gpus: u32,
 }
 
-impl Size {
+impl ClusterSize {
     /// Returns the total number of worker processes.
     pub fn processes(self) -> u32 {
         self.workers + u32::from(self.has_gpu_worker())
@@ -79,7 +79,7 @@ pub fn gpu_count() -> u32 {
 
 /// Returns the arguments of a machine's GPU worker.
 fn gpu_worker(machine: &str, slots: u32) -> [OsString; 5] {
-    let name = format!("{machine}{}", WorkerId::GPUS);
+    let name = format!("{machine}{}", WorkerId::GPU_SUFFIX);
     let slots = slots.to_string();
     ["--name", &name, "--gpus", "--slots", &slots].map(OsString::from)
 }
@@ -107,7 +107,7 @@ impl HttpAddresses {
 /// them gracefully.
 #[derive(Debug)]
 pub struct LocalCluster {
-    folder: Folder,
+    folder: StateDir,
     coordinators: Vec<LocalCoordinator>,
     tasks: JoinSet<()>,
     stop: watch::Sender<Stop>,
@@ -145,8 +145,8 @@ impl LocalCluster {
     /// `http` is the first coordinator's metrics address; the others use the following ports.
     pub fn start(
         binaries: &Binaries,
-        folder: Folder,
-        size: Size,
+        folder: StateDir,
+        size: ClusterSize,
         http: Option<SocketAddr>,
     ) -> Result<Self, Failure> {
         let coordinators = group::coordinators(&folder, size.coordinators)?;
@@ -157,7 +157,7 @@ impl LocalCluster {
 
     /// Starts the processes in an already prepared state directory.
     fn launch(
-        folder: Folder,
+        folder: StateDir,
         coordinators: Vec<LocalCoordinator>,
         specs: Vec<ChildSpec>,
     ) -> Result<Self, Failure> {
@@ -192,7 +192,7 @@ impl LocalCluster {
     }
 
     /// Returns the cluster's state directory.
-    pub fn folder(&self) -> &Folder {
+    pub fn folder(&self) -> &StateDir {
         &self.folder
     }
 
@@ -272,7 +272,11 @@ impl LocalCluster {
 
 /// Writes the identities and the cluster file. A restart issues new certificates from the same
 /// authority, so existing clients still trust the cluster.
-fn prepare(folder: &Folder, coordinators: &[LocalCoordinator], size: Size) -> Result<(), Failure> {
+fn prepare(
+    folder: &StateDir,
+    coordinators: &[LocalCoordinator],
+    size: ClusterSize,
+) -> Result<(), Failure> {
     let now = SystemTime::now();
     let path = folder.cluster_file();
     let cluster = match known_cluster(&path) {
@@ -283,7 +287,7 @@ fn prepare(folder: &Folder, coordinators: &[LocalCoordinator], size: Size) -> Re
         }
         None => ClusterId(random()?),
     };
-    let authority = Authority::keep(&folder.identity(AUTHORITY), cluster, now)
+    let authority = Authority::load_or_create(&folder.identity(AUTHORITY), cluster, now)
         .map_err(|error| Failure::local("authority", error))?;
     let workers = (1..=size.workers).map(|number| (Role::Worker, worker_name(number)));
     let names = coordinators.iter().map(|one| one.name.clone());
@@ -328,10 +332,10 @@ fn worker_name(number: u32) -> String {
 
 /// Describes all child processes. Each reads its lifeline from standard input.
 fn specs(
-    folder: &Folder,
+    folder: &StateDir,
     binaries: &Binaries,
     coordinators: &[LocalCoordinator],
-    size: Size,
+    size: ClusterSize,
     http: Option<SocketAddr>,
 ) -> Result<Vec<ChildSpec>, Failure> {
     let mut http = HttpAddresses::new(http);

@@ -1,9 +1,9 @@
 //! Registry of running clusters: small files in the user's state directory, which let commands find
 //! a cluster without `--cluster`.
 
-use super::folder::Folder;
+use super::folder::StateDir;
 use crate::exit::Failure;
-use crate::output::say;
+use crate::output::print_stderr;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -42,7 +42,7 @@ impl Entry {
 }
 
 /// Returns `$XDG_STATE_HOME/evoring`, or else `~/.local/state/evoring`.
-pub fn state_folder() -> Result<PathBuf, Failure> {
+pub fn state_dir() -> Result<PathBuf, Failure> {
     let absolute = |name: &str| {
         std::env::var_os(name)
             .map(PathBuf::from)
@@ -59,7 +59,7 @@ pub fn state_folder() -> Result<PathBuf, Failure> {
 }
 
 /// Returns a unique directory path for a new cluster.
-pub fn fresh_folder(state: &Path, starter: Starter) -> PathBuf {
+pub fn new_cluster_dir(state: &Path, starter: Starter) -> PathBuf {
     let name = match starter {
         Starter::Login => "login",
         Starter::Run => "run",
@@ -118,7 +118,7 @@ pub fn register_if_possible(
     match state.and_then(|state| register(&state, cluster, starter)) {
         Ok(registration) => Some(registration),
         Err(failure) => {
-            say(format_args!(
+            print_stderr(format_args!(
                 "evoring: other commands need `--cluster {}`: {failure}",
                 cluster.display()
             ));
@@ -138,7 +138,7 @@ pub fn running(state: &Path) -> Vec<Entry> {
         let entry: Entry = serde_json::from_slice(&std::fs::read(&path).ok()?).ok()?;
         let is_there = match entry.starter {
             Starter::Login => entry.cluster.is_file(),
-            Starter::Run | Starter::Local => Folder::is_in_use(entry.cluster.parent()?),
+            Starter::Run | Starter::Local => StateDir::is_in_use(entry.cluster.parent()?),
         };
         if is_there {
             Some(entry)
@@ -181,7 +181,7 @@ mod tests {
         .enumerate()
         {
             let root = state.path().join(format!("c{index}"));
-            let folder = Folder::open(&root).unwrap();
+            let folder = StateDir::open(&root).unwrap();
             let cluster = folder.cluster_file();
             let registration = register(state.path(), &cluster, starter).unwrap();
             std::fs::rename(

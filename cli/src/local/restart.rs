@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 /// Number of crashes within [`WINDOW`] at which restarts stop.
-pub const MOST_DEATHS: usize = 5;
+pub const MAX_CRASHES: usize = 5;
 /// Sliding window over which crashes are counted.
 pub const WINDOW: Duration = Duration::from_secs(60);
 /// Backoff before each successive restart within [`WINDOW`].
-const DELAYS: [Duration; MOST_DEATHS - 1] = [
+const DELAYS: [Duration; MAX_CRASHES - 1] = [
     Duration::ZERO,
     Duration::from_millis(500),
     Duration::from_secs(1),

@@ -16,7 +16,7 @@ pub struct Style {
     /// Whether to print JSON (`--json`).
     pub json: bool,
     /// Whether to use bold text and colors on standard output.
-    pub colour: bool,
+    pub color: bool,
     /// Whether to draw progress bars on standard error.
     pub live: bool,
 }
@@ -29,7 +29,7 @@ impl Style {
         let is_plain = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         Self {
             json,
-            colour: !json && !is_dumb && !is_plain && std::io::stdout().is_terminal(),
+            color: !json && !is_dumb && !is_plain && std::io::stdout().is_terminal(),
             live: !json && !is_dumb && std::io::stderr().is_terminal(),
         }
     }
@@ -43,7 +43,7 @@ pub const PLAIN: &str = "\x1b[0m";
 
 /// Escapes control characters so that untrusted names, labels and log lines cannot control the
 /// terminal. Keeps newlines, tabs and the bold and reset sequences.
-pub fn harmless(text: &str) -> Cow<'_, str> {
+pub fn sanitize(text: &str) -> Cow<'_, str> {
     if !text.contains(is_harmful) {
         return Cow::Borrowed(text);
     }
@@ -90,7 +90,7 @@ fn push_visible(out: &mut String, c: char) {
 /// Writes sanitized text to standard output. A closed pipe (`| head`) yields a failure with
 /// [`Exit::Ok`] and no message, so the command exits quietly.
 pub fn print(text: &str) -> Result<(), Failure> {
-    print_raw(&harmless(text))
+    print_raw(&sanitize(text))
 }
 
 fn print_raw(text: &str) -> Result<(), Failure> {
@@ -108,7 +108,7 @@ fn print_raw(text: &str) -> Result<(), Failure> {
 pub fn print_screen(text: &str) -> Result<(), Failure> {
     let size = rustix::termios::tcgetwinsize(std::io::stdout());
     let rows = size.map_or(24, |size| usize::from(size.ws_row)).max(2);
-    let text = harmless(text);
+    let text = sanitize(text);
     let lines: Vec<&str> = text.lines().collect();
     let mut shown = lines[..lines.len().min(rows - 1)].join("\x1b[K\n");
     if lines.len() >= rows {
@@ -123,9 +123,9 @@ pub fn print_screen(text: &str) -> Result<(), Failure> {
 
 /// Writes a line to standard error. Unlike `eprintln!`, it does not panic if the pipe or terminal
 /// is closed.
-pub fn say(line: impl Display) {
+pub fn print_stderr(line: impl Display) {
     // A single write keeps lines from several processes from interleaving.
-    let _ = std::io::stderr().write_all(harmless(&format!("{line}\n")).as_bytes());
+    let _ = std::io::stderr().write_all(sanitize(&format!("{line}\n")).as_bytes());
 }
 
 /// Prints a value as one line of JSON.
@@ -148,7 +148,7 @@ mod tests {
             ("\x1b[1mname\x1b[0m", "\x1b[1mname\x1b[0m"),
             ("\u{202e}gnp.exe", "\\u202egnp.exe"),
         ] {
-            assert_eq!(harmless(text), shown);
+            assert_eq!(sanitize(text), shown);
         }
         assert_eq!(one_line("job\njob 2 \x1b[1mx"), "job\\njob 2 \\u001b[1mx");
     }

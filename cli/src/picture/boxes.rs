@@ -1,9 +1,10 @@
 //! Plots of labeled boxes in panels, such as the objects of a scene.
 
 use super::style::{
-    BLUE, DrawError, GRID, HEAD, INK, Key, ORANGE, WIDTH, head, shorten, text_style, text_width,
+    BLUE, DrawError, GRID, HEAD, INK, LegendKey, ORANGE, WIDTH, head, shorten, text_style,
+    text_width,
 };
-use evoring_jobs::report::{NamedBox, Panel, Picture};
+use evoring_jobs::report::{Figure, NamedBox, Panel};
 use plotters::prelude::*;
 use plotters::style::text_anchor::{HPos, Pos, VPos};
 
@@ -13,19 +14,19 @@ const HEADING: i32 = 28;
 /// Maximum number of panels per row.
 const COLUMNS: usize = 4;
 /// Minimum font size, in pixels.
-const SMALLEST: i32 = 8;
+const MIN_FONT_SIZE: i32 = 8;
 /// Maximum number of boxes per plot.
-const MOST: usize = 10_000;
+const MAX_BOXES: usize = 10_000;
 
 /// Draws the plot as SVG. `marked` and `unmarked` are the legend labels.
 pub(super) fn draw(
-    picture: &Picture,
+    picture: &Figure,
     panels: &[Panel],
     [marked, unmarked]: [&str; 2],
 ) -> Result<String, DrawError> {
     let count: usize = panels.iter().map(|panel| panel.boxes.len()).sum();
-    if count > MOST {
-        return Err(format!("{count} boxes, expected at most {MOST}").into());
+    if count > MAX_BOXES {
+        return Err(format!("{count} boxes, expected at most {MAX_BOXES}").into());
     }
     let columns = panels.len().clamp(1, COLUMNS);
     let width = (WIDTH.cast_signed() - MARGIN) / columns as i32 - MARGIN;
@@ -36,7 +37,10 @@ pub(super) fn draw(
     {
         let size = (WIDTH, HEAD + (rows * row).cast_unsigned());
         let root = SVGBackend::with_string(&mut svg, size).into_drawing_area();
-        let keys = [(Key::Square(BLUE), unmarked), (Key::Square(ORANGE), marked)];
+        let keys = [
+            (LegendKey::Square(BLUE), unmarked),
+            (LegendKey::Square(ORANGE), marked),
+        ];
         let area = head(&root, &picture.title, &picture.subtitle, &keys)?;
         for (number, panel) in panels.iter().enumerate() {
             let left = MARGIN + (number % columns) as i32 * (width + MARGIN);
@@ -71,9 +75,9 @@ fn draw_box(
     let [(left, top), (right, bottom)] = corners;
     // Use the largest font size at which the name fits; otherwise truncate the name.
     let fits = |size: &u32| text_width(&each.name, *size) <= right - left - 4;
-    let largest = (bottom - top - 4).clamp(SMALLEST, 15).cast_unsigned();
-    let size = (SMALLEST.cast_unsigned()..=largest).rev().find(fits);
-    let size = size.unwrap_or(SMALLEST.cast_unsigned());
+    let largest = (bottom - top - 4).clamp(MIN_FONT_SIZE, 15).cast_unsigned();
+    let size = (MIN_FONT_SIZE.cast_unsigned()..=largest).rev().find(fits);
+    let size = size.unwrap_or(MIN_FONT_SIZE.cast_unsigned());
     let letters = (right - left) / text_width("m", size).max(1);
     let style = text_style(size, &WHITE).pos(Pos::new(HPos::Center, VPos::Center));
     let name = match fits(&size) {

@@ -1,7 +1,7 @@
 //! Grids of marked and unmarked cells, such as one cell per filter of a layer.
 
-use super::style::{BLUE, DrawError, FAINT, GRID, HEAD, INK, Key, WIDTH, head, text_style};
-use evoring_jobs::report::{Cells, Picture};
+use super::style::{BLUE, DrawError, FAINT, GRID, HEAD, INK, LegendKey, WIDTH, head, text_style};
+use evoring_jobs::report::{Cells, Figure};
 use plotters::coord::Shift;
 use plotters::prelude::*;
 use std::collections::BTreeSet;
@@ -15,7 +15,7 @@ const GAP: i32 = 18;
 /// Cell count above which a group uses smaller cells.
 const MANY: u32 = 1_000;
 /// Maximum number of cells per plot.
-const MOST: u64 = 200_000;
+const MAX_CELLS: u64 = 200_000;
 
 struct Grid<'a> {
     title: &'a str,
@@ -67,13 +67,13 @@ impl<'a> Grid<'a> {
 
 /// Draws the plot as SVG. `marked` and `unmarked` are the legend labels.
 pub(super) fn draw(
-    picture: &Picture,
+    picture: &Figure,
     groups: &[Cells],
     [marked, unmarked]: [&str; 2],
 ) -> Result<String, DrawError> {
     let count: u64 = groups.iter().map(|group| u64::from(group.count)).sum();
-    if count > MOST {
-        return Err(format!("{count} cells, expected at most {MOST}").into());
+    if count > MAX_CELLS {
+        return Err(format!("{count} cells, expected at most {MAX_CELLS}").into());
     }
     let grids: Vec<Grid<'_>> = groups.iter().map(Grid::new).collect();
     let body: i32 = grids.iter().map(Grid::height).sum();
@@ -81,7 +81,10 @@ pub(super) fn draw(
     {
         let size = (WIDTH, HEAD + body.cast_unsigned() + 34);
         let root = SVGBackend::with_string(&mut svg, size).into_drawing_area();
-        let keys = [(Key::Square(BLUE), marked), (Key::Hollow(FAINT), unmarked)];
+        let keys = [
+            (LegendKey::Square(BLUE), marked),
+            (LegendKey::Hollow(FAINT), unmarked),
+        ];
         let area = head(&root, &picture.title, &picture.subtitle, &keys)?;
         let mut top = 4;
         for grid in &grids {

@@ -1,10 +1,10 @@
 //! Line and scatter charts.
 
 use super::style::{
-    BLUE, DrawError, GREEN, GRID, HEIGHT, INK, Key, ORANGE, SKY, WIDTH, axis_style, head, padded,
-    text_style, text_width,
+    BLUE, DrawError, GREEN, GRID, HEIGHT, INK, LegendKey, ORANGE, SKY, WIDTH, axis_style, head,
+    padded, text_style, text_width,
 };
-use evoring_jobs::report::{Axis, Chart, Picture, Scale, Series, Style, thousands};
+use evoring_jobs::report::{Axis, Chart, Figure, Scale, Series, Style, thousands};
 use plotters::coord::ranged1d::{KeyPointHint, NoDefaultFormatting, ValueFormatter};
 use plotters::prelude::*;
 use std::collections::BTreeSet;
@@ -14,22 +14,22 @@ const CELL: i32 = 2;
 /// Font size of point labels.
 const LABEL_SIZE: u32 = 15;
 
-type Context<'a, 'b> = ChartContext<'a, SVGBackend<'b>, Cartesian2d<Scaled, Scaled>>;
+type Context<'a, 'b> = ChartContext<'a, SVGBackend<'b>, Cartesian2d<ScaledAxis, ScaledAxis>>;
 
 /// Draws the chart as SVG.
-pub(super) fn draw(picture: &Picture, chart: &Chart) -> Result<String, DrawError> {
+pub(super) fn draw(picture: &Figure, chart: &Chart) -> Result<String, DrawError> {
     let series: Vec<Series> = chart
         .series
         .iter()
         .map(|series| placed(series, chart))
         .collect();
     let points = || series.iter().flat_map(|series| &series.points).copied();
-    let x = Scaled::new(&chart.x, padded(points().map(|(x, _)| x)));
-    let y = Scaled::new(&chart.y, padded(points().map(|(_, y)| y)));
+    let x = ScaledAxis::new(&chart.x, padded(points().map(|(x, _)| x)));
+    let y = ScaledAxis::new(&chart.y, padded(points().map(|(_, y)| y)));
     let mut svg = String::new();
     {
         let root = SVGBackend::with_string(&mut svg, (WIDTH, HEIGHT)).into_drawing_area();
-        let keys: Vec<(Key, &str)> = series
+        let keys: Vec<(LegendKey, &str)> = series
             .iter()
             .map(|series| (key(series.style), series.name))
             .collect();
@@ -70,7 +70,7 @@ pub(super) fn draw(picture: &Picture, chart: &Chart) -> Result<String, DrawError
 fn placed(series: &Series, chart: &Chart) -> Series {
     let place = |axis: &Axis, value: f64| match axis.scale {
         Scale::Logarithmic => value.max(1.0).log10(),
-        Scale::Linear(_) | Scale::Whole => value,
+        Scale::Linear(_) | Scale::Integer => value,
     };
     let points = series.points.iter();
     let points = points.filter(|(x, y)| x.is_finite() && y.is_finite());
@@ -82,14 +82,14 @@ fn placed(series: &Series, chart: &Chart) -> Series {
     }
 }
 
-fn key(style: Style) -> Key {
+fn key(style: Style) -> LegendKey {
     match style {
-        Style::Line => Key::Line(BLUE),
-        Style::Dashes => Key::Dashes(ORANGE),
-        Style::Steps => Key::Line(ORANGE),
-        Style::Dots => Key::Dot(SKY),
-        Style::Square => Key::Square(INK),
-        Style::Triangle => Key::Triangle(GREEN),
+        Style::Line => LegendKey::Line(BLUE),
+        Style::Dashes => LegendKey::Dashes(ORANGE),
+        Style::Steps => LegendKey::Line(ORANGE),
+        Style::Dots => LegendKey::Dot(SKY),
+        Style::Square => LegendKey::Square(INK),
+        Style::Triangle => LegendKey::Triangle(GREEN),
     }
 }
 
@@ -174,20 +174,20 @@ fn steps(points: &[(f64, f64)], right: f64) -> Vec<(f64, f64)> {
 
 /// An axis range with ticks suited to its scale. Values on a logarithmic axis are base-10
 /// logarithms.
-struct Scaled {
+struct ScaledAxis {
     scale: Scale,
     from: f64,
     to: f64,
 }
 
-impl Scaled {
+impl ScaledAxis {
     fn new(axis: &Axis, (from, to): (f64, f64)) -> Self {
         let scale = axis.scale;
         Self { scale, from, to }
     }
 }
 
-impl Ranged for Scaled {
+impl Ranged for ScaledAxis {
     type FormatOption = NoDefaultFormatting;
     type ValueType = f64;
 
@@ -199,7 +199,7 @@ impl Ranged for Scaled {
         match self.scale {
             Scale::Logarithmic => logarithmic_labels(self.from, self.to),
             Scale::Linear(_) => labels(self.from, self.to, hint.max_num_points(), 0.0),
-            Scale::Whole => labels(self.from, self.to, hint.max_num_points(), 1.0),
+            Scale::Integer => labels(self.from, self.to, hint.max_num_points(), 1.0),
         }
     }
 
@@ -208,12 +208,12 @@ impl Ranged for Scaled {
     }
 }
 
-impl ValueFormatter<f64> for Scaled {
+impl ValueFormatter<f64> for ScaledAxis {
     fn format_ext(&self, value: &f64) -> String {
         match self.scale {
             Scale::Logarithmic => thousands(10f64.powf(*value).round() as u64),
             Scale::Linear(decimals) => format!("{value:.decimals$}"),
-            Scale::Whole => format!("{value:.0}"),
+            Scale::Integer => format!("{value:.0}"),
         }
     }
 }

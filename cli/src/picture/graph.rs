@@ -1,21 +1,23 @@
 //! Plots of a graph with nodes colored by a fraction, one panel per set of values.
 
-use super::style::{BLUE, DrawError, FAINT, GRID, HEAD, INK, Key, ORANGE, WIDTH, head, text_style};
-use evoring_jobs::report::{Graph, Picture};
+use super::style::{
+    BLUE, DrawError, FAINT, GRID, HEAD, INK, LegendKey, ORANGE, WIDTH, head, text_style,
+};
+use evoring_jobs::report::{Figure, Graph};
 use plotters::prelude::*;
 
 /// Margin around the panels, in pixels.
 const MARGIN: i32 = 24;
 const HEADING: i32 = 30;
 /// Maximum number of nodes and edges per plot.
-const MOST: usize = 20_000;
+const MAX_ELEMENTS: usize = 20_000;
 
 /// Draws the graph as SVG.
-pub(super) fn draw(picture: &Picture, graph: &Graph) -> Result<String, DrawError> {
+pub(super) fn draw(picture: &Figure, graph: &Graph) -> Result<String, DrawError> {
     let copies = graph.shares.len().max(1);
     let count = copies * (graph.nodes.len() + graph.edges.len());
-    if count > MOST {
-        return Err(format!("{count} nodes and edges, expected at most {MOST}").into());
+    if count > MAX_ELEMENTS {
+        return Err(format!("{count} nodes and edges, expected at most {MAX_ELEMENTS}").into());
     }
     let side = (WIDTH.cast_signed() - MARGIN) / copies as i32 - MARGIN;
     let mut svg = String::new();
@@ -28,8 +30,8 @@ pub(super) fn draw(picture: &Picture, graph: &Graph) -> Result<String, DrawError
         let least = shares.copied().fold(0.99, f64::min).max(0.0);
         let texts = [1.0, least].map(|share| format!("{:.0} % {}", 100.0 * share, graph.meaning));
         let keys = [
-            (Key::Square(BLUE), &*texts[0]),
-            (Key::Square(ORANGE), &*texts[1]),
+            (LegendKey::Square(BLUE), &*texts[0]),
+            (LegendKey::Square(ORANGE), &*texts[1]),
         ];
         let area = head(&root, &picture.title, &picture.subtitle, &keys)?;
         for (number, (name, shares)) in (0..).zip(&graph.shares) {
@@ -46,7 +48,7 @@ pub(super) fn draw(picture: &Picture, graph: &Graph) -> Result<String, DrawError
                 }
             }
             for (node, share) in graph.nodes.iter().zip(shares) {
-                let colour = colour((share - least) / (1.0 - least));
+                let colour = diverging_color((share - least) / (1.0 - least));
                 area.draw(&Circle::new(place(node), 5, colour.filled()))?;
                 area.draw(&Circle::new(place(node), 5, FAINT.stroke_width(1)))?;
             }
@@ -57,7 +59,7 @@ pub(super) fn draw(picture: &Picture, graph: &Graph) -> Result<String, DrawError
 }
 
 /// Maps `[0, 1]` to a diverging orange-white-blue scale.
-fn colour(share: f64) -> RGBColor {
+fn diverging_color(share: f64) -> RGBColor {
     let (end, strength) = match share.clamp(0.0, 1.0) {
         share if share < 0.5 => (ORANGE, 1.0 - 2.0 * share),
         share => (BLUE, 2.0 * share - 1.0),

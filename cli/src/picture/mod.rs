@@ -7,13 +7,13 @@ mod graph;
 mod style;
 
 use crate::exit::Failure;
-use evoring_jobs::report::{Drawing, Picture};
+use evoring_jobs::report::{Drawing, Figure};
 
 /// Renders a plot as SVG.
 ///
 /// # Errors
 /// Returns an error if the plot has too many elements.
-pub fn draw(picture: &Picture) -> Result<String, Failure> {
+pub fn draw(picture: &Figure) -> Result<String, Failure> {
     let svg = match &picture.drawing {
         Drawing::Chart(chart) => chart::draw(picture, chart),
         Drawing::Cells(groups, meanings) => cells::draw(picture, groups, *meanings),
@@ -28,8 +28,8 @@ mod tests {
     use super::*;
     use evoring_jobs::report::{Axis, Cells, Chart, Graph, NamedBox, Panel, Scale, Series, Style};
 
-    fn picture(drawing: Drawing) -> Picture {
-        Picture {
+    fn picture(drawing: Drawing) -> Figure {
+        Figure {
             name: "test",
             title: "a < b".to_owned(),
             subtitle: "what is drawn".to_owned(),
@@ -63,11 +63,11 @@ mod tests {
     // Every style and scale yields a complete SVG with titles, axes and labels, even with one
     // point, no points or NaN.
     #[test]
-    fn every_picture_is_whole() {
+    fn every_chart_is_complete() {
         let many: Vec<(f64, f64)> = (0..500)
             .map(|k| (f64::from(k), f64::from(k * k % 97)))
             .collect();
-        for scale in [Scale::Linear(2), Scale::Whole, Scale::Logarithmic] {
+        for scale in [Scale::Linear(2), Scale::Integer, Scale::Logarithmic] {
             for points in [&many[..], &[(3.0, 4.0)], &[], &[(f64::NAN, 1.0)]] {
                 let svg = draw(&picture(chart(points, scale))).unwrap();
                 assert!(svg.starts_with("<svg") && svg.trim_end().ends_with("</svg>"));

@@ -49,7 +49,7 @@ pub fn axis_style(size: u32) -> TextStyle<'static> {
 
 /// Marker of a series in the legend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Key {
+pub enum LegendKey {
     /// A solid line.
     Line(RGBColor),
     /// A dashed line.
@@ -75,7 +75,7 @@ pub fn head<'a>(
     area: &DrawingArea<SVGBackend<'a>, Shift>,
     title: &str,
     subtitle: &str,
-    keys: &[(Key, &str)],
+    keys: &[(LegendKey, &str)],
 ) -> Result<DrawingArea<SVGBackend<'a>, Shift>, DrawError> {
     area.fill(&WHITE)?;
     let (top, rest) = area.split_vertically(HEAD);
@@ -101,16 +101,16 @@ pub fn head<'a>(
 
 fn draw_key(
     area: &DrawingArea<SVGBackend<'_>, Shift>,
-    key: Key,
+    key: LegendKey,
     (x, y): (i32, i32),
 ) -> Result<(), DrawError> {
     let centre = (x + 13, y);
     match key {
-        Key::Line(colour) => area.draw(&PathElement::new(
+        LegendKey::Line(colour) => area.draw(&PathElement::new(
             vec![(x, y), (x + 26, y)],
             colour.stroke_width(3),
         ))?,
-        Key::Dashes(colour) => {
+        LegendKey::Dashes(colour) => {
             for start in [x, x + 10, x + 20] {
                 area.draw(&PathElement::new(
                     vec![(start, y), (start + 6, y)],
@@ -118,13 +118,15 @@ fn draw_key(
                 ))?;
             }
         }
-        Key::Dot(colour) => area.draw(&Circle::new(centre, 4, colour.mix(0.6).filled()))?,
-        Key::Square(colour) => area.draw(&Rectangle::new(
+        LegendKey::Dot(colour) => area.draw(&Circle::new(centre, 4, colour.mix(0.6).filled()))?,
+        LegendKey::Square(colour) => area.draw(&Rectangle::new(
             [(x + 7, y - 6), (x + 19, y + 6)],
             colour.filled(),
         ))?,
-        Key::Triangle(colour) => area.draw(&TriangleMarker::new(centre, 9, colour.filled()))?,
-        Key::Hollow(colour) => area.draw(&Rectangle::new(
+        LegendKey::Triangle(colour) => {
+            area.draw(&TriangleMarker::new(centre, 9, colour.filled()))?
+        }
+        LegendKey::Hollow(colour) => area.draw(&Rectangle::new(
             [(x + 7, y - 6), (x + 19, y + 6)],
             colour.stroke_width(1),
         ))?,

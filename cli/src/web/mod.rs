@@ -8,8 +8,8 @@ mod curves;
 mod html;
 mod pages;
 
-use crate::artifacts::report::RunFacts;
-use crate::artifacts::{fetch, generations_read, pictures};
+use crate::artifacts::report::RunMetadata;
+use crate::artifacts::{fetch, generations_read, plots};
 use crate::client::{Access, Client, LONG_TIMEOUT, SHORT_TIMEOUT, unexpected};
 use crate::exit::{Exit, Failure};
 use crate::local::registry::now_ms;
@@ -115,7 +115,7 @@ impl From<Failure> for Page {
 
 impl Site {
     async fn ask(&self, request: &ClientRequest) -> Result<ClientReply, Failure> {
-        self.client.lock().await.ask(request).await
+        self.client.lock().await.request(request).await
     }
 
     async fn show(&self, job: JobId) -> Result<Box<JobView>, Failure> {
@@ -134,12 +134,12 @@ impl Site {
 }
 
 #[derive(Deserialize)]
-struct Wanted {
+struct JobsQuery {
     /// Page number of the job list; page 1 has the newest jobs.
     page: Option<usize>,
 }
 
-async fn jobs(State(site): Shared, Query(wanted): Query<Wanted>) -> Result<Page, Page> {
+async fn jobs(State(site): Shared, Query(wanted): Query<JobsQuery>) -> Result<Page, Page> {
     let views = match site.ask(&ClientRequest::Jobs).await? {
         ClientReply::Jobs(views) => views,
         other => return Err(unexpected("Jobs", &other).into()),
@@ -172,7 +172,7 @@ async fn job(State(site): Shared, Path(job): Path<u64>) -> Result<Page, Page> {
 async fn job_pictures(State(site): Shared, Path(job): Path<u64>) -> Result<Page, Page> {
     let view = site.show(JobId(job)).await?;
     let mut client = site.client().await;
-    let drawn = pictures(&mut client, &view, GENERATIONS).await?;
+    let drawn = plots(&mut client, &view, GENERATIONS).await?;
     client.close().await;
     let mut body = Html::default();
     let (generations, read) = generations_read(&view, GENERATIONS);
@@ -224,7 +224,7 @@ async fn results(State(site): Shared, Path(job): Path<u64>) -> Result<Response, 
     let _alone = site.packing.lock().await;
     let folder = tempfile::tempdir().map_err(local)?;
     let mut client = site.client().await;
-    fetch(&mut client, &view, &RunFacts::default(), folder.path()).await?;
+    fetch(&mut client, &view, &RunMetadata::default(), folder.path()).await?;
     client.close().await;
     let packed = tokio::task::spawn_blocking(move || {
         let mut archive = tar::Builder::new(tempfile::tempfile()?);

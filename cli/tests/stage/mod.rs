@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 /// Timeout for every wait.
 pub const TIMEOUT: Duration = Duration::from_secs(20);
 /// Script that runs until its lifeline closes.
-pub const FAITHFUL: &str = "exec cat";
+pub const WELL_BEHAVED: &str = "exec cat";
 /// Script that ignores SIGTERM.
-pub const STUBBORN: &str = "trap '' TERM\ncat\nsleep 60";
+pub const IGNORES_SIGTERM: &str = "trap '' TERM\ncat\nsleep 60";
 /// Script that crashes immediately.
 pub const DYING: &str = "echo 'no libtorch, run make setup' >&2\nexit 7";
 
@@ -43,7 +43,7 @@ impl Stage {
         for (name, body) in [
             ("evoring-coordinator", coordinator),
             ("evoring-worker", worker),
-            ("evoring-executor", FAITHFUL),
+            ("evoring-executor", WELL_BEHAVED),
         ] {
             let path = folder.path().join(name);
             fs::write(&path, format!("#!/bin/sh\n{body}\n")).unwrap();
@@ -144,7 +144,7 @@ impl Local {
         wait_for("the end of every child", || {
             self.processes
                 .iter()
-                .all(|process| !lives(*process))
+                .all(|process| !is_alive(*process))
                 .then_some(())
         });
     }
@@ -180,7 +180,7 @@ fn processes(log: &Path) -> Vec<u32> {
 }
 
 /// Returns whether a process is running; zombies do not count.
-pub fn lives(process: u32) -> bool {
+pub fn is_alive(process: u32) -> bool {
     fs::read_to_string(format!("/proc/{process}/stat"))
         .is_ok_and(|stat| !stat.rsplit(") ").next().unwrap_or("").starts_with('Z'))
 }

@@ -8,29 +8,29 @@ use raft::eraftpb::Message;
 use sha2::{Digest as _, Sha256};
 
 /// Size limit of the Raft message that precedes the chunks. It holds only snapshot metadata.
-const ANNOUNCEMENT_BYTES: usize = 16 << 10;
+const MAX_HEADER_BYTES: usize = 16 << 10;
 
 /// Error from reassembling a chunked snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AssemblyError {
     /// The announced snapshot size exceeds the limit.
     #[error("snapshot of {bytes} bytes exceeds the limit of {SNAPSHOT_BYTES} bytes")]
-    Announced {
+    SnapshotTooLarge {
         /// Announced snapshot size in bytes.
         bytes: u64,
     },
     /// The Raft message that precedes the chunks exceeds its size limit.
-    #[error("snapshot header of {bytes} bytes exceeds the limit of {ANNOUNCEMENT_BYTES} bytes")]
-    LongMessage {
+    #[error("snapshot header of {bytes} bytes exceeds the limit of {MAX_HEADER_BYTES} bytes")]
+    HeaderTooLarge {
         /// Size of the Raft message in bytes.
         bytes: usize,
     },
     /// The Raft message that precedes the chunks cannot be decoded.
     #[error(transparent)]
-    Message(#[from] NoMessage),
+    Message(#[from] DecodeMessageError),
     /// The Raft message that precedes the chunks has no snapshot, or has inline snapshot data.
     #[error("snapshot header must be a Raft snapshot message with empty data")]
-    OtherMessage,
+    InvalidHeader,
     /// The chunks exceed the announced snapshot size.
     #[error("snapshot is too long: received {got} bytes, expected {expected}")]
     TooLong {
@@ -49,7 +49,7 @@ pub enum AssemblyError {
     },
     /// The digest of the received data differs from the announced one.
     #[error("snapshot of {bytes} bytes has digest {got}, expected {expected}")]
-    OtherDigest {
+    DigestMismatch {
         /// Total bytes received.
         bytes: u64,
         /// Digest of the received data.
@@ -61,7 +61,7 @@ pub enum AssemblyError {
 
 /// Error from decoding a Raft message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NoMessage {
+pub enum DecodeMessageError {
     /// The encoded message exceeds the size limit.
     #[error("Raft message of {bytes} bytes exceeds the limit of {RAFT_MESSAGE_BYTES} bytes")]
     TooLong {
@@ -77,18 +77,18 @@ pub enum NoMessage {
 ///
 /// # Errors
 /// Returns an error if the message is too long or malformed.
-pub fn decode_message(bytes: &[u8]) -> Result<Message, NoMessage> {
+pub fn decode_message(bytes: &[u8]) -> Result<Message, DecodeMessageError> {
     if bytes.len() > RAFT_MESSAGE_BYTES {
         let bytes = bytes.len();
-        return Err(NoMessage::TooLong { bytes });
+        return Err(DecodeMessageError::TooLong { bytes });
     }
-    Message::decode(bytes).map_err(|error| NoMessage::Malformed(error.to_string()))
+    Message::decode(bytes).map_err(|error| DecodeMessageError::Malformed(error.to_string()))
 }
 
 /// A partially received snapshot. The buffer grows as chunks arrive and never exceeds the announced
 /// size.
 #[derive(Debug)]
-pub struct Assembly {
+pub struct SnapshotAssembler {
     message: Message,
     state: Vec<u8>,
     expected_bytes: u64,
@@ -96,7 +96,7 @@ pub struct Assembly {
     hasher: Sha256,
 }
 
-impl Assembly {
+impl SnapshotAssembler {
     /// Starts reassembly from the header: the Raft message without snapshot data, and the data's
     /// size and digest.
     ///
@@ -105,16 +105,16 @@ impl Assembly {
     /// is not a snapshot message.
     pub fn begin(message: &[u8], bytes: u64, digest: Digest) -> Result<Self, AssemblyError> {
         if bytes > SNAPSHOT_BYTES {
-            return Err(AssemblyError::Announced { bytes });
+            return Err(AssemblyError::SnapshotTooLarge { bytes });
         }
-        if message.len() > ANNOUNCEMENT_BYTES {
+        if message.len() > MAX_HEADER_BYTES {
             let bytes = message.len();
-            return Err(AssemblyError::LongMessage { bytes });
+            return Err(AssemblyError::HeaderTooLarge { bytes });
         }
         let message = decode_message(message)?;
         match &message.snapshot {
             Some(snapshot) if snapshot.data.is_empty() => {}
-            _ => return Err(AssemblyError::OtherMessage),
+            _ => return Err(AssemblyError::InvalidHeader),
         }
         Ok(Self {
             message,
@@ -164,7 +164,7 @@ impl Assembly {
         let got = Digest(self.hasher.finalize().into());
         if got != self.expected {
             let expected = self.expected;
-            return Err(AssemblyError::OtherDigest {
+            return Err(AssemblyError::DigestMismatch {
                 bytes,
                 got,
                 expected,
@@ -197,14 +197,14 @@ mod tests {
         }
     }
 
-    fn begin(bytes: u64, digest: Digest) -> Result<Assembly, AssemblyError> {
-        Assembly::begin(&announced().encode_to_vec(), bytes, digest)
+    fn begin(bytes: u64, digest: Digest) -> Result<SnapshotAssembler, AssemblyError> {
+        SnapshotAssembler::begin(&announced().encode_to_vec(), bytes, digest)
     }
 
     /// Chunks of any size reassemble into the announced snapshot. Corrupt, missing or excess bytes
     /// each yield the matching error.
     #[test]
-    fn only_what_was_announced() {
+    fn verifies_size_and_digest() {
         let state: Vec<u8> = (0..100).collect();
         let digest = Digest::of(&state);
         for size in [1, 7, 100, 1_000] {
@@ -231,7 +231,7 @@ mod tests {
         other.add(&[1; 100]).unwrap();
         assert!(matches!(
             other.finish(),
-            Err(AssemblyError::OtherDigest { bytes: 100, .. })
+            Err(AssemblyError::DigestMismatch { bytes: 100, .. })
         ));
         let empty = begin(0, Digest::of(&[])).unwrap().finish();
         assert_eq!(empty, Ok(announced()));
@@ -240,24 +240,24 @@ mod tests {
     /// Invalid headers are rejected up front, and memory is allocated for received data rather than
     /// for the announced size.
     #[test]
-    fn nothing_is_taken_for_an_announcement() {
+    fn header_does_not_allocate() {
         let digest = Digest([0; 32]);
         let bytes = SNAPSHOT_BYTES + 1;
         assert_eq!(
             begin(bytes, digest).unwrap_err(),
-            AssemblyError::Announced { bytes }
+            AssemblyError::SnapshotTooLarge { bytes }
         );
         assert_eq!(begin(SNAPSHOT_BYTES, digest).unwrap().state.capacity(), 0);
         let mut with_state = announced();
         with_state.snapshot.as_mut().unwrap().data = vec![1];
         for message in [Message::default(), with_state] {
-            let refused = Assembly::begin(&message.encode_to_vec(), 9, digest);
-            assert_eq!(refused.unwrap_err(), AssemblyError::OtherMessage);
+            let refused = SnapshotAssembler::begin(&message.encode_to_vec(), 9, digest);
+            assert_eq!(refused.unwrap_err(), AssemblyError::InvalidHeader);
         }
-        let bytes = ANNOUNCEMENT_BYTES + 1;
-        let long = Assembly::begin(&vec![0; bytes], 9, digest);
-        assert_eq!(long.unwrap_err(), AssemblyError::LongMessage { bytes });
-        let malformed = Assembly::begin(&[0xff; 9], 9, digest).unwrap_err();
+        let bytes = MAX_HEADER_BYTES + 1;
+        let long = SnapshotAssembler::begin(&vec![0; bytes], 9, digest);
+        assert_eq!(long.unwrap_err(), AssemblyError::HeaderTooLarge { bytes });
+        let malformed = SnapshotAssembler::begin(&[0xff; 9], 9, digest).unwrap_err();
         assert!(malformed.to_string().contains("malformed"), "{malformed}");
         let mut assembly = begin(10_000, digest).unwrap();
         for piece in 1..=10 {

@@ -1,7 +1,7 @@
 //! Input events and output actions of the consensus state machine.
 
 use super::UNCOMMITTED_BYTES;
-use super::membership::Goal;
+use super::membership::DesiredMember;
 use super::validate::Rejection;
 use crate::storage::LogWrite;
 use raft::eraftpb::{ConfState, Message};
@@ -16,7 +16,7 @@ pub enum Event {
     Campaign,
     /// Proposes a command for the log.
     Propose {
-        /// Identifies the proposal in [`Action::Refused`] and [`Committed::proposal`].
+        /// Identifies the proposal in [`Action::Refused`] and [`CommittedEntry::proposal`].
         token: u64,
         /// Encoded command.
         data: Vec<u8>,
@@ -51,7 +51,7 @@ pub enum Event {
         token: u64,
     },
     /// Sets the desired membership, taken from the applied state.
-    Members(BTreeMap<u64, Goal>),
+    Members(BTreeMap<u64, DesiredMember>),
     /// Reports the outcome of a snapshot transfer.
     SnapshotSent {
         /// Node ID of the recipient.
@@ -65,9 +65,9 @@ pub enum Event {
         id: u64,
     },
     /// Transfers leadership to the most up-to-date active voter, if this node is the leader.
-    HandOver,
+    TransferLeader,
     /// Transfers leadership to a specific voter.
-    HandOverTo {
+    TransferLeaderTo {
         /// Node ID of the transferee.
         id: u64,
     },
@@ -78,7 +78,7 @@ pub enum Event {
 
 /// A committed entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Committed {
+pub struct CommittedEntry {
     /// Log index of the entry.
     pub index: u64,
     /// Term of the entry.
@@ -105,12 +105,12 @@ pub enum Action {
     /// [`Event::SnapshotSent`].
     SendSnapshot(Box<Message>),
     /// Take a snapshot at `index` or later: a new member needs one whose configuration includes it.
-    WantSnapshot {
+    RequestSnapshot {
         /// Index of the latest applied configuration change.
         index: u64,
     },
     /// Apply these committed entries in order.
-    Apply(Vec<Committed>),
+    Apply(Vec<CommittedEntry>),
     /// Restore the state machine from this snapshot, then report [`Event::Applied`].
     Install {
         /// Last log index included in the snapshot.
@@ -153,13 +153,13 @@ pub enum Action {
         /// Token of the proposal.
         token: u64,
         /// Reason for dropping the proposal.
-        reason: Refusal,
+        reason: ProposeError,
     },
 }
 
 /// Reason for dropping a proposal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum ProposeError {
     /// This node is not the leader.
     #[error("this coordinator is not the leader")]
     NotLeader,
@@ -167,7 +167,7 @@ pub enum Refusal {
     #[error(
         "more than {UNCOMMITTED_BYTES} bytes are uncommitted, or a leadership transfer is in progress"
     )]
-    NotNow,
+    Busy,
 }
 
 /// Reason for a permanent shutdown of the node.
@@ -182,7 +182,7 @@ pub enum StopReason {
     #[error(
         "{0}: acknowledged entries were lost on disk; remove this coordinator (`evoring cluster remove`), start it with an empty data directory and add it again"
     )]
-    Forgot(Rejection),
+    LogLost(Rejection),
     /// An invalid configuration change was committed (`RAFT-4`).
     #[error("entry {index} {what}; no coordinator can apply it: restore the group from a backup")]
     Membership {

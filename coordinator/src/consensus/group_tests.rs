@@ -11,7 +11,7 @@ struct Member {
     /// Tokens of writes not yet reported as durable; non-empty only while the disk is stalled.
     writes: VecDeque<u64>,
     is_stalled: bool,
-    applied: Vec<Committed>,
+    applied: Vec<CommittedEntry>,
     installed: Vec<(u64, Vec<u8>)>,
     reads: Vec<(u64, u64)>,
     failed_reads: Vec<u64>,
@@ -38,7 +38,7 @@ impl Group {
         };
         for &id in ids {
             let mut store = MemoryStore::new();
-            let mut write = first_write(id, b"first".to_vec());
+            let mut write = bootstrap_write(id, b"first".to_vec());
             if let Some(snapshot) = &mut write.snapshot {
                 snapshot.membership.voters = ids.to_vec();
             }
@@ -115,7 +115,7 @@ impl Group {
                     Action::ReadFailed { token } => member.failed_reads.push(token),
                     Action::Stop(reason) => member.stopped = Some(reason),
                     Action::Rejected(rejection) => member.rejected.push(rejection),
-                    Action::WantSnapshot { index } => member.wanted.push(index),
+                    Action::RequestSnapshot { index } => member.wanted.push(index),
                     _ => {}
                 }
             }
@@ -172,8 +172,8 @@ impl Group {
     }
 
     fn goals(&mut self, goals: &[u64]) {
-        let goal = Goal { may_vote: true };
-        let goals: BTreeMap<u64, Goal> = goals.iter().map(|&id| (id, goal)).collect();
+        let goal = DesiredMember { may_vote: true };
+        let goals: BTreeMap<u64, DesiredMember> = goals.iter().map(|&id| (id, goal)).collect();
         for id in self.members.keys().copied().collect::<Vec<u64>>() {
             self.feed(id, Event::Members(goals.clone()));
         }
@@ -191,7 +191,7 @@ impl Group {
 // When the leader is partitioned, a new one is elected and committed entries survive. The old
 // leader catches up as a follower once the partition heals.
 #[test]
-fn outlives_a_leader() {
+fn survives_leader_partition() {
     let mut group = Group::of(&[1, 2, 3]);
     let first = group.leader();
     group.propose(first, b"a");
@@ -294,7 +294,7 @@ fn grows_and_shrinks() {
 
 // A follower that lost acknowledged entries stops instead of continuing with a shorter log.
 #[test]
-fn a_node_that_forgot_stops() {
+fn node_that_lost_entries_stops() {
     let mut group = Group::of(&[1, 2, 3]);
     let leader = group.leader();
     let follower = (1..=3).find(|id| *id != leader).unwrap();
@@ -308,7 +308,7 @@ fn a_node_that_forgot_stops() {
     assert!(
         matches!(
             stopped,
-            Some(StopReason::Forgot(Rejection::LogTooShort { .. }))
+            Some(StopReason::LogLost(Rejection::LogTooShort { .. }))
         ),
         "{stopped:?}"
     );
@@ -316,7 +316,7 @@ fn a_node_that_forgot_stops() {
 
 // A leader with a stalled disk transfers leadership, and the group keeps committing.
 #[test]
-fn a_stalled_disk_hands_over() {
+fn stalled_leader_transfers_leadership() {
     let mut group = Group::of(&[1, 2, 3]);
     let slow = group.leader();
     group.members.get_mut(&slow).unwrap().is_stalled = true;
@@ -484,7 +484,7 @@ fn a_lost_transfer_is_repeated() {
     let mut group = Group::of(&[1, 2, 3]);
     let first = group.leader();
     group.tick(30);
-    group.feed(first, Event::HandOver);
+    group.feed(first, Event::TransferLeader);
     group.network.clear();
     group.tick(60);
     let second = group.leader();
@@ -496,7 +496,7 @@ fn a_lost_transfer_is_repeated() {
 // After shrinking from two nodes to one, the remaining node recovers from a crash that loses the
 // commit of the removal (RAFT-7): the removed node keeps responding until that commit is durable.
 #[test]
-fn the_last_of_two_may_forget() {
+fn last_of_two_survives_lost_commit() {
     let mut group = Group::of(&[1, 2]);
     let leader = group.leader();
     let other = 3 - leader;
@@ -536,12 +536,12 @@ fn the_last_of_two_may_forget() {
 
 /// Returns a follower in a three-node group and a builder of messages from its leader.
 fn follower() -> (Consensus, impl Fn(MessageType) -> Message) {
-    let mut stored = Stored::default();
-    let mut write = first_write(1, Vec::new());
+    let mut stored = StoredLog::default();
+    let mut write = bootstrap_write(1, Vec::new());
     if let Some(snapshot) = &mut write.snapshot {
         snapshot.membership.voters = vec![1, 2, 3];
     }
-    stored.take(&write).unwrap();
+    stored.apply(&write).unwrap();
     let (id, boot, seed) = (1, 1, 1);
     let consensus = Consensus::new(NodeConfig { id, boot, seed }, stored).unwrap();
     let message = |kind| {

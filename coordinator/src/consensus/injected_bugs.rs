@@ -19,7 +19,7 @@ impl Consensus {
     }
 
     /// Serves reads immediately, without confirming leadership with a quorum.
-    pub(super) fn answer_unasked(&mut self, actions: &mut Vec<Action>) {
+    pub(super) fn serve_reads_without_quorum(&mut self, actions: &mut Vec<Action>) {
         let leads = self.is_leader() && self.node.raft.commit_to_current_term();
         if leads && is_injected(InjectedBug::ReadsUnasked) {
             let (index, tokens) = (self.committed(), self.reads.abandon());
@@ -28,7 +28,7 @@ impl Consensus {
     }
 
     /// Gives a snapshot a stale membership or a wrong term.
-    pub(super) fn spoilt(&self, mut snapshot: SnapshotRecord) -> SnapshotRecord {
+    pub(super) fn corrupt_snapshot(&self, mut snapshot: SnapshotRecord) -> SnapshotRecord {
         let log = self.node.store();
         if is_injected(InjectedBug::SnapshotMembershipStale) {
             snapshot.membership = log.membership(log.snapshot_index());

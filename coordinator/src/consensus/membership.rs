@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Desired role of a member according to the replicated state. Nodes without one are removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Goal {
+pub struct DesiredMember {
     /// Whether the node has durably claimed its ID and may be promoted to voter once it has caught
     /// up.
     pub may_vote: bool,
@@ -25,20 +25,20 @@ pub struct Goal {
 
 /// The leader's next membership action.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Next {
+pub(super) enum MembershipAction {
     /// No change is needed or currently possible.
     Settled,
     /// Propose this configuration change.
     Change(ConfChangeV2),
     /// The leader itself must be removed, so it has to transfer leadership first.
-    HandOver,
+    TransferLeader,
 }
 
 /// Replication status of a member, as seen by the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReplicaStatus {
     /// The member has not responded recently.
-    Silent,
+    Unresponsive,
     /// The member responds but lags behind the leader's log.
     Behind,
     /// The member has all or nearly all entries.
@@ -49,24 +49,30 @@ pub(super) enum ReplicaStatus {
 /// status.
 pub(super) fn next(
     id: u64,
-    goals: &BTreeMap<u64, Goal>,
+    goals: &BTreeMap<u64, DesiredMember>,
     now: &ConfState,
     status: impl Fn(u64) -> ReplicaStatus,
-) -> Next {
+) -> MembershipAction {
     let is_joint = !now.voters_outgoing.is_empty() || !now.learners_next.is_empty();
     #[cfg(evoring_injected_bugs)]
     let is_joint = is_joint && !is_injected(InjectedBug::JointNeverLeft);
     if is_joint {
-        return Next::Change(ConfChangeV2::default());
+        return MembershipAction::Change(ConfChangeV2::default());
     }
     // Remove no node until the desired membership is known.
     if goals.is_empty() {
-        return Next::Settled;
+        return MembershipAction::Settled;
     }
     // Remove unresponsive nodes first, which best protects the quorum. Remove the leader last, to
     // put off the pause of an election.
     let unwanted = |nodes: &[u64]| {
-        let order = |node: &u64| (*node == id, status(*node) != ReplicaStatus::Silent, *node);
+        let order = |node: &u64| {
+            (
+                *node == id,
+                status(*node) != ReplicaStatus::Unresponsive,
+                *node,
+            )
+        };
         let leave = nodes.iter().copied();
         leave
             .filter(|node| !goals.contains_key(node))
@@ -86,7 +92,7 @@ pub(super) fn next(
         && now.voters.len() > 1
     {
         return match node == id {
-            true => Next::HandOver,
+            true => MembershipAction::TransferLeader,
             false => change(node, ConfChangeType::RemoveNode),
         };
     }
@@ -95,16 +101,16 @@ pub(super) fn next(
         .copied()
         .find(|node| !now.voters.contains(node) && !now.learners.contains(node));
     // Add one learner at a time; an unresponsive learner does not block the next.
-    let learns = |node: &u64| status(*node) != ReplicaStatus::Silent;
+    let learns = |node: &u64| status(*node) != ReplicaStatus::Unresponsive;
     match absent {
         Some(node) if !now.learners.iter().any(learns) => {
             change(node, ConfChangeType::AddLearnerNode)
         }
-        _ => Next::Settled,
+        _ => MembershipAction::Settled,
     }
 }
 
-fn change(node: u64, kind: ConfChangeType) -> Next {
+fn change(node: u64, kind: ConfChangeType) -> MembershipAction {
     let mut single = ConfChangeSingle {
         node_id: node,
         ..ConfChangeSingle::default()
@@ -120,12 +126,12 @@ fn change(node: u64, kind: ConfChangeType) -> Next {
         ConfChangeType::AddLearnerNode => ConfChangeTransition::Auto,
         ConfChangeType::AddNode | ConfChangeType::RemoveNode => ConfChangeTransition::Explicit,
     });
-    Next::Change(change)
+    MembershipAction::Change(change)
 }
 
 /// Decodes a configuration change entry, or describes the problem. Rejects unknown change types, on
 /// which `raft` panics.
-pub(super) fn decoded(entry: &Entry) -> Result<ConfChangeV2, String> {
+pub(super) fn decode_change(entry: &Entry) -> Result<ConfChangeV2, String> {
     let malformed = |e: prost::DecodeError| format!("is a malformed membership change: {e}");
     let data = entry.data.as_slice();
     let change = match entry.entry_type() {
@@ -195,13 +201,13 @@ mod tests {
         }
     }
 
-    fn goals(nodes: &[u64]) -> BTreeMap<u64, Goal> {
-        let goal = Goal { may_vote: true };
+    fn goals(nodes: &[u64]) -> BTreeMap<u64, DesiredMember> {
+        let goal = DesiredMember { may_vote: true };
         nodes.iter().map(|&node| (node, goal)).collect()
     }
 
-    fn step(next: &Next) -> Option<(u64, ConfChangeType, ConfChangeTransition)> {
-        let Next::Change(change) = next else {
+    fn step(next: &MembershipAction) -> Option<(u64, ConfChangeType, ConfChangeTransition)> {
+        let MembershipAction::Change(change) = next else {
             return None;
         };
         let single = change.changes.first()?;
@@ -224,7 +230,10 @@ mod tests {
                 ConfChangeTransition::Auto
             ))
         );
-        assert_eq!(next(1, &goals, &conf(&[1], &[2]), never), Next::Settled);
+        assert_eq!(
+            next(1, &goals, &conf(&[1], &[2]), never),
+            MembershipAction::Settled
+        );
         let second = next(1, &goals, &conf(&[1], &[2]), always);
         assert_eq!(
             step(&second),
@@ -237,15 +246,18 @@ mod tests {
         };
         assert_eq!(
             next(2, &goals, &joint, always),
-            Next::Change(ConfChangeV2::default())
+            MembershipAction::Change(ConfChangeV2::default())
         );
         let third = next(1, &goals, &conf(&[1, 2], &[]), always);
         assert_eq!(step(&third).map(|(node, ..)| node), Some(3));
         let done = next(1, &goals, &conf(&[1, 2, 3], &[]), always);
-        assert_eq!(done, Next::Settled);
+        assert_eq!(done, MembershipAction::Settled);
         let mut waits = goals.clone();
-        waits.insert(2, Goal { may_vote: false });
-        assert_eq!(next(1, &waits, &conf(&[1], &[2]), always), Next::Settled);
+        waits.insert(2, DesiredMember { may_vote: false });
+        assert_eq!(
+            next(1, &waits, &conf(&[1], &[2]), always),
+            MembershipAction::Settled
+        );
     }
 
     // Nodes absent from the desired membership are removed: the leader only after a leadership
@@ -264,17 +276,17 @@ mod tests {
         );
         assert_eq!(
             next(2, &goals(&[1, 3]), &all, |_| ReplicaStatus::CaughtUp),
-            Next::HandOver
+            MembershipAction::TransferLeader
         );
         assert_eq!(
             next(1, &goals(&[7]), &conf(&[1], &[7]), |_| {
                 ReplicaStatus::Behind
             }),
-            Next::Settled
+            MembershipAction::Settled
         );
         assert_eq!(
             next(1, &goals(&[]), &all, |_| ReplicaStatus::CaughtUp),
-            Next::Settled
+            MembershipAction::Settled
         );
         let learner = next(1, &goals(&[1]), &conf(&[1], &[4]), |_| {
             ReplicaStatus::CaughtUp
@@ -288,7 +300,7 @@ mod tests {
     fn silent_nodes() {
         let silent = |silent: u64| {
             move |node| match node == silent {
-                true => ReplicaStatus::Silent,
+                true => ReplicaStatus::Unresponsive,
                 false => ReplicaStatus::CaughtUp,
             }
         };
@@ -305,7 +317,7 @@ mod tests {
         assert_eq!(step(&learns).map(|(node, ..)| node), Some(3));
         assert_eq!(
             next(1, &goals, &waits, |_| ReplicaStatus::Behind),
-            Next::Settled
+            MembershipAction::Settled
         );
     }
 }

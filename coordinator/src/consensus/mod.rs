@@ -33,20 +33,21 @@ mod ready;
 mod validate;
 mod view;
 
-pub use assembly::{Assembly, AssemblyError, NoMessage, decode_message};
+pub use assembly::{AssemblyError, DecodeMessageError, SnapshotAssembler, decode_message};
 pub use events::{
-    Action, Committed, ConsensusError, Event, NodeConfig, PeerProgress, Refusal, StopReason,
+    Action, CommittedEntry, ConsensusError, Event, NodeConfig, PeerProgress, ProposeError,
+    StopReason,
 };
-pub use membership::Goal;
+pub use membership::DesiredMember;
 pub use validate::Rejection;
 
-use crate::storage::{LogWrite, SnapshotRecord, Stored};
+use crate::storage::{LogWrite, SnapshotRecord, StoredLog};
 #[cfg(evoring_injected_bugs)]
 use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
-use membership::{Next, ReplicaStatus};
+use membership::{MembershipAction, ReplicaStatus};
 use raft::eraftpb::{ConfState, Entry, HardState, Message, MessageType};
 use raft::{Config, RawNode, ReadOnlyOption, SnapshotStatus, StateRole};
-use reads::Reads;
+use reads::ReadIndexQueue;
 use std::collections::BTreeMap;
 use validate::LocalState;
 use view::LogView;
@@ -64,12 +65,12 @@ const SLOW_WRITE_TICKS: u64 = 50;
 /// Retry window for a requested leadership transfer (2 s). Retries are needed because no peer
 /// counts as active right after a quorum check, and Raft aborts a transfer after an election
 /// timeout.
-const HAND_OVER_TICKS: u64 = 100;
+const TRANSFER_LEADER_TICKS: u64 = 100;
 /// Maximum lag, in entries, at which a learner counts as caught up.
 const CAUGHT_UP_ENTRIES: u64 = 256;
 /// Time without a message after which a member is unresponsive (5 s). Membership changes do not
 /// wait for such members.
-const SILENT_TICKS: u64 = 250;
+const UNRESPONSIVE_TICKS: u64 = 250;
 /// Grace period in which a removed voter keeps responding (10 s), unless it is notified that it is
 /// no longer needed (`RAFT-7`).
 const REMOVED_TICKS: u64 = 500;
@@ -87,7 +88,7 @@ const UNWRITTEN_BYTES: usize = 64 << 20;
 const COMMITTED_BYTES: u64 = 8 << 20;
 
 /// Returns the write that bootstraps the store of a single-node group.
-pub fn first_write(id: u64, state: Vec<u8>) -> LogWrite {
+pub fn bootstrap_write(id: u64, state: Vec<u8>) -> LogWrite {
     let membership = ConfState {
         voters: vec![id],
         ..ConfState::default()
@@ -106,7 +107,7 @@ pub fn first_write(id: u64, state: Vec<u8>) -> LogWrite {
             membership,
             data: state,
         }),
-        installs: false,
+        replaces_log: false,
     }
 }
 
@@ -119,30 +120,30 @@ pub struct Consensus {
     /// Hard state that needs no sync of its own and is included in the next write.
     lazy_hard_state: Option<HardState>,
     /// Writes that are not yet durable, with the work deferred until they are.
-    pending: std::collections::VecDeque<Pending>,
+    pending: std::collections::VecDeque<PendingWrite>,
     /// Total bytes of entries in the pending writes.
     unwritten_bytes: usize,
     next_token: u64,
-    reads: Reads,
+    reads: ReadIndexQueue,
     /// Tick of the last message from each member, or at which tracking of it began.
-    heard: BTreeMap<u64, u64>,
+    last_contact: BTreeMap<u64, u64>,
     /// Peers whose snapshot was not sent because its configuration does not include them.
     unsent_snapshots: Vec<u64>,
-    goals: BTreeMap<u64, Goal>,
+    desired_members: BTreeMap<u64, DesiredMember>,
     /// Membership as of the last applied configuration change.
     applied_membership: ConfState,
     /// Membership as of the last configuration change whose commit is durable.
     membership: ConfState,
     /// Tick at which this node was removed. Node IDs are never reused.
-    left_at: Option<u64>,
+    removed_at: Option<u64>,
     /// Index of a snapshot received from the leader and not yet applied.
-    installs: Option<u64>,
+    installing_index: Option<u64>,
     has_stopped: bool,
     ticks: u64,
-    hands_over_until: u64,
+    transfer_deadline: u64,
 }
 
-struct Pending {
+struct PendingWrite {
     token: u64,
     /// Tick at which the write was issued.
     since: u64,
@@ -164,7 +165,7 @@ struct Pending {
 impl Consensus {
     /// Restores a node from its stored state. Entries after the snapshot are applied again. A node
     /// without a snapshot waits for one from the leader.
-    pub fn new(config: NodeConfig, stored: Stored) -> Result<Self, ConsensusError> {
+    pub fn new(config: NodeConfig, stored: StoredLog) -> Result<Self, ConsensusError> {
         let (applied, membership) = match &stored.snapshot {
             Some(snapshot) => (snapshot.index, snapshot.membership.clone()),
             None => (0, ConfState::default()),
@@ -201,17 +202,17 @@ impl Consensus {
             pending: std::collections::VecDeque::new(),
             unwritten_bytes: 0,
             next_token: 1,
-            reads: Reads::new(config),
-            heard: BTreeMap::new(),
+            reads: ReadIndexQueue::new(config),
+            last_contact: BTreeMap::new(),
             unsent_snapshots: Vec::new(),
-            goals: BTreeMap::new(),
+            desired_members: BTreeMap::new(),
             membership: membership.clone(),
             applied_membership: membership,
-            left_at: None,
-            installs: None,
+            removed_at: None,
+            installing_index: None,
             has_stopped: false,
             ticks: 0,
-            hands_over_until: 0,
+            transfer_deadline: 0,
         };
         consensus.set_election_timeout();
         Ok(consensus)
@@ -219,8 +220,8 @@ impl Consensus {
 
     /// Sets the number of entries retained before a snapshot for lagging followers. Simulations
     /// lower it to exercise snapshot transfers.
-    pub fn keep_entries(&mut self, entries: u64) {
-        self.node.mut_store().keep_entries(entries);
+    pub fn set_retained_entries(&mut self, entries: u64) {
+        self.node.mut_store().set_retained_entries(entries);
     }
 
     /// Returns whether this node is the leader.
@@ -285,14 +286,14 @@ impl Consensus {
             if self.has_stopped {
                 return actions;
             }
-            self.take(event, &mut actions);
+            self.handle_event(event, &mut actions);
         }
         #[cfg(evoring_injected_bugs)]
         self.answer_unasked(&mut actions);
         self.begin_reads();
         while self.node.has_ready() {
             self.drain(&mut actions);
-            self.stop_leading();
+            self.step_down_if_removed();
             // `report_snapshot` must not be called between `ready` and `advance`.
             for id in std::mem::take(&mut self.unsent_snapshots) {
                 self.node.report_snapshot(id, SnapshotStatus::Failure);
@@ -303,7 +304,7 @@ impl Consensus {
         actions
     }
 
-    fn take(&mut self, event: Event, actions: &mut Vec<Action>) {
+    fn handle_event(&mut self, event: Event, actions: &mut Vec<Action>) {
         match event {
             Event::Tick => self.tick(actions),
             Event::Campaign if self.may_campaign() => {
@@ -315,14 +316,14 @@ impl Consensus {
             Event::Propose { token, data } => self.propose(token, data, actions),
             Event::Persisted { token } => self.persisted(token, actions),
             Event::Applied { index } => {
-                self.installs = self.installs.filter(|&installs| installs > index);
+                self.installing_index = self.installing_index.filter(|&installs| installs > index);
                 self.node.advance_apply_to(index);
             }
             Event::Snapshot { index, data } => self.snapshot(index, data, actions),
             Event::Receive { from, message } => self.receive(from, *message, actions),
             Event::Read { token } if self.is_leader() => self.reads.add(token),
             Event::Read { token } => actions.push(Action::ReadFailed { token }),
-            Event::Members(goals) => self.goals = goals,
+            Event::Members(goals) => self.desired_members = goals,
             Event::SnapshotSent { to, arrived } => {
                 let status = match arrived {
                     true => SnapshotStatus::Finish,
@@ -331,11 +332,11 @@ impl Consensus {
                 self.node.report_snapshot(to, status);
             }
             Event::Unreachable { id } => self.node.report_unreachable(id),
-            Event::HandOver => {
-                self.hands_over_until = self.ticks + HAND_OVER_TICKS;
-                self.hand_over();
+            Event::TransferLeader => {
+                self.transfer_deadline = self.ticks + TRANSFER_LEADER_TICKS;
+                self.transfer_leader();
             }
-            Event::HandOverTo { id } => self.hand_over_to(id),
+            Event::TransferLeaderTo { id } => self.transfer_leader_to(id),
             Event::Paused if self.is_leader() => {
                 let term = self.term();
                 self.node.raft.become_follower(term, raft::INVALID_ID);
@@ -348,7 +349,7 @@ impl Consensus {
     /// snapshot is applied, or wins before its log is durable.
     fn may_campaign(&self) -> bool {
         let log = &self.node.raft.raft_log;
-        self.installs.is_none() && log.persisted == log.last_index()
+        self.installing_index.is_none() && log.persisted == log.last_index()
     }
 
     fn tick(&mut self, actions: &mut Vec<Action>) {
@@ -359,29 +360,29 @@ impl Consensus {
             self.node.tick();
         }
         let is_over = |since: u64| self.ticks - since > REMOVED_TICKS;
-        if self.left_at.is_some_and(is_over) {
+        if self.removed_at.is_some_and(is_over) {
             self.stop(StopReason::Removed, actions);
         }
         if !self.is_leader() {
             return;
         }
-        let is_slow = |pending: &Pending| self.ticks - pending.since > SLOW_WRITE_TICKS;
-        let is_asked = self.ticks < self.hands_over_until;
+        let is_slow = |pending: &PendingWrite| self.ticks - pending.since > SLOW_WRITE_TICKS;
+        let is_asked = self.ticks < self.transfer_deadline;
         if is_asked || self.pending.front().is_some_and(is_slow) {
-            self.hand_over();
+            self.transfer_leader();
         }
         self.change_membership();
         self.reads.tick();
     }
 
     fn receive(&mut self, from: u64, message: Message, actions: &mut Vec<Action>) {
-        self.heard.insert(from, self.ticks);
+        self.last_contact.insert(from, self.ticks);
         let raft = &self.node.raft;
         let known_term = |index: u64| raft.raft_log.term(index).ok().filter(|term| *term > 0);
         let own = LocalState {
             id: self.config.id,
-            leads: raft.state == StateRole::Leader,
-            campaigns: raft.state == StateRole::Candidate,
+            is_leader: raft.state == StateRole::Leader,
+            is_candidate: raft.state == StateRole::Candidate,
             term: raft.term,
             committed: raft.raft_log.committed,
             last: raft.raft_log.last_index(),
@@ -391,25 +392,25 @@ impl Consensus {
         match own.check(from, &message) {
             // Safe to ignore: the leader aborts the transfer after a timeout.
             Ok(()) if message.msg_type() == MessageType::MsgTimeoutNow && !self.may_campaign() => {}
-            Ok(()) if self.is_too_much(&message) => {}
+            Ok(()) if self.exceeds_write_backlog(&message) => {}
             // Step errors are harmless: responses from removed nodes, or votes for a past term.
             Ok(()) => drop(self.node.step(message)),
             Err(rejection @ Rejection::LogTooShort { .. }) => {
-                self.stop(StopReason::Forgot(rejection), actions);
+                self.stop(StopReason::LogLost(rejection), actions);
             }
             Err(rejection) => actions.push(Action::Rejected(rejection)),
         }
     }
 
     /// Returns whether an append must be dropped because too many entries are waiting for the disk.
-    fn is_too_much(&self, message: &Message) -> bool {
+    fn exceeds_write_backlog(&self, message: &Message) -> bool {
         let is_append = message.msg_type() == MessageType::MsgAppend;
         is_append && !message.entries.is_empty() && self.unwritten_bytes >= UNWRITTEN_BYTES
     }
 
     /// Steps down if the leader has been removed. Otherwise `raft` panics when its next entry
     /// becomes durable.
-    fn stop_leading(&mut self) {
+    fn step_down_if_removed(&mut self) {
         let is_gone = self.node.raft.prs().get(self.config.id).is_none();
         if self.is_leader() && is_gone {
             let term = self.term();
@@ -418,7 +419,7 @@ impl Consensus {
     }
 
     /// Transfers leadership to the active voter with the highest matched index.
-    fn hand_over(&mut self) {
+    fn transfer_leader(&mut self) {
         let raft = &self.node.raft;
         if !self.is_leader() || raft.lead_transferee.is_some() {
             return;
@@ -437,7 +438,7 @@ impl Consensus {
     }
 
     /// Transfers leadership to voter `id`, if it is active.
-    fn hand_over_to(&mut self, id: u64) {
+    fn transfer_leader_to(&mut self, id: u64) {
         let raft = &self.node.raft;
         let is_there = raft
             .prs()
@@ -462,11 +463,11 @@ impl Consensus {
         }
         let committed = raft.raft_log.committed;
         let is_heard = |node: u64| {
-            let heard = self.heard.get(&node);
-            heard.is_some_and(|heard| self.ticks - heard <= SILENT_TICKS)
+            let heard = self.last_contact.get(&node);
+            heard.is_some_and(|heard| self.ticks - heard <= UNRESPONSIVE_TICKS)
         };
         let status = |node: u64| match raft.prs().get(node) {
-            _ if !is_heard(node) => ReplicaStatus::Silent,
+            _ if !is_heard(node) => ReplicaStatus::Unresponsive,
             // The learner must also be active now, because the quorum may depend on it right after
             // promotion.
             Some(progress)
@@ -478,14 +479,16 @@ impl Consensus {
         };
         match membership::next(
             self.config.id,
-            &self.goals,
+            &self.desired_members,
             &self.applied_membership,
             status,
         ) {
-            Next::Settled => {}
+            MembershipAction::Settled => {}
             // If the proposal is dropped, a later tick proposes it again.
-            Next::Change(change) => drop(self.node.propose_conf_change(Vec::new(), change)),
-            Next::HandOver => self.hand_over(),
+            MembershipAction::Change(change) => {
+                drop(self.node.propose_conf_change(Vec::new(), change))
+            }
+            MembershipAction::TransferLeader => self.transfer_leader(),
         }
     }
 
@@ -509,7 +512,7 @@ impl Consensus {
             raft.term,
             raft.state as u64,
         ];
-        let ticks = ELECTION_TICKS as u64 + mixed(&parts) % ELECTION_TICKS as u64;
+        let ticks = ELECTION_TICKS as u64 + mix_hash(&parts) % ELECTION_TICKS as u64;
         raft.set_randomized_election_timeout(ticks as usize);
     }
 
@@ -518,14 +521,14 @@ impl Consensus {
         if !self.is_leader() {
             actions.push(Action::Refused {
                 token,
-                reason: Refusal::NotLeader,
+                reason: ProposeError::NotLeader,
             });
             return;
         }
         if self.node.propose(self.context(token), data).is_err() {
             actions.push(Action::Refused {
                 token,
-                reason: Refusal::NotNow,
+                reason: ProposeError::Busy,
             });
         }
     }
@@ -604,10 +607,10 @@ impl Consensus {
         self.persist(write, pending, actions);
     }
 
-    fn next_pending(&mut self) -> Pending {
+    fn next_pending(&mut self) -> PendingWrite {
         let token = self.next_token;
         self.next_token += 1;
-        Pending {
+        PendingWrite {
             token,
             since: self.ticks,
             bytes: 0,
@@ -620,7 +623,7 @@ impl Consensus {
         }
     }
 
-    fn persist(&mut self, write: LogWrite, mut pending: Pending, actions: &mut Vec<Action>) {
+    fn persist(&mut self, write: LogWrite, mut pending: PendingWrite, actions: &mut Vec<Action>) {
         let token = pending.token;
         pending.bytes = write.entries.iter().map(|entry| entry.data.len()).sum();
         self.unwritten_bytes += pending.bytes;
@@ -629,12 +632,12 @@ impl Consensus {
     }
 
     fn apply_change(&mut self, entry: &Entry, actions: &mut Vec<Action>) -> Result<(), String> {
-        let change = membership::decoded(entry)?;
+        let change = membership::decode_change(entry)?;
         let outcome = self.node.apply_conf_change(&change);
         let membership = outcome.map_err(|e| format!("is an invalid membership change: {e}"))?;
         self.node
             .mut_store()
-            .changed(entry.index, membership.clone());
+            .record_membership(entry.index, membership.clone());
         self.set_membership(membership, actions);
         Ok(())
     }
@@ -652,17 +655,17 @@ impl Consensus {
         .any(|voters| voters.contains(&id));
         self.applied_membership = membership;
         // New members get a full timeout before they count as unresponsive.
-        self.heard
+        self.last_contact
             .retain(|node, _| is_member(&self.applied_membership, *node));
         for node in nodes(&self.applied_membership) {
-            self.heard.entry(node).or_insert(self.ticks);
+            self.last_contact.entry(node).or_insert(self.ticks);
         }
         actions.push(Action::Membership(self.applied_membership.clone()));
         if is_member(&self.applied_membership, id) || !was_member {
             return;
         }
         match had_vote {
-            true => self.left_at = Some(self.ticks),
+            true => self.removed_at = Some(self.ticks),
             false => self.stop(StopReason::Removed, actions),
         }
     }
@@ -677,10 +680,10 @@ impl Consensus {
         if is_leader && !self.was_leader {
             // Restart the responsiveness timers for the new term.
             let nodes: Vec<u64> = nodes(&self.applied_membership).collect();
-            self.heard = nodes.into_iter().map(|node| (node, self.ticks)).collect();
+            self.last_contact = nodes.into_iter().map(|node| (node, self.ticks)).collect();
             actions.push(Action::Elected { term: self.term() });
         } else if !is_leader && self.was_leader {
-            self.hands_over_until = 0;
+            self.transfer_deadline = 0;
             actions.push(Action::SteppedDown);
             let failed = self.reads.abandon();
             actions.extend(failed.map(|token| Action::ReadFailed { token }));
@@ -711,7 +714,7 @@ fn is_member(membership: &ConfState, id: u64) -> bool {
 }
 
 /// Hashes `parts` to a pseudorandom number by chaining the SplitMix64 finalizer.
-fn mixed(parts: &[u64]) -> u64 {
+fn mix_hash(parts: &[u64]) -> u64 {
     parts.iter().fold(0x9e37_79b9_7f4a_7c15, |hash, part| {
         let mut mixed = (hash ^ part).wrapping_add(0x9e37_79b9_7f4a_7c15);
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

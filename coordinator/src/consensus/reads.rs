@@ -7,13 +7,13 @@ use super::NodeConfig;
 use std::collections::BTreeMap;
 
 /// Maximum concurrent ReadIndex requests. Reads that arrive meanwhile share the next request.
-const IN_FLIGHT: usize = 2;
+const MAX_IN_FLIGHT: usize = 2;
 /// Ticks after which a ReadIndex request is retried (100 ms).
 const TIMEOUT_TICKS: u64 = 5;
 
 /// Pending linearizable reads of one node.
 #[derive(Debug)]
-pub(super) struct Reads {
+pub(super) struct ReadIndexQueue {
     config: NodeConfig,
     /// Tokens of reads not covered by an in-flight request.
     waiting: Vec<u64>,
@@ -28,7 +28,7 @@ struct Request {
     tokens: Vec<u64>,
 }
 
-impl Reads {
+impl ReadIndexQueue {
     pub(super) fn new(config: NodeConfig) -> Self {
         Self {
             config,
@@ -62,7 +62,7 @@ impl Reads {
     /// Starts a request for the waiting reads, if one is due, and returns its globally unique
     /// context.
     pub(super) fn begin(&mut self) -> Option<Vec<u8>> {
-        if self.waiting.is_empty() || self.in_flight.len() >= IN_FLIGHT {
+        if self.waiting.is_empty() || self.in_flight.len() >= MAX_IN_FLIGHT {
             return None;
         }
         let number = self.next_number;
@@ -79,7 +79,7 @@ impl Reads {
     }
 
     /// Completes the request with this context and returns the tokens of its reads.
-    pub(super) fn answered(&mut self, context: &[u8]) -> impl Iterator<Item = u64> + use<> {
+    pub(super) fn complete(&mut self, context: &[u8]) -> impl Iterator<Item = u64> + use<> {
         let number = context.get(16..).and_then(|bytes| bytes.first_chunk::<8>());
         let number = number.map(|bytes| u64::from_le_bytes(*bytes));
         let number = number.filter(|number| self.context(*number) == context);

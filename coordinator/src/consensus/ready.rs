@@ -1,7 +1,7 @@
 //! Translation of a raft-rs `Ready` into messages, writes and committed entries (`RAFT-1`,
 //! `RAFT-2`).
 
-use super::{Action, Committed, Consensus, Pending, StopReason, is_member};
+use super::{Action, CommittedEntry, Consensus, PendingWrite, StopReason, is_member};
 use crate::storage::{LogWrite, SnapshotRecord};
 #[cfg(evoring_injected_bugs)]
 use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
@@ -25,8 +25,8 @@ impl Consensus {
             self.node.mut_store().set_hard_state(hard_state.clone());
             self.lazy_hard_state = Some(hard_state.clone());
         }
-        self.send_free(&mut pending, actions);
-        let write = self.write_of(&mut ready, &mut pending, actions);
+        self.send_log_independent(&mut pending, actions);
+        let write = self.build_write(&mut ready, &mut pending, actions);
         let committed = ready.take_committed_entries();
         let changes = committed
             .iter()
@@ -54,7 +54,7 @@ impl Consensus {
             actions.push(Action::Apply(committed));
         }
         for read in reads {
-            let tokens = self.reads.answered(&read.request_ctx);
+            let tokens = self.reads.complete(&read.request_ctx);
             let index = read.index;
             actions.extend(tokens.map(|token| Action::ReadReady { token, index }));
         }
@@ -66,7 +66,7 @@ impl Consensus {
 
     /// Sends messages that assert nothing about the log right away, unless a term or vote is not
     /// yet durable (`RAFT-1`).
-    fn send_free(&mut self, pending: &mut Pending, actions: &mut Vec<Action>) {
+    fn send_log_independent(&mut self, pending: &mut PendingWrite, actions: &mut Vec<Action>) {
         if pending.has_vote || self.pending.iter().any(|earlier| earlier.has_vote) {
             return;
         }
@@ -86,10 +86,10 @@ impl Consensus {
 
     /// Builds the write for a `Ready`, without the hard state. If entries follow a leader snapshot,
     /// the snapshot is issued as a separate write.
-    fn write_of(
+    fn build_write(
         &mut self,
         ready: &mut Ready,
-        pending: &mut Pending,
+        pending: &mut PendingWrite,
         actions: &mut Vec<Action>,
     ) -> LogWrite {
         let entries = ready.take_entries();
@@ -110,12 +110,12 @@ impl Consensus {
         self.set_membership(membership.clone(), actions);
         pending.install = Some((index, term, data.clone()));
         pending.membership = Some(membership.clone());
-        self.installs = Some(index);
+        self.installing_index = Some(index);
         // RAFT-2
         let hard_state = self.node.raft.hard_state();
         self.lazy_hard_state = Some(hard_state.clone());
         let write = LogWrite {
-            installs: true,
+            replaces_log: true,
             snapshot: Some(SnapshotRecord {
                 index,
                 term,
@@ -145,7 +145,12 @@ impl Consensus {
     }
 
     /// Issues a write that includes the latest hard state.
-    fn persist_all(&mut self, mut write: LogWrite, pending: Pending, actions: &mut Vec<Action>) {
+    fn persist_all(
+        &mut self,
+        mut write: LogWrite,
+        pending: PendingWrite,
+        actions: &mut Vec<Action>,
+    ) {
         write.hard_state = self.lazy_hard_state.take();
         #[cfg(evoring_injected_bugs)]
         if let Some(hard_state) = &mut write.hard_state
@@ -156,7 +161,11 @@ impl Consensus {
         self.persist(write, pending, actions);
     }
 
-    fn take_committed(&mut self, entries: Vec<Entry>, actions: &mut Vec<Action>) -> Vec<Committed> {
+    fn take_committed(
+        &mut self,
+        entries: Vec<Entry>,
+        actions: &mut Vec<Action>,
+    ) -> Vec<CommittedEntry> {
         let mut committed = Vec::with_capacity(entries.len());
         for entry in entries {
             let proposal = self.proposal(&entry);
@@ -172,7 +181,7 @@ impl Consensus {
                     Vec::new()
                 }
             };
-            committed.push(Committed {
+            committed.push(CommittedEntry {
                 index: entry.index,
                 term: entry.term,
                 proposal,
@@ -195,7 +204,7 @@ impl Consensus {
         } else {
             self.unsent_snapshots.push(message.to);
             let index = log.last_change();
-            actions.push(Action::WantSnapshot { index });
+            actions.push(Action::RequestSnapshot { index });
         }
     }
 }

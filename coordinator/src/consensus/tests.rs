@@ -7,7 +7,7 @@ use crate::storage::{LogStore, MemoryStore};
 struct Node {
     consensus: Consensus,
     store: MemoryStore,
-    applied: Vec<Committed>,
+    applied: Vec<CommittedEntry>,
     seen: Vec<&'static str>,
 }
 
@@ -32,7 +32,7 @@ impl Node {
 
     fn fresh() -> Self {
         let mut store = MemoryStore::new();
-        store.write(&first_write(1, b"first".to_vec())).unwrap();
+        store.write(&bootstrap_write(1, b"first".to_vec())).unwrap();
         Self::start(store, 1)
     }
 
@@ -247,7 +247,7 @@ fn refuses_too_much() {
             matches!(
                 action,
                 Action::Refused {
-                    reason: Refusal::NotNow,
+                    reason: ProposeError::Busy,
                     ..
                 }
             )
@@ -261,15 +261,15 @@ fn refuses_too_much() {
 
 /// Returns a follower of node 1 in a three-node group, in term 2, with durable entries up to
 /// `last`.
-fn follower(last: u64) -> (Consensus, Stored) {
+fn follower(last: u64) -> (Consensus, StoredLog) {
     let membership = ConfState {
         voters: vec![1, 2, 3],
         ..ConfState::default()
     };
-    let mut first = first_write(1, b"first".to_vec());
+    let mut first = bootstrap_write(1, b"first".to_vec());
     first.snapshot.as_mut().unwrap().membership = membership;
-    let mut stored = Stored::default();
-    stored.take(&first).unwrap();
+    let mut stored = StoredLog::default();
+    stored.apply(&first).unwrap();
     let config = NodeConfig {
         id: 2,
         boot: 1,
@@ -321,13 +321,17 @@ fn append(index: u64, log_term: u64, new: std::ops::RangeInclusive<u64>, commit:
 
 /// Executes actions as the shell would, checking after each write that a node can restart from the
 /// store.
-fn carry_out(consensus: &mut Consensus, stored: &mut Stored, actions: Vec<Action>) -> Vec<Action> {
+fn carry_out(
+    consensus: &mut Consensus,
+    stored: &mut StoredLog,
+    actions: Vec<Action>,
+) -> Vec<Action> {
     let mut rest = std::collections::VecDeque::from(actions);
     let mut seen = Vec::new();
     while let Some(action) = rest.pop_front() {
         match action {
             Action::Persist { token, write } => {
-                stored.take(&write).unwrap();
+                stored.apply(&write).unwrap();
                 let config = NodeConfig {
                     id: 2,
                     boot: 9,

@@ -9,11 +9,11 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 const ENTRIES_BYTES: usize = evoring_protocol::peer::RAFT_MESSAGE_BYTES;
 /// Maximum accepted term increase. Terms grow by one per election, so a larger jump indicates a
 /// faulty peer.
-const TERM_JUMP: u64 = 1 << 32;
+const MAX_TERM_JUMP: u64 = 1 << 32;
 /// Maximum size of a message's context in bytes.
 const CONTEXT_BYTES: usize = 64;
 /// Maximum accepted log index: unreachable in practice, and far from overflow.
-const MOST_INDEX: u64 = 1 << 62;
+const MAX_INDEX: u64 = 1 << 62;
 
 /// Reason for rejecting a peer's Raft message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -93,8 +93,8 @@ impl Rejection {
 /// Local Raft state against which messages are validated.
 pub(super) struct LocalState<'a> {
     pub id: u64,
-    pub leads: bool,
-    pub campaigns: bool,
+    pub is_leader: bool,
+    pub is_candidate: bool,
     pub term: u64,
     pub committed: u64,
     pub last: u64,
@@ -127,7 +127,7 @@ impl LocalState<'_> {
             let (to, id) = (message.to, self.id);
             return Err(Rejection::Receiver { to, id });
         }
-        if message.term == 0 || message.term > self.term.saturating_add(TERM_JUMP) {
+        if message.term == 0 || message.term > self.term.saturating_add(MAX_TERM_JUMP) {
             let (got, own) = (message.term, self.term);
             return Err(Rejection::Term { got, own });
         }
@@ -150,7 +150,7 @@ impl LocalState<'_> {
     fn check_append(&self, message: &Message) -> Result<(), Rejection> {
         let mut before = (message.index, message.log_term);
         // The log starts after index 1 of term 1, and `raft` reports term 0 for missing entries.
-        if before.0 == 0 || before.0 > MOST_INDEX || before.1 == 0 || before.1 > message.term {
+        if before.0 == 0 || before.0 > MAX_INDEX || before.1 == 0 || before.1 > message.term {
             return Err(Rejection::Entries(format!(
                 "entries after entry {} of term {} in a message of term {}",
                 before.0, before.1, message.term
@@ -201,7 +201,7 @@ impl LocalState<'_> {
         };
         let members = metadata.conf_state.clone().unwrap_or_default();
         if metadata.index == 0
-            || metadata.index > MOST_INDEX
+            || metadata.index > MAX_INDEX
             || metadata.term == 0
             || metadata.term > message.term
             || !message.entries.is_empty()
@@ -223,7 +223,7 @@ impl LocalState<'_> {
     fn check_vote(&self, message: &Message) -> Result<(), Rejection> {
         check_is_bare(message)?;
         // A node that is no longer a candidate ignores late votes.
-        let is_heard = self.campaigns && message.term == self.term && !message.reject;
+        let is_heard = self.is_candidate && message.term == self.term && !message.reject;
         if is_heard && self.persisted < self.last {
             return Err(Rejection::Entries(format!(
                 "unsolicited vote: the log ends at {} but is durable only up to {}",
@@ -237,7 +237,7 @@ impl LocalState<'_> {
         check_is_bare(message)?;
         // A former leader may have lost entries that it sent before they were durable. It ignores
         // late responses for that term, so only a current leader needs this check.
-        let is_heard = self.leads && message.term == self.term;
+        let is_heard = self.is_leader && message.term == self.term;
         // The reject hint is at most the sender's last index, and lower than the index that was
         // sent.
         let most = message.index.max(message.reject_hint);
@@ -272,7 +272,7 @@ fn check_sizes(message: &Message) -> Result<(), Rejection> {
 fn check_kind(entry: &Entry) -> Result<(), Rejection> {
     let outcome = match EntryType::from_i32(entry.entry_type) {
         Some(EntryType::EntryNormal) => return Ok(()),
-        Some(_) => membership::decoded(entry).map(drop),
+        Some(_) => membership::decode_change(entry).map(drop),
         None => Err(format!("has unknown type {}", entry.entry_type)),
     };
     outcome.map_err(|what| Rejection::Entries(format!("entry {} {what}", entry.index)))
@@ -316,8 +316,8 @@ mod tests {
         };
         let own = |leads| LocalState {
             id: 1,
-            leads,
-            campaigns: false,
+            is_leader: leads,
+            is_candidate: false,
             term: 5,
             committed: 2,
             last: 2,
@@ -352,8 +352,8 @@ mod tests {
         let known_term = |_| None;
         let own = LocalState {
             id: 1,
-            leads: false,
-            campaigns: false,
+            is_leader: false,
+            is_candidate: false,
             term: 5,
             committed: 1,
             last: 1,

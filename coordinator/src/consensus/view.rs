@@ -1,16 +1,16 @@
 //! In-memory log suffix that serves as `raft`'s `Storage`. Its contents may not be durable yet; see
 //! `RAFT-1`.
 
-use crate::storage::Stored;
+use crate::storage::StoredLog;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 use std::collections::VecDeque;
 
 /// Number of entries retained before a snapshot, so that a slightly lagging follower can catch up
 /// without a snapshot transfer.
-const KEPT_ENTRIES: u64 = 4_096;
+const RETAINED_ENTRIES: u64 = 4_096;
 /// Log size in bytes above which entries before the snapshot are not retained.
-const KEPT_BYTES: usize = 16 << 20;
+const RETAINED_BYTES: usize = 16 << 20;
 
 /// In-memory Raft log, starting at or before the latest snapshot.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub(super) struct LogView {
 }
 
 impl LogView {
-    pub(super) fn new(stored: Stored) -> Self {
+    pub(super) fn new(stored: StoredLog) -> Self {
         let snapshot = stored
             .snapshot
             .map(|snapshot| metadata(snapshot.index, snapshot.term, snapshot.membership))
@@ -37,12 +37,12 @@ impl LogView {
             snapshot,
             entries: stored.entries.into(),
             changes: Vec::new(),
-            kept_entries: KEPT_ENTRIES,
+            kept_entries: RETAINED_ENTRIES,
         }
     }
 
     /// Sets the number of entries retained before a snapshot.
-    pub(super) fn keep_entries(&mut self, entries: u64) {
+    pub(super) fn set_retained_entries(&mut self, entries: u64) {
         self.kept_entries = entries;
     }
 
@@ -78,7 +78,7 @@ impl LogView {
     }
 
     /// Records the membership that results from the configuration change at `index`.
-    pub(super) fn changed(&mut self, index: u64, membership: ConfState) {
+    pub(super) fn record_membership(&mut self, index: u64, membership: ConfState) {
         self.changes.push((index, membership));
     }
 
@@ -112,7 +112,7 @@ impl LogView {
         let mut bytes: usize = self.entries.iter().map(entry_bytes).sum();
         while let Some(first) = self.entries.front()
             && first.index <= index
-            && (first.index + self.kept_entries <= index || bytes > KEPT_BYTES)
+            && (first.index + self.kept_entries <= index || bytes > RETAINED_BYTES)
         {
             bytes -= entry_bytes(first);
             self.base = (first.index, first.term);

@@ -1,8 +1,8 @@
 //! Input events and output actions of the coordinator core.
 
 use super::group::GroupReport;
-use super::questions::{Answer, Question};
-use crate::consensus::{Committed, Refusal};
+use super::questions::{Query, QueryResult};
+use crate::consensus::{CommittedEntry, ProposeError};
 use crate::scheduler::ConnectionId;
 use crate::state::{BatchError, Command, Member, Outcome, StateError, Submission};
 use evoring_protocol::client::LeaderHint;
@@ -20,7 +20,7 @@ pub struct Ticket(pub u64);
 #[derive(Debug)]
 pub enum Event {
     /// Entries were committed and must be applied.
-    Committed(Vec<Committed>),
+    Committed(Vec<CommittedEntry>),
     /// This node was elected leader.
     Elected {
         /// Term in which this node was elected.
@@ -33,7 +33,7 @@ pub enum Event {
         /// Token of the proposal.
         token: u64,
         /// Reason for dropping the proposal.
-        reason: Refusal,
+        reason: ProposeError,
     },
     /// A snapshot from the leader replaces the state.
     Installed {
@@ -59,7 +59,7 @@ pub enum Event {
         token: u64,
     },
     /// A new member needs a snapshot at `index` or later.
-    SnapshotWanted {
+    SnapshotRequested {
         /// Minimum index of the snapshot.
         index: u64,
     },
@@ -126,11 +126,11 @@ pub enum Event {
         command: Command,
     },
     /// A client sends a read-only query.
-    Ask {
+    Query {
         /// Identifies the query in the response.
         ticket: Ticket,
         /// Query to serve.
-        question: Question,
+        question: Query,
     },
     /// A driver's pending blob was written to the blob store.
     BlobStored(Digest),
@@ -179,11 +179,11 @@ pub enum Action {
         outcome: Result<Outcome, Denial>,
     },
     /// Respond to a client's query.
-    Answer {
+    QueryResponse {
         /// Ticket of the query.
         ticket: Ticket,
         /// Query result, or the reason it was not served.
-        answer: Result<Answer, Denial>,
+        answer: Result<QueryResult, Denial>,
     },
     /// Start a linearizable read (ReadIndex).
     Read {
@@ -191,7 +191,7 @@ pub enum Action {
         token: u64,
     },
     /// Transfer leadership to another member.
-    HandOver {
+    TransferLeader {
         /// Node ID of the transferee.
         to: u64,
     },
@@ -279,7 +279,7 @@ pub struct LeaderConfig {
 #[cfg(test)]
 impl LeaderConfig {
     /// Returns a test configuration for node 1.
-    pub(crate) fn of_test(name: &str, address: &str) -> Self {
+    pub(crate) fn for_test(name: &str, address: &str) -> Self {
         Self {
             process: 1,
             blobs: "file:///blobs".to_owned(),

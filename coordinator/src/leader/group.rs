@@ -16,9 +16,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 /// Age in milliseconds after which a member's health report is stale.
-const HEALTH_MS: u64 = 5_000;
+const HEALTH_TTL_MS: u64 = 5_000;
 /// Minimum interval between leadership transfers by a read-only leader, in milliseconds.
-const GIVES_WAY_MS: u64 = 2_000;
+const TRANSFER_INTERVAL_MS: u64 = 2_000;
 
 /// Status of the Raft group, as reported by consensus.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -69,7 +69,7 @@ pub(super) struct Group {
     /// of the last proposal to record that.
     joining: BTreeMap<u64, Option<u64>>,
     /// Earliest monotonic time of the next leadership transfer, in milliseconds.
-    gives_way_ms: u64,
+    next_transfer_ms: u64,
     /// Term and version of the last proposed version upgrade.
     version_proposed: (u64, u16),
     /// Term and job kinds of the last `AcceptKinds` proposal.
@@ -78,7 +78,7 @@ pub(super) struct Group {
 
 impl Group {
     /// Stores a new group report and drops the data of removed members.
-    pub(super) fn stands(&mut self, report: GroupReport, members: &BTreeMap<u64, Member>) {
+    pub(super) fn update_report(&mut self, report: GroupReport, members: &BTreeMap<u64, Member>) {
         let nodes = report.nodes();
         // A member that Raft has not added yet may already have a connection problem.
         let is_known = |id: &u64| nodes.contains(id) || members.contains_key(id);
@@ -87,11 +87,11 @@ impl Group {
         self.report = report;
     }
 
-    pub(super) fn heard(&mut self, id: u64, health: PeerHealth, now: Now) {
+    pub(super) fn record_health(&mut self, id: u64, health: PeerHealth, now: Now) {
         self.health.insert(id, (now.mono_ms, health));
     }
 
-    pub(super) fn contact(&mut self, id: u64, problem: Option<String>) {
+    pub(super) fn record_connectivity(&mut self, id: u64, problem: Option<String>) {
         match problem {
             Some(problem) => self.problems.insert(id, problem),
             None => self.problems.remove(&id),
@@ -101,11 +101,11 @@ impl Group {
 
 impl Group {
     /// Returns the most up-to-date other voter that recently reported a healthy disk.
-    fn well(&self, own: u64, now: Now) -> Option<u64> {
+    fn healthiest_voter(&self, own: u64, now: Now) -> Option<u64> {
         let is_well = |id: &u64| {
             let heard = self.health.get(id);
             heard.is_some_and(|(heard_ms, health)| {
-                now.mono_ms - heard_ms <= HEALTH_MS && health.trouble.is_none()
+                now.mono_ms - heard_ms <= HEALTH_TTL_MS && health.trouble.is_none()
             })
         };
         let voters = self.report.membership.voters.iter().copied();
@@ -143,14 +143,14 @@ impl LeaderConfig {
 
 impl CoordinatorCore {
     /// Transfers leadership to a healthy member if this leader is read-only, as with a full disk.
-    pub(super) fn give_way(&mut self, now: Now) {
-        let is_due = now.mono_ms >= self.group.gives_way_ms;
+    pub(super) fn transfer_if_read_only(&mut self, now: Now) {
+        let is_due = now.mono_ms >= self.group.next_transfer_ms;
         if self.scheduler.is_none() || self.read_only().is_none() || !is_due {
             return;
         }
-        if let Some(to) = self.group.well(self.config.id, now) {
-            self.group.gives_way_ms = now.mono_ms + GIVES_WAY_MS;
-            self.out.push(Action::HandOver { to });
+        if let Some(to) = self.group.healthiest_voter(self.config.id, now) {
+            self.group.next_transfer_ms = now.mono_ms + TRANSFER_INTERVAL_MS;
+            self.out.push(Action::TransferLeader { to });
         }
     }
 
@@ -158,9 +158,9 @@ impl CoordinatorCore {
     /// leader. The sole member of a group makes them wait instead, since it is about to be elected.
     /// A joining node always redirects: it has either no configuration yet (permanently, if it is
     /// removed first) or a known leader.
-    pub(super) fn is_elsewhere(&self) -> bool {
+    pub(super) fn should_redirect(&self) -> bool {
         let is_alone = self.state.members().len() <= 1 && self.nodes().contains(&self.config.id);
-        self.leads.is_none() && (self.knows_leader() || !is_alone)
+        self.leader_term.is_none() && (self.knows_leader() || !is_alone)
     }
 
     /// Returns the IDs of all current nodes as of the last group report; empty before the first.
@@ -185,14 +185,14 @@ impl CoordinatorCore {
     pub(super) fn leader_changed(&mut self, leader: Option<u64>) {
         self.group.leader = leader;
         if leader.is_some_and(|id| id != self.config.id) {
-            for connection in std::mem::take(&mut self.early).into_keys() {
-                self.send_elsewhere(connection, "another coordinator is the leader");
+            for connection in std::mem::take(&mut self.pending_hellos).into_keys() {
+                self.redirect_worker(connection, "another coordinator is the leader");
             }
         }
     }
 
     /// Redirects a worker to the leader and closes its connection.
-    pub(super) fn send_elsewhere(&mut self, connection: ConnectionId, reason: &str) {
+    pub(super) fn redirect_worker(&mut self, connection: ConnectionId, reason: &str) {
         let leader = self.leader_hint();
         self.out.push(Action::Send {
             connection,
@@ -219,13 +219,13 @@ impl CoordinatorCore {
         let members = self.state.members();
         let waits = |id: &u64| members.get(id).is_some_and(|member| !member.has_joined);
         self.group.joining.retain(|id, _| waits(id));
-        let Some(term) = self.leads.filter(|_| self.scheduler.is_some()) else {
+        let Some(term) = self.leader_term.filter(|_| self.scheduler.is_some()) else {
             return;
         };
         for (&id, proposed) in &mut self.group.joining {
             if proposed.replace(term) != Some(term) {
                 self.proposals
-                    .add(Command::MemberJoined { id }, Waiter::Nobody, now);
+                    .add(Command::MemberJoined { id }, Waiter::None, now);
             }
         }
     }
@@ -240,19 +240,19 @@ impl CoordinatorCore {
         if self.config.replaces(&member.address) {
             let (name, address) = (member.name.clone(), self.config.address.clone());
             self.proposals
-                .add(Command::AddMember { name, address }, Waiter::Nobody, now);
+                .add(Command::AddMember { name, address }, Waiter::None, now);
         }
     }
 
     /// Returns a recent health report from every other member, or `None` if one is missing. Removed
     /// members count until they leave the configuration, since they still apply entries.
-    fn others(&self, now: Now) -> Option<Vec<&PeerHealth>> {
+    fn peer_health(&self, now: Now) -> Option<Vec<&PeerHealth>> {
         let mut ids = self.nodes();
         ids.extend(self.state.members().keys());
         ids.remove(&self.config.id);
         let told = |id: &u64| {
             let (heard_ms, health) = self.group.health.get(id)?;
-            (now.mono_ms - heard_ms <= HEALTH_MS).then_some(health)
+            (now.mono_ms - heard_ms <= HEALTH_TTL_MS).then_some(health)
         };
         ids.iter().map(told).collect()
     }
@@ -268,7 +268,7 @@ impl CoordinatorCore {
             let others = others.into_iter().map(|health| health.version);
             others.chain([self.state.reads()]).collect()
         };
-        let all: Option<Vec<u16>> = self.others(now).map(versions);
+        let all: Option<Vec<u16>> = self.peer_health(now).map(versions);
         #[cfg(evoring_injected_bugs)]
         let all = match is_injected(InjectedBug::VersionRaisedEarly) {
             true => Some(vec![self.state.reads()]),
@@ -282,12 +282,12 @@ impl CoordinatorCore {
         if version > self.state.version() && proposal != self.group.version_proposed {
             self.group.version_proposed = proposal;
             self.proposals
-                .add(Command::RaiseVersion { version }, Waiter::Nobody, now);
+                .add(Command::RaiseVersion { version }, Waiter::None, now);
         }
     }
 
     fn accept_kinds(&mut self, now: Now) {
-        let Some(others) = self.others(now) else {
+        let Some(others) = self.peer_health(now) else {
             return;
         };
         let is_new = |kind: &String| {
@@ -299,7 +299,7 @@ impl CoordinatorCore {
         if !kinds.is_empty() && proposal != self.group.kinds_proposed {
             self.group.kinds_proposed = proposal;
             self.proposals
-                .add(Command::AcceptKinds { kinds }, Waiter::Nobody, now);
+                .add(Command::AcceptKinds { kinds }, Waiter::None, now);
         }
     }
 
@@ -357,8 +357,10 @@ impl CoordinatorCore {
 #[cfg(test)]
 mod tests {
     use super::{GroupReport, has_vote};
-    use crate::consensus::Committed;
-    use crate::leader::{Action, CoordinatorCore, Denial, Event, LeaderConfig, Secrets, Ticket};
+    use crate::consensus::CommittedEntry;
+    use crate::leader::{
+        Action, CoordinatorCore, Denial, Event, LeaderConfig, SecretGenerator, Ticket,
+    };
     use crate::scheduler::{ConnectionId, Now, TICK_MS};
     use crate::state::{Batch, Command, NEWEST_RECORDS, State, TEST_NEXT_RECORDS};
     use evoring_protocol::WorkerId;
@@ -391,7 +393,7 @@ mod tests {
                 time_ms: 0,
                 commands,
             };
-            let entry = Committed {
+            let entry = CommittedEntry {
                 index: self.index,
                 term,
                 proposal: None,
@@ -407,16 +409,16 @@ mod tests {
     }
 
     fn coordinator() -> TestCoordinator {
-        let mut state = State::of_new_group(GroupId([1; 16]), "a".into(), "a:1".into());
+        let mut state = State::bootstrap(GroupId([1; 16]), "a".into(), "a:1".into());
         state.read_up_to(TEST_NEXT_RECORDS);
         assert_eq!(state.version(), NEWEST_RECORDS);
-        let config = LeaderConfig::of_test("a", "a:1");
+        let config = LeaderConfig::for_test("a", "a:1");
         let now = Now {
             mono_ms: 0,
             wall_ms: 0,
         };
         TestCoordinator {
-            leader: CoordinatorCore::new(config, state, Secrets::new([1; 32])),
+            leader: CoordinatorCore::new(config, state, SecretGenerator::new([1; 32])),
             index: 1,
             now,
         }
@@ -527,7 +529,7 @@ mod tests {
     /// configuration. The sole member of a group makes them wait until it is the leader (found by
     /// simulation seed 1116).
     #[test]
-    fn who_knows_no_group_sends_elsewhere() {
+    fn joining_node_redirects() {
         let connection = ConnectionId(7);
         let is_sent_away = |leader: &mut CoordinatorCore, now| {
             let hello = Event::Hello {
@@ -567,9 +569,10 @@ mod tests {
         assert!(!is_sent_away(leader, *now));
         let config = LeaderConfig {
             id: 2,
-            ..LeaderConfig::of_test("b", "b:1")
+            ..LeaderConfig::for_test("b", "b:1")
         };
-        let mut joiner = CoordinatorCore::new(config, State::default(), Secrets::new([1; 32]));
+        let mut joiner =
+            CoordinatorCore::new(config, State::default(), SecretGenerator::new([1; 32]));
         assert!(is_sent_away(&mut joiner, *now));
         joiner.handle(report(&[]), *now).unwrap();
         assert!(is_sent_away(&mut joiner, *now));
@@ -607,7 +610,7 @@ mod tests {
     /// `MemberJoined` is proposed once per term until it is committed, although the connection
     /// reports the join only once. It is never proposed for non-members.
     #[test]
-    fn a_lost_joining_is_proposed_again() {
+    fn lost_join_is_proposed_again() {
         let mut coordinator = coordinator();
         let add = Command::AddMember {
             name: "b".into(),
@@ -652,10 +655,10 @@ mod tests {
     /// A leader publishes its address if it was configured explicitly or only the port changed.
     /// Otherwise the address given by the operator stays.
     #[test]
-    fn which_address_is_told() {
+    fn publishes_own_address() {
         let config = |address: &str, is_advertised| LeaderConfig {
             is_advertised,
-            ..LeaderConfig::of_test("a", address)
+            ..LeaderConfig::for_test("a", address)
         };
         for (own, known, if_found) in [
             ("10.0.0.2:7400", "10.0.0.2:7400", None),

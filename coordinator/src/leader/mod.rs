@@ -17,13 +17,13 @@ mod secrets;
 
 pub use events::{Action, ApplyError, Denial, Event, LeaderConfig, Ticket};
 pub use group::GroupReport;
-pub use proposals::{BATCH_MS, IN_FLIGHT};
-pub use questions::{Answer, Question};
-pub use secrets::Secrets;
+pub use proposals::{BATCH_MS, MAX_IN_FLIGHT};
+pub use questions::{Query, QueryResult};
+pub use secrets::SecretGenerator;
 
-use crate::consensus::{Committed, Refusal};
+use crate::consensus::{CommittedEntry, ProposeError};
 use crate::scheduler::{self, ConnectionId, Now, Scheduler};
-use crate::state::{AccessCommand, Applied, Command, Effect, State, Submission, UNKNOWN_TOKEN};
+use crate::state::{AccessCommand, ApplyResult, Command, Effect, State, Submission, UNKNOWN_TOKEN};
 use evoring_protocol::event::EventKind;
 #[cfg(evoring_injected_bugs)]
 use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
@@ -31,7 +31,7 @@ use evoring_protocol::worker::{Hello, WorkerCommand};
 use evoring_protocol::{Digest, ErrorCode, JobId, RemoteError, Term};
 use group::Group;
 use proposals::{Proposals, Waiter};
-use questions::Reads;
+use questions::PendingQueries;
 use std::collections::BTreeMap;
 
 /// Number of entries after which a snapshot is taken, provided that they total an eighth of the
@@ -39,11 +39,11 @@ use std::collections::BTreeMap;
 const SNAPSHOT_ENTRIES: u64 = 4_096;
 /// Number of entries after which a snapshot is always taken. A restart replays this many in about a
 /// second.
-const SNAPSHOT_ENTRIES_AT_MOST: u64 = 32_768;
+const MAX_SNAPSHOT_ENTRIES: u64 = 32_768;
 /// Total bytes of entries after which a snapshot is always taken.
 const SNAPSHOT_BYTES: usize = 32 << 20;
 /// Maximum number of worker handshakes queued while this node is becoming the leader.
-const EARLY_HELLOS: usize = 16_384;
+const MAX_PENDING_HELLOS: usize = 16_384;
 
 /// Sans-IO decision logic of one coordinator.
 #[derive(Debug)]
@@ -52,14 +52,14 @@ pub struct CoordinatorCore {
     state: State,
     scheduler: Option<Scheduler>,
     proposals: Proposals,
-    secrets: Secrets,
-    reads: Reads,
+    secrets: SecretGenerator,
+    reads: PendingQueries,
     group: Group,
     /// Monotonic time in milliseconds at which each interactive job's client last polled.
-    listeners: BTreeMap<JobId, u64>,
-    looked_for_clients_ms: u64,
+    last_client_poll_ms: BTreeMap<JobId, u64>,
+    last_client_check_ms: u64,
     /// Current term if this node is the leader.
-    leads: Option<u64>,
+    leader_term: Option<u64>,
     /// Term of the last applied entry.
     applied_term: u64,
     /// Whether the lease key has been proposed in this term.
@@ -69,22 +69,22 @@ pub struct CoordinatorCore {
     /// Low-disk-space warning, during which new jobs are rejected although the log is writable.
     low_space: Option<String>,
     /// Whether the last writability event announced read-only mode.
-    says_read_only: bool,
-    early: BTreeMap<ConnectionId, Hello>,
+    announced_read_only: bool,
+    pending_hellos: BTreeMap<ConnectionId, Hello>,
     /// Monotonic time of the next tick, in milliseconds.
     next_tick_ms: u64,
     snapshot_entries: u64,
     snapshot_index: u64,
     snapshot_bytes: usize,
     /// Minimum snapshot index that a new member needs.
-    snapshot_wanted: u64,
+    requested_snapshot_index: u64,
     bytes_since_snapshot: usize,
     out: Vec<Action>,
 }
 
 impl CoordinatorCore {
     /// Creates a core from a restored state. Later entries arrive as [`Event::Committed`].
-    pub fn new(config: LeaderConfig, state: State, secrets: Secrets) -> Self {
+    pub fn new(config: LeaderConfig, state: State, secrets: SecretGenerator) -> Self {
         Self {
             config,
             snapshot_entries: SNAPSHOT_ENTRIES,
@@ -93,20 +93,20 @@ impl CoordinatorCore {
             scheduler: None,
             proposals: Proposals::default(),
             secrets,
-            reads: Reads::default(),
+            reads: PendingQueries::default(),
             group: Group::default(),
-            listeners: BTreeMap::new(),
-            looked_for_clients_ms: 0,
-            leads: None,
+            last_client_poll_ms: BTreeMap::new(),
+            last_client_check_ms: 0,
+            leader_term: None,
             applied_term: 0,
             key_proposed: false,
             store_failure: None,
             low_space: None,
-            says_read_only: false,
-            early: BTreeMap::new(),
+            announced_read_only: false,
+            pending_hellos: BTreeMap::new(),
             next_tick_ms: 0,
             snapshot_bytes: 0,
-            snapshot_wanted: 0,
+            requested_snapshot_index: 0,
             bytes_since_snapshot: 0,
             out: Vec::new(),
         }
@@ -129,7 +129,7 @@ impl CoordinatorCore {
 
     /// Returns whether this node is the Raft leader, even if it has not started scheduling yet.
     pub fn is_elected(&self) -> bool {
-        self.leads.is_some()
+        self.leader_term.is_some()
     }
 
     /// Returns the scheduler, which exists only on an active leader.
@@ -144,7 +144,7 @@ impl CoordinatorCore {
 
     /// Returns the current term if this node is the leader, or 0 otherwise.
     pub fn term(&self) -> u64 {
-        self.leads.unwrap_or(0)
+        self.leader_term.unwrap_or(0)
     }
 
     /// Returns whether [`Event::Tick`] is due, even if other events are queued.
@@ -155,7 +155,7 @@ impl CoordinatorCore {
     /// Returns the monotonic time in milliseconds at which the next [`Event::Tick`] is needed.
     pub fn deadline_ms(&self) -> u64 {
         // Ignore the flush deadline while the log is not writable.
-        let flushes = self.leads.is_some() && self.store_failure.is_none();
+        let flushes = self.leader_term.is_some() && self.store_failure.is_none();
         let flush_ms = self.proposals.deadline_ms().filter(|_| flushes);
         let schedule_ms = self.scheduler.as_ref().and_then(Scheduler::deadline_ms);
         let early_ms = flush_ms.into_iter().chain(schedule_ms);
@@ -180,34 +180,34 @@ impl CoordinatorCore {
         now: Now,
     ) -> Result<Vec<Action>, ApplyError> {
         for event in events {
-            self.take(event, now)?;
+            self.handle_event(event, now)?;
             self.become_leader(now);
         }
         self.flush(now);
         Ok(std::mem::take(&mut self.out))
     }
 
-    fn take(&mut self, event: Event, now: Now) -> Result<(), ApplyError> {
+    fn handle_event(&mut self, event: Event, now: Now) -> Result<(), ApplyError> {
         match event {
             Event::Committed(entries) => self.committed(entries, now)?,
             Event::Installed { index, term, data } => {
                 self.installed(index, term, &data)?;
-                self.answer_reads(now);
+                self.serve_reads(now);
             }
             Event::Elected { term } => {
-                self.leads = Some(term);
+                self.leader_term = Some(term);
                 self.key_proposed = false;
             }
             Event::Leader(leader) => self.leader_changed(leader),
             Event::ReadReady { token, index } => self.read_ready(token, index, now),
             Event::ReadFailed { token } => self.read_failed(token),
-            Event::SnapshotWanted { index } => {
-                self.snapshot_wanted = index;
+            Event::SnapshotRequested { index } => {
+                self.requested_snapshot_index = index;
                 self.take_snapshot();
             }
-            Event::Group(report) => self.group.stands(*report, self.state.members()),
-            Event::Health { id, health } => self.group.heard(id, health, now),
-            Event::Contact { id, problem } => self.group.contact(id, problem),
+            Event::Group(report) => self.group.update_report(*report, self.state.members()),
+            Event::Health { id, health } => self.group.record_health(id, health, now),
+            Event::Contact { id, problem } => self.group.record_connectivity(id, problem),
             Event::Joined { id } => self.joined(id, now),
             Event::SteppedDown => self.step_down("this coordinator lost its leadership"),
             Event::Refused { token, reason } => self.refused(token, reason, now),
@@ -221,7 +221,7 @@ impl CoordinatorCore {
                 self.schedule(scheduler::Event::Report { connection, report }, now);
             }
             Event::Disconnected { connection, reason } => {
-                self.early.remove(&connection);
+                self.pending_hellos.remove(&connection);
                 self.schedule(scheduler::Event::Disconnected { connection, reason }, now);
             }
             Event::Submit {
@@ -232,11 +232,11 @@ impl CoordinatorCore {
                 self.submit(ticket, submission, refuse_unless_fits, now);
             }
             Event::Write { ticket, command } => self.write(ticket, command, now),
-            Event::Ask { ticket, question } => self.ask(ticket, question, now),
+            Event::Query { ticket, question } => self.handle_query(ticket, question, now),
             Event::BlobStored(digest) => {
-                if self.leads.is_some() {
+                if self.leader_term.is_some() {
                     self.proposals
-                        .add(Command::BlobStored { digest }, Waiter::Nobody, now);
+                        .add(Command::BlobStored { digest }, Waiter::None, now);
                 }
             }
             Event::Tick => {
@@ -245,11 +245,11 @@ impl CoordinatorCore {
                 if self.is_tick_due(now) {
                     self.next_tick_ms = now.mono_ms + scheduler::TICK_MS;
                     self.raise_version(now);
-                    self.give_way(now);
+                    self.transfer_if_read_only(now);
                     // This scans every job and is not urgent, so run it at most once per second.
-                    if now.mono_ms >= self.looked_for_clients_ms + 1_000 {
-                        self.looked_for_clients_ms = now.mono_ms;
-                        self.end_abandoned(now);
+                    if now.mono_ms >= self.last_client_check_ms + 1_000 {
+                        self.last_client_check_ms = now.mono_ms;
+                        self.cancel_abandoned_jobs(now);
                     }
                 }
                 self.schedule(scheduler::Event::Tick, now);
@@ -258,7 +258,7 @@ impl CoordinatorCore {
         Ok(())
     }
 
-    fn committed(&mut self, entries: Vec<Committed>, now: Now) -> Result<(), ApplyError> {
+    fn committed(&mut self, entries: Vec<CommittedEntry>, now: Now) -> Result<(), ApplyError> {
         let Some(last) = entries.last().map(|entry| entry.index) else {
             return Ok(());
         };
@@ -276,13 +276,13 @@ impl CoordinatorCore {
             self.resolve(entry.proposal, &applied);
             self.effects(entry.index, applied, now);
         }
-        // Must precede `Applied`, so that consensus never reconciles against an outdated member
+        // Must precede `ApplyResult`, so that consensus never reconciles against an outdated member
         // list.
         if *self.state.members() != members {
             self.out.push(Action::Members(self.state.members().clone()));
         }
         self.out.push(Action::Applied(last));
-        self.answer_reads(now);
+        self.serve_reads(now);
         self.take_snapshot();
         Ok(())
     }
@@ -300,13 +300,13 @@ impl CoordinatorCore {
     }
 
     fn is_snapshot_due(&self, last: u64) -> bool {
-        if (self.snapshot_index + 1..=last).contains(&self.snapshot_wanted) {
+        if (self.snapshot_index + 1..=last).contains(&self.requested_snapshot_index) {
             return true;
         }
         let entries = last.saturating_sub(self.snapshot_index);
         let is_worth_it = self.bytes_since_snapshot >= self.snapshot_bytes / 8;
         (entries >= self.snapshot_entries && is_worth_it)
-            || entries >= SNAPSHOT_ENTRIES_AT_MOST
+            || entries >= MAX_SNAPSHOT_ENTRIES
             || self.bytes_since_snapshot >= SNAPSHOT_BYTES
     }
 
@@ -328,7 +328,7 @@ impl CoordinatorCore {
     }
 
     /// Replies to the clients and workers waiting for an applied proposal (`LEAD-1`).
-    fn resolve(&mut self, proposal: Option<u64>, applied: &Applied) {
+    fn resolve(&mut self, proposal: Option<u64>, applied: &ApplyResult) {
         let waiters = proposal
             .and_then(|token| self.proposals.applied(token))
             .unwrap_or_default();
@@ -339,7 +339,7 @@ impl CoordinatorCore {
         };
         for (waiter, outcome) in waiters.into_iter().zip(&applied.outcomes) {
             match waiter {
-                Waiter::Nobody => {}
+                Waiter::None => {}
                 Waiter::Worker(connection, sequence) => {
                     self.out.push(Action::Send {
                         connection,
@@ -354,7 +354,7 @@ impl CoordinatorCore {
         }
     }
 
-    fn effects(&mut self, index: u64, applied: Applied, now: Now) {
+    fn effects(&mut self, index: u64, applied: ApplyResult, now: Now) {
         for effect in &applied.effects {
             match effect {
                 Effect::Event(kind) => self.out.push(Action::Event {
@@ -380,7 +380,7 @@ impl CoordinatorCore {
 
     /// Starts the scheduler once everything that earlier leaders committed is applied (`LEAD-2`).
     fn become_leader(&mut self, now: Now) {
-        let Some(term) = self.leads else { return };
+        let Some(term) = self.leader_term else { return };
         if self.scheduler.is_some() || self.applied_term != term {
             return;
         }
@@ -388,7 +388,7 @@ impl CoordinatorCore {
             if !std::mem::replace(&mut self.key_proposed, true) {
                 let key = self.secrets.next_secret();
                 self.proposals
-                    .add(Command::SetLeaseKey { key }, Waiter::Nobody, now);
+                    .add(Command::SetLeaseKey { key }, Waiter::None, now);
             }
             return;
         }
@@ -411,14 +411,14 @@ impl CoordinatorCore {
         pending
             .into_iter()
             .for_each(|digest| self.store_blob(digest));
-        for (connection, hello) in std::mem::take(&mut self.early) {
+        for (connection, hello) in std::mem::take(&mut self.pending_hellos) {
             self.schedule(scheduler::Event::Hello { connection, hello }, now);
         }
         self.record_own_address(now);
     }
 
     fn step_down(&mut self, reason: &str) {
-        self.leads = None;
+        self.leader_term = None;
         self.abandon_reads();
         let connections: Vec<ConnectionId> = self
             .scheduler
@@ -426,10 +426,10 @@ impl CoordinatorCore {
             .iter()
             .flat_map(Scheduler::workers)
             .filter_map(|(_, worker)| worker.connection)
-            .chain(std::mem::take(&mut self.early).into_keys())
+            .chain(std::mem::take(&mut self.pending_hellos).into_keys())
             .collect();
         for connection in connections {
-            self.send_elsewhere(connection, reason);
+            self.redirect_worker(connection, reason);
         }
         for ticket in self.proposals.abandon() {
             let message =
@@ -441,10 +441,10 @@ impl CoordinatorCore {
     fn hello(&mut self, connection: ConnectionId, hello: Hello, now: Now) {
         if self.scheduler.is_some() {
             self.schedule(scheduler::Event::Hello { connection, hello }, now);
-        } else if self.is_elsewhere() {
-            self.send_elsewhere(connection, "another coordinator is the leader");
-        } else if self.early.len() < EARLY_HELLOS {
-            self.early.insert(connection, hello);
+        } else if self.should_redirect() {
+            self.redirect_worker(connection, "another coordinator is the leader");
+        } else if self.pending_hellos.len() < MAX_PENDING_HELLOS {
+            self.pending_hellos.insert(connection, hello);
         } else {
             let reason = "this coordinator is becoming the leader; reconnect".to_owned();
             self.out.push(Action::Close { connection, reason });
@@ -471,7 +471,7 @@ impl CoordinatorCore {
                     command,
                     acknowledge,
                 } => {
-                    let waiter = acknowledge.map_or(Waiter::Nobody, |(connection, sequence)| {
+                    let waiter = acknowledge.map_or(Waiter::None, |(connection, sequence)| {
                         Waiter::Worker(connection, sequence)
                     });
                     self.proposals.add(command, waiter, now);
@@ -490,7 +490,7 @@ impl CoordinatorCore {
                         members,
                         secret,
                     };
-                    self.proposals.add(command, Waiter::Nobody, now);
+                    self.proposals.add(command, Waiter::None, now);
                 }
                 scheduler::Action::Event(kind) => {
                     self.out.push(Action::Event { index: None, kind })
@@ -542,10 +542,10 @@ impl CoordinatorCore {
             Command::Submit(_)
             | Command::SetPriority { .. }
             | Command::Label { .. }
-            | Command::Tell { .. } => self.read_only(),
+            | Command::SendToJob { .. } => self.read_only(),
             _ => self.store_failure.as_deref(),
         };
-        if self.is_elsewhere() {
+        if self.should_redirect() {
             self.deny(ticket);
         } else if command.since() > self.state.version() {
             let message = format!(
@@ -563,15 +563,15 @@ impl CoordinatorCore {
             );
             self.reply_error(ticket, ErrorCode::NotReady, message);
         } else if let Command::Access(command) = &command
-            && let Some(message) = self.state.refuses_newcomer(command)
+            && let Some(message) = self.state.join_name_conflict(command)
         {
             self.reply_error(ticket, ErrorCode::Forbidden, message);
         } else if let Command::Access(AccessCommand::Join { secret, .. }) = &command
-            && !self.state.access().knows(secret)
+            && !self.state.access().has_token(secret)
         {
             // Join requests are unauthenticated, so invalid ones must not reach the log.
             self.reply_error(ticket, ErrorCode::Forbidden, UNKNOWN_TOKEN.to_owned());
-        } else if let Command::Tell { job, .. } = &command
+        } else if let Command::SendToJob { job, .. } = &command
             && let Some((scheduler, job)) = self.scheduler.as_ref().zip(self.state.jobs().get(job))
             && let Err(message) = scheduler.check_memory(job.owner())
         {
@@ -607,10 +607,10 @@ impl CoordinatorCore {
         self.out.push(Action::Reply { ticket, outcome });
     }
 
-    fn refused(&mut self, token: u64, reason: Refusal, now: Now) {
+    fn refused(&mut self, token: u64, reason: ProposeError, now: Now) {
         match reason {
-            Refusal::NotLeader => self.step_down("this coordinator lost its leadership"),
-            Refusal::NotNow => self.proposals.again(token, now),
+            ProposeError::NotLeader => self.step_down("this coordinator lost its leadership"),
+            ProposeError::Busy => self.proposals.requeue(token, now),
         }
     }
 
@@ -619,7 +619,7 @@ impl CoordinatorCore {
         let had_failed = self.store_failure.is_some();
         self.store_failure = outcome.err();
         if let Some(reason) = self.store_failure.clone().filter(|_| !had_failed) {
-            for ticket in self.proposals.clients() {
+            for ticket in self.proposals.take_clients() {
                 let message = format!(
                     "the coordinator is read-only: {reason}; the request may still be applied once the log is writable again"
                 );
@@ -635,10 +635,10 @@ impl CoordinatorCore {
     /// Emits an event when the coordinator enters or leaves read-only mode.
     fn announce_writability(&mut self) {
         let reason = self.read_only().map(str::to_owned);
-        if reason.is_some() == self.says_read_only {
+        if reason.is_some() == self.announced_read_only {
             return;
         }
-        self.says_read_only = reason.is_some();
+        self.announced_read_only = reason.is_some();
         let kind = match reason {
             Some(reason) => EventKind::CoordinatorReadOnly { reason },
             None => EventKind::CoordinatorWritable,
@@ -647,7 +647,7 @@ impl CoordinatorCore {
     }
 
     fn flush(&mut self, now: Now) {
-        if self.leads.is_none() || self.store_failure.is_some() {
+        if self.leader_term.is_none() || self.store_failure.is_some() {
             return;
         }
         // Replicated time never decreases, even if the leader's clock does.

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 pub const BATCH_MS: u64 = 5;
 /// Maximum number of entries proposed but not yet applied. Further commands are queued for the next
 /// entry.
-pub const IN_FLIGHT: usize = 6;
+pub const MAX_IN_FLIGHT: usize = 6;
 /// Maximum number of commands per entry.
 const BATCH_COMMANDS: usize = 4_096;
 /// Maximum bytes of commands per entry, so that it fits in one Raft message. A single command may
@@ -24,7 +24,7 @@ const PART_BYTES: usize = 512 << 10;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Waiter {
     /// No notification is needed.
-    Nobody,
+    None,
     /// A worker, waiting for the acknowledgment of the report with this sequence number.
     Worker(ConnectionId, u64),
     /// A client, waiting for the reply to its request.
@@ -61,14 +61,14 @@ pub(super) struct Proposals {
 fn is_urgent(command: &Command) -> bool {
     !matches!(
         command,
-        Command::Record { .. } | Command::BlobStored { .. } | Command::AdmitWorker { .. }
+        Command::RecordItems { .. } | Command::BlobStored { .. } | Command::AdmitWorker { .. }
     )
 }
 
 /// Splits a command with many item outcomes into commands that each fit in one entry. Error
 /// messages count toward the size.
-fn parts(command: Command) -> Vec<Command> {
-    let Command::Record {
+fn split_command(command: Command) -> Vec<Command> {
+    let Command::RecordItems {
         job,
         demand,
         outcomes,
@@ -92,7 +92,7 @@ fn parts(command: Command) -> Vec<Command> {
             part.push(report);
         }
     }
-    let part = |outcomes| Command::Record {
+    let part = |outcomes| Command::RecordItems {
         job,
         demand,
         outcomes,
@@ -106,11 +106,11 @@ impl Proposals {
             self.since_ms = now.mono_ms;
         }
         self.is_urgent |= is_urgent(&command);
-        let parts = parts(command);
+        let parts = split_command(command);
         let last = parts.len() - 1;
         for (part, command) in parts.into_iter().enumerate() {
             // Only the last part notifies the waiter, since it is applied last.
-            let waiter = if part == last { waiter } else { Waiter::Nobody };
+            let waiter = if part == last { waiter } else { Waiter::None };
             self.last_number += 1;
             self.waiting.push(Proposal {
                 number: self.last_number,
@@ -122,7 +122,7 @@ impl Proposals {
 
     /// Returns the monotonic time in milliseconds by which the queued commands should be proposed.
     pub(super) fn deadline_ms(&self) -> Option<u64> {
-        let can_go = !self.waiting.is_empty() && self.in_flight.len() < IN_FLIGHT;
+        let can_go = !self.waiting.is_empty() && self.in_flight.len() < MAX_IN_FLIGHT;
         can_go.then_some(self.since_ms + BATCH_MS)
     }
 
@@ -138,7 +138,7 @@ impl Proposals {
             || self
                 .deadline_ms()
                 .is_some_and(|deadline| now.mono_ms >= deadline);
-        if self.waiting.is_empty() || self.in_flight.len() >= IN_FLIGHT || !is_due {
+        if self.waiting.is_empty() || self.in_flight.len() >= MAX_IN_FLIGHT || !is_due {
             return None;
         }
         let mut entry = BatchEncoder::default();
@@ -161,7 +161,7 @@ impl Proposals {
     }
 
     /// Requeues the commands of a refused entry in their original order.
-    pub(super) fn again(&mut self, token: u64, now: Now) {
+    pub(super) fn requeue(&mut self, token: u64, now: Now) {
         let Some(refused) = self.in_flight.remove(&token) else {
             return;
         };
@@ -179,13 +179,13 @@ impl Proposals {
 
     /// Detaches and returns all waiting clients. Their commands stay queued but no longer trigger a
     /// reply.
-    pub(super) fn clients(&mut self) -> Vec<Ticket> {
+    pub(super) fn take_clients(&mut self) -> Vec<Ticket> {
         let mut tickets = Vec::new();
         let in_flight = self.in_flight.values_mut().flatten();
         for one in self.waiting.iter_mut().chain(in_flight) {
             if let Waiter::Client(ticket) = one.waiter {
                 tickets.push(ticket);
-                one.waiter = Waiter::Nobody;
+                one.waiter = Waiter::None;
             }
         }
         tickets
@@ -193,7 +193,7 @@ impl Proposals {
 
     /// Drops all commands and returns the clients that were waiting.
     pub(super) fn abandon(&mut self) -> Vec<Ticket> {
-        let tickets = self.clients();
+        let tickets = self.take_clients();
         self.waiting.clear();
         self.in_flight.clear();
         self.is_urgent = false;
@@ -223,7 +223,7 @@ mod tests {
                 cause: FailureCause::Failed,
             }),
         };
-        Command::Record {
+        Command::RecordItems {
             job: JobId(1),
             demand: DemandId(2),
             outcomes: items.map(report).collect(),
@@ -262,7 +262,7 @@ mod tests {
             assert_eq!(waiting.len(), batch.commands.len());
             for (command, waiter) in batch.commands.into_iter().zip(waiting) {
                 match command {
-                    Command::Record { outcomes, .. } => {
+                    Command::RecordItems { outcomes, .. } => {
                         items.extend(outcomes.iter().map(|report| report.index.0));
                     }
                     other => assert_eq!(other, small),
@@ -283,14 +283,14 @@ mod tests {
         let mut proposals = Proposals::default();
         let mut tokens = Vec::new();
         for job in 1..=3 {
-            proposals.add(Command::Cancel { job: JobId(job) }, Waiter::Nobody, NOW);
+            proposals.add(Command::Cancel { job: JobId(job) }, Waiter::None, NOW);
             let (token, _) = proposals.take_batch(NOW, 5, NEWEST_RECORDS).unwrap();
             tokens.push(token);
         }
-        proposals.add(Command::Cancel { job: JobId(4) }, Waiter::Nobody, NOW);
+        proposals.add(Command::Cancel { job: JobId(4) }, Waiter::None, NOW);
         for order in [[2, 0, 1], [0, 1, 2], [2, 1, 0]] {
             for refused in order {
-                proposals.again(tokens[refused], NOW);
+                proposals.requeue(tokens[refused], NOW);
             }
             let later = Now {
                 mono_ms: BATCH_MS,
@@ -302,7 +302,7 @@ mod tests {
                 .map(|job| Command::Cancel { job: JobId(job) })
                 .collect();
             assert_eq!(batch.commands, jobs);
-            proposals.again(token, NOW);
+            proposals.requeue(token, NOW);
             // Split the commands back into three in-flight entries.
             let mut waiting = std::mem::take(&mut proposals.waiting);
             for token in &mut tokens {

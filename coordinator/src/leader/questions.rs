@@ -13,23 +13,23 @@ use evoring_protocol::{Digest, ErrorCode, JobId, RemoteError, WorkerId};
 use std::collections::BTreeMap;
 
 /// Maximum bytes of job responses returned by one query.
-const ANSWER_BYTES: usize = CLIENT_REPLY_BYTES / 2;
+const MAX_RESPONSE_BYTES: usize = CLIENT_REPLY_BYTES / 2;
 /// Time in milliseconds without a client poll after which an interactive job is canceled.
-const ABSENT_MS: u64 = 10_000;
+const CLIENT_TIMEOUT_MS: u64 = 10_000;
 
 /// Queries waiting for a linearizable read.
 #[derive(Debug, Default)]
-pub(super) struct Reads {
+pub(super) struct PendingQueries {
     last_token: u64,
     /// Queries waiting for their read index, by token.
-    asked: BTreeMap<u64, (Ticket, Question)>,
+    awaiting_index: BTreeMap<u64, (Ticket, Query)>,
     /// Queries waiting for their read index to be applied.
-    ready: Vec<(u64, (Ticket, Question))>,
+    ready: Vec<(u64, (Ticket, Query))>,
 }
 
 /// A read-only client query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Question {
+pub enum Query {
     /// Lists the most recent jobs, without metrics and artifacts.
     Jobs,
     /// Gets the status of one job.
@@ -53,7 +53,7 @@ pub enum Question {
     /// Gets the owner of a job.
     Owner(JobId),
     /// Polls an interactive job for responses to its client.
-    Answers {
+    JobResponses {
         /// ID of the job.
         job: JobId,
         /// Sequence number of the last response that the client has received.
@@ -63,7 +63,7 @@ pub enum Question {
 
 /// Result of a read-only client query.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Answer {
+pub enum QueryResult {
     /// Status of the most recent jobs.
     Jobs(Vec<JobView>),
     /// Status of one job.
@@ -88,12 +88,12 @@ pub enum Answer {
     /// Owner of a job, or `None` if an operator submitted it.
     Owner(Option<String>),
     /// This coordinator is the active leader.
-    Leads,
+    IsLeader,
     /// Contents of the blob, if it is still pending.
     PendingBlob(Option<Vec<u8>>),
     /// Sequence number of the first returned response, and the responses; `None` if the job has
     /// ended.
-    Answers(Option<(u64, Vec<Vec<u8>>)>),
+    JobResponses(Option<(u64, Vec<Vec<u8>>)>),
 }
 
 impl CoordinatorCore {
@@ -102,7 +102,7 @@ impl CoordinatorCore {
     /// # Errors
     /// Returns [`ErrorCode::NotReady`] if this node is not yet the active leader, or
     /// [`ErrorCode::NotFound`] for an unknown job.
-    pub fn answer(&self, question: Question, now: Now) -> Result<Answer, RemoteError> {
+    pub fn query(&self, question: Query, now: Now) -> Result<QueryResult, RemoteError> {
         let scheduler = || {
             self.scheduler().ok_or_else(|| {
                 let message = "this coordinator is becoming the leader; try again".to_owned();
@@ -116,9 +116,9 @@ impl CoordinatorCore {
             )
         };
         Ok(match question {
-            Question::Status => Answer::Status(self.status()),
-            Question::Cluster => Answer::Cluster(Box::new(self.cluster(now))),
-            Question::Jobs => {
+            Query::Status => QueryResult::Status(self.status()),
+            Query::Cluster => QueryResult::Cluster(Box::new(self.cluster(now))),
+            Query::Jobs => {
                 let scheduler = scheduler()?;
                 let ids: Vec<JobId> = self
                     .state()
@@ -135,46 +135,46 @@ impl CoordinatorCore {
                     view.error = view.error.map(|error| error.chars().take(200).collect());
                     Some(view)
                 };
-                Answer::Jobs(ids.iter().rev().filter_map(view).collect())
+                QueryResult::Jobs(ids.iter().rev().filter_map(view).collect())
             }
-            Question::Job(id) => {
+            Query::Job(id) => {
                 let view = scheduler()?.job(id, self.state());
-                Answer::Job(Box::new(view.ok_or_else(|| unknown(id))?))
+                QueryResult::Job(Box::new(view.ok_or_else(|| unknown(id))?))
             }
-            Question::Explain(id) => {
+            Query::Explain(id) => {
                 let scheduler = scheduler()?;
                 if !self.state().jobs().contains_key(&id) {
                     return Err(unknown(id));
                 }
-                Answer::Explanation(scheduler.explain(id, self.state(), now))
+                QueryResult::Explanation(scheduler.explain(id, self.state(), now))
             }
-            Question::Workers => Answer::Workers(scheduler()?.worker_views()),
-            Question::Access => {
+            Query::Workers => QueryResult::Workers(scheduler()?.worker_views()),
+            Query::Access => {
                 let access = self.state().access();
-                Answer::Access {
+                QueryResult::Access {
                     tokens: access.tokens(now.wall_ms),
                     drained: access.drained().iter().cloned().collect(),
                 }
             }
-            Question::Owners => Answer::Owners(scheduler()?.owners(self.state())),
-            Question::Owner(id) => {
+            Query::Owners => QueryResult::Owners(scheduler()?.owners(self.state())),
+            Query::Owner(id) => {
                 scheduler()?;
                 let job = self.state().jobs().get(&id).ok_or_else(|| unknown(id))?;
-                Answer::Owner(job.owner().map(str::to_owned))
+                QueryResult::Owner(job.owner().map(str::to_owned))
             }
-            Question::Leadership => {
+            Query::Leadership => {
                 scheduler()?;
-                Answer::Leads
+                QueryResult::IsLeader
             }
-            Question::PendingBlob(digest) => {
+            Query::PendingBlob(digest) => {
                 scheduler()?;
-                Answer::PendingBlob(self.state().blobs().get(&digest).cloned())
+                QueryResult::PendingBlob(self.state().blobs().get(&digest).cloned())
             }
-            Question::Answers { job, after } => {
+            Query::JobResponses { job, after } => {
                 scheduler()?;
                 let known = self.state().jobs().get(&job).ok_or_else(|| unknown(job))?;
                 let Some(work) = known.work() else {
-                    return Ok(Answer::Answers(None));
+                    return Ok(QueryResult::JobResponses(None));
                 };
                 let conversation = work.driver.conversation().ok_or_else(|| {
                     let message = format!(
@@ -183,67 +183,68 @@ impl CoordinatorCore {
                     );
                     RemoteError::new(ErrorCode::Invalid, message)
                 })?;
-                Answer::Answers(Some(conversation.after(after, ANSWER_BYTES)))
+                QueryResult::JobResponses(Some(conversation.after(after, MAX_RESPONSE_BYTES)))
             }
         })
     }
 
     /// Handles a client query. The leader first confirms its leadership with a quorum (`LEAD-4`);
     /// any coordinator serves status queries about itself.
-    pub(super) fn ask(&mut self, ticket: Ticket, question: Question, now: Now) {
-        if let Question::Answers { job, .. } = question {
-            self.listeners.insert(job, now.mono_ms);
+    pub(super) fn handle_query(&mut self, ticket: Ticket, question: Query, now: Now) {
+        if let Query::JobResponses { job, .. } = question {
+            self.last_client_poll_ms.insert(job, now.mono_ms);
         }
         // A job's responses and owner never change once committed, so they need no quorum check.
-        let is_lasting = matches!(question, Question::Answers { .. } | Question::Owner(_));
-        let is_lasting = is_lasting && !self.is_elsewhere();
-        if is_lasting || matches!(question, Question::Status | Question::Cluster) {
-            let answer = self.answer(question, now).map_err(Denial::from);
-            self.out.push(Action::Answer { ticket, answer });
-        } else if self.is_elsewhere() {
+        let is_lasting = matches!(question, Query::JobResponses { .. } | Query::Owner(_));
+        let is_lasting = is_lasting && !self.should_redirect();
+        if is_lasting || matches!(question, Query::Status | Query::Cluster) {
+            let answer = self.query(question, now).map_err(Denial::from);
+            self.out.push(Action::QueryResponse { ticket, answer });
+        } else if self.should_redirect() {
             let answer = Err(Denial::NotLeader(self.leader_hint()));
-            self.out.push(Action::Answer { ticket, answer });
+            self.out.push(Action::QueryResponse { ticket, answer });
         } else {
             self.reads.last_token += 1;
             let token = self.reads.last_token;
-            self.reads.asked.insert(token, (ticket, question));
+            self.reads.awaiting_index.insert(token, (ticket, question));
             self.out.push(Action::Read { token });
         }
     }
 
     /// Cancels interactive jobs whose client has stopped polling. After a failover, clients get a
     /// full timeout to reconnect.
-    pub(super) fn end_abandoned(&mut self, now: Now) {
+    pub(super) fn cancel_abandoned_jobs(&mut self, now: Now) {
         if self.scheduler().is_none() {
-            self.listeners.clear();
+            self.last_client_poll_ms.clear();
             return;
         }
         let active = self.state.active_jobs();
         let talking = active.filter(|(_, _, work)| work.driver.conversation().is_some());
         let talking: Vec<JobId> = talking.map(|(job, ..)| job).collect();
-        self.listeners.retain(|job, _| talking.contains(job));
+        self.last_client_poll_ms
+            .retain(|job, _| talking.contains(job));
         for job in talking {
-            let heard_ms = self.listeners.entry(job).or_insert(now.mono_ms);
-            if now.mono_ms.saturating_sub(*heard_ms) > ABSENT_MS {
+            let heard_ms = self.last_client_poll_ms.entry(job).or_insert(now.mono_ms);
+            if now.mono_ms.saturating_sub(*heard_ms) > CLIENT_TIMEOUT_MS {
                 // Reset the timer so that the cancellation is proposed only once.
                 *heard_ms = now.mono_ms;
                 self.proposals
-                    .add(Command::Cancel { job }, Waiter::Nobody, now);
+                    .add(Command::Cancel { job }, Waiter::None, now);
             }
         }
     }
 
     pub(super) fn read_ready(&mut self, token: u64, index: u64, now: Now) {
-        if let Some(asked) = self.reads.asked.remove(&token) {
+        if let Some(asked) = self.reads.awaiting_index.remove(&token) {
             self.reads.ready.push((index, asked));
         }
-        self.answer_reads(now);
+        self.serve_reads(now);
     }
 
     pub(super) fn read_failed(&mut self, token: u64) {
-        if let Some((ticket, _)) = self.reads.asked.remove(&token) {
+        if let Some((ticket, _)) = self.reads.awaiting_index.remove(&token) {
             let answer = Err(Denial::NotLeader(self.leader_hint()));
-            self.out.push(Action::Answer { ticket, answer });
+            self.out.push(Action::QueryResponse { ticket, answer });
         }
     }
 
@@ -251,12 +252,12 @@ impl CoordinatorCore {
     pub(super) fn abandon_reads(&mut self) {
         for (_, (ticket, _)) in std::mem::take(&mut self.reads.ready) {
             let answer = Err(Denial::NotLeader(self.leader_hint()));
-            self.out.push(Action::Answer { ticket, answer });
+            self.out.push(Action::QueryResponse { ticket, answer });
         }
     }
 
     /// Serves the queries whose read index has been applied.
-    pub(super) fn answer_reads(&mut self, now: Now) {
+    pub(super) fn serve_reads(&mut self, now: Now) {
         let applied = self.state().applied();
         let ready = std::mem::take(&mut self.reads.ready);
         for (index, (ticket, question)) in ready {
@@ -264,8 +265,8 @@ impl CoordinatorCore {
                 self.reads.ready.push((index, (ticket, question)));
                 continue;
             }
-            let answer = self.answer(question, now).map_err(Denial::from);
-            self.out.push(Action::Answer { ticket, answer });
+            let answer = self.query(question, now).map_err(Denial::from);
+            self.out.push(Action::QueryResponse { ticket, answer });
         }
     }
 

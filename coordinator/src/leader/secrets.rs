@@ -5,12 +5,12 @@ use sha2::Sha256;
 use std::fmt;
 
 /// Generator of secrets that are unpredictable without its seed.
-pub struct Secrets {
+pub struct SecretGenerator {
     seed: [u8; 32],
     given: u64,
 }
 
-impl fmt::Debug for Secrets {
+impl fmt::Debug for SecretGenerator {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Secrets")
             .field("given", &self.given)
@@ -18,7 +18,7 @@ impl fmt::Debug for Secrets {
     }
 }
 
-impl Secrets {
+impl SecretGenerator {
     /// Creates a generator. Outside of tests, `seed` must come from the system's random number
     /// generator.
     pub fn new(seed: [u8; 32]) -> Self {

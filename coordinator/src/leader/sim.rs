@@ -5,15 +5,15 @@ mod workers;
 
 pub(crate) use workers::{Spec, exited};
 
-use super::{Action, CoordinatorCore, Denial, Event, LeaderConfig, Question, Secrets, Ticket};
-use crate::consensus::Committed;
-use crate::leader::Answer;
+use super::{Action, CoordinatorCore, Denial, Event, LeaderConfig, Query, SecretGenerator, Ticket};
+use crate::consensus::CommittedEntry;
+use crate::leader::QueryResult;
 use crate::scheduler::{ConnectionId, Now, Reason};
 use crate::state::{Command, Outcome, State, Submission};
 use evoring_protocol::client::JobView;
 use evoring_protocol::event::EventKind;
 use evoring_protocol::work::{Checkpoint, FailureCause, ItemOutcome, Progress, WorkError};
-use evoring_protocol::worker::{Ran, RankEvent, WorkerCommand, WorkerReport};
+use evoring_protocol::worker::{RankEvent, RunningWork, WorkerCommand, WorkerReport};
 use evoring_protocol::{
     Digest, ItemIndex, JobId, Rank, RemoteError, Step, SubmissionKey, WorkerId,
 };
@@ -27,7 +27,7 @@ pub(crate) struct Sim {
     /// Latency from proposal to commit in milliseconds.
     pub commit_ms: u64,
     pub log: Vec<(u64, Vec<u8>)>,
-    commits: VecDeque<(u64, Committed)>,
+    commits: VecDeque<(u64, CommittedEntry)>,
     /// Whether the disk is full, which holds back commits.
     pub is_full: bool,
     term: u64,
@@ -96,7 +96,7 @@ impl Sim {
         self.log.push((index, data.clone()));
         self.commits.push_back((
             self.now.mono_ms + self.commit_ms,
-            Committed {
+            CommittedEntry {
                 index,
                 term,
                 proposal,
@@ -112,7 +112,7 @@ impl Sim {
         let entries = self
             .log
             .iter()
-            .map(|(index, data)| Committed {
+            .map(|(index, data)| CommittedEntry {
                 index: *index,
                 term: 1,
                 proposal: None,
@@ -177,7 +177,7 @@ impl Sim {
             }
             Action::Event { kind, .. } => self.events.push((self.now.mono_ms, kind)),
             Action::Log { lines, .. } => self.job_log.extend(lines),
-            Action::Members(_) | Action::Answer { .. } | Action::HandOver { .. } => {}
+            Action::Members(_) | Action::QueryResponse { .. } | Action::TransferLeader { .. } => {}
             Action::Read { .. } => panic!("unexpected linearizable read"),
             Action::StoreBlob { digest, bytes } => {
                 self.blobs.insert(digest, bytes);
@@ -218,7 +218,7 @@ impl Sim {
         self.feed(Event::Hello { connection, hello });
         if port > 0 {
             let address = ([10, 0, 0, 1], port).into();
-            let report = WorkerReport::Listens { address };
+            let report = WorkerReport::LinkAddress { address };
             self.feed(Event::Report { connection, report });
         }
     }
@@ -242,7 +242,7 @@ impl Sim {
         let dead = dying.queue.pop_front();
         dying.is_running = false;
         let incarnation = worker.incarnation;
-        self.say(text, exited(slot, dead.as_ref().map(Task::ran)));
+        self.send_report(text, exited(slot, dead.as_ref().map(Task::ran)));
         let error = |cause| WorkError {
             message: "executor ended".to_owned(),
             cause,
@@ -274,13 +274,13 @@ impl Sim {
         }
         let now_ms = self.now.mono_ms;
         let executors = vec![1_000 + incarnation as u32 + now_ms as u32; 1];
-        self.say(text, WorkerReport::Heartbeat { executors });
+        self.send_report(text, WorkerReport::Heartbeat { executors });
         let worker = self.workers.get_mut(&name(text)).unwrap();
         worker.slots[slot as usize].start(now_ms, &worker.spec);
     }
 
     /// Sends a best-effort report, which is dropped if the worker is disconnected.
-    pub fn say(&mut self, text: &str, report: WorkerReport) {
+    pub fn send_report(&mut self, text: &str, report: WorkerReport) {
         let worker = self.workers.get_mut(&name(text)).unwrap();
         match worker.connection {
             Some(_) if worker.is_mute => worker.held_back.push(report),
@@ -307,7 +307,7 @@ impl Sim {
     }
 
     /// Returns the lease or rank that a worker's slot is running.
-    pub fn running(&self, text: &str, slot: u32) -> Option<Ran> {
+    pub fn running(&self, text: &str, slot: u32) -> Option<RunningWork> {
         let slot = &self.workers[&name(text)].slots[slot as usize];
         slot.queue.front().map(Task::ran)
     }
@@ -513,14 +513,14 @@ impl Sim {
             assert!(
                 self.now.mono_ms < end,
                 "{what}: not within {limit_ms} ms\n{}",
-                self.story()
+                self.recent_events()
             );
             self.advance(1);
         }
     }
 
     /// Formats the most recent events for test failure messages.
-    fn story(&self) -> String {
+    fn recent_events(&self) -> String {
         let last = self.events.iter().rev().take(40).rev();
         last.map(|(time, kind)| format!("{time}: {kind:?}\n"))
             .collect()
@@ -578,15 +578,15 @@ impl Sim {
     }
 
     pub fn view(&self, job: JobId) -> JobView {
-        match self.leader.answer(Question::Job(job), self.now) {
-            Ok(Answer::Job(view)) => *view,
+        match self.leader.query(Query::Job(job), self.now) {
+            Ok(QueryResult::Job(view)) => *view,
             other => panic!("{other:?}"),
         }
     }
 
     pub fn explain(&self, job: JobId) -> Vec<Reason> {
-        match self.leader.answer(Question::Explain(job), self.now) {
-            Ok(Answer::Explanation(reasons)) => reasons,
+        match self.leader.query(Query::Explain(job), self.now) {
+            Ok(QueryResult::Explanation(reasons)) => reasons,
             other => panic!("{other:?}"),
         }
     }
@@ -609,8 +609,8 @@ impl Sim {
 }
 
 fn leader(state: State, seed: u64) -> CoordinatorCore {
-    let config = LeaderConfig::of_test("c1", "c1:1");
+    let config = LeaderConfig::for_test("c1", "c1:1");
     let mut bytes = [0; 32];
     bytes[..8].copy_from_slice(&seed.to_le_bytes());
-    CoordinatorCore::new(config, state, Secrets::new(bytes))
+    CoordinatorCore::new(config, state, SecretGenerator::new(bytes))
 }

@@ -17,9 +17,9 @@ use proptest::prelude::*;
 
 /// Job outputs that must not depend on scheduling or faults: artifacts, evaluations, cache hits and
 /// metrics.
-type Essence = (Vec<(String, Digest)>, u64, u64, Vec<(String, f64)>);
+type JobOutputs = (Vec<(String, Digest)>, u64, u64, Vec<(String, f64)>);
 
-fn essence(sim: &Sim, job: JobId) -> Essence {
+fn job_outputs(sim: &Sim, job: JobId) -> JobOutputs {
     let mut view = sim.view(job);
     assert_eq!(view.status, JobStatus::Finished, "{:?}", view.error);
     // Exclude the search history, which also records failed training runs.
@@ -32,7 +32,7 @@ fn essence(sim: &Sim, job: JobId) -> Essence {
     )
 }
 
-fn calm(workers: u32) -> (Sim, JobId) {
+fn run_without_faults(workers: u32) -> (Sim, JobId) {
     let mut sim = Sim::new();
     for number in 0..workers {
         sim.worker(&format!("w{number}"), Spec::default());
@@ -75,12 +75,12 @@ fn check_replay(sim: &Sim, cut: usize) {
 // The number of workers affects only the run time, and no item is computed twice.
 #[test]
 fn any_number_of_workers() {
-    let (one, job) = calm(1);
-    let expected = essence(&one, job);
+    let (one, job) = run_without_faults(1);
+    let expected = job_outputs(&one, job);
     let times: Vec<u64> = [1, 2, 4]
         .map(|workers| {
-            let (sim, job) = calm(workers);
-            assert_eq!(essence(&sim, job), expected);
+            let (sim, job) = run_without_faults(workers);
+            assert_eq!(job_outputs(&sim, job), expected);
             assert_eq!(sim.computed, expected.1);
             assert_eq!(sim.view(job).retries, 0);
             check_replay(&sim, 40);
@@ -93,7 +93,7 @@ fn any_number_of_workers() {
 // A driver's blobs are written to the blob store and then removed from the state.
 #[test]
 fn blobs_are_stored() {
-    let (mut sim, job) = calm(1);
+    let (mut sim, job) = run_without_faults(1);
     sim.advance(100);
     assert!(sim.leader.state().blobs().is_empty());
     let stored = sim
@@ -108,7 +108,7 @@ fn blobs_are_stored() {
 // No blob is lost if the leader crashes between applying an entry and storing its blob.
 #[test]
 fn pending_blobs_survive() {
-    let (mut sim, job) = calm(1);
+    let (mut sim, job) = run_without_faults(1);
     // Drop the `BlobStored` entries, as if the crash had preceded them.
     let confirms = |data: &[u8]| {
         !data.is_empty()
@@ -135,8 +135,8 @@ fn pending_blobs_survive() {
 // and ranks, and no acknowledged work is recomputed.
 #[test]
 fn restarted_in_every_stage() {
-    let (undisturbed, job) = calm(2);
-    let expected = essence(&undisturbed, job);
+    let (undisturbed, job) = run_without_faults(2);
+    let expected = job_outputs(&undisturbed, job);
     let mut sim = Sim::new();
     sim.worker("w0", Spec::default());
     sim.worker("w1", Spec::default());
@@ -161,7 +161,7 @@ fn restarted_in_every_stage() {
         assert!(joined.sum::<u32>() > 0, "{stage}: no worker kept its work");
     }
     sim.until("the job ends", 120_000, |sim| sim.ended(job));
-    assert_eq!(essence(&sim, job), expected);
+    assert_eq!(job_outputs(&sim, job), expected);
     assert_eq!(sim.computed, expected.1, "computed twice");
     assert_eq!(sim.view(job).retries, 0);
     let broke = |kind: &EventKind| matches!(kind, EventKind::RosterBroken { cause, .. } if !matches!(cause, RosterEnd::Grows { .. }));
@@ -174,8 +174,8 @@ fn restarted_in_every_stage() {
 // results are recorded once space is freed, and both transitions emit events.
 #[test]
 fn full_disk() {
-    let (undisturbed, job) = calm(1);
-    let expected = essence(&undisturbed, job);
+    let (undisturbed, job) = run_without_faults(1);
+    let expected = job_outputs(&undisturbed, job);
     let mut sim = Sim::new();
     sim.worker("w0", Spec::default());
     let job = sim.submit(JOB);
@@ -203,7 +203,7 @@ fn full_disk() {
     sim.is_full = false;
     sim.feed(Event::Store(Ok(())));
     sim.until("the job ends", 120_000, |sim| sim.ended(job));
-    assert_eq!(essence(&sim, job), expected);
+    assert_eq!(job_outputs(&sim, job), expected);
     assert_eq!(sim.computed, expected.1, "computed twice");
     assert_eq!(
         sim.count(|kind| matches!(kind, EventKind::CoordinatorReadOnly { .. })),
@@ -299,7 +299,7 @@ fn results_share_entries() {
                 .commands;
             commands
                 .iter()
-                .filter(|command| matches!(command, Command::Record { .. }))
+                .filter(|command| matches!(command, Command::RecordItems { .. }))
                 .count()
         }
     };
@@ -320,7 +320,7 @@ fn results_share_entries() {
 // number of attempts.
 #[test]
 fn failing_items() {
-    for cause in [FailureCause::Final, FailureCause::Failed] {
+    for cause in [FailureCause::Permanent, FailureCause::Failed] {
         let mut sim = Sim::new();
         let error = WorkError {
             message: "train-labels: offset 8: expected 60000".to_owned(),
@@ -464,7 +464,7 @@ fn snapshots_come() {
 // No item is left unscheduled when an executor dies while its worker is unreachable, and the worker
 // later reports only failures of a stale attempt.
 #[test]
-fn executor_dies_unheard() {
+fn executor_dies_while_muted() {
     let mut sim = Sim::new();
     let spec = Spec {
         item_ms: 4_000,
@@ -494,7 +494,7 @@ fn ticks_come_in_time() {
     let due_ms = sim.leader.deadline_ms();
     while sim.now.mono_ms < due_ms {
         assert!(!sim.leader.is_tick_due(sim.now));
-        sim.say("w0", WorkerReport::Heartbeat { executors: vec![1] });
+        sim.send_report("w0", WorkerReport::Heartbeat { executors: vec![1] });
         assert!(sim.leader.deadline_ms() <= due_ms);
         sim.now.mono_ms += 1;
     }
@@ -540,8 +540,8 @@ proptest! {
     // log reproduces the state.
     #[test]
     fn any_faults(faults in proptest::collection::vec(any_fault(), 1..7), cut in 1usize..200) {
-        let (undisturbed, job) = calm(1);
-        let expected = essence(&undisturbed, job);
+        let (undisturbed, job) = run_without_faults(1);
+        let expected = job_outputs(&undisturbed, job);
         let mut sim = Sim::new();
         let spec = Spec { item_ms: 20, ..Spec::default() };
         for number in 0..3 {
@@ -582,7 +582,7 @@ proptest! {
         }
         sim.commit_ms = 3;
         sim.until("the job ends", 300_000, |sim| sim.ended(job));
-        let found = essence(&sim, job);
+        let found = job_outputs(&sim, job);
         prop_assert_eq!(&found.0, &expected.0);
         prop_assert_eq!((found.1, found.2), (expected.1, expected.2));
         check_replay(&sim, cut);

@@ -4,7 +4,7 @@ use super::events::{Action, ConnectionId, Now};
 use crate::state::{Command, DemandState, GangState, MapState, State};
 use evoring_protocol::client::LogLine;
 use evoring_protocol::event::EventKind;
-use evoring_protocol::numerics::{GpuNeed, NumericsClass};
+use evoring_protocol::numerics::{GpuRequirement, NumericsClass};
 use evoring_protocol::work::WorkError;
 use evoring_protocol::worker::WorkerCommand;
 use evoring_protocol::{DemandId, JobId, SlotIndex, Term, WorkerId, limits};
@@ -64,7 +64,7 @@ impl<'a> Context<'a> {
     }
 
     /// Returns the GPU that each slot of a job requires.
-    pub fn gpu_need(&self, job: JobId) -> Option<GpuNeed> {
+    pub fn gpu_need(&self, job: JobId) -> Option<GpuRequirement> {
         self.state.jobs().get(&job)?.resources.gpu
     }
 
@@ -73,7 +73,7 @@ impl<'a> Context<'a> {
     pub fn suits(&self, job: JobId, class: &NumericsClass) -> bool {
         match self.class(job) {
             Some(own) => own == class,
-            None => class.has(self.gpu_need(job)),
+            None => class.satisfies(self.gpu_need(job)),
         }
     }
 

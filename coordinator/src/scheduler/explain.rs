@@ -7,7 +7,7 @@ use super::maps::{ItemQueue, MapScheduler};
 use super::preemption::Preemptor;
 use super::reasons::{BlockedMap, DemandName, Reason, Shortage};
 use super::table::{Worker, WorkerTable};
-use crate::state::{DemandState, GangState, Work};
+use crate::state::{ActiveJob, DemandState, GangState};
 use evoring_protocol::work::KernelName;
 use evoring_protocol::{DemandId, JobId, WorkerId};
 
@@ -45,7 +45,7 @@ impl Explainer<'_> {
     }
 
     /// Reports the workers that the job cannot use, grouped by cause.
-    pub fn unusable_workers(&self, work: &Work) -> Vec<Reason> {
+    pub fn unusable_workers(&self, work: &ActiveJob) -> Vec<Reason> {
         let now_ms = self.cx.now.mono_ms;
         let left_ms = |until_ms: u64| until_ms.saturating_sub(now_ms);
         let has_no_worker = self.workers.connected().next().is_none();
@@ -107,7 +107,8 @@ impl Explainer<'_> {
     fn other_classes(&self) -> Option<Reason> {
         let (class, need) = (self.cx.class(self.job)?.clone(), self.cx.gpu_need(self.job));
         let workers = self.select_workers(|name, Worker { numerics, .. }| {
-            (*numerics != class && numerics.has(need)).then(|| (name.clone(), numerics.clone()))
+            (*numerics != class && numerics.satisfies(need))
+                .then(|| (name.clone(), numerics.clone()))
         })?;
         Some(Reason::OtherClass { class, workers })
     }

@@ -4,7 +4,7 @@ use super::context::Context;
 use super::gangs::is_current;
 use super::maps::is_authentic;
 use super::table::WorkerTable;
-use evoring_protocol::version::{BuildError, spoken_with};
+use evoring_protocol::version::{BuildError, check_compatible};
 use evoring_protocol::work::{HeldRank, Lease};
 use evoring_protocol::worker::Hello;
 use evoring_protocol::{ErrorCode, RemoteError, limits};
@@ -36,7 +36,7 @@ pub fn work_to_keep(cx: &Context<'_>, hello: &Hello) -> (Vec<Lease>, Vec<HeldRan
 fn check(hello: &Hello) -> Result<(), RemoteError> {
     let invalid = |message: String| Err(RemoteError::new(ErrorCode::Invalid, message));
     // A different build with the same protocol is accepted; it gets its own numerics class.
-    if let Err(error) = spoken_with(&hello.build) {
+    if let Err(error) = check_compatible(&hello.build) {
         let advice = match error {
             BuildError::TooNew { .. } => "upgrade the coordinators first",
             BuildError::TooOld { .. } => "upgrade the worker",

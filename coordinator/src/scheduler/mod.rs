@@ -60,12 +60,12 @@ pub use reasons::{DemandName, Exclusion, Reason, Shortage, WAITS_FOR};
 pub use table::{Failures, SlotState, Worker};
 pub use timers::{GRACE_MS, HEARTBEAT_MS, LOST_MS, TICK_MS};
 
-use crate::state::{Admission, Body, Command, Effect, State};
+use crate::state::{Command, DemandBody, Effect, State, WorkerRegistration};
 use classes::ClassAssigner;
 use context::{Context, DemandKey, truncated};
 use evoring_protocol::event::EventKind;
 use evoring_protocol::work::{FailureCause, HeldRank, Lease};
-use evoring_protocol::worker::{Hello, Ran, WorkerCommand, WorkerReport};
+use evoring_protocol::worker::{Hello, RunningWork, WorkerCommand, WorkerReport};
 use evoring_protocol::{JobId, SlotIndex, Term, WorkerId};
 use gangs::{GangQueue, GangTable};
 use maps::MapScheduler;
@@ -266,7 +266,7 @@ impl Scheduler {
             held_ranks: ranks.len() as u32,
         });
         self.gangs.end_rosters_missing_ranks(cx, name, &ranks);
-        let admission = Admission {
+        let admission = WorkerRegistration {
             host: hello.host,
             slots: hello.slots,
             numerics: hello.numerics,
@@ -353,11 +353,11 @@ impl Scheduler {
         workers.mark_seen(connection, now_ms);
         match report {
             WorkerReport::Hello(_) => self.evict(cx, connection, "duplicate handshake"),
-            WorkerReport::Listens { address } => {
+            WorkerReport::LinkAddress { address } => {
                 workers.set_peer_address(&name, address);
                 self.gang_queue.mark_changed();
             }
-            WorkerReport::Unreached { address } => {
+            WorkerReport::PeerUnreachable { address } => {
                 if let Some((worker, pause_ms)) = workers.record_unreachable(address, now_ms) {
                     tracing::warn!(%worker, from = %name, %address, pause_ms, "worker unreachable from a peer; multi-host gangs paused (is UDP blocked?)");
                 }
@@ -404,7 +404,7 @@ impl Scheduler {
                 process,
                 status,
                 last_lines,
-                ran,
+                running: ran,
             } => {
                 let exit = (truncated(&status), truncated(&last_lines));
                 self.executor_exited(cx, &name, slot, process, exit, ran);
@@ -426,19 +426,19 @@ impl Scheduler {
         slot: SlotIndex,
         process: u32,
         (status, last_lines): (String, String),
-        ran: Option<Ran>,
+        ran: Option<RunningWork>,
     ) {
         let (workers, maps) = (&mut self.workers, self.maps.queue_mut());
         if workers.slot(name, slot).is_none() {
             return;
         }
         let (lease, rank) = match ran {
-            Some(Ran::Lease { term, number }) => {
+            Some(RunningWork::Lease { term, number }) => {
                 let lease = maps.leases().get((term, number));
                 let lease = lease.filter(|lease| lease.worker == *name && lease.slot == slot);
                 (lease.map(|it| ((term, number), it.open.len() as u32)), None)
             }
-            Some(Ran::Rank(held)) if held.slot == slot && workers.holds(name, &held) => {
+            Some(RunningWork::Rank(held)) if held.slot == slot && workers.holds(name, &held) => {
                 (None, Some(held))
             }
             _ => (None, None),
@@ -470,7 +470,7 @@ impl Scheduler {
     fn applied(&mut self, cx: &mut Context<'_>, effect: &Effect) {
         if !matches!(
             effect,
-            Effect::ItemsRecorded { .. } | Effect::ItemsWait { .. } | Effect::Event(_)
+            Effect::ItemsRecorded { .. } | Effect::ItemsPending { .. } | Effect::Event(_)
         ) {
             self.gang_queue.mark_changed();
         }
@@ -486,7 +486,7 @@ impl Scheduler {
                 maps.update_size(cx, workers.shares_mut(), (job, demand), items);
                 maps.queue_mut().complete(cx, workers, (job, demand), items);
             }
-            Effect::ItemsGivenUp {
+            Effect::ItemsCanceled {
                 job,
                 demand,
                 ref items,
@@ -494,7 +494,7 @@ impl Scheduler {
                 maps.update_size(cx, workers.shares_mut(), (job, demand), items);
                 maps.queue_mut().abandon(cx, workers, (job, demand), items);
             }
-            Effect::ItemsWait {
+            Effect::ItemsPending {
                 job,
                 demand,
                 ref items,
@@ -545,8 +545,8 @@ impl Scheduler {
         self.update_job(cx, key.0);
         let shares = self.workers.shares_mut();
         match cx.demand(key).map(|state| &state.body) {
-            Some(Body::Map(map)) => self.maps.insert(cx, shares, key, map),
-            Some(Body::Gang(gang)) => self.gangs.insert(shares, key, gang, cx.now.mono_ms),
+            Some(DemandBody::Map(map)) => self.maps.insert(cx, shares, key, map),
+            Some(DemandBody::Gang(gang)) => self.gangs.insert(shares, key, gang, cx.now.mono_ms),
             // The demand ended within the same log entry.
             None => {}
         }

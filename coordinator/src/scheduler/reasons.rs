@@ -3,7 +3,7 @@
 use super::table::MAX_CONSECUTIVE_FAILURES;
 use super::timers::GRACE_MS;
 use crate::state::DemandState;
-use evoring_protocol::numerics::{GpuNeed, NumericsClass};
+use evoring_protocol::numerics::{GpuRequirement, NumericsClass};
 use evoring_protocol::work::{KernelName, Member};
 use evoring_protocol::{DemandId, JobId, Rank, RosterNumber, WorkerId};
 use std::collections::BTreeSet;
@@ -231,7 +231,7 @@ pub struct Shortage {
     /// Number of slots required at once.
     pub needed: u32,
     /// GPU required for each slot.
-    pub gpu: Option<GpuNeed>,
+    pub gpu: Option<GpuRequirement>,
     /// Number of slots on the largest host, or on all linked hosts if that is more.
     pub together: u32,
     /// Number of suitable slots on all hosts.
@@ -408,8 +408,8 @@ impl Display for Shortage {
         } = self;
         write!(f, "needs {needed} slots")?;
         match gpu {
-            Some(GpuNeed { memory_mib: 0 }) => write!(f, " with a GPU")?,
-            Some(GpuNeed { memory_mib }) => {
+            Some(GpuRequirement { memory_mib: 0 }) => write!(f, " with a GPU")?,
+            Some(GpuRequirement { memory_mib }) => {
                 write!(f, " with a GPU of {memory_mib} MiB or more")?;
             }
             None => {}

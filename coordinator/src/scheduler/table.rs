@@ -7,7 +7,7 @@ use super::events::ConnectionId;
 use super::shares::FairShares;
 #[cfg(evoring_injected_bugs)]
 use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
-use evoring_protocol::numerics::{GpuNeed, NumericsClass};
+use evoring_protocol::numerics::{GpuRequirement, NumericsClass};
 use evoring_protocol::work::{HeldRank, KernelName};
 use evoring_protocol::worker::Hello;
 use evoring_protocol::{DemandId, JobId, SlotIndex, Term, WorkerId};
@@ -668,7 +668,7 @@ impl WorkerTable {
     pub(super) fn class_of_most_idle(
         &self,
         kernel: &KernelName,
-        need: Option<GpuNeed>,
+        need: Option<GpuRequirement>,
     ) -> Option<&NumericsClass> {
         let idle = |class: &&NumericsClass| {
             let number = self.class_number(class);
@@ -680,7 +680,7 @@ impl WorkerTable {
         };
         let classes = self
             .classes()
-            .filter(|class| class.has(need) && idle(class) > 0);
+            .filter(|class| class.satisfies(need) && idle(class) > 0);
         classes.max_by_key(idle)
     }
 

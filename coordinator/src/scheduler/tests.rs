@@ -593,7 +593,7 @@ fn kernels_decide_who_runs() {
     sim.worker(
         "old",
         Spec {
-            lacks,
+            missing_kernel: lacks,
             ..Spec::default()
         },
     );

@@ -1,6 +1,6 @@
 //! Timing: heartbeats, ticks, retry backoff, and the grace period after a leader change.
 
-use evoring_protocol::worker::{RECONNECT_MS, ROUND_MS};
+use evoring_protocol::worker::{CONNECT_ROUND_MS, RECONNECT_MS};
 
 /// Interval between an agent's heartbeats.
 pub const HEARTBEAT_MS: u64 = 500;
@@ -10,7 +10,7 @@ pub const LOST_MS: u64 = 2_000;
 ///
 /// Covers a round of connection attempts that started too early, the pause after it, and one second
 /// for the next round.
-pub const GRACE_MS: u64 = ROUND_MS + RECONNECT_MS + 1_000;
+pub const GRACE_MS: u64 = CONNECT_ROUND_MS + RECONNECT_MS + 1_000;
 /// Interval at which the scheduler expects [`Event::Tick`](super::Event::Tick).
 pub const TICK_MS: u64 = 50;
 /// A longer gap between two ticks means that this process was stalled.

@@ -6,7 +6,7 @@ use super::gangs::{GangStatus, GangTracker, find_shortage};
 use super::{Now, Reason, Scheduler, Shortage, SlotState, Worker, memory};
 use crate::state::{Job, Phase, State};
 use evoring_protocol::client::{JobStatus, JobView, OwnerView, WorkerView};
-use evoring_protocol::numerics::GpuNeed;
+use evoring_protocol::numerics::GpuRequirement;
 use evoring_protocol::work::{KernelName, Progress};
 use evoring_protocol::{DemandId, JobId, WorkerId, limits};
 
@@ -91,7 +91,7 @@ impl Scheduler {
     ///
     /// # Errors
     /// Returns the required and the available slots if they are not.
-    pub fn fits(&self, ranks: u32, need: Option<GpuNeed>) -> Result<(), Shortage> {
+    pub fn fits(&self, ranks: u32, need: Option<GpuRequirement>) -> Result<(), Shortage> {
         // A job without gangs may wait for a worker, but not for a GPU that the cluster lacks.
         let needed = ranks.max(u32::from(need.is_some()));
         find_shortage(&self.workers, None, need, None, needed).map_or(Ok(()), Err)

@@ -18,7 +18,7 @@ pub(super) struct StoredFile {
 /// Lists all files in a local blob directory.
 pub(super) fn stored_files(folder: &std::path::Path) -> std::io::Result<Vec<StoredFile>> {
     let mut files = Vec::new();
-    let folders = match std::fs::read_dir(folder.join(Digest::BLOB_FOLDER)) {
+    let folders = match std::fs::read_dir(folder.join(Digest::BLOB_DIR)) {
         // The directory is created when the first blob is written.
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(files),
         folders => folders?,

@@ -1,6 +1,6 @@
 //! The coordinator's access to the blob store: uploads, downloads and replication.
 
-use super::copies::Copies;
+use super::copies::BlobReplicator;
 use anyhow::{Context as _, bail};
 use evoring_protocol::{Digest, blob_store};
 use futures::stream::BoxStream;
@@ -16,12 +16,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 /// Initial delay before retrying a failed blob write; doubles after each failure.
-const FIRST_RETRY: Duration = Duration::from_millis(200);
+const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Maximum delay between retries of a blob write.
-const LAST_RETRY: Duration = Duration::from_secs(10);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Maximum number of parts of one upload that are written concurrently.
-const PARTS: usize = 2;
+const MAX_CONCURRENT_PARTS: usize = 2;
 
 /// A handle on the blob store.
 #[derive(Debug, Clone)]
@@ -30,7 +30,7 @@ pub(super) struct Blobs {
     /// Local directory of the store; `None` for a remote object store.
     folder: Option<PathBuf>,
     /// Replication to the other coordinators; set only if each has its own store.
-    copies: Option<Copies>,
+    copies: Option<BlobReplicator>,
     /// Digests of the blobs that are currently being written.
     storing: Arc<Mutex<BTreeSet<Digest>>>,
 }
@@ -63,7 +63,7 @@ impl Upload {
         }
         self.left -= bytes;
         self.hasher.update(&piece);
-        parts.wait_for_capacity(PARTS).await?;
+        parts.wait_for_capacity(MAX_CONCURRENT_PARTS).await?;
         parts.put(piece.into());
         if self.left > 0 {
             return Ok(Some(self));
@@ -114,10 +114,10 @@ impl Blobs {
     ///
     /// # Errors
     /// Returns an error if the store is not a local directory.
-    pub(super) fn with_copies(mut self, copies: Copies) -> anyhow::Result<Self> {
+    pub(super) fn with_replication(mut self, copies: BlobReplicator) -> anyhow::Result<Self> {
         let folder = self.folder.clone();
         let folder = folder.context("--own-blobs: expected --blobs file:///DIR")?;
-        tokio::spawn(copies.clone().keep_complete(folder));
+        tokio::spawn(copies.clone().run_repair(folder));
         self.copies = Some(copies);
         Ok(self)
     }
@@ -142,9 +142,9 @@ impl Blobs {
     }
 
     /// Replicates a locally stored blob and waits until a majority of the coordinators has it.
-    pub(super) async fn spread(&self, digest: Digest) -> anyhow::Result<()> {
+    pub(super) async fn replicate(&self, digest: Digest) -> anyhow::Result<()> {
         match (&self.copies, self.path(digest)) {
-            (Some(copies), Some(path)) => copies.spread(digest, &path).await,
+            (Some(copies), Some(path)) => copies.replicate(digest, &path).await,
             _ => Ok(()),
         }
     }
@@ -182,14 +182,14 @@ impl Blobs {
 
     async fn put(&self, digest: Digest, bytes: Vec<u8>) {
         let bytes = Bytes::from(bytes);
-        let mut wait = FIRST_RETRY;
+        let mut wait = INITIAL_RETRY_DELAY;
         loop {
             match self
                 .store
                 .put(&Path::from(digest.blob_path()), bytes.clone().into())
                 .await
             {
-                Ok(_) => match self.spread(digest).await {
+                Ok(_) => match self.replicate(digest).await {
                     Ok(()) => return,
                     Err(error) => {
                         tracing::warn!(%digest, "driver blob is under-replicated; retrying: {error:#}");
@@ -200,7 +200,7 @@ impl Blobs {
                 }
             }
             tokio::time::sleep(wait).await;
-            wait = (wait * 2).min(LAST_RETRY);
+            wait = (wait * 2).min(MAX_RETRY_DELAY);
         }
     }
 
@@ -244,7 +244,7 @@ impl Blobs {
         match self.store.get(&Path::from(digest.blob_path())).await {
             Ok(found) => Ok(Some(Download {
                 bytes: found.meta.size,
-                pieces: blob_store::pieces(found),
+                pieces: blob_store::chunk_stream(found),
             })),
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             Err(error) => Err(error).with_context(|| format!("cannot read blob {digest}")),

@@ -9,11 +9,11 @@ use super::inbox::{Inbox, Message, NodeStatus};
 use super::issuer::Issuer;
 use super::job_logs::JobLogs;
 use super::owner_limits::{OwnerLimits, Uploaded};
-use super::permissions::{Kind, Reach, check_role, is_leaving};
+use super::permissions::{JobScope, Kind, check_role, is_leaving};
 use super::request_limits::RequestLimits;
 use super::workers::is_kind;
 use super::{pages, spans};
-use crate::leader::{Answer, Denial, Question};
+use crate::leader::{Denial, Query, QueryResult};
 use crate::state::{AccessCommand, Command, Outcome, OwnerCommand, Submission};
 use evoring_jobs::job_file::{Trust, parse_as};
 use evoring_protocol::client::{ClientReply, ClientRequest, LeaderHint, WorkerView, is_address};
@@ -30,19 +30,19 @@ use tracing::{Instrument as _, Span};
 /// Time limit for the first request after a stream is opened.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for a query, which blocks while there is no quorum.
-const QUESTION_TIMEOUT: Duration = Duration::from_secs(20);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time limit for a write to become durable; after it the outcome is reported as unknown.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 /// A client that does not read its response for this long is dropped, because it holds a request
 /// permit.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Send timeout for clients that follow a stream; longer because the output may be paused in a
 /// pager.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(600);
 /// Polling interval for a followed job.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(200);
 /// Job file names are truncated to this many bytes.
-const FILE_NAME_BYTES: usize = 512;
+const MAX_FILE_NAME_BYTES: usize = 512;
 
 /// State shared by all client connections.
 pub(super) struct Clients {
@@ -117,29 +117,29 @@ struct Request {
 }
 
 /// Reason that a request ends without its normal response.
-enum Stop {
+enum RequestError {
     /// The request was rejected; the error is sent to the client.
     Refused(RemoteError),
     /// The client is redirected to another coordinator.
-    Elsewhere(Option<LeaderHint>),
+    Redirect(Option<LeaderHint>),
     /// No reply can be sent to the client.
-    Lost(Lost),
+    Lost(ReplyError),
 }
 
 /// Failure to send a reply to a client.
 #[derive(Debug, thiserror::Error)]
-enum Lost {
+enum ReplyError {
     #[error(transparent)]
     Transport(#[from] TransportError),
     #[error("client did not read for {0:?}")]
     Slow(Duration),
 }
 
-impl From<Lost> for Stop {
-    fn from(lost: Lost) -> Self {
+impl From<ReplyError> for RequestError {
+    fn from(lost: ReplyError) -> Self {
         match lost {
-            Lost::Transport(error) => error.into(),
-            Lost::Slow(_) => Self::Lost(lost),
+            ReplyError::Transport(error) => error.into(),
+            ReplyError::Slow(_) => Self::Lost(lost),
         }
     }
 }
@@ -150,29 +150,29 @@ async fn send_within<M: evoring_protocol::codec::Message>(
     sender: &mut Sender,
     message: &M,
     limit: Duration,
-) -> Result<(), Lost> {
+) -> Result<(), ReplyError> {
     match tokio::time::timeout(limit, sender.send(message)).await {
         Ok(sent) => Ok(sent?),
-        Err(_) => Err(Lost::Slow(limit)),
+        Err(_) => Err(ReplyError::Slow(limit)),
     }
 }
 
-impl From<RemoteError> for Stop {
+impl From<RemoteError> for RequestError {
     fn from(error: RemoteError) -> Self {
         Self::Refused(error)
     }
 }
 
-impl From<Denial> for Stop {
+impl From<Denial> for RequestError {
     fn from(denial: Denial) -> Self {
         match denial {
             Denial::Error(error) => Self::Refused(error),
-            Denial::NotLeader(leader) => Self::Elsewhere(leader),
+            Denial::NotLeader(leader) => Self::Redirect(leader),
         }
     }
 }
 
-impl From<TransportError> for Stop {
+impl From<TransportError> for RequestError {
     fn from(error: TransportError) -> Self {
         match &error {
             TransportError::Codec { source, .. } => too_long(source),
@@ -196,13 +196,13 @@ fn too_long(error: &CodecError) -> Option<RemoteError> {
 impl Request {
     /// Serves the stream's requests in order. The first must arrive within the request timeout, and
     /// only the last may have a streaming response.
-    async fn serve(&mut self, mut receiver: Receiver) -> Result<(), Lost> {
+    async fn serve(&mut self, mut receiver: Receiver) -> Result<(), ReplyError> {
         let first = receiver.receive::<ClientRequest>();
         let Ok(mut received) = tokio::time::timeout(REQUEST_TIMEOUT, first).await else {
             return Ok(());
         };
         loop {
-            let has_more = matches!(&received, Ok(Some(request)) if !request.has_many_replies());
+            let has_more = matches!(&received, Ok(Some(request)) if !request.is_streaming());
             if received.as_ref().is_ok_and(Option::is_none) {
                 return Ok(());
             }
@@ -215,24 +215,27 @@ impl Request {
     }
 
     /// Sends a response or one part of it.
-    async fn send<M: evoring_protocol::codec::Message>(&mut self, reply: &M) -> Result<(), Lost> {
-        send_within(&mut self.sender, reply, ANSWER_TIMEOUT).await
+    async fn send<M: evoring_protocol::codec::Message>(
+        &mut self,
+        reply: &M,
+    ) -> Result<(), ReplyError> {
+        send_within(&mut self.sender, reply, RESPONSE_TIMEOUT).await
     }
 
     /// Sends the next update to a client that follows a job, a log or the events.
-    async fn send_follower(&mut self, reply: &ClientReply) -> Result<(), Lost> {
+    async fn send_follower(&mut self, reply: &ClientReply) -> Result<(), ReplyError> {
         send_within(&mut self.sender, reply, FOLLOWER_TIMEOUT).await
     }
 
     async fn serve_one(
         &mut self,
         received: Result<Option<ClientRequest>, TransportError>,
-    ) -> Result<(), Lost> {
+    ) -> Result<(), ReplyError> {
         let mut span = Span::current();
         let outcome = match received {
             Ok(Some(request)) => {
                 span = Kind::of(&request).job().map_or(span, spans::job);
-                self.answer(request).instrument(span.clone()).await
+                self.handle_request(request).instrument(span.clone()).await
             }
             Ok(None) => return Ok(()),
             Err(error) if is_kind(&error, FrameKind::WorkerReport) => {
@@ -248,16 +251,18 @@ impl Request {
         };
         match outcome {
             Ok(()) => Ok(()),
-            Err(Stop::Refused(error)) => {
+            Err(RequestError::Refused(error)) => {
                 tracing::debug!(parent: &span, %error, "request rejected");
                 self.send(&ClientReply::Error(error)).await
             }
-            Err(Stop::Elsewhere(leader)) => self.send(&ClientReply::NotLeader { leader }).await,
-            Err(Stop::Lost(error)) => Err(error),
+            Err(RequestError::Redirect(leader)) => {
+                self.send(&ClientReply::NotLeader { leader }).await
+            }
+            Err(RequestError::Lost(error)) => Err(error),
         }
     }
 
-    async fn answer(&mut self, request: ClientRequest) -> Result<(), Stop> {
+    async fn handle_request(&mut self, request: ClientRequest) -> Result<(), RequestError> {
         let peer = self.connection.peer();
         if !is_leaving(peer, &request) {
             check_role(peer.role, &request)?;
@@ -307,41 +312,46 @@ impl Request {
             }
             ClientRequest::RemoveMember { id } => self.write(Command::RemoveMember { id }).await?,
             ClientRequest::TransferLeadership => {
-                self.ask(Question::Leadership).await?;
+                self.query(Query::Leadership).await?;
                 if self.clients.status.borrow().members.len() < 2 {
                     let message = "cannot transfer leadership: the group has only one member";
                     return Err(RemoteError::new(ErrorCode::Invalid, message).into());
                 }
-                self.clients.inbox.send(Message::HandOver).await;
+                self.clients.inbox.send(Message::TransferLeader).await;
                 ClientReply::Done
             }
-            ClientRequest::Cluster => self.ask(Question::Cluster).await?,
-            ClientRequest::Jobs => self.ask(Question::Jobs).await?,
-            ClientRequest::Show { job } => self.ask(Question::Job(job)).await?,
-            ClientRequest::Explain { job } => self.ask(Question::Explain(job)).await?,
-            ClientRequest::Workers => self.ask(Question::Workers).await?,
-            ClientRequest::Status => self.ask(Question::Status).await?,
+            ClientRequest::Cluster => self.query(Query::Cluster).await?,
+            ClientRequest::Jobs => self.query(Query::Jobs).await?,
+            ClientRequest::Show { job } => self.query(Query::Job(job)).await?,
+            ClientRequest::Explain { job } => self.query(Query::Explain(job)).await?,
+            ClientRequest::Workers => self.query(Query::Workers).await?,
+            ClientRequest::Status => self.query(Query::Status).await?,
             ClientRequest::Logs { job, follow } => return self.logs(job, follow).await,
-            ClientRequest::Events { from, follow, of } => {
+            ClientRequest::Events {
+                from,
+                follow,
+                cursor: of,
+            } => {
                 return self.events(from, follow, of).await;
             }
             ClientRequest::Follow { job } => return self.follow(job).await,
             ClientRequest::Blob { digest } => return self.blob(digest).await,
-            ClientRequest::Tell { job, message } => {
-                let command = Command::Tell { job, message };
-                self.added(self.clients.inbox.write(command)).await?
+            ClientRequest::SendToJob { job, message } => {
+                let command = Command::SendToJob { job, message };
+                self.await_addition(self.clients.inbox.write(command))
+                    .await?
             }
-            ClientRequest::Listen { job, after } => return self.listen(job, after).await,
-            ClientRequest::Store { digest, bytes } => self.store(digest, bytes).await?,
-            ClientRequest::Piece(piece) => self.piece(piece).await?,
-            ClientRequest::Access => self.ask(Question::Access).await?,
-            ClientRequest::MakeToken {
+            ClientRequest::Subscribe { job, after } => return self.subscribe(job, after).await,
+            ClientRequest::Upload { digest, bytes } => self.store(digest, bytes).await?,
+            ClientRequest::UploadChunk(piece) => self.upload_chunk(piece).await?,
+            ClientRequest::Access => self.query(Query::Access).await?,
+            ClientRequest::CreateToken {
                 secret,
                 role,
                 uses,
                 lifetime_ms,
             } => {
-                self.change_access(AccessCommand::MakeToken {
+                self.change_access(AccessCommand::CreateToken {
                     secret,
                     role,
                     uses,
@@ -369,7 +379,7 @@ impl Request {
                     .certify(peer.role, &peer.name, &public_key);
                 ClientReply::Certificate(signed?)
             }
-            ClientRequest::Owners => self.ask(Question::Owners).await?,
+            ClientRequest::Owners => self.query(Query::Owners).await?,
             ClientRequest::SetQuota { owner, slots } => {
                 check_owner_name(&owner)?;
                 let command = OwnerCommand::SetQuota { owner, slots };
@@ -382,7 +392,7 @@ impl Request {
             }
             ClientRequest::Curves { job } => {
                 // Only the leader receives the progress of gangs.
-                self.ask(Question::Leadership).await?;
+                self.query(Query::Leadership).await?;
                 ClientReply::Curves(self.clients.curves.of(job))
             }
         };
@@ -394,62 +404,63 @@ impl Request {
     }
 
     /// Returns the set of jobs that the client may modify and read the output of.
-    fn reach(&self) -> Reach {
+    fn job_scope(&self) -> JobScope {
         let peer = self.connection.peer();
         if peer.role == Role::Operator {
-            return Reach::All;
+            return JobScope::All;
         }
         let status = self.clients.status.borrow();
         let owner = status.owners.get(&(peer.role, peer.name.clone()));
-        Reach::Of(owner.unwrap_or(&peer.name).clone())
+        JobScope::OwnedBy(owner.unwrap_or(&peer.name).clone())
     }
 
     /// Checks that the client may modify the job or read its output.
-    async fn check_owner(&mut self, kind: Kind, job: JobId) -> Result<(), Stop> {
-        let reach = self.reach();
-        if reach == Reach::All || self.owned == Some(job) {
+    async fn check_owner(&mut self, kind: Kind, job: JobId) -> Result<(), RequestError> {
+        let reach = self.job_scope();
+        if reach == JobScope::All || self.owned == Some(job) {
             return Ok(());
         }
-        if let Answer::Owner(owner) = self.clients.inbox.ask(Question::Owner(job)).await? {
+        if let QueryResult::Owner(owner) = self.clients.inbox.query(Query::Owner(job)).await? {
             reach.check(kind, job, owner.as_deref())?;
-            if reach.has(owner.as_deref()) {
+            if reach.contains(owner.as_deref()) {
                 self.owned = Some(job);
             }
         }
         Ok(())
     }
 
-    async fn ask(&self, question: Question) -> Result<ClientReply, Stop> {
-        let asked = self.clients.inbox.ask(question);
-        let answer = tokio::time::timeout(QUESTION_TIMEOUT, asked).await.map_err(|_| {
+    async fn query(&self, question: Query) -> Result<ClientReply, RequestError> {
+        let asked = self.clients.inbox.query(question);
+        let answer = tokio::time::timeout(QUERY_TIMEOUT, asked).await.map_err(|_| {
             let message = format!(
                 "no majority of the coordinators confirmed this leader within {} s; see `evoring cluster status`",
-                QUESTION_TIMEOUT.as_secs()
+                QUERY_TIMEOUT.as_secs()
             );
             RemoteError::new(ErrorCode::NotReady, message)
         })?;
         Ok(match answer? {
-            Answer::Jobs(jobs) => ClientReply::Jobs(pages::newest(jobs)),
-            Answer::Job(mut job) => {
-                if !self.reach().reads(job.owner.as_deref()) {
+            QueryResult::Jobs(jobs) => ClientReply::Jobs(pages::newest(jobs)),
+            QueryResult::Job(mut job) => {
+                if !self.job_scope().can_read(job.owner.as_deref()) {
                     job.artifacts.clear();
                 }
                 ClientReply::Job(job)
             }
-            Answer::Owners(owners) => ClientReply::Owners(owners),
-            Answer::Explanation(reasons) => {
+            QueryResult::Owners(owners) => ClientReply::Owners(owners),
+            QueryResult::Explanation(reasons) => {
                 ClientReply::Explanation(reasons.iter().map(ToString::to_string).collect())
             }
-            Answer::Workers(workers) => ClientReply::Workers(fitting(workers)),
-            Answer::Status(mut status) => {
+            QueryResult::Workers(workers) => ClientReply::Workers(fit_into_reply(workers)),
+            QueryResult::Status(mut status) => {
                 status.metrics = Some(format!("http://{}/metrics", self.clients.http));
                 ClientReply::Status(status)
             }
-            Answer::Cluster(view) => ClientReply::Cluster(view),
-            Answer::Access { tokens, drained } => ClientReply::Access { tokens, drained },
-            Answer::Leads | Answer::PendingBlob(_) | Answer::Answers(_) | Answer::Owner(_) => {
-                ClientReply::Done
-            }
+            QueryResult::Cluster(view) => ClientReply::Cluster(view),
+            QueryResult::Access { tokens, drained } => ClientReply::Access { tokens, drained },
+            QueryResult::IsLeader
+            | QueryResult::PendingBlob(_)
+            | QueryResult::JobResponses(_)
+            | QueryResult::Owner(_) => ClientReply::Done,
         })
     }
 
@@ -459,7 +470,7 @@ impl Request {
         file: String,
         text: String,
         refuse_unless_fits: bool,
-    ) -> Result<ClientReply, Stop> {
+    ) -> Result<ClientReply, RequestError> {
         if text.len() > limits::JOB_FILE_BYTES {
             let message = format!(
                 "the job file has {} bytes; the limit is {}",
@@ -468,7 +479,7 @@ impl Request {
             );
             return Err(RemoteError::new(ErrorCode::Invalid, message).into());
         }
-        let file = file[..file.floor_char_boundary(FILE_NAME_BYTES)].to_owned();
+        let file = file[..file.floor_char_boundary(MAX_FILE_NAME_BYTES)].to_owned();
         let trust = match self.role() {
             Role::Operator => Trust::Operator,
             _ => Trust::Submitter,
@@ -482,41 +493,41 @@ impl Request {
                 )
             })?
             .map_err(|error| RemoteError::new(ErrorCode::Invalid, error.to_string()))?;
-        let owner = match self.reach() {
-            Reach::Of(owner) => Some(owner),
-            Reach::All => None,
+        let owner = match self.job_scope() {
+            JobScope::OwnedBy(owner) => Some(owner),
+            JobScope::All => None,
         };
         let submission = Box::new(Submission::new(key, spec, owner));
         let inbox = &self.clients.inbox;
-        self.added(inbox.submit(submission, refuse_unless_fits))
+        self.await_addition(inbox.submit(submission, refuse_unless_fits))
             .await
     }
 
-    async fn change_access(&self, command: AccessCommand) -> Result<ClientReply, Stop> {
+    async fn change_access(&self, command: AccessCommand) -> Result<ClientReply, RequestError> {
         self.write(Command::Access(command)).await
     }
 
-    async fn write(&self, command: Command) -> Result<ClientReply, Stop> {
-        self.written(self.clients.inbox.write(command)).await
+    async fn write(&self, command: Command) -> Result<ClientReply, RequestError> {
+        self.await_write(self.clients.inbox.write(command)).await
     }
 
     /// Waits for a write that adds work, queueing it behind earlier ones of the same owner.
-    async fn added(
+    async fn await_addition(
         &self,
         outcome: impl Future<Output = Result<Outcome, Denial>>,
-    ) -> Result<ClientReply, Stop> {
-        let _permit = match self.reach() {
-            Reach::Of(owner) => self.clients.owner_limits.addition(owner).await,
+    ) -> Result<ClientReply, RequestError> {
+        let _permit = match self.job_scope() {
+            JobScope::OwnedBy(owner) => self.clients.owner_limits.addition(owner).await,
             _ => None,
         };
-        self.written(outcome).await
+        self.await_write(outcome).await
     }
 
     /// Waits for a write to be durable.
-    async fn written(
+    async fn await_write(
         &self,
         outcome: impl Future<Output = Result<Outcome, Denial>>,
-    ) -> Result<ClientReply, Stop> {
+    ) -> Result<ClientReply, RequestError> {
         let outcome = tokio::time::timeout(WRITE_TIMEOUT, outcome)
             .await
             .map_err(|_| {
@@ -537,7 +548,7 @@ impl Request {
     }
 
     /// Starts an upload unless the store already has the blob.
-    async fn store(&mut self, digest: Digest, bytes: u64) -> Result<ClientReply, Stop> {
+    async fn store(&mut self, digest: Digest, bytes: u64) -> Result<ClientReply, RequestError> {
         let internal = |error: anyhow::Error| {
             RemoteError::new(ErrorCode::Internal, format!("blob {digest}: {error:#}"))
         };
@@ -548,7 +559,7 @@ impl Request {
             );
             return Err(RemoteError::new(ErrorCode::Invalid, message).into());
         }
-        if let ClientReply::Status(status) = self.ask(Question::Status).await?
+        if let ClientReply::Status(status) = self.query(Query::Status).await?
             && let Some(reason) = status.read_only
         {
             let message = format!("the coordinator is read-only: {reason}");
@@ -557,7 +568,7 @@ impl Request {
         self.upload = None;
         let is_there = self.clients.blobs.has(digest, bytes).await;
         if is_there.map_err(internal)? {
-            return self.stored(digest).await;
+            return self.finish_upload(digest).await;
         }
         if bytes == 0 && digest == Digest::of(&[]) {
             self.clients
@@ -572,7 +583,7 @@ impl Request {
         })?;
         let upload = self.clients.blobs.upload(digest, bytes).await;
         self.upload = Some(upload.map_err(internal)?);
-        Ok(ClientReply::Wanted)
+        Ok(ClientReply::ContinueUpload)
     }
 
     /// Charges an upload to the submitter's disk allowance. Workers, which store the output of all
@@ -583,8 +594,8 @@ impl Request {
             owner_limits,
             ..
         } = &*self.clients;
-        match (self.role(), self.reach(), blobs.free_bytes()) {
-            (Role::Submitter, Reach::Of(owner), Some(free)) => {
+        match (self.role(), self.job_scope(), blobs.free_bytes()) {
+            (Role::Submitter, JobScope::OwnedBy(owner), Some(free)) => {
                 owner_limits.add(&owner, upload, free, Instant::now())
             }
             _ => Ok(()),
@@ -592,9 +603,9 @@ impl Request {
     }
 
     /// Replicates a blob that is in the local store before acknowledging the upload.
-    async fn stored(&self, digest: Digest) -> Result<ClientReply, Stop> {
+    async fn finish_upload(&self, digest: Digest) -> Result<ClientReply, RequestError> {
         if self.role() != Role::Coordinator {
-            let spread = self.clients.blobs.spread(digest).await;
+            let spread = self.clients.blobs.replicate(digest).await;
             spread.map_err(|error| {
                 let message = format!("blob {digest} is not replicated yet: {error:#}");
                 RemoteError::new(ErrorCode::NotReady, message)
@@ -604,7 +615,7 @@ impl Request {
     }
 
     /// Appends a chunk to the upload in progress on this stream.
-    async fn piece(&mut self, piece: Vec<u8>) -> Result<ClientReply, Stop> {
+    async fn upload_chunk(&mut self, piece: Vec<u8>) -> Result<ClientReply, RequestError> {
         let refused = |message: String| RemoteError::new(ErrorCode::Invalid, message);
         let Some(upload) = self.upload.take() else {
             return Err(
@@ -619,8 +630,8 @@ impl Request {
         let rest = upload.add(piece).await;
         self.upload = rest.map_err(|error| refused(format!("{error:#}")))?;
         match self.upload {
-            Some(_) => Ok(ClientReply::Wanted),
-            None => self.stored(digest).await,
+            Some(_) => Ok(ClientReply::ContinueUpload),
+            None => self.finish_upload(digest).await,
         }
     }
 }
@@ -659,7 +670,7 @@ fn check_owner_name(name: &str) -> Result<(), RemoteError> {
 
 /// Drops the executor PIDs if the worker list would not fit in one reply otherwise, so that no
 /// worker is omitted.
-fn fitting(mut workers: Vec<WorkerView>) -> Vec<WorkerView> {
+fn fit_into_reply(mut workers: Vec<WorkerView>) -> Vec<WorkerView> {
     if pages::exceeds_reply(&workers) {
         workers
             .iter_mut()
@@ -698,10 +709,10 @@ mod tests {
     fn all_workers_fit() {
         let many = workers(10_000, 256);
         assert!(encode(&ClientReply::Workers(many.clone())).is_err());
-        let fitted = fitting(many);
+        let fitted = fit_into_reply(many);
         assert_eq!(fitted.len(), 10_000);
         encode(&ClientReply::Workers(fitted)).unwrap();
-        assert_eq!(fitting(workers(3, 8)), workers(3, 8));
+        assert_eq!(fit_into_reply(workers(3, 8)), workers(3, 8));
     }
 
     // An invalid member name or address is rejected with the matching reason.
@@ -724,7 +735,7 @@ mod tests {
     // A response that is too large to encode becomes an error for the client instead of closing the
     // stream.
     #[test]
-    fn too_long_answers_are_told() {
+    fn oversized_response_is_reported() {
         let reply = ClientReply::Explanation(vec!["x".repeat(limits::CLIENT_REPLY_BYTES + 1)]);
         let source = encode(&reply).unwrap_err();
         let error = too_long(&source).unwrap();
@@ -734,7 +745,7 @@ mod tests {
     // Sending to a client that does not read times out once the flow-control window is full, while
     // a client that reads receives everything.
     #[tokio::test(flavor = "multi_thread")]
-    async fn silent_clients_are_left() {
+    async fn stalled_clients_time_out() {
         use evoring_protocol::ClusterId;
         use evoring_protocol::transport::{Authority, Connector, Listener};
         let now = std::time::SystemTime::now();
@@ -744,7 +755,8 @@ mod tests {
         let client = authority.issue(Role::Viewer, "someone", now).unwrap();
         let connector = Connector::new(&client).unwrap();
         let address = listener.local_addr();
-        let connecting = connector.connect_within(FOLLOW_INTERVAL * 50, address, Role::Coordinator);
+        let connecting =
+            connector.connect_timeout(FOLLOW_INTERVAL * 50, address, Role::Coordinator);
         let (connected, accepted) = tokio::join!(connecting, listener.accept());
         let (connection, accepted) = (connected.unwrap(), accepted.unwrap().unwrap());
         let piece = ClientReply::BlobChunk(vec![1; limits::BLOB_CHUNK_BYTES]);
@@ -770,7 +782,7 @@ mod tests {
             }
             match outcome {
                 Ok(()) => assert!(reads),
-                Err(error) => assert!(!reads && matches!(error, Lost::Slow(_)), "{error}"),
+                Err(error) => assert!(!reads && matches!(error, ReplyError::Slow(_)), "{error}"),
             }
             drop(sender);
             drop(reading.await);

@@ -19,14 +19,14 @@ use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 
 /// Timeout for connecting to another coordinator.
-const CONNECT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Interval between checks for coordinators that are missing blobs.
-const COMPLETE: Duration = Duration::from_secs(10);
+const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Replicates blobs to, and fetches them from, the other coordinators.
 #[derive(Debug, Clone)]
-pub(super) struct Copies {
+pub(super) struct BlobReplicator {
     connector: Connector,
     own: u64,
     status: watch::Receiver<Arc<NodeStatus>>,
@@ -35,7 +35,7 @@ pub(super) struct Copies {
     complete: Arc<Mutex<BTreeSet<String>>>,
 }
 
-impl Copies {
+impl BlobReplicator {
     pub(super) fn new(
         connector: Connector,
         own: u64,
@@ -52,10 +52,10 @@ impl Copies {
 
     /// Runs forever, sending all blobs in `folder` to coordinators that are new or missed one.
     /// Otherwise every permanently lost coordinator would reduce the number of replicas.
-    pub(super) async fn keep_complete(self, folder: PathBuf) {
+    pub(super) async fn run_repair(self, folder: PathBuf) {
         loop {
-            tokio::time::sleep(COMPLETE).await;
-            for address in self.others() {
+            tokio::time::sleep(REPAIR_INTERVAL).await;
+            for address in self.peer_addresses() {
                 if !self.complete.lock().await.insert(address.clone()) {
                     continue;
                 }
@@ -77,7 +77,7 @@ impl Copies {
     }
 
     /// Returns the addresses of the other members that have joined.
-    fn others(&self) -> Vec<String> {
+    fn peer_addresses(&self) -> Vec<String> {
         let status = self.status.borrow();
         let members = status.members.iter();
         let others = members.filter(|(id, member)| **id != self.own && member.has_joined);
@@ -92,7 +92,7 @@ impl Copies {
         let found = look_up(address).await?;
         let connected = self
             .connector
-            .connect_first(CONNECT, &found, Role::Coordinator)
+            .connect_first(CONNECT_TIMEOUT, &found, Role::Coordinator)
             .await;
         let connection = connected.map_err(|errors| {
             let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
@@ -108,8 +108,8 @@ impl Copies {
     ///
     /// # Errors
     /// Returns an error if too few coordinators accept the blob.
-    pub(super) async fn spread(&self, digest: Digest, path: &Path) -> anyhow::Result<()> {
-        let others = self.others();
+    pub(super) async fn replicate(&self, digest: Digest, path: &Path) -> anyhow::Result<()> {
+        let others = self.peer_addresses();
         // `needed` counts the other coordinators only; this one already has the blob.
         let (all, needed) = (others.len() + 1, others.len().div_ceil(2));
         let mut tasks = JoinSet::new();
@@ -158,7 +158,7 @@ impl Copies {
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let path = folder.join(format!("coming-{number}"));
         let mut problems = Vec::new();
-        for address in self.others() {
+        for address in self.peer_addresses() {
             let received = async {
                 let connection = self.connection(&address).await?;
                 Ok::<_, anyhow::Error>(

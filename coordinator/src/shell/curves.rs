@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Maximum number of jobs with curves; the least recently updated job is evicted first.
-const JOBS: usize = 128;
+const MAX_JOBS: usize = 128;
 
 /// Downsampled history of one metric.
 #[derive(Debug)]
@@ -71,19 +71,19 @@ struct JobCurves {
     /// Series keyed by progress title and metric name.
     series: BTreeMap<(String, String), Series>,
     /// Value of the global update counter when this job was last updated.
-    told: u64,
+    last_update: u64,
 }
 
 /// Curves of all jobs, and a counter of updates for LRU eviction.
 #[derive(Debug, Default)]
-struct Kept {
+struct CurveStore {
     jobs: BTreeMap<JobId, JobCurves>,
-    told: u64,
+    updates: u64,
 }
 
 /// Shared handle to the curves of all jobs.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Curves(Arc<Mutex<Kept>>);
+pub(super) struct Curves(Arc<Mutex<CurveStore>>);
 
 impl Curves {
     /// Rebuilds the curves from the events recorded before a restart.
@@ -106,10 +106,13 @@ impl Curves {
     /// Adds one point for each metric in `progress`.
     pub(super) fn add(&self, job: JobId, title: &str, progress: &Progress) {
         let mut kept = self.lock();
-        let Kept { jobs, told } = &mut *kept;
+        let CurveStore {
+            jobs,
+            updates: told,
+        } = &mut *kept;
         *told += 1;
         let curves = jobs.entry(job).or_default();
-        curves.told = *told;
+        curves.last_update = *told;
         for (name, value) in &progress.values {
             let key = (title.to_owned(), name.clone());
             if curves.series.len() < CURVES || curves.series.contains_key(&key) {
@@ -117,8 +120,8 @@ impl Curves {
                 series.push(progress.done, *value);
             }
         }
-        if jobs.len() > JOBS {
-            let oldest = jobs.iter().min_by_key(|(_, curves)| curves.told);
+        if jobs.len() > MAX_JOBS {
+            let oldest = jobs.iter().min_by_key(|(_, curves)| curves.last_update);
             let oldest = oldest.map(|(job, _)| *job);
             oldest.map(|job| jobs.remove(&job));
         }
@@ -137,7 +140,7 @@ impl Curves {
         curves.map(curve).collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Kept> {
+    fn lock(&self) -> MutexGuard<'_, CurveStore> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -174,13 +177,13 @@ mod tests {
 
     /// A job that keeps reporting retains its curves while those of many short jobs are evicted.
     #[test]
-    fn what_is_told_stays() {
+    fn active_job_is_not_evicted() {
         let curves = Curves::default();
-        for short in 2..=3 * JOBS as u64 {
+        for short in 2..=3 * MAX_JOBS as u64 {
             curves.add(JobId(1), "training", &at(short));
             curves.add(JobId(short), "training", &at(1));
         }
         assert!(!curves.of(JobId(1)).is_empty() && curves.of(JobId(2)).is_empty());
-        assert_eq!(curves.lock().jobs.len(), JOBS);
+        assert_eq!(curves.lock().jobs.len(), MAX_JOBS);
     }
 }

@@ -1,5 +1,5 @@
 //! The event file: JSON lines in `events`, numbered across restarts and rotated into `events.1`.
-//! The last [`KEPT`] events, up to [`KEPT_BYTES`], are also kept in memory, which roughly matches
+//! The last [`RETAINED_EVENTS`] events, up to [`RETAINED_BYTES`], are also kept in memory, which roughly matches
 //! the contents of both files.
 //!
 //! Events produced by a log entry carry the entry's index. Replaying the log after a restart
@@ -19,17 +19,17 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// Number of events at which the file is rotated; there are at most two files.
-const FILE_EVENTS: u64 = 20_000;
+const MAX_FILE_EVENTS: u64 = 20_000;
 /// Size in bytes at which the file is rotated.
-const FILE_BYTES: u64 = 64 << 20;
+const MAX_FILE_BYTES: u64 = 64 << 20;
 /// Maximum number of events kept in memory.
-const KEPT: usize = 2 * FILE_EVENTS as usize;
+const RETAINED_EVENTS: usize = 2 * MAX_FILE_EVENTS as usize;
 /// Maximum bytes of events kept in memory.
-const KEPT_BYTES: usize = 64 << 20;
+const RETAINED_BYTES: usize = 64 << 20;
 /// Maximum line length in bytes; a longer line is treated as corrupt.
-const LINE_BYTES: u64 = 1 << 20;
+const MAX_LINE_BYTES: u64 = 1 << 20;
 /// Delay before retrying a failed write of the event file.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 struct Ring {
@@ -66,7 +66,7 @@ impl Ring {
     fn push(&mut self, event: Event) {
         self.bytes += memory(&event);
         self.lines.push_back(event);
-        while self.lines.len() > KEPT || self.bytes > KEPT_BYTES {
+        while self.lines.len() > RETAINED_EVENTS || self.bytes > RETAINED_BYTES {
             let Some(oldest) = self.lines.pop_front() else {
                 return;
             };
@@ -81,7 +81,7 @@ impl Ring {
 
     /// Returns whether the next event of log entry `index` is already in the file, and if so counts
     /// it as skipped.
-    fn has(&mut self, index: Option<u64>) -> bool {
+    fn skip_if_recorded(&mut self, index: Option<u64>) -> bool {
         match index {
             Some(index) if index < self.replayed_to => true,
             Some(index) if index == self.replayed_to && self.skips > 0 => {
@@ -156,7 +156,7 @@ impl EventFile {
     pub(super) fn append(&self, index: Option<u64>, kind: EventKind) -> bool {
         let time_ms = wall_clock_ms();
         let mut ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
-        if ring.has(index) {
+        if ring.skip_if_recorded(index) {
             return false;
         }
         let number = ring.next_number;
@@ -244,7 +244,7 @@ fn read(path: &Path, lines: &mut VecDeque<Event>) -> anyhow::Result<u64> {
     let (mut good_bytes, mut number) = (0, 0u64);
     loop {
         let mut text = Vec::new();
-        let bytes = std::io::Read::take(&mut reader, LINE_BYTES)
+        let bytes = std::io::Read::take(&mut reader, MAX_LINE_BYTES)
             .read_until(b'\n', &mut text)
             .with_context(|| format!("cannot read {}", path.display()))?;
         // A line without a newline was truncated by a crash and will be overwritten.
@@ -277,7 +277,11 @@ impl Writer {
     fn run(mut self, woken: &Receiver<()>) {
         let mut has_failed = false;
         loop {
-            let is_last = match woken.recv_timeout(if has_failed { RETRY } else { Duration::MAX }) {
+            let is_last = match woken.recv_timeout(if has_failed {
+                RETRY_INTERVAL
+            } else {
+                Duration::MAX
+            }) {
                 Ok(()) | Err(RecvTimeoutError::Timeout) => false,
                 Err(RecvTimeoutError::Disconnected) => true,
             };
@@ -318,7 +322,7 @@ impl Writer {
         if text.is_empty() {
             return Ok(());
         }
-        if self.in_current >= FILE_EVENTS || self.good_bytes >= FILE_BYTES {
+        if self.in_current >= MAX_FILE_EVENTS || self.good_bytes >= MAX_FILE_BYTES {
             self.file = None;
             fs::rename(path(&self.folder), old_path(&self.folder))?;
             (self.in_current, self.good_bytes) = (0, 0);
@@ -401,11 +405,11 @@ mod tests {
     fn bounded() {
         let folder = tempfile::tempdir().unwrap();
         let file = EventFile::open(folder.path()).unwrap();
-        let total = 3 * FILE_EVENTS + 10;
+        let total = 3 * MAX_FILE_EVENTS + 10;
         for job in 1..=total {
             file.append(None, ended(job));
             // The writer flushes in batches; wait for it so that the files fill gradually.
-            if job % (FILE_EVENTS / 4) == 0 {
+            if job % (MAX_FILE_EVENTS / 4) == 0 {
                 let began = std::time::Instant::now();
                 while !fs::read_to_string(path(folder.path()))
                     .unwrap_or_default()
@@ -421,7 +425,7 @@ mod tests {
         let kept = numbers(&file);
         assert_eq!(kept.last(), Some(&total));
         assert!(
-            (FILE_EVENTS as usize..=KEPT).contains(&kept.len()),
+            (MAX_FILE_EVENTS as usize..=RETAINED_EVENTS).contains(&kept.len()),
             "{}",
             kept.len()
         );
@@ -450,7 +454,7 @@ mod tests {
                 items: (0..4_096).map(evoring_protocol::ItemIndex).collect(),
             },
         };
-        let total = 2 * (KEPT_BYTES / memory(&event(1))) as u64;
+        let total = 2 * (RETAINED_BYTES / memory(&event(1))) as u64;
         let mut ring = Ring {
             lines: VecDeque::new(),
             bytes: 0,
@@ -470,7 +474,7 @@ mod tests {
         assert_eq!(memory(&failed("twelve bytes")), memory(&failed("")) + 12);
         let counted: usize = ring.lines.iter().map(memory).sum();
         assert_eq!(ring.bytes, counted);
-        assert!((KEPT_BYTES / 2..=KEPT_BYTES).contains(&counted));
+        assert!((RETAINED_BYTES / 2..=RETAINED_BYTES).contains(&counted));
         assert_eq!(ring.lines.back().map(|line| line.number), Some(total));
 
         let folder = tempfile::tempdir().unwrap();
@@ -479,7 +483,7 @@ mod tests {
             ring: Arc::new(Mutex::new(ring)),
             written: total - 1,
             in_current: 1,
-            good_bytes: FILE_BYTES - 1,
+            good_bytes: MAX_FILE_BYTES - 1,
             file: None,
         };
         writer.write_new().unwrap();

@@ -10,12 +10,12 @@ use std::path::{Path, PathBuf};
 
 /// The locked data directory. Dropping it releases the lock.
 #[derive(Debug)]
-pub(super) struct Folder {
+pub(super) struct DataDir {
     path: PathBuf,
     _lock: File,
 }
 
-impl Folder {
+impl DataDir {
     /// Creates the directory if necessary and locks it.
     pub(super) fn open(path: &Path) -> anyhow::Result<Self> {
         fs::create_dir_all(path)
@@ -51,13 +51,13 @@ impl Folder {
         identity: &Identity,
     ) -> Result<Listener, TransportError> {
         let file = self.path.join("address");
-        let listener = match kept_address::last(&file, address) {
+        let listener = match kept_address::load(&file, address) {
             Some(last) => {
                 Listener::bind(last, identity).or_else(|_| Listener::bind(address, identity))
             }
             None => Listener::bind(address, identity),
         }?;
-        if let Err(error) = kept_address::keep(&file, listener.local_addr()) {
+        if let Err(error) = kept_address::save(&file, listener.local_addr()) {
             // Not fatal: peers only reconnect more slowly after the next restart.
             tracing::warn!(%error, file = %file.display(), "cannot save the listen address");
         }

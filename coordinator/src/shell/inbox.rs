@@ -1,7 +1,7 @@
 //! The interface of the leader thread: the channel into it, and the status that it publishes.
 
 use super::Reply;
-use crate::leader::{Answer, CoordinatorCore, Denial, Event, Question};
+use crate::leader::{CoordinatorCore, Denial, Event, Query, QueryResult};
 use crate::scheduler::ConnectionId;
 use crate::state::{Command, Member, Outcome, State, Submission};
 use anyhow::Context as _;
@@ -24,9 +24,9 @@ pub(super) enum Message {
         link: WorkerLink,
     },
     /// A read-only query.
-    Ask {
-        question: Question,
-        reply: Reply<Result<Answer, Denial>>,
+    Query {
+        question: Query,
+        reply: Reply<Result<QueryResult, Denial>>,
     },
     /// A job submission.
     Submit {
@@ -40,9 +40,9 @@ pub(super) enum Message {
         reply: Reply<Result<Outcome, Denial>>,
     },
     /// A request for the blobs that the state references.
-    Naming(Reply<Naming>),
+    BlobReferences(Reply<BlobReferences>),
     /// A request to transfer leadership to another member.
-    HandOver,
+    TransferLeader,
     /// A request to shut down.
     Stop,
 }
@@ -58,7 +58,7 @@ pub(super) struct WorkerLink {
 
 /// Capacity of the priority queue for consensus and log events. The Raft thread buffers any
 /// overflow.
-const FIRST: usize = 1_024;
+const PRIORITY_QUEUE_CAPACITY: usize = 1_024;
 
 /// Handle for sending messages to the leader thread.
 #[derive(Debug, Clone)]
@@ -66,7 +66,7 @@ pub(super) struct Inbox {
     sender: mpsc::Sender<Message>,
     /// Priority queue for consensus and log events. The main queue is FIFO, so committed entries
     /// would otherwise wait behind thousands of clients.
-    first: mpsc::Sender<Event>,
+    priority: mpsc::Sender<Event>,
     /// Receiver of the priority queue, until the leader thread takes it.
     first_events: Arc<Mutex<Option<mpsc::Receiver<Event>>>>,
     next_connection: Arc<AtomicU64>,
@@ -76,10 +76,10 @@ pub(super) struct Inbox {
 
 impl Inbox {
     pub(super) fn new(sender: mpsc::Sender<Message>) -> Self {
-        let (first, first_events) = mpsc::channel(FIRST);
+        let (first, first_events) = mpsc::channel(PRIORITY_QUEUE_CAPACITY);
         Self {
             sender,
-            first,
+            priority: first,
             first_events: Arc::new(Mutex::new(Some(first_events))),
             next_connection: Arc::new(AtomicU64::new(1)),
             applied: watch::channel(0).0,
@@ -117,13 +117,13 @@ impl Inbox {
     }
 
     /// Sends a message without waiting. Returns `false` if the queue is full or closed.
-    pub(super) fn offer(&self, message: Message) -> bool {
+    pub(super) fn try_send(&self, message: Message) -> bool {
         self.sender.try_send(message).is_ok()
     }
 
     /// Sends a priority event without waiting. Returns the event if the queue is full.
-    pub(super) fn try_first(&self, event: Event) -> anyhow::Result<Option<Box<Event>>> {
-        match self.first.try_send(event) {
+    pub(super) fn try_send_priority(&self, event: Event) -> anyhow::Result<Option<Box<Event>>> {
+        match self.priority.try_send(event) {
             Ok(()) => Ok(None),
             Err(mpsc::error::TrySendError::Full(event)) => Ok(Some(Box::new(event))),
             Err(mpsc::error::TrySendError::Closed(_)) => {
@@ -134,16 +134,16 @@ impl Inbox {
 
     /// Sends a priority event, blocking until there is capacity. Must not be called from async
     /// code.
-    pub(super) fn send_first(&self, event: Event) -> Result<(), mpsc::error::SendError<()>> {
-        self.first
+    pub(super) fn send_priority(&self, event: Event) -> Result<(), mpsc::error::SendError<()>> {
+        self.priority
             .blocking_send(event)
             .map_err(|_| mpsc::error::SendError(()))
     }
 
     /// Runs a query and waits for its result.
-    pub(super) async fn ask(&self, question: Question) -> Result<Answer, Denial> {
+    pub(super) async fn query(&self, question: Query) -> Result<QueryResult, Denial> {
         let (reply, answer) = tokio::sync::oneshot::channel();
-        self.send(Message::Ask { question, reply }).await;
+        self.send(Message::Query { question, reply }).await;
         answer.await.unwrap_or_else(|_| Err(stopping()))
     }
 
@@ -172,9 +172,11 @@ impl Inbox {
 
     /// Returns the blob references of the state, or `None` if the leader thread has exited. Blocks,
     /// so it must not be called from async code.
-    pub(super) fn naming(&self) -> Option<Naming> {
+    pub(super) fn blob_references(&self) -> Option<BlobReferences> {
         let (reply, naming) = tokio::sync::oneshot::channel();
-        self.sender.blocking_send(Message::Naming(reply)).ok()?;
+        self.sender
+            .blocking_send(Message::BlobReferences(reply))
+            .ok()?;
         naming.blocking_recv().ok()
     }
 
@@ -196,7 +198,7 @@ pub(super) struct NodeStatus {
     /// Whether this coordinator won the election, even if it is not yet ready to serve.
     pub is_elected: bool,
     /// Whether this coordinator is the leader and ready to serve.
-    pub leads: bool,
+    pub is_leader: bool,
     /// Members of the group according to the applied state.
     pub members: BTreeMap<u64, Member>,
     /// Lowest member ID that has never been assigned.
@@ -215,7 +217,7 @@ impl NodeStatus {
         let state = leader.state();
         Self {
             is_elected: leader.is_elected(),
-            leads: leader.scheduler().is_some(),
+            is_leader: leader.scheduler().is_some(),
             members: state.members().clone(),
             next_member: state.next_member(),
             nodes: leader.nodes(),
@@ -235,7 +237,7 @@ impl NodeStatus {
 
 /// The parts of the replicated state that can reference blobs.
 #[derive(Debug)]
-pub(super) struct Naming {
+pub(super) struct BlobReferences {
     /// Replicated time of the state.
     pub time: SystemTime,
     /// Encoded state, which is scanned for digests.
@@ -244,7 +246,7 @@ pub(super) struct Naming {
     pub artifacts: Vec<Digest>,
 }
 
-impl Naming {
+impl BlobReferences {
     pub(super) fn of(state: &State) -> Self {
         let artifacts = state.jobs().values().flat_map(|job| &job.artifacts);
         Self {

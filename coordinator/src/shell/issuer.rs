@@ -16,7 +16,7 @@ use tokio::sync::{Semaphore, watch};
 /// Time limit for a join request and its reply.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of join requests served concurrently.
-const NEWCOMERS: usize = 64;
+const MAX_CONCURRENT_JOINS: usize = 64;
 
 static REFUSED: LogLimit = LogLimit::new();
 
@@ -24,16 +24,17 @@ static REFUSED: LogLimit = LogLimit::new();
 #[derive(Debug, Clone)]
 pub(super) struct Issuer {
     authority: Option<Arc<Authority>>,
-    newcomers: Arc<Semaphore>,
+    join_permits: Arc<Semaphore>,
 }
 
 impl Issuer {
     /// Loads the CA from `folder`, if given, and checks that it issued `identity`.
     pub(super) fn open(folder: Option<&Path>, identity: &Identity) -> anyhow::Result<Self> {
         let open = |folder: &Path| {
-            let authority = Authority::keep(folder, identity.peer().cluster, SystemTime::now())?;
+            let authority =
+                Authority::load_or_create(folder, identity.peer().cluster, SystemTime::now())?;
             anyhow::ensure!(
-                authority.is_of(identity),
+                authority.is_issuer_of(identity),
                 "--authority {}: this CA did not issue the coordinator's certificate, so the certificates that it issues would not be trusted",
                 folder.display()
             );
@@ -41,7 +42,7 @@ impl Issuer {
         };
         Ok(Self {
             authority: folder.map(open).transpose()?,
-            newcomers: Arc::new(Semaphore::new(NEWCOMERS)),
+            join_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_JOINS)),
         })
     }
 
@@ -72,7 +73,7 @@ impl Issuer {
         inbox: Inbox,
         status: watch::Receiver<Arc<NodeStatus>>,
     ) {
-        let Ok(_permit) = self.newcomers.try_acquire() else {
+        let Ok(_permit) = self.join_permits.try_acquire() else {
             return connection.close("too many concurrent join requests; try again");
         };
         let served = async {
@@ -115,10 +116,10 @@ impl Issuer {
             name,
             public_key,
         } = request;
-        if name.ends_with(WorkerId::GPUS) {
+        if name.ends_with(WorkerId::GPU_SUFFIX) {
             let message = format!(
                 "name {name}: the suffix {} is reserved for GPU workers",
-                WorkerId::GPUS
+                WorkerId::GPU_SUFFIX
             );
             return JoinReply::Refused(RemoteError::new(ErrorCode::Invalid, message));
         }

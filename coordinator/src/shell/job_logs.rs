@@ -10,15 +10,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::watch;
 
 /// Maximum number of jobs with logs; the oldest job is evicted first.
-const JOBS: usize = 256;
+const MAX_JOBS: usize = 256;
 /// Maximum bytes of log kept per job.
-const JOB_BYTES: usize = 4 << 20;
+const MAX_JOB_BYTES: usize = 4 << 20;
 /// Maximum bytes of log kept for all jobs together.
-const ALL_BYTES: usize = 128 << 20;
+const MAX_TOTAL_BYTES: usize = 128 << 20;
 /// Bytes charged per line in addition to its text.
-const LINE_BYTES: usize = 64;
+const LINE_OVERHEAD_BYTES: usize = 64;
 /// Number of leading warnings of a job that are never evicted by its other output.
-const KEPT_WARNINGS: usize = 16;
+const PINNED_WARNINGS: usize = 16;
 
 #[derive(Debug, Default)]
 struct Lines {
@@ -37,15 +37,15 @@ impl Lines {
     }
 
     fn push(&mut self, line: LogLine) {
-        self.bytes += LINE_BYTES + line.text.len();
+        self.bytes += LINE_OVERHEAD_BYTES + line.text.len();
         self.lines.push_back(line);
-        while self.lines.len() > limits::JOB_LOG_LINES || self.bytes > JOB_BYTES {
-            let front = self.lines.iter().take(KEPT_WARNINGS);
+        while self.lines.len() > limits::JOB_LOG_LINES || self.bytes > MAX_JOB_BYTES {
+            let front = self.lines.iter().take(PINNED_WARNINGS);
             let kept = front.take_while(|line| line.is_warning()).count();
             let Some(oldest) = self.lines.remove(kept) else {
                 return;
             };
-            self.bytes -= LINE_BYTES + oldest.text.len();
+            self.bytes -= LINE_OVERHEAD_BYTES + oldest.text.len();
             self.first += 1;
         }
     }
@@ -64,7 +64,7 @@ impl Logs {
         self.bytes -= log.bytes;
         lines.for_each(|line| log.push(line));
         self.bytes += log.bytes;
-        while self.jobs.len() > JOBS {
+        while self.jobs.len() > MAX_JOBS {
             let Some((_, oldest)) = self.jobs.pop_first() else {
                 return;
             };
@@ -72,7 +72,7 @@ impl Logs {
         }
         // Clear the oldest jobs' lines but keep their numbering, so that followers can continue.
         let mut oldest = self.jobs.values_mut();
-        while self.bytes > ALL_BYTES {
+        while self.bytes > MAX_TOTAL_BYTES {
             let Some(log) = oldest.next() else {
                 return;
             };
@@ -212,14 +212,14 @@ mod tests {
     fn bytes_are_bounded() {
         let mut logs = Logs::default();
         let text = 4 << 10;
-        let most = JOB_BYTES / (text + LINE_BYTES);
+        let most = MAX_JOB_BYTES / (text + LINE_OVERHEAD_BYTES);
         fill(&mut logs, 1, most + 7, text);
         let log = &logs.jobs[&JobId(1)];
         assert_eq!((log.first, log.lines.len()), (7, most));
-        let jobs = 2 * (ALL_BYTES / JOB_BYTES) as u64;
+        let jobs = 2 * (MAX_TOTAL_BYTES / MAX_JOB_BYTES) as u64;
         for job in 2..=jobs {
             fill(&mut logs, job, most, text);
-            assert!(logs.bytes <= ALL_BYTES);
+            assert!(logs.bytes <= MAX_TOTAL_BYTES);
         }
         let oldest = &logs.jobs[&JobId(1)];
         assert_eq!((oldest.first, oldest.lines.len()), (most as u64 + 7, 0));

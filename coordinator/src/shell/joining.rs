@@ -1,7 +1,7 @@
 //! Joining a group: a coordinator without a member ID waits for a leader to assign one.
 
 use super::member_file::{self, Membership};
-use super::peers::first_word;
+use super::peers::first_message;
 use evoring_protocol::peer::{PeerMessage, PeerRefusal, PeerReply};
 use evoring_protocol::transport::{Connection, Listener, Role, TransportError};
 use std::path::Path;
@@ -40,7 +40,7 @@ pub(super) async fn wait(
                 Some(Ok(connection)) if connection.peer().role == Role::Coordinator => {
                     let told = told.clone();
                     tokio::spawn(async move {
-                        if let Err(error) = hear(connection, told).await {
+                        if let Err(error) = handle_peer(connection, told).await {
                             tracing::debug!(%error, "peer connection closed");
                         }
                     });
@@ -53,10 +53,13 @@ pub(super) async fn wait(
     }
 }
 
-type Word = (Membership, Connection, evoring_protocol::transport::Sender);
+type JoinOffer = (Membership, Connection, evoring_protocol::transport::Sender);
 
-async fn hear(connection: Connection, told: mpsc::Sender<Word>) -> Result<(), TransportError> {
-    let Some((mut sender, _receiver, first)) = first_word(&connection, None).await? else {
+async fn handle_peer(
+    connection: Connection,
+    told: mpsc::Sender<JoinOffer>,
+) -> Result<(), TransportError> {
+    let Some((mut sender, _receiver, first)) = first_message(&connection, None).await? else {
         connection.close(WAITS);
         return Ok(());
     };

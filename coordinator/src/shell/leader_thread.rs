@@ -2,13 +2,13 @@
 
 use super::blobs::Blobs;
 use super::event_file::EventFile;
-use super::inbox::{Inbox, Message, Naming, NodeStatus, WorkerLink};
+use super::inbox::{BlobReferences, Inbox, Message, NodeStatus, WorkerLink};
 use super::job_logs::{JobLogs, line_of};
 use super::metrics::Metrics;
 use super::raft_inbox::{Input, RaftSender};
 use super::{Reply, guarded, spans};
 use crate::consensus;
-use crate::leader::{Action, Answer, CoordinatorCore, Denial, Event, Ticket};
+use crate::leader::{Action, CoordinatorCore, Denial, Event, QueryResult, Ticket};
 use crate::scheduler::{ConnectionId, Now};
 use crate::state::Outcome;
 use anyhow::Context as _;
@@ -67,7 +67,7 @@ impl LeaderThread {
 }
 
 /// Cost budget for one batch of events. It bounds how long the next tick is delayed.
-const COST_AT_ONCE: usize = 4_096;
+const MAX_BATCH_COST: usize = 4_096;
 /// Base cost of one message. Each item outcome, and each [`COMMAND_BYTES`] of committed entries,
 /// adds 1.
 const MESSAGE_COST: usize = 8;
@@ -77,11 +77,11 @@ const COMMAND_BYTES: usize = 64;
 struct EventLoop {
     parts: LeaderThread,
     /// Priority queue of consensus and log events.
-    first: mpsc::Receiver<Event>,
+    priority: mpsc::Receiver<Event>,
     started: Instant,
     links: BTreeMap<ConnectionId, WorkerLink>,
     tickets: BTreeMap<Ticket, Reply<Result<Outcome, Denial>>>,
-    questions: BTreeMap<Ticket, Reply<Result<Answer, Denial>>>,
+    queries: BTreeMap<Ticket, Reply<Result<QueryResult, Denial>>>,
     last_ticket: u64,
     /// Monotonic time at which the next health report is sent to the peers.
     next_health_ms: u64,
@@ -89,7 +89,7 @@ struct EventLoop {
 
 /// An input from either the priority queue or the main queue.
 enum Received {
-    First(Event),
+    Priority(Event),
     Message(Message),
 }
 
@@ -99,9 +99,9 @@ struct Round {
     events: Vec<Event>,
     cost: usize,
     /// Whether to transfer leadership after the batch.
-    hands_over: bool,
+    transfer_leader: bool,
     /// Whether to exit after the batch.
-    ends: bool,
+    stop: bool,
 }
 
 impl Round {
@@ -121,24 +121,24 @@ impl Round {
     }
 
     fn is_full(&self) -> bool {
-        self.cost >= COST_AT_ONCE || self.hands_over || self.ends
+        self.cost >= MAX_BATCH_COST || self.transfer_leader || self.stop
     }
 }
 
 /// Interval between health reports to the other coordinators.
-const HEALTH_MS: u64 = 500;
+const HEALTH_INTERVAL_MS: u64 = 500;
 /// Number of tickets between sweeps for requests whose clients have disconnected.
-const SWEEP: u64 = 256;
+const SWEEP_INTERVAL: u64 = 256;
 
 impl EventLoop {
     fn new(parts: LeaderThread) -> anyhow::Result<Self> {
         Ok(Self {
-            first: parts.inbox.first_events()?,
+            priority: parts.inbox.first_events()?,
             parts,
             started: Instant::now(),
             links: BTreeMap::new(),
             tickets: BTreeMap::new(),
-            questions: BTreeMap::new(),
+            queries: BTreeMap::new(),
             last_ticket: 0,
             next_health_ms: 0,
         })
@@ -171,51 +171,51 @@ impl EventLoop {
         let deadline_ms = self.parts.leader.deadline_ms();
         let wait = Duration::from_millis(deadline_ms.saturating_sub(self.now().mono_ms));
         let mut round = Round::default();
-        let (first, messages) = (&mut self.first, &mut self.parts.messages);
+        let (first, messages) = (&mut self.priority, &mut self.parts.messages);
         let received = async {
             tokio::select! {
                 biased;
-                Some(event) = first.recv() => Received::First(event),
+                Some(event) = first.recv() => Received::Priority(event),
                 message = messages.recv() => Received::Message(message.unwrap_or(Message::Stop)),
             }
         };
         match runtime.block_on(async { timeout(wait, received).await }) {
-            Ok(Received::First(event)) => round.add(event),
-            Ok(Received::Message(message)) => self.take(message, &mut round),
+            Ok(Received::Priority(event)) => round.add(event),
+            Ok(Received::Message(message)) => self.handle_message(message, &mut round),
             Err(_) => round.add(Event::Tick),
         }
-        self.take_waiting(&mut round);
+        self.drain_queues(&mut round);
         self.feed(round.events)?;
-        if round.hands_over {
-            self.tell_raft(consensus::Event::HandOver);
+        if round.transfer_leader {
+            self.send_to_raft(consensus::Event::TransferLeader);
         }
         self.publish()?;
-        Ok(!round.ends)
+        Ok(!round.stop)
     }
 
     /// Fills the batch with queued input, consensus and log events first.
-    fn take_waiting(&mut self, round: &mut Round) {
+    fn drain_queues(&mut self, round: &mut Round) {
         while !round.is_full() {
-            if let Ok(event) = self.first.try_recv() {
+            if let Ok(event) = self.priority.try_recv() {
                 round.add(event);
             } else if let Ok(message) = self.parts.messages.try_recv() {
-                self.take(message, round);
+                self.handle_message(message, round);
             } else {
                 return;
             }
         }
     }
 
-    fn take(&mut self, message: Message, round: &mut Round) {
+    fn handle_message(&mut self, message: Message, round: &mut Round) {
         match message {
             Message::Event(event) => round.add(event),
             Message::Connected { connection, link } => {
                 self.links.insert(connection, link);
             }
-            Message::Ask { question, reply } => {
+            Message::Query { question, reply } => {
                 let ticket = self.next_ticket();
-                self.questions.insert(ticket, reply);
-                round.add(Event::Ask { ticket, question });
+                self.queries.insert(ticket, reply);
+                round.add(Event::Query { ticket, question });
             }
             Message::Submit {
                 submission,
@@ -234,20 +234,20 @@ impl EventLoop {
                 round.add(Event::Write { ticket, command });
             }
             // This takes as long as encoding a snapshot. The requester may be gone by now.
-            Message::Naming(reply) => {
-                let _ = reply.send(Naming::of(self.parts.leader.state()));
+            Message::BlobReferences(reply) => {
+                let _ = reply.send(BlobReferences::of(self.parts.leader.state()));
             }
-            Message::HandOver => round.hands_over = true,
-            Message::Stop => round.ends = true,
+            Message::TransferLeader => round.transfer_leader = true,
+            Message::Stop => round.stop = true,
         }
     }
 
     fn next_ticket(&mut self) -> Ticket {
         self.last_ticket += 1;
-        if self.last_ticket.is_multiple_of(SWEEP) {
+        if self.last_ticket.is_multiple_of(SWEEP_INTERVAL) {
             // Drop the reply channels of clients that have disconnected.
             self.tickets.retain(|_, reply| !reply.is_closed());
-            self.questions.retain(|_, reply| !reply.is_closed());
+            self.queries.retain(|_, reply| !reply.is_closed());
         }
         Ticket(self.last_ticket)
     }
@@ -266,7 +266,7 @@ impl EventLoop {
         let state = leader.state();
         self.parts.inbox.set_applied(state.applied());
         if known.is_elected != leader.is_elected()
-            || known.leads != leader.scheduler().is_some()
+            || known.is_leader != leader.scheduler().is_some()
             || known.next_member != state.next_member()
             || known.members != *state.members()
             || known.nodes != leader.nodes()
@@ -279,7 +279,7 @@ impl EventLoop {
         }
         let now_ms = self.now().mono_ms;
         if now_ms >= self.next_health_ms {
-            self.next_health_ms = now_ms + HEALTH_MS;
+            self.next_health_ms = now_ms + HEALTH_INTERVAL_MS;
             let health = PeerHealth {
                 build: build_id(),
                 version: state.reads(),
@@ -328,23 +328,23 @@ impl EventLoop {
         match action {
             Action::Propose { token, data } => {
                 self.parts.metrics.proposed(token);
-                self.tell_raft(consensus::Event::Propose { token, data });
+                self.send_to_raft(consensus::Event::Propose { token, data });
             }
-            Action::Applied(index) => self.tell_raft(consensus::Event::Applied { index }),
+            Action::Applied(index) => self.send_to_raft(consensus::Event::Applied { index }),
             Action::Snapshot { index, data } => {
-                self.tell_raft(consensus::Event::Snapshot { index, data });
+                self.send_to_raft(consensus::Event::Snapshot { index, data });
             }
-            Action::Read { token } => self.tell_raft(consensus::Event::Read { token }),
-            Action::HandOver { to } => {
+            Action::Read { token } => self.send_to_raft(consensus::Event::Read { token }),
+            Action::TransferLeader { to } => {
                 tracing::warn!(
                     to,
                     "transferring leadership to a member with free disk space"
                 );
-                self.tell_raft(consensus::Event::HandOverTo { id: to });
+                self.send_to_raft(consensus::Event::TransferLeaderTo { id: to });
             }
             Action::Members(members) => self.parts.raft.send(Input::Members(members)),
-            Action::Answer { ticket, answer } => {
-                if let Some(reply) = self.questions.remove(&ticket) {
+            Action::QueryResponse { ticket, answer } => {
+                if let Some(reply) = self.queries.remove(&ticket) {
                     // The client may have disconnected.
                     let _ = reply.send(answer);
                 }
@@ -388,7 +388,7 @@ impl EventLoop {
         }
     }
 
-    fn tell_raft(&self, event: consensus::Event) {
+    fn send_to_raft(&self, event: consensus::Event) {
         self.parts.raft.send(Input::Core(event));
     }
 

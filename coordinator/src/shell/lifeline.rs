@@ -12,7 +12,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns a receiver that resolves with the reason when shutdown is requested. Forces an exit if
 /// the shutdown then hangs.
-pub(super) fn end(lifeline: Option<u32>) -> anyhow::Result<oneshot::Receiver<String>> {
+pub(super) fn shutdown_signal(lifeline: Option<u32>) -> anyhow::Result<oneshot::Receiver<String>> {
     let (sender, receiver) = oneshot::channel();
     let mut terminate =
         signal(SignalKind::terminate()).context("cannot install the SIGTERM handler")?;

@@ -4,7 +4,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Maximum number of lines logged per [`INTERVAL`].
-const LINES: u64 = 20;
+const MAX_LINES: u64 = 20;
 const INTERVAL: Duration = Duration::from_secs(10);
 
 /// Rate limiter for one kind of log line.
@@ -27,12 +27,12 @@ impl LogLimit {
         let (began, lines) = &mut *counted;
         let is_over = began.is_none_or(|began| now.duration_since(began) >= INTERVAL);
         if is_over {
-            let left_out = lines.saturating_sub(LINES);
+            let left_out = lines.saturating_sub(MAX_LINES);
             (*began, *lines) = (Some(now), 1);
             return Some(left_out);
         }
         *lines += 1;
-        (*lines <= LINES).then_some(0)
+        (*lines <= MAX_LINES).then_some(0)
     }
 }
 
@@ -50,11 +50,11 @@ mod tests {
             let lines = (0..1_000).filter_map(|_| limit.enter_at(at));
             lines.collect::<Vec<u64>>()
         };
-        assert_eq!(lines(began), [0; LINES as usize]);
+        assert_eq!(lines(began), [0; MAX_LINES as usize]);
         let next = lines(began + INTERVAL);
         assert_eq!(
             (next.len() as u64, next[0], next[1]),
-            (LINES, 1_000 - LINES, 0)
+            (MAX_LINES, 1_000 - MAX_LINES, 0)
         );
     }
 }

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
 /// Interval between write retries while the disk is full.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between checks of free disk space.
 const SPACE_INTERVAL: Duration = Duration::from_millis(500);
 /// New jobs are rejected when free space falls below this plus the size of two snapshots. Running
@@ -28,11 +28,11 @@ const LOW_SPACE_BYTES: u64 = 8 << 20;
 /// Hysteresis: additional free bytes required before new jobs are accepted again.
 const SPACE_MARGIN_BYTES: u64 = 4 << 20;
 /// Free bytes above which the store skips its precautions against a full disk.
-const PLENTY_BYTES: u64 = 1 << 30;
+const AMPLE_SPACE_BYTES: u64 = 1 << 30;
 
 /// A request to the log thread.
 #[derive(Debug)]
-pub(super) enum Job {
+pub(super) enum LogRequest {
     /// Persists a write, then reports its token to Raft.
     Write(u64, Box<LogWrite>),
     /// Reads the latest snapshot, to be attached to this message for a peer.
@@ -42,7 +42,7 @@ pub(super) enum Job {
 /// Handle to the running log thread.
 #[derive(Debug)]
 pub(super) struct LogWriter {
-    jobs: Sender<Job>,
+    jobs: Sender<LogRequest>,
     thread: JoinHandle<()>,
 }
 
@@ -75,7 +75,7 @@ impl<S: LogStore + 'static> LogParts<S> {
 }
 
 impl LogWriter {
-    pub(super) fn send(&self, job: Job) {
+    pub(super) fn send(&self, job: LogRequest) {
         // The log thread exits only when the process is shutting down.
         let _ = self.jobs.send(job);
     }
@@ -114,33 +114,33 @@ impl<S: LogStore> EventLoop<S> {
         }
     }
 
-    fn run(mut self, jobs: &Receiver<Job>) -> anyhow::Result<()> {
+    fn run(mut self, jobs: &Receiver<LogRequest>) -> anyhow::Result<()> {
         loop {
             match jobs.recv_timeout(SPACE_INTERVAL) {
                 Ok(job) => {
-                    self.take(job)?;
+                    self.handle_request(job)?;
                     // Collect everything that arrived during the last sync into the next one.
                     while let Ok(job) = jobs.try_recv() {
-                        self.take(job)?;
+                        self.handle_request(job)?;
                     }
                 }
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
             self.write_all()?;
-            self.look_at_space()?;
+            self.check_free_space()?;
         }
     }
 
-    fn take(&mut self, job: Job) -> anyhow::Result<()> {
+    fn handle_request(&mut self, job: LogRequest) -> anyhow::Result<()> {
         match job {
-            Job::Write(token, write) => {
+            LogRequest::Write(token, write) => {
                 if let Some(snapshot) = &write.snapshot {
                     self.parts.snapshot_bytes = snapshot.data.len() as u64;
                 }
                 self.waiting.push(token, *write);
             }
-            Job::ReadSnapshot(message) => match self.parts.store.snapshot() {
+            LogRequest::ReadSnapshot(message) => match self.parts.store.snapshot() {
                 Ok(record) => self.raft.send(Input::Snapshot { message, record }),
                 Err(error @ StorageError::Corrupt { .. }) => return Err(error.into()),
                 Err(error) => {
@@ -153,10 +153,10 @@ impl<S: LogStore> EventLoop<S> {
         Ok(())
     }
 
-    fn tell(&self, event: leader::Event) -> anyhow::Result<()> {
+    fn notify_leader(&self, event: leader::Event) -> anyhow::Result<()> {
         self.parts
             .inbox
-            .send_first(event)
+            .send_priority(event)
             .context("the leader thread has exited")
     }
 
@@ -165,7 +165,7 @@ impl<S: LogStore> EventLoop<S> {
     }
 
     /// Checks free disk space and notifies the leader thread when it becomes low or recovers.
-    fn look_at_space(&mut self) -> anyhow::Result<()> {
+    fn check_free_space(&mut self) -> anyhow::Result<()> {
         let now = Instant::now();
         if now < self.space_at {
             return Ok(());
@@ -179,8 +179,10 @@ impl<S: LogStore> EventLoop<S> {
             return Ok(());
         };
         let free_bytes = device.f_bavail.saturating_mul(device.f_frsize);
-        self.parts.metrics.note_free_bytes(free_bytes);
-        self.parts.store.expect_space(free_bytes >= PLENTY_BYTES);
+        self.parts.metrics.set_free_bytes(free_bytes);
+        self.parts
+            .store
+            .expect_space(free_bytes >= AMPLE_SPACE_BYTES);
         let (low, enough) = space_limits(self.parts.snapshot_bytes);
         let is_low = free_bytes < if self.is_low { enough } else { low };
         if is_low == self.is_low {
@@ -199,14 +201,14 @@ impl<S: LogStore> EventLoop<S> {
             Some(reason) => tracing::error!(reason, "disk space is low"),
             None => tracing::info!(free_bytes, "disk space recovered"),
         }
-        self.tell(leader::Event::Space(reason))
+        self.notify_leader(leader::Event::Space(reason))
     }
 
     fn write_all(&mut self) -> anyhow::Result<()> {
         if !self.may_write()? {
             return Ok(());
         }
-        while let Some((token, write)) = self.waiting.join() {
+        while let Some((token, write)) = self.waiting.merge_front() {
             let token = *token;
             let is_snapshot = write.snapshot.is_some();
             let started = Instant::now();
@@ -253,7 +255,7 @@ impl<S: LogStore> EventLoop<S> {
             self.persisted(token);
         }
         tracing::info!("the log is writable again");
-        self.tell(leader::Event::Store(Ok(())))?;
+        self.notify_leader(leader::Event::Store(Ok(())))?;
         Ok(true)
     }
 
@@ -261,7 +263,7 @@ impl<S: LogStore> EventLoop<S> {
         match error {
             StorageError::Corrupt { .. }
             | StorageError::NotContiguous { .. }
-            | StorageError::Misused(_) => {
+            | StorageError::InvalidWrite(_) => {
                 return Err(error.into());
             }
             _ => {}
@@ -269,8 +271,8 @@ impl<S: LogStore> EventLoop<S> {
         if self.retry_at.is_none() {
             tracing::error!(%error, "the log is not writable");
         }
-        self.retry_at = Some(error.can_retry().then(|| Instant::now() + RETRY));
-        self.tell(leader::Event::Store(Err(error.to_string())))
+        self.retry_at = Some(error.can_retry().then(|| Instant::now() + RETRY_INTERVAL));
+        self.notify_leader(leader::Event::Store(Err(error.to_string())))
     }
 }
 
@@ -297,7 +299,7 @@ mod tests {
     fn bench() -> Bench {
         let mut store = MemoryStore::new();
         store
-            .write(&crate::consensus::first_write(1, Vec::new()))
+            .write(&crate::consensus::bootstrap_write(1, Vec::new()))
             .unwrap();
         let (inbox, _) = mpsc::channel(1);
         let (raft, inputs) = input_channel();
@@ -329,8 +331,8 @@ mod tests {
                 entries: vec![entry],
                 ..LogWrite::default()
             };
-            let job = Job::Write(self.last, write.into());
-            self.event_loop.take(job).unwrap();
+            let job = LogRequest::Write(self.last, write.into());
+            self.event_loop.handle_request(job).unwrap();
             self.last
         }
 
@@ -388,8 +390,8 @@ mod tests {
             hard_state: Some(hard_state),
             ..LogWrite::default()
         };
-        let job = Job::Write(100, write.into());
-        bench.event_loop.take(job).unwrap();
+        let job = LogRequest::Write(100, write.into());
+        bench.event_loop.handle_request(job).unwrap();
         bench.write(10);
         bench.event_loop.write_all().unwrap();
         assert_eq!(bench.persisted(), [6, 100, 7]);

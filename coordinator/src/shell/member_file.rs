@@ -3,7 +3,7 @@
 //! member at its address. A process with the file but no log has lost acknowledged entries and must
 //! not start.
 
-use crate::storage::{LOG_FILE, LogStore as _, RedbStore, Stored};
+use crate::storage::{LOG_FILE, LogStore as _, RedbStore, StoredLog};
 use anyhow::{Context as _, bail};
 use evoring_protocol::peer::GroupId;
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,7 @@ use std::path::Path;
 
 const FILE: &str = "member.json";
 /// Maximum size of the member file in bytes.
-const FILE_BYTES: u64 = 4 << 10;
+const MAX_FILE_BYTES: u64 = 4 << 10;
 
 /// The group and member ID that a data directory belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,10 +31,10 @@ pub(super) fn read(folder: &Path) -> anyhow::Result<Option<Membership>> {
     let path = folder.join(FILE);
     let log = folder.join(LOG_FILE);
     let mut bytes = Vec::new();
-    match File::open(&path).and_then(|file| file.take(FILE_BYTES).read_to_end(&mut bytes)) {
+    match File::open(&path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes)) {
         Ok(_) => {}
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            if log.exists() && RedbStore::open(folder)?.load()? != Stored::default() {
+            if log.exists() && RedbStore::open(folder)?.load()? != StoredLog::default() {
                 bail!(
                     "{} is missing although a log exists; it identifies this coordinator, so restore it from a backup, or remove the directory and join as a new coordinator",
                     path.display()
@@ -85,7 +85,7 @@ mod tests {
     // The member file round-trips. A missing file is an error only next to a non-empty log; a
     // corrupt file or a missing log is always an error.
     #[test]
-    fn says_who_the_folder_is() {
+    fn identifies_the_data_directory() {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(read(folder.path()).unwrap(), None);
         let (group, id) = (GroupId([7; 16]), 3);
@@ -99,7 +99,7 @@ mod tests {
         assert!(read(folder.path()).is_err());
         std::fs::remove_file(&path).unwrap();
         let mut log = RedbStore::open(folder.path()).unwrap();
-        log.write(&crate::consensus::first_write(1, Vec::new()))
+        log.write(&crate::consensus::bootstrap_write(1, Vec::new()))
             .unwrap();
         drop(log);
         let error = read(folder.path()).unwrap_err().to_string();

@@ -8,7 +8,7 @@ use crate::state::Phase;
 use evoring_protocol::JobId;
 use evoring_protocol::client::OPERATORS;
 use evoring_protocol::event::EventKind;
-use evoring_protocol::http::Pages;
+use evoring_protocol::http::Monitoring;
 use evoring_protocol::version::build_id;
 use prometheus::core::Collector;
 use prometheus::process_collector::ProcessCollector;
@@ -26,18 +26,18 @@ use std::time::{Duration, Instant};
 /// Interval between gauge updates.
 const OBSERVE_MS: u64 = 500;
 /// The health check fails if the leader thread has been inactive for this long.
-const HANGS_MS: u64 = 5_000;
+const STALL_TIMEOUT_MS: u64 = 5_000;
 /// Interval between updates of the scrape target list.
 const TARGETS_MS: u64 = 5_000;
 /// Time for which an ended job's metrics stay exported, so that short jobs are scraped too.
-const ENDED_MS: u64 = 600_000;
+const ENDED_RETENTION_MS: u64 = 600_000;
 /// Maximum number of recent jobs whose results are exported.
-const ENDED_JOBS: usize = 100;
+const MAX_ENDED_JOBS: usize = 100;
 /// A series that is not updated within this time is removed.
 const STALE_SERIES_MS: u64 = 2_000;
 
 /// Maximum number of owners exported in the per-owner gauge.
-const OWNERS: usize = 50;
+const MAX_OWNERS: usize = 50;
 
 /// Histogram buckets in seconds, from a fast sync to a stalled disk.
 const WRITE_SECONDS: [f64; 12] = [
@@ -193,7 +193,7 @@ impl Metrics {
     }
 
     /// Records the address at which the metrics are served.
-    pub(super) fn serves_at(&self, address: SocketAddr) {
+    pub(super) fn set_http_address(&self, address: SocketAddr) {
         // The address is set only once per process.
         let _ = self.http.set(address);
     }
@@ -223,7 +223,7 @@ impl Metrics {
     pub(super) fn proposed(&self, token: u64) {
         let mut proposals = lock(&self.proposals);
         // Proposals from a lost term never complete, so evict the oldest.
-        while proposals.len() >= 2 * crate::leader::IN_FLIGHT {
+        while proposals.len() >= 2 * crate::leader::MAX_IN_FLIGHT {
             proposals.pop_first();
         }
         proposals.insert(token, Instant::now());
@@ -253,7 +253,7 @@ impl Metrics {
     }
 
     /// Records the free bytes on the log's file system.
-    pub(super) fn note_free_bytes(&self, bytes: u64) {
+    pub(super) fn set_free_bytes(&self, bytes: u64) {
         self.free_bytes
             .set(i64::try_from(bytes).unwrap_or(i64::MAX));
     }
@@ -361,7 +361,7 @@ impl Metrics {
         let scheduler = leader.scheduler();
         let mut owners = scheduler.map_or_else(Vec::new, |all| all.owners(leader.state()));
         owners.sort_by_key(|view| Reverse(view.slots));
-        owners.truncate(OWNERS);
+        owners.truncate(MAX_OWNERS);
         let mut shown = BTreeSet::new();
         for view in owners {
             let owner = view.owner.unwrap_or_else(|| OPERATORS.to_owned());
@@ -414,7 +414,7 @@ impl Metrics {
                     self.curves.add(id, &title, &progress);
                 }
                 for (value, number) in &progress.values {
-                    show(id, &title, value, *number, ENDED_MS);
+                    show(id, &title, value, *number, ENDED_RETENTION_MS);
                 }
                 // These series expire with the job, so that a stalled job can be distinguished from
                 // an ended one.
@@ -426,13 +426,13 @@ impl Metrics {
                 ("cache hits", job.cache_hits),
                 ("retries", job.retries),
             ] {
-                show(id, "evaluations", value, count as f64, ENDED_MS);
+                show(id, "evaluations", value, count as f64, ENDED_RETENTION_MS);
             }
         }
-        for (id, job) in state.jobs().iter().rev().take(ENDED_JOBS) {
+        for (id, job) in state.jobs().iter().rev().take(MAX_ENDED_JOBS) {
             let ended_ms = job.ended_ms.unwrap_or(0);
             if let Phase::Finished { metrics } = &job.phase
-                && state.time_ms() < ended_ms + ENDED_MS
+                && state.time_ms() < ended_ms + ENDED_RETENTION_MS
             {
                 for (value, number) in metrics {
                     show(*id, "result", value, *number, STALE_SERIES_MS);
@@ -455,7 +455,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Pages for Metrics {
+impl Monitoring for Metrics {
     fn metrics(&self) -> String {
         TextEncoder::new()
             .encode_to_string(&self.registry.gather())
@@ -467,7 +467,7 @@ impl Pages for Metrics {
         let silent_ms = self
             .now_ms()
             .saturating_sub(self.beat_ms.load(Ordering::Relaxed));
-        if silent_ms <= HANGS_MS {
+        if silent_ms <= STALL_TIMEOUT_MS {
             Ok(())
         } else {
             Err(format!(

@@ -48,13 +48,13 @@ pub use settings::Settings;
 
 use crate::consensus::StopReason;
 use anyhow::Context as _;
-use copies::Copies;
+use copies::BlobReplicator;
 use evoring_protocol::transport::Connector;
 use inbox::{Inbox, NodeStatus};
 use leader_thread::{LeaderThread, RunningLeader};
 use log_writer::LogParts;
 use member_file::Membership;
-use peers::{Common, Links, PeerServer};
+use peers::{LinkContext, Links, PeerServer};
 use process_resources::ProcessResources;
 use raft_thread::{RaftParts, RaftThread};
 use recover::recover;
@@ -64,10 +64,10 @@ use std::sync::Arc;
 use std::time::SystemTime;
 use timed_disk::TimedDisk;
 use tokio::sync::{mpsc, oneshot, watch};
-use unused_blobs::Cleaner;
+use unused_blobs::BlobCollector;
 
 /// Capacity of the leader thread's message queue; senders wait when it is full.
-const INBOX: usize = 4_096;
+const INBOX_CAPACITY: usize = 4_096;
 
 /// Runs a coordinator until shutdown is requested.
 ///
@@ -82,13 +82,13 @@ pub async fn run(settings: Settings) -> anyhow::Result<()> {
     let announcement = settings.announce.clone();
     let running = start(settings, resources, own)?;
     let mut server = running.server;
-    let outcome = server.open(running.failure).await;
+    let outcome = server.run(running.failure).await;
     let reason = outcome
         .as_ref()
         .map_or_else(ToString::to_string, Clone::clone);
     tracing::info!(reason, "coordinator shutting down");
     if outcome.is_ok() {
-        server.hand_over().await;
+        server.transfer_leader().await;
     }
     let (folder, events) = server.close().await;
     // Joining waits for at most one sync; nothing is acknowledged after it.
@@ -126,7 +126,7 @@ fn start(
     let disk = TimedDisk::new(&settings.dir, resources.metrics.log_syncs());
     let taken = recover(&settings, own, name, resources.address.clone(), disk)?;
     let is_alone = taken.leader.state().members().len() == 1;
-    let (inbox, messages) = mpsc::channel(INBOX);
+    let (inbox, messages) = mpsc::channel(INBOX_CAPACITY);
     let inbox = Inbox::new(inbox);
     let (failed, failure) = mpsc::channel::<anyhow::Error>(4);
     let (raft, inputs) = raft_inbox::input_channel();
@@ -134,8 +134,8 @@ fn start(
     let runtime = tokio::runtime::Handle::current();
     if settings.own_blobs {
         let connector = Connector::new(&resources.identity)?;
-        let copies = Copies::new(connector, own.id, status_seen.clone());
-        resources.blobs = resources.blobs.with_copies(copies)?;
+        let copies = BlobReplicator::new(connector, own.id, status_seen.clone());
+        resources.blobs = resources.blobs.with_replication(copies)?;
     }
     let log = LogParts {
         store: taken.store,
@@ -144,7 +144,7 @@ fn start(
         metrics: Arc::clone(&resources.metrics),
         snapshot_bytes: taken.snapshot_bytes,
     };
-    let links = Links::new(Common {
+    let links = Links::new(LinkContext {
         connector: Connector::new(&resources.identity)?,
         group: own.group,
         id: own.id,
@@ -178,7 +178,7 @@ fn start(
     };
     let leader = leader_parts.start(failed)?;
     if let Some(folder) = resources.blobs.folder() {
-        let cleaner = Cleaner {
+        let cleaner = BlobCollector {
             folder: folder.to_owned(),
             blobs: resources.blobs.clone(),
             group: own.group,

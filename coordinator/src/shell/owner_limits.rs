@@ -13,7 +13,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Maximum in-flight requests per owner that add work. Their memory cost is known only once they
 /// are applied: a few bytes can request a million items.
-const ADDITIONS: usize = 4;
+const MAX_CONCURRENT_ADDITIONS: usize = 4;
 
 /// Upload volume and in-flight additions of each owner.
 #[derive(Debug, Default)]
@@ -46,7 +46,7 @@ impl OwnerLimits {
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner);
             owners.retain(|_, permits| Arc::strong_count(permits) > 1);
-            let new = || Arc::new(Semaphore::new(ADDITIONS));
+            let new = || Arc::new(Semaphore::new(MAX_CONCURRENT_ADDITIONS));
             Arc::clone(owners.entry(owner).or_insert_with(new))
         };
         permits.acquire_owned().await.ok()
@@ -100,7 +100,9 @@ mod tests {
     fn additions_wait_by_owner() {
         let limits = OwnerLimits::default();
         let add = |owner: &str| limits.addition(owner.to_owned()).now_or_never().flatten();
-        let mut held: Vec<_> = (0..ADDITIONS).map(|_| add("alice").unwrap()).collect();
+        let mut held: Vec<_> = (0..MAX_CONCURRENT_ADDITIONS)
+            .map(|_| add("alice").unwrap())
+            .collect();
         assert!(add("alice").is_none() && add("bob").is_some());
         held.pop();
         assert!(add("alice").is_some());
@@ -109,7 +111,7 @@ mod tests {
     /// One owner can fill half of the free space, whether or not the size is declared. A second
     /// owner gets half of the rest, and the first can upload again after a day.
     #[test]
-    fn nobody_fills_the_disk() {
+    fn one_owner_cannot_fill_the_disk() {
         const MB: u64 = 1_000_000;
         let limits = OwnerLimits::default();
         let mut free = 1_000 * MB;

@@ -17,9 +17,9 @@ pub(super) enum Kind {
     /// Manages workers, coordinators, credentials or quotas.
     Manage,
     /// Views jobs and workers.
-    Look,
+    View,
     /// Views the status of the coordinators, or renews the client's own certificate.
-    Ask,
+    Status,
     /// Uploads a blob.
     Upload,
     /// Downloads a blob by its digest.
@@ -33,14 +33,14 @@ impl Kind {
             ClientRequest::Cancel { job }
             | ClientRequest::SetPriority { job, .. }
             | ClientRequest::Label { job, .. }
-            | ClientRequest::Tell { job, .. }
-            | ClientRequest::Listen { job, .. } => Self::Change(*job),
+            | ClientRequest::SendToJob { job, .. }
+            | ClientRequest::Subscribe { job, .. } => Self::Change(*job),
             ClientRequest::Logs { job, .. } => Self::Read(*job),
             ClientRequest::AddMember { .. }
             | ClientRequest::RemoveMember { .. }
             | ClientRequest::TransferLeadership
             | ClientRequest::Drain { .. }
-            | ClientRequest::MakeToken { .. }
+            | ClientRequest::CreateToken { .. }
             | ClientRequest::AssignToken { .. }
             | ClientRequest::RevokeToken { .. }
             | ClientRequest::Revoke { .. }
@@ -53,11 +53,11 @@ impl Kind {
             | ClientRequest::Events { .. }
             | ClientRequest::Workers
             | ClientRequest::Owners
-            | ClientRequest::Access => Self::Look,
+            | ClientRequest::Access => Self::View,
             ClientRequest::Status | ClientRequest::Cluster | ClientRequest::Renew { .. } => {
-                Self::Ask
+                Self::Status
             }
-            ClientRequest::Store { .. } | ClientRequest::Piece(_) => Self::Upload,
+            ClientRequest::Upload { .. } | ClientRequest::UploadChunk(_) => Self::Upload,
             ClientRequest::Blob { .. } => Self::Download,
         }
     }
@@ -70,12 +70,12 @@ impl Kind {
             Role::Submitter => self != Self::Manage,
             Role::Viewer => matches!(
                 self,
-                Self::Read(_) | Self::Look | Self::Ask | Self::Download
+                Self::Read(_) | Self::View | Self::Status | Self::Download
             ),
             Role::Worker | Role::Coordinator => {
-                matches!(self, Self::Ask | Self::Upload | Self::Download)
+                matches!(self, Self::Status | Self::Upload | Self::Download)
             }
-            Role::Newcomer => false,
+            Role::Unauthenticated => false,
         }
     }
 
@@ -111,26 +111,26 @@ pub(super) fn check_role(role: Role, request: &ClientRequest) -> Result<(), Remo
 
 /// The jobs that a client may modify and read the output of.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Reach {
+pub(super) enum JobScope {
     /// All jobs.
     All,
     /// The jobs of this owner.
-    Of(String),
+    OwnedBy(String),
 }
 
-impl Reach {
+impl JobScope {
     /// Returns whether a job of `owner` is in scope.
-    pub(super) fn has(&self, owner: Option<&str>) -> bool {
+    pub(super) fn contains(&self, owner: Option<&str>) -> bool {
         match self {
             Self::All => true,
-            Self::Of(own) => owner == Some(own),
+            Self::OwnedBy(own) => owner == Some(own),
         }
     }
 
     /// Returns whether the output of a job of `owner` may be read. Jobs submitted by operators are
     /// readable by all.
-    pub(super) fn reads(&self, owner: Option<&str>) -> bool {
-        owner.is_none() || self.has(owner)
+    pub(super) fn can_read(&self, owner: Option<&str>) -> bool {
+        owner.is_none() || self.contains(owner)
     }
 
     /// Checks that a request of this kind is allowed for a job of `owner`.
@@ -143,8 +143,10 @@ impl Reach {
         job: JobId,
         owner: Option<&str>,
     ) -> Result<(), RemoteError> {
-        let Self::Of(own) = self else { return Ok(()) };
-        if self.has(owner) || matches!(kind, Kind::Read(_)) && self.reads(owner) {
+        let Self::OwnedBy(own) = self else {
+            return Ok(());
+        };
+        if self.contains(owner) || matches!(kind, Kind::Read(_)) && self.can_read(owner) {
             return Ok(());
         }
         let owner = owner.unwrap_or("the operators");
@@ -195,12 +197,12 @@ mod tests {
                 value: text(),
                 request: RequestKey([0; 16]),
             },
-            R::Label { .. } => R::Tell {
+            R::Label { .. } => R::SendToJob {
                 job,
                 message: Vec::new(),
             },
-            R::Tell { .. } => R::Listen { job, after: 0 },
-            R::Listen { .. } => R::Logs { job, follow: false },
+            R::SendToJob { .. } => R::Subscribe { job, after: 0 },
+            R::Subscribe { .. } => R::Logs { job, follow: false },
             R::Logs { .. } => R::Jobs,
             R::Jobs => R::Show { job },
             R::Show { .. } => R::Explain { job },
@@ -209,7 +211,7 @@ mod tests {
             R::Curves { .. } => R::Events {
                 from: 1,
                 follow: false,
-                of: None,
+                cursor: None,
             },
             R::Events { .. } => R::Workers,
             R::Workers => R::Owners,
@@ -219,9 +221,9 @@ mod tests {
             R::Cluster => R::Renew {
                 public_key: Vec::new(),
             },
-            R::Renew { .. } => R::Store { digest, bytes: 1 },
-            R::Store { .. } => R::Piece(Vec::new()),
-            R::Piece(_) => R::Blob { digest },
+            R::Renew { .. } => R::Upload { digest, bytes: 1 },
+            R::Upload { .. } => R::UploadChunk(Vec::new()),
+            R::UploadChunk(_) => R::Blob { digest },
             R::Blob { .. } => R::Drain {
                 worker: WorkerId::new("w").unwrap(),
                 is_drained: true,
@@ -232,13 +234,13 @@ mod tests {
             },
             R::AddMember { .. } => R::RemoveMember { id: 1 },
             R::RemoveMember { .. } => R::TransferLeadership,
-            R::TransferLeadership => R::MakeToken {
+            R::TransferLeadership => R::CreateToken {
                 secret: digest,
                 role: Role::Worker,
                 uses: None,
                 lifetime_ms: 1,
             },
-            R::MakeToken { .. } => R::AssignToken {
+            R::CreateToken { .. } => R::AssignToken {
                 secret: digest,
                 owner: text(),
             },
@@ -302,8 +304,8 @@ mod tests {
                         .is_none_or(|error| error.code == ErrorCode::Forbidden)
                 );
                 let reach = match role {
-                    Role::Operator => Reach::All,
-                    _ => Reach::Of("alice".to_owned()),
+                    Role::Operator => JobScope::All,
+                    _ => JobScope::OwnedBy("alice".to_owned()),
                 };
                 let kind = Kind::of(&request);
                 let may = |owner| match kind.job() {
@@ -320,7 +322,7 @@ mod tests {
                 };
                 assert_eq!(allowed, said, "{role}: {request:?}");
             }
-            let refusal = check_role(Role::Newcomer, &request);
+            let refusal = check_role(Role::Unauthenticated, &request);
             assert!(refusal.is_err());
         }
     }

@@ -2,7 +2,7 @@
 
 use super::blobs::Blobs;
 use super::event_file::EventFile;
-use super::folder::Folder;
+use super::folder::DataDir;
 use super::issuer::Issuer;
 use super::job_logs::JobLogs;
 use super::member_file::{self, Membership};
@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 /// Sockets, files and shared handles of the coordinator process.
 pub(super) struct ProcessResources {
     /// The locked data directory.
-    pub folder: Folder,
+    pub folder: DataDir,
     pub identity: Identity,
     pub issuer: Issuer,
     pub metrics: Arc<Metrics>,
@@ -30,14 +30,14 @@ pub(super) struct ProcessResources {
     pub listener: Listener,
     pub http: HttpServer,
     /// Resolves with the reason when shutdown is requested.
-    pub end: oneshot::Receiver<String>,
+    pub shutdown: oneshot::Receiver<String>,
     /// Address at which peers reach this coordinator.
     pub address: String,
 }
 
 impl ProcessResources {
     pub(super) async fn open(settings: &Settings) -> anyhow::Result<Self> {
-        let folder = Folder::open(&settings.dir)?;
+        let folder = DataDir::open(&settings.dir)?;
         let identity = Identity::load(&settings.identity).with_context(|| {
             format!(
                 "cannot load the identity in {}",
@@ -57,8 +57,8 @@ impl ProcessResources {
         let kept = settings.dir.join("http");
         let pages = http::router(Arc::clone(&metrics));
         let http = HttpServer::start(settings.http, &kept, own_name, pages).await?;
-        metrics.serves_at(http.address());
-        let end = lifeline::end(settings.lifeline_fd)?;
+        metrics.set_http_address(http.address());
+        let end = lifeline::shutdown_signal(settings.lifeline_fd)?;
         Ok(Self {
             folder,
             identity,
@@ -69,7 +69,7 @@ impl ProcessResources {
             logs,
             listener,
             http,
-            end,
+            shutdown: end,
             address,
         })
     }
@@ -90,7 +90,7 @@ impl ProcessResources {
         let (listen, http) = (self.listener.local_addr(), self.http.address());
         self.folder.announce(&settings.announce, listen, http)?;
         tracing::info!(address = self.address, "waiting to join a group");
-        joining::wait(&mut self.listener, &settings.dir, &mut self.end).await
+        joining::wait(&mut self.listener, &settings.dir, &mut self.shutdown).await
     }
 }
 

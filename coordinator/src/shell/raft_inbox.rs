@@ -11,13 +11,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 
 /// Inputs that wait for the thread, besides those from other coordinators. The leader thread has at
-/// most [`crate::leader::IN_FLIGHT`] proposals out and gives one answer to each batch of entries; questions
+/// most [`crate::leader::MAX_IN_FLIGHT`] proposals out and gives one answer to each batch of entries; questions
 /// are bounded by the request_limits of clients; so this is never full.
 pub(super) const QUEUE: usize = 16_384;
 /// Maximum number of queued peer messages. Further ones are dropped, which Raft tolerates.
-pub(super) const PEER_MESSAGES: usize = 4_096;
+pub(super) const MAX_PEER_MESSAGES: usize = 4_096;
 /// Maximum bytes of queued peer messages.
-pub(super) const PEER_BYTES: usize = 64 << 20;
+pub(super) const MAX_PEER_BYTES: usize = 64 << 20;
 
 /// An input to the Raft thread.
 #[derive(Debug)]
@@ -75,7 +75,7 @@ pub(super) struct Waiting {
 
 /// Creates the input channel of the Raft thread.
 pub(super) fn input_channel() -> (RaftSender, Receiver<Input>) {
-    let (sender, inputs) = sync_channel(QUEUE + PEER_MESSAGES);
+    let (sender, inputs) = sync_channel(QUEUE + MAX_PEER_MESSAGES);
     let waiting = Arc::default();
     (RaftSender { sender, waiting }, inputs)
 }
@@ -96,8 +96,8 @@ impl RaftSender {
     /// it on every connection.
     pub(super) fn address(&self, id: u64, name: String, address: String) {
         let messages = self.waiting.messages.fetch_add(1, Ordering::Relaxed);
-        if messages >= PEER_MESSAGES {
-            return self.taken(0);
+        if messages >= MAX_PEER_MESSAGES {
+            return self.release(0);
         }
         self.send(Input::Address { id, name, address });
     }
@@ -109,8 +109,8 @@ impl RaftSender {
         let all = waiting.bytes.fetch_add(bytes, Ordering::Relaxed);
         // Snapshots are rare and may exceed the byte limit on their own.
         let is_snapshot = message.snapshot.is_some();
-        if messages >= PEER_MESSAGES || (all + bytes > PEER_BYTES && !is_snapshot) {
-            self.taken(bytes);
+        if messages >= MAX_PEER_MESSAGES || (all + bytes > MAX_PEER_BYTES && !is_snapshot) {
+            self.release(bytes);
             tracing::debug!(from, "inbound peer message dropped: queue full");
             return;
         }
@@ -122,7 +122,7 @@ impl RaftSender {
         });
     }
 
-    pub(super) fn taken(&self, bytes: usize) {
+    pub(super) fn release(&self, bytes: usize) {
         self.waiting.messages.fetch_sub(1, Ordering::Relaxed);
         self.waiting.bytes.fetch_sub(bytes, Ordering::Relaxed);
     }

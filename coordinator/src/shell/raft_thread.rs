@@ -3,11 +3,11 @@
 
 use super::guarded;
 use super::inbox::Inbox;
-use super::log_writer::{Job, LogWriter};
+use super::log_writer::{LogRequest, LogWriter};
 use super::metrics::Metrics;
-use super::peers::{Complaints, Links, Outgoing};
+use super::peers::{Links, Outgoing, WarningLimiter};
 use super::raft_inbox::{Input, RaftSender, Waiting};
-use crate::consensus::{Action, Consensus, Event, Goal, Rejection, StopReason, TICK_MS};
+use crate::consensus::{Action, Consensus, DesiredMember, Event, Rejection, StopReason, TICK_MS};
 use crate::leader::{self, GroupReport};
 use crate::scheduler::{HEARTBEAT_MS, LOST_MS};
 use crate::state::Member;
@@ -26,16 +26,16 @@ use tokio::sync::mpsc;
 /// Interval between Raft ticks.
 const TICK: Duration = Duration::from_millis(TICK_MS);
 /// Maximum number of missed ticks replayed after a pause; more would trigger a needless election.
-const LATE_TICKS: u32 = 4;
+const MAX_CATCH_UP_TICKS: u32 = 4;
 /// A gap this long means that the process itself was paused. That must not be mistaken for silence
 /// of the workers, which send a heartbeat every [`HEARTBEAT_MS`] and are declared lost after
 /// [`LOST_MS`].
-const PAUSE: Duration = Duration::from_millis(LOST_MS - 2 * HEARTBEAT_MS);
+const PAUSE_THRESHOLD: Duration = Duration::from_millis(LOST_MS - 2 * HEARTBEAT_MS);
 /// Ticks between group reports to the leader thread. A change of leader or membership is reported
 /// immediately.
 const REPORT_TICKS: u64 = 10;
 /// Maximum number of inputs handled in one batch.
-const INPUTS_AT_ONCE: usize = 256;
+const MAX_BATCH_INPUTS: usize = 256;
 /// Handle to the running Raft thread.
 #[derive(Debug)]
 pub(super) struct RaftThread {
@@ -91,11 +91,11 @@ struct EventLoop {
     parts: RaftParts,
     waiting: Arc<Waiting>,
     /// Events buffered until the leader thread's queue has capacity.
-    told: VecDeque<leader::Event>,
+    outbox: VecDeque<leader::Event>,
     /// Peers for which a message was dropped; they are reported as unreachable so that Raft probes
     /// them again.
     lost: BTreeSet<u64>,
-    complaints: Complaints,
+    complaints: WarningLimiter,
     ticks: u64,
     /// Durable Raft configuration that was last reported to the leader thread.
     reported: ConfState,
@@ -106,9 +106,9 @@ impl EventLoop {
         Self {
             parts,
             waiting,
-            told: VecDeque::new(),
+            outbox: VecDeque::new(),
             lost: BTreeSet::new(),
-            complaints: Complaints::default(),
+            complaints: WarningLimiter::default(),
             ticks: 0,
             reported: ConfState::default(),
         }
@@ -118,7 +118,7 @@ impl EventLoop {
         let mut next_tick = Instant::now() + TICK;
         let mut last_seen = Instant::now();
         let members = self.parts.members.clone();
-        self.take(Input::Members(members))?;
+        self.handle_input(Input::Members(members))?;
         self.report();
         if self.parts.campaigns {
             self.feed(Event::Campaign)?;
@@ -129,14 +129,14 @@ impl EventLoop {
             // Detect a pause before handling input: the leader thread may already have proposed
             // dropping workers that only seem lost.
             let paused = std::mem::replace(&mut last_seen, Instant::now()).elapsed();
-            if paused > PAUSE {
+            if paused > PAUSE_THRESHOLD {
                 tracing::warn!(?paused, "process was paused");
                 self.feed(Event::Paused)?;
             }
             match received {
                 Ok(Input::Stop) => break,
                 Ok(input) => {
-                    if !self.take_all(input, inputs)? {
+                    if !self.handle_batch(input, inputs)? {
                         break;
                     }
                 }
@@ -147,10 +147,10 @@ impl EventLoop {
             if now >= next_tick {
                 self.tick()?;
                 // Limit the ticks replayed after a pause.
-                next_tick =
-                    (next_tick + TICK).max(now.checked_sub(TICK * LATE_TICKS).unwrap_or(now));
+                next_tick = (next_tick + TICK)
+                    .max(now.checked_sub(TICK * MAX_CATCH_UP_TICKS).unwrap_or(now));
             }
-            self.tell_waiting()?;
+            self.flush_outbox()?;
         }
         self.parts.log.join();
         Ok(())
@@ -178,11 +178,11 @@ impl EventLoop {
             progress: consensus.progress(),
         };
         self.reported = report.membership.clone();
-        self.tell(leader::Event::Group(Box::new(report)));
+        self.notify_leader(leader::Event::Group(Box::new(report)));
     }
 
     /// Handles `first` and the inputs queued behind it. Returns `false` on shutdown.
-    fn take_all(&mut self, first: Input, inputs: &Receiver<Input>) -> anyhow::Result<bool> {
+    fn handle_batch(&mut self, first: Input, inputs: &Receiver<Input>) -> anyhow::Result<bool> {
         let mut events = Vec::new();
         let mut next = Some(first);
         let mut taken = 0;
@@ -202,10 +202,10 @@ impl EventLoop {
                 }
                 other => {
                     self.feed_all(std::mem::take(&mut events))?;
-                    self.take(other)?;
+                    self.handle_input(other)?;
                 }
             }
-            next = (taken < INPUTS_AT_ONCE)
+            next = (taken < MAX_BATCH_INPUTS)
                 .then(|| inputs.try_recv().ok())
                 .flatten();
         }
@@ -213,7 +213,7 @@ impl EventLoop {
         Ok(true)
     }
 
-    fn take(&mut self, input: Input) -> anyhow::Result<()> {
+    fn handle_input(&mut self, input: Input) -> anyhow::Result<()> {
         match input {
             Input::Core(_) | Input::Peer { .. } | Input::Stop => Ok(()),
             Input::Address { id, name, address } => {
@@ -224,7 +224,7 @@ impl EventLoop {
             Input::Members(members) => {
                 let goals = members.iter().map(|(&id, member)| {
                     let may_vote = member.has_joined;
-                    (id, Goal { may_vote })
+                    (id, DesiredMember { may_vote })
                 });
                 let goals = goals.collect();
                 self.parts.links.set_members(&members);
@@ -267,16 +267,18 @@ impl EventLoop {
         for action in actions {
             match action {
                 Action::Persist { token, write } => {
-                    self.parts.log.send(Job::Write(token, Box::new(write)));
+                    self.parts
+                        .log
+                        .send(LogRequest::Write(token, Box::new(write)));
                 }
                 Action::Send(message) => self.send(&message),
                 Action::SendSnapshot(message) => {
-                    self.parts.log.send(Job::ReadSnapshot(message));
+                    self.parts.log.send(LogRequest::ReadSnapshot(message));
                 }
-                Action::WantSnapshot { index } => {
-                    self.tell(leader::Event::SnapshotWanted { index });
+                Action::RequestSnapshot { index } => {
+                    self.notify_leader(leader::Event::SnapshotRequested { index });
                 }
-                Action::Apply(entries) => self.tell(leader::Event::Committed(entries)),
+                Action::Apply(entries) => self.notify_leader(leader::Event::Committed(entries)),
                 Action::Install { index, term, data } => {
                     tracing::info!(
                         index,
@@ -284,12 +286,14 @@ impl EventLoop {
                         bytes = data.len(),
                         "installing snapshot from the leader"
                     );
-                    self.tell(leader::Event::Installed { index, term, data });
+                    self.notify_leader(leader::Event::Installed { index, term, data });
                 }
                 Action::ReadReady { token, index } => {
-                    self.tell(leader::Event::ReadReady { token, index });
+                    self.notify_leader(leader::Event::ReadReady { token, index });
                 }
-                Action::ReadFailed { token } => self.tell(leader::Event::ReadFailed { token }),
+                Action::ReadFailed { token } => {
+                    self.notify_leader(leader::Event::ReadFailed { token })
+                }
                 Action::Membership(membership) => {
                     tracing::info!(?membership, "membership changed");
                     let members = &self.parts.members;
@@ -307,15 +311,15 @@ impl EventLoop {
                     if leader.is_some() {
                         self.parts.metrics.leader_changed();
                     }
-                    self.tell(leader::Event::Leader(leader));
+                    self.notify_leader(leader::Event::Leader(leader));
                     self.report();
                 }
                 Action::Rejected(rejection) => self.rejected(&rejection),
                 Action::Stop(reason) => return Err(reason.into()),
-                Action::Elected { term } => self.tell(leader::Event::Elected { term }),
-                Action::SteppedDown => self.tell(leader::Event::SteppedDown),
+                Action::Elected { term } => self.notify_leader(leader::Event::Elected { term }),
+                Action::SteppedDown => self.notify_leader(leader::Event::SteppedDown),
                 Action::Refused { token, reason } => {
-                    self.tell(leader::Event::Refused { token, reason });
+                    self.notify_leader(leader::Event::Refused { token, reason });
                 }
             }
         }
@@ -325,7 +329,7 @@ impl EventLoop {
     fn rejected(&mut self, rejection: &Rejection) {
         self.parts.metrics.rejected();
         let from = rejection.sender().unwrap_or(0);
-        let Some(unsaid) = self.complaints.may_complain(from, Instant::now()) else {
+        let Some(unsaid) = self.complaints.try_warn(from, Instant::now()) else {
             return;
         };
         let member = self.parts.members.get(&from);
@@ -378,17 +382,17 @@ impl EventLoop {
         }
     }
 
-    fn tell(&mut self, event: leader::Event) {
-        self.told.push_back(event);
+    fn notify_leader(&mut self, event: leader::Event) {
+        self.outbox.push_back(event);
     }
 
     /// Delivers buffered events until the leader thread's queue is full.
-    fn tell_waiting(&mut self) -> anyhow::Result<()> {
-        while let Some(event) = self.told.pop_front() {
-            match self.parts.inbox.try_first(event)? {
+    fn flush_outbox(&mut self) -> anyhow::Result<()> {
+        while let Some(event) = self.outbox.pop_front() {
+            match self.parts.inbox.try_send_priority(event)? {
                 None => {}
                 Some(event) => {
-                    self.told.push_front(*event);
+                    self.outbox.push_front(*event);
                     return Ok(());
                 }
             }

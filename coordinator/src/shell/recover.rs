@@ -4,13 +4,13 @@ use super::member_file::{self, Membership};
 use super::random;
 use super::settings::Settings;
 use super::timed_disk::TimedDisk;
-use crate::consensus::{Consensus, NodeConfig, first_write};
-use crate::leader::{CoordinatorCore, LeaderConfig, Secrets};
+use crate::consensus::{Consensus, NodeConfig, bootstrap_write};
+use crate::leader::{CoordinatorCore, LeaderConfig, SecretGenerator};
 use crate::state::{NEWEST_RECORDS, State, TEST_NEXT_RECORDS};
-use crate::storage::{LogStore, RedbStore, Stored};
+use crate::storage::{LogStore, RedbStore, StoredLog};
 use anyhow::Context as _;
 use evoring_protocol::peer::GroupId;
-use evoring_protocol::worker::BLOBS_BY_COORDINATORS;
+use evoring_protocol::worker::COORDINATOR_BLOB_STORE;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -37,16 +37,16 @@ pub(super) fn create(folder: &Path) -> anyhow::Result<Membership> {
 
 /// Writes the initial log of a group's first member. Also runs if an interrupted start left the log
 /// empty.
-fn found(
+fn bootstrap_log(
     store: &mut RedbStore,
     settings: &Settings,
     own: Membership,
     name: &str,
     address: &str,
 ) -> anyhow::Result<()> {
-    let mut state = State::of_new_group(own.group, name.to_owned(), address.to_owned());
+    let mut state = State::bootstrap(own.group, name.to_owned(), address.to_owned());
     hold(&mut state, settings);
-    store.write(&first_write(own.id, state.encode()))?;
+    store.write(&bootstrap_write(own.id, state.encode()))?;
     Ok(())
 }
 
@@ -68,8 +68,8 @@ pub(super) fn recover(
 ) -> anyhow::Result<Recovered> {
     let mut store = RedbStore::open_on(Arc::new(disk))?;
     let mut stored = store.load()?;
-    if own.id == FOUNDER && stored == Stored::default() {
-        found(&mut store, settings, own, &name, &address)?;
+    if own.id == FOUNDER && stored == StoredLog::default() {
+        bootstrap_log(&mut store, settings, own, &name, &address)?;
         stored = store.load()?;
     }
     let mut state = match &stored.snapshot {
@@ -101,7 +101,7 @@ pub(super) fn recover(
     let leader = LeaderConfig {
         process: std::process::id(),
         blobs: match settings.own_blobs {
-            true => BLOBS_BY_COORDINATORS.to_owned(),
+            true => COORDINATOR_BLOB_STORE.to_owned(),
             false => settings.blobs.clone(),
         },
         id: own.id,
@@ -112,7 +112,7 @@ pub(super) fn recover(
     Ok(Recovered {
         consensus,
         store,
-        leader: CoordinatorCore::new(leader, state, Secrets::new(random()?)),
+        leader: CoordinatorCore::new(leader, state, SecretGenerator::new(random()?)),
         snapshot_bytes,
     })
 }

@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Maximum concurrent requests per class. Each may hold a reply of a few MiB.
-const REQUESTS: usize = 512;
+const MAX_REQUESTS: usize = 512;
 /// Maximum concurrent requests per class and client.
-const REQUESTS_OF_ONE: usize = REQUESTS / 2;
+const MAX_REQUESTS_PER_CLIENT: usize = MAX_REQUESTS / 2;
 
 /// Maximum connections per client; the listener accepts sixteen times as many in total.
-const CONNECTIONS_OF_ONE: usize = 1_024;
+const MAX_CONNECTIONS_PER_CLIENT: usize = 1_024;
 
 /// Class of requests that share a concurrency limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,14 +45,14 @@ impl Class {
             | ClientRequest::AddMember { .. }
             | ClientRequest::RemoveMember { .. }
             | ClientRequest::TransferLeadership
-            | ClientRequest::Tell { .. }
+            | ClientRequest::SendToJob { .. }
             | ClientRequest::Drain { .. }
-            | ClientRequest::MakeToken { .. }
+            | ClientRequest::CreateToken { .. }
             | ClientRequest::AssignToken { .. }
             | ClientRequest::RevokeToken { .. }
             | ClientRequest::Revoke { .. }
             | ClientRequest::SetQuota { .. } => Self::Write,
-            ClientRequest::Store { .. } | ClientRequest::Piece(_) => Self::Upload,
+            ClientRequest::Upload { .. } | ClientRequest::UploadChunk(_) => Self::Upload,
             ClientRequest::Jobs
             | ClientRequest::Show { .. }
             | ClientRequest::Explain { .. }
@@ -66,7 +66,7 @@ impl Class {
             ClientRequest::Logs { .. }
             | ClientRequest::Events { .. }
             | ClientRequest::Follow { .. }
-            | ClientRequest::Listen { .. } => Self::Stream,
+            | ClientRequest::Subscribe { .. } => Self::Stream,
             ClientRequest::Blob { .. } => Self::Download,
         }
     }
@@ -84,10 +84,10 @@ impl Class {
     }
 
     /// Returns the concurrency limits for all clients together and for one client.
-    fn most(self) -> (usize, usize) {
+    fn limits(self) -> (usize, usize) {
         match self {
-            Self::Connection => (usize::MAX, CONNECTIONS_OF_ONE),
-            _ => (REQUESTS, REQUESTS_OF_ONE),
+            Self::Connection => (usize::MAX, MAX_CONNECTIONS_PER_CLIENT),
+            _ => (MAX_REQUESTS, MAX_REQUESTS_PER_CLIENT),
         }
     }
 }
@@ -100,7 +100,7 @@ pub(super) struct RequestLimits(Arc<Mutex<Counts>>);
 #[derive(Debug, Default)]
 struct Counts {
     all: BTreeMap<Class, usize>,
-    of_one: BTreeMap<(Class, Role, String), usize>,
+    per_client: BTreeMap<(Class, Role, String), usize>,
 }
 
 /// Permit for one request or connection, released on drop.
@@ -121,10 +121,10 @@ impl Drop for Permit {
             .all
             .entry(self.client.0)
             .and_modify(|count| *count -= 1);
-        if let Some(count) = counts.of_one.get_mut(&self.client) {
+        if let Some(count) = counts.per_client.get_mut(&self.client) {
             *count -= 1;
             if *count == 0 {
-                counts.of_one.remove(&self.client);
+                counts.per_client.remove(&self.client);
             }
         }
     }
@@ -152,11 +152,11 @@ impl RequestLimits {
     }
 
     fn take(&self, peer: &Peer, class: Class) -> Result<Permit, RemoteError> {
-        let (most, most_of_one) = class.most();
+        let (most, most_of_one) = class.limits();
         let client = (class, peer.role, peer.name.clone());
         let mut counts = lock(&self.0);
         let all = counts.all.get(&class).copied().unwrap_or(0);
-        let own = counts.of_one.get(&client).copied().unwrap_or(0);
+        let own = counts.per_client.get(&client).copied().unwrap_or(0);
         let problem = match () {
             () if own >= most_of_one => Some(format!("{own} {} from this client", class.name())),
             () if all >= most => Some(format!("{all} {}", class.name())),
@@ -167,7 +167,7 @@ impl RequestLimits {
             return Err(RemoteError::new(ErrorCode::Busy, message));
         }
         *counts.all.entry(class).or_default() += 1;
-        *counts.of_one.entry(client.clone()).or_default() += 1;
+        *counts.per_client.entry(client.clone()).or_default() += 1;
         let counts = Arc::clone(&self.0);
         Ok(Permit { counts, client })
     }
@@ -181,7 +181,7 @@ mod tests {
     // Exhausting one request class does not affect the others, one client cannot exhaust a class,
     // and requests over a limit get a retryable error.
     #[test]
-    fn nobody_blocks_the_others() {
+    fn classes_and_clients_are_isolated() {
         let job = JobId(1);
         let follow = ClientRequest::Follow { job };
         let cancel = ClientRequest::Cancel { job };
@@ -198,11 +198,11 @@ mod tests {
                 std::iter::from_fn(|| limits.enter(peer, full).ok()).collect()
             };
             let held = take(&alice);
-            assert_eq!(held.len(), REQUESTS_OF_ONE);
+            assert_eq!(held.len(), MAX_REQUESTS_PER_CLIENT);
             let error = limits.enter(&alice, full).unwrap_err();
             assert!(error.code == ErrorCode::Busy && error.code.can_retry());
             let others = take(&bob);
-            assert_eq!(held.len() + others.len(), REQUESTS);
+            assert_eq!(held.len() + others.len(), MAX_REQUESTS);
             for request in all {
                 let is_let_in = limits.enter(&carol, request).is_ok();
                 assert_eq!(is_let_in, request != full, "{full:?}");
@@ -210,9 +210,9 @@ mod tests {
             drop(held);
             assert!(limits.enter(&alice, full).is_ok());
             drop(others);
-            assert!(lock(&limits.0).of_one.is_empty());
+            assert!(lock(&limits.0).per_client.is_empty());
             let held: Vec<Permit> = std::iter::from_fn(|| limits.connect(&alice).ok()).collect();
-            assert_eq!(held.len(), CONNECTIONS_OF_ONE);
+            assert_eq!(held.len(), MAX_CONNECTIONS_PER_CLIENT);
             assert!(limits.connect(&bob).is_ok() && limits.enter(&alice, full).is_ok());
         }
     }

@@ -2,7 +2,7 @@
 
 use super::clients::{self, Clients};
 use super::event_file::EventFile;
-use super::folder::Folder;
+use super::folder::DataDir;
 use super::inbox::{Inbox, Message};
 use super::log_limit::LogLimit;
 use super::owner_limits::OwnerLimits;
@@ -11,7 +11,7 @@ use super::process_resources::ProcessResources;
 use super::request_limits::RequestLimits;
 use super::settings::Settings;
 use super::{spans, workers};
-use crate::leader::{Denial, Question};
+use crate::leader::{Denial, Query};
 use crate::scheduler::ConnectionId;
 use evoring_protocol::codec::FrameKind;
 use evoring_protocol::transport::{Connection, Receiver, Role, Sender};
@@ -23,13 +23,13 @@ use tokio::sync::{mpsc, watch};
 use tracing::Instrument as _;
 
 /// Interval at which a starting coordinator polls for a leader.
-const OFFICE_INTERVAL: Duration = Duration::from_millis(2);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Time that a stopping leader waits for the leadership transfer.
 const HAND_OVER: Duration = Duration::from_secs(1);
 /// Time limit for a worker or coordinator to send on its first stream.
-const FIRST_STREAM: Duration = Duration::from_secs(10);
+const FIRST_STREAM_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of worker connections held back until the announcement is written.
-const EARLY_WORKERS: usize = 16_384;
+const MAX_PENDING_WORKERS: usize = 16_384;
 
 /// The QUIC server for workers, clients and peers.
 pub(super) struct Server {
@@ -46,9 +46,9 @@ pub(super) struct Server {
 static REFUSED: LogLimit = LogLimit::new();
 
 /// Holds a worker's connection until the announcement is written, and prunes closed ones.
-fn keep(early: &mut Vec<Connection>, connection: Connection) {
+fn hold_worker(early: &mut Vec<Connection>, connection: Connection) {
     early.retain(|connection| !connection.is_closed());
-    if early.len() < EARLY_WORKERS {
+    if early.len() < MAX_PENDING_WORKERS {
         early.push(connection);
     } else {
         connection.close("this coordinator is becoming the leader; reconnect");
@@ -86,7 +86,7 @@ impl Server {
     }
 
     /// Accepts connections until shutdown and returns the shutdown reason.
-    pub(super) async fn open(
+    pub(super) async fn run(
         &mut self,
         mut failure: mpsc::Receiver<anyhow::Error>,
     ) -> anyhow::Result<String> {
@@ -102,15 +102,15 @@ impl Server {
         loop {
             tokio::select! {
                 biased;
-                reason = &mut self.resources.end => return Ok(reason.unwrap_or_else(|_| "the signal handler task exited".to_owned())),
+                reason = &mut self.resources.shutdown => return Ok(reason.unwrap_or_else(|_| "the signal handler task exited".to_owned())),
                 error = failure.recv() => return Err(error.unwrap_or_else(|| anyhow::anyhow!("a coordinator thread exited"))),
-                () = until_led(&self.peer_server.inbox), if !is_announced => {
+                () = wait_for_leader(&self.peer_server.inbox), if !is_announced => {
                     is_announced = true;
                     self.announce()?;
                     early.drain(..).for_each(|connection| self.serve(connection));
                 }
                 accepted = self.resources.listener.accept() => match accepted {
-                    Some(Ok(connection)) if !is_announced && connection.peer().role == Role::Worker => keep(&mut early, connection),
+                    Some(Ok(connection)) if !is_announced && connection.peer().role == Role::Worker => hold_worker(&mut early, connection),
                     Some(Ok(connection)) => self.serve(connection),
                     Some(Err(error)) => {
                         if let Some(left_out) = REFUSED.enter() {
@@ -145,7 +145,7 @@ impl Server {
         };
         let (id, peer) = (self.peer_server.inbox.connection(), connection.peer());
         let span = spans::connection(id, peer.role, &peer.name, connection.remote_address());
-        let served = self.served(id, connection.clone());
+        let served = self.handler(id, connection.clone());
         let task = async move {
             tracing::debug!("connection accepted");
             let _permit = permit;
@@ -167,14 +167,14 @@ impl Server {
         tokio::spawn(task.instrument(span));
     }
 
-    fn served(&self, id: ConnectionId, connection: Connection) -> BoxFuture<'static, ()> {
+    fn handler(&self, id: ConnectionId, connection: Connection) -> BoxFuture<'static, ()> {
         let (stopped, clients) = (self.stop.subscribe(), Arc::clone(&self.clients));
         let peers = self.peer_server.clone();
         match connection.peer().role {
             Role::Submitter | Role::Viewer | Role::Operator => {
                 clients::serve(connection, None, clients, stopped).boxed()
             }
-            Role::Newcomer => {
+            Role::Unauthenticated => {
                 let issuer = self.resources.issuer.clone();
                 issuer.serve(connection, peers.inbox, peers.status).boxed()
             }
@@ -197,13 +197,13 @@ impl Server {
 
     /// Transfers leadership before shutdown, so that the group need not wait for an election
     /// timeout.
-    pub(super) async fn hand_over(&self) {
+    pub(super) async fn transfer_leader(&self) {
         let mut status = self.peer_server.status.clone();
         let is_needed = {
             let status = status.borrow();
             status.is_elected && status.members.len() > 1
         };
-        if is_needed && self.peer_server.inbox.send(Message::HandOver).await {
+        if is_needed && self.peer_server.inbox.send(Message::TransferLeader).await {
             let handed = status.wait_for(|status| !status.is_elected);
             match tokio::time::timeout(HAND_OVER, handed).await {
                 Ok(Ok(_)) => tracing::info!("leadership transferred"),
@@ -218,7 +218,7 @@ impl Server {
 
     /// Closes all connections and stops the leader thread. Returns the locked data directory and
     /// the event file, which the caller must close.
-    pub(super) async fn close(self) -> (Folder, EventFile) {
+    pub(super) async fn close(self) -> (DataDir, EventFile) {
         self.stop.send_replace(true);
         self.resources
             .listener
@@ -238,15 +238,17 @@ async fn first_stream(connection: &Connection) -> Option<((Sender, Receiver), u8
         let kind = receiver.next_kind().await.ok()??;
         Some(((sender, receiver), kind))
     };
-    tokio::time::timeout(FIRST_STREAM, first).await.ok()?
+    tokio::time::timeout(FIRST_STREAM_TIMEOUT, first)
+        .await
+        .ok()?
 }
 
 /// Waits until this coordinator is the leader or knows the leader.
-async fn until_led(inbox: &Inbox) {
+async fn wait_for_leader(inbox: &Inbox) {
     loop {
-        match inbox.ask(Question::Leadership).await {
+        match inbox.query(Query::Leadership).await {
             Ok(_) | Err(Denial::NotLeader(Some(_))) => return,
-            Err(_) => tokio::time::sleep(OFFICE_INTERVAL).await,
+            Err(_) => tokio::time::sleep(LEADER_POLL_INTERVAL).await,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! A disk wrapper that measures sync latency, since the stores themselves have no clock.
 
-use crate::storage::{Disk, DiskFile, LOG_FILE, OpenAs, RealDisk};
+use crate::storage::{Disk, DiskFile, LOG_FILE, OpenMode, RealDisk};
 use prometheus::Histogram;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ impl TimedDisk {
 }
 
 impl Disk for TimedDisk {
-    fn open(&self, name: &str, open_as: OpenAs) -> io::Result<Box<dyn DiskFile>> {
+    fn open(&self, name: &str, open_as: OpenMode) -> io::Result<Box<dyn DiskFile>> {
         let file = self.disk.open(name, open_as)?;
         if name != LOG_FILE {
             return Ok(file);
@@ -95,7 +95,7 @@ impl DiskFile for TimedFile {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::consensus::first_write;
+    use crate::consensus::bootstrap_write;
     use crate::storage::{LogStore as _, RedbStore};
     use prometheus::HistogramOpts;
     use std::sync::Arc;
@@ -110,7 +110,7 @@ mod tests {
         let disk = TimedDisk::new(folder.path(), syncs.clone());
         let mut store = RedbStore::open_on(Arc::new(disk)).unwrap();
         let before = syncs.get_sample_count();
-        store.write(&first_write(1, vec![1])).unwrap();
+        store.write(&bootstrap_write(1, vec![1])).unwrap();
         assert!(syncs.get_sample_count() > before);
         assert!(syncs.get_sample_sum() <= began.elapsed().as_secs_f64());
         let stored = store.load().unwrap();

@@ -32,7 +32,7 @@ use std::time::{Duration, SystemTime};
 /// Interval between garbage collection passes.
 const INTERVAL: Duration = Duration::from_secs(3600);
 /// Grace period: a file is kept until it is this much older than the replicated state.
-const SPARED: Duration = Duration::from_secs(24 * 3600);
+const GRACE_PERIOD: Duration = Duration::from_secs(24 * 3600);
 /// Nice value of the collector thread (lowest priority).
 const NICE: i32 = 19;
 /// Length of a digest in bytes.
@@ -40,7 +40,7 @@ const DIGEST_BYTES: usize = 32;
 const DIGITS: usize = 2 * DIGEST_BYTES;
 
 /// The blob garbage collector.
-pub(super) struct Cleaner {
+pub(super) struct BlobCollector {
     pub blobs: Blobs,
     /// Directory of the blob store.
     pub folder: PathBuf,
@@ -50,7 +50,7 @@ pub(super) struct Cleaner {
     pub runtime: tokio::runtime::Handle,
 }
 
-impl Cleaner {
+impl BlobCollector {
     /// Starts the collector thread. It is never joined, since it can safely be interrupted at any
     /// point.
     ///
@@ -91,13 +91,13 @@ impl Cleaner {
         self.check_folder()?;
         let naming = self
             .inbox
-            .naming()
+            .blob_references()
             .context("the leader thread has exited")?;
         for artifact in &naming.artifacts {
             // Fetch missing artifacts from peers, because they may reference local blobs.
             self.runtime.block_on(self.blobs.find(*artifact))?;
         }
-        let spared = naming.time.min(SystemTime::now()) - SPARED;
+        let spared = naming.time.min(SystemTime::now()) - GRACE_PERIOD;
         let files = stored_files(&self.folder)?;
         let (mut count, mut bytes) = (0, 0);
         for file in unused(&files, spared, naming.state, text_of) {
@@ -142,7 +142,7 @@ fn unused(
     if files.iter().all(|file| file.modified >= spared) {
         return Vec::new();
     }
-    let names = Names::new(files.iter().filter_map(|file| file.digest));
+    let names = DigestScanner::new(files.iter().filter_map(|file| file.digest));
     let mut used = names.in_bytes(&state);
     // Free the encoded state early; it may be large.
     drop(state);
@@ -180,13 +180,13 @@ fn text_of(file: &StoredFile) -> Option<Vec<u8>> {
 }
 
 /// A set of digests to search for in raw bytes.
-struct Names {
+struct DigestScanner {
     digests: BTreeSet<Digest>,
     /// Prefilter, indexed by two bytes: whether any digest starts with them.
-    beginnings: Vec<bool>,
+    prefixes: Vec<bool>,
 }
 
-impl Names {
+impl DigestScanner {
     fn new(digests: impl Iterator<Item = Digest>) -> Self {
         let digests: BTreeSet<Digest> = digests.collect();
         let mut beginnings = vec![false; 1 << 16];
@@ -195,7 +195,7 @@ impl Names {
         }
         Self {
             digests,
-            beginnings,
+            prefixes: beginnings,
         }
     }
 
@@ -208,7 +208,7 @@ impl Names {
             }
         };
         for window in bytes.windows(DIGEST_BYTES) {
-            if self.beginnings[beginning(window)]
+            if self.prefixes[beginning(window)]
                 && let Ok(digest) = window.try_into()
             {
                 look(Digest(digest));
@@ -255,7 +255,7 @@ fn delete(path: &Path, spared: SystemTime) -> std::io::Result<bool> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::inbox::{Message, Naming};
+    use super::super::inbox::{BlobReferences, Message};
     use super::*;
 
     const GROUP: GroupId = GroupId([1; 16]);
@@ -264,7 +264,7 @@ mod tests {
     struct Bench {
         folder: tempfile::TempDir,
         runtime: tokio::runtime::Runtime,
-        cleaner: Cleaner,
+        cleaner: BlobCollector,
     }
 
     impl Bench {
@@ -273,8 +273,8 @@ mod tests {
             let runtime = tokio::runtime::Runtime::new().unwrap();
             let (sender, mut messages) = tokio::sync::mpsc::channel(1);
             runtime.spawn(async move {
-                while let Some(Message::Naming(reply)) = messages.recv().await {
-                    let naming = Naming {
+                while let Some(Message::BlobReferences(reply)) = messages.recv().await {
+                    let naming = BlobReferences {
                         time: SystemTime::now(),
                         state: named.clone(),
                         artifacts: vec![Digest::of(b"nobody has it")],
@@ -282,7 +282,7 @@ mod tests {
                     reply.send(naming).unwrap();
                 }
             });
-            let cleaner = Cleaner {
+            let cleaner = BlobCollector {
                 blobs: Blobs::open(&format!("file://{}", folder.path().display())).unwrap(),
                 folder: folder.path().to_owned(),
                 group: GROUP,
@@ -318,7 +318,7 @@ mod tests {
     /// Blobs that are referenced (in binary, in hex or through a JSON blob), less than a day old,
     /// or touched by an upload are kept. All other files are deleted, including partial uploads.
     #[test]
-    fn only_old_and_unused_blobs_go() {
+    fn only_old_unreferenced_blobs_are_deleted() {
         let [program, weights] = [b"program", b"weights"].map(|bytes| Digest::of(bytes));
         let answers = format!("{{\"item\":0,\"files\":\"{}\"}}\n", Digest::of(b"files"));
         let named = Digest::of(answers.as_bytes());
@@ -333,7 +333,7 @@ mod tests {
         kept.insert(bench.put(b"recent", 23));
         let broken = bench.folder.path().join(program.blob_path() + "#1");
         std::fs::write(&broken, b"prog").unwrap();
-        let time = SystemTime::now() - 2 * SPARED;
+        let time = SystemTime::now() - 2 * GRACE_PERIOD;
         File::open(&broken).unwrap().set_modified(time).unwrap();
         let has = |bytes| bench.cleaner.blobs.has(weights, bytes);
         assert!(bench.runtime.block_on(has(7)).unwrap());
@@ -350,7 +350,7 @@ mod tests {
         let ages = [(1, true), (47, true), (71, true), (73, false)];
         let blobs = ages.map(|(hours, stays)| (bench.put(&[hours], hours.into()), stays));
         let files = stored_files(bench.folder.path()).unwrap();
-        let spared = SystemTime::now() - 2 * SPARED - SPARED;
+        let spared = SystemTime::now() - 2 * GRACE_PERIOD - GRACE_PERIOD;
         let unused = unused(&files, spared, Vec::new(), text_of);
         let unused: Vec<_> = unused.iter().filter_map(|file| file.digest).collect();
         let gone = blobs.iter().filter(|(_, stays)| !stays);
@@ -360,11 +360,11 @@ mod tests {
     /// A blob touched by an upload after it was selected for deletion is kept, and nothing is
     /// deleted in another cluster's directory.
     #[test]
-    fn found_again_is_kept() {
+    fn touched_blob_is_kept() {
         let bench = Bench::new(Vec::new());
         let digest = bench.put(b"again", 48);
         let path = bench.folder.path().join(digest.blob_path());
-        let spared = SystemTime::now() - SPARED;
+        let spared = SystemTime::now() - GRACE_PERIOD;
         assert!(
             bench
                 .runtime

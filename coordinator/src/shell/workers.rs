@@ -14,11 +14,11 @@ use tokio::task::JoinHandle;
 /// Time limit for the agent's hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// Capacity of the per-worker queue of reports for the leader thread.
-const REPORTS: usize = 64;
+const REPORT_QUEUE_CAPACITY: usize = 64;
 /// Error message for the holder of a revoked certificate.
 pub(super) const REVOKED: &str = "this certificate was revoked; join again with a new token";
 /// Capacity of the per-worker command queue. An agent that lets it fill up is disconnected.
-const COMMANDS: usize = 1_024;
+const COMMAND_QUEUE_CAPACITY: usize = 1_024;
 /// Time that a rejected agent gets to read the reason before the connection is closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -69,17 +69,17 @@ pub(super) async fn serve(
     }
     let reason = tokio::select! {
         biased;
-        _ = stopped.wait_for(|stopped| *stopped) => End::Here("the coordinator is shutting down".to_owned()),
-        reason = closed => End::Here(reason.unwrap_or_else(|_| "the coordinator is shutting down".to_owned())),
-        reason = forward(&mut reports, &inbox, id) => End::There(reason),
-        outcome = writer => End::There(match outcome {
+        _ = stopped.wait_for(|stopped| *stopped) => ClosedBy::Local("the coordinator is shutting down".to_owned()),
+        reason = closed => ClosedBy::Local(reason.unwrap_or_else(|_| "the coordinator is shutting down".to_owned())),
+        reason = forward(&mut reports, &inbox, id) => ClosedBy::Remote(reason),
+        outcome = writer => ClosedBy::Remote(match outcome {
             Ok(Err(error)) => error.to_string(),
             Ok(Ok(())) | Err(_) => "the stream to the agent closed".to_owned(),
         }),
     };
     match reason {
-        End::Here(reason) => finish_and_close(&connection, commands, &reason).await,
-        End::There(reason) => {
+        ClosedBy::Local(reason) => finish_and_close(&connection, commands, &reason).await,
+        ClosedBy::Remote(reason) => {
             let event = Event::Disconnected {
                 connection: id,
                 reason: reason.clone(),
@@ -93,12 +93,12 @@ pub(super) async fn serve(
 /// Waits for the hello, and rejects an agent whose name does not match its certificate.
 async fn greet(connection: &Connection, sender: Sender, receiver: Receiver) -> Option<Session> {
     let peer = connection.peer();
-    let mut reports = receiver.into_queue::<WorkerReport>(REPORTS);
+    let mut reports = receiver.into_queue::<WorkerReport>(REPORT_QUEUE_CAPACITY);
     let Ok(first) = tokio::time::timeout(HELLO_TIMEOUT, reports.recv()).await else {
         connection.close("timed out waiting for the hello");
         return None;
     };
-    let (commands, writer) = sender.into_queue::<WorkerCommand>(COMMANDS);
+    let (commands, writer) = sender.into_queue::<WorkerCommand>(COMMAND_QUEUE_CAPACITY);
     let error = match first {
         Some(Ok(WorkerReport::Hello(hello)))
             if [hello.worker.as_str(), hello.worker.machine()].contains(&peer.name.as_str()) =>
@@ -156,9 +156,9 @@ pub(super) fn is_kind(error: &TransportError, kind: FrameKind) -> bool {
 }
 
 /// The side that closed a connection, with the reason.
-enum End {
-    Here(String),
-    There(String),
+enum ClosedBy {
+    Local(String),
+    Remote(String),
 }
 
 /// Forwards reports to the leader thread until the stream ends, and returns the reason.

@@ -8,14 +8,14 @@
 use super::{Outcome, State};
 #[cfg(evoring_injected_bugs)]
 use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
-use evoring_protocol::join::{LIFETIME, TokenView};
+use evoring_protocol::join::{CERTIFICATE_LIFETIME, TokenView};
 use evoring_protocol::limits::TOKENS;
 use evoring_protocol::{Digest, ErrorCode, Role, WorkerId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of registered names.
-const NAMES: usize = 200_000;
+const MAX_NAMES: usize = 200_000;
 
 /// Error message for a join token that is unknown or revoked.
 pub const UNKNOWN_TOKEN: &str =
@@ -26,7 +26,7 @@ pub const UNKNOWN_TOKEN: &str =
 pub struct Access {
     /// Join tokens, keyed by the digest of their secret.
     tokens: BTreeMap<Digest, Token>,
-    names: BTreeMap<(Role, String), Holder>,
+    names: BTreeMap<(Role, String), NameRegistration>,
     /// Counter that is incremented on every revocation.
     revocations: u64,
     drained: BTreeSet<WorkerId>,
@@ -42,7 +42,7 @@ struct Token {
 
 /// Registration of a name.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-struct Holder {
+struct NameRegistration {
     /// Digest of the public key bound to the name; `None` if the certificate was issued without a
     /// token.
     key: Option<Digest>,
@@ -53,7 +53,7 @@ struct Holder {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum AccessCommand {
     /// Creates a join token.
-    MakeToken {
+    CreateToken {
         /// Digest of the token's secret.
         secret: Digest,
         /// Role that the token grants.
@@ -104,7 +104,7 @@ impl Access {
     }
 
     /// Returns whether a token with this secret exists, even if it has expired.
-    pub fn knows(&self, secret: &Digest) -> bool {
+    pub fn has_token(&self, secret: &Digest) -> bool {
         self.tokens.contains_key(secret)
     }
 
@@ -140,7 +140,7 @@ impl Access {
 
     fn handle(&mut self, command: AccessCommand, time_ms: u64) -> Result<(), (ErrorCode, String)> {
         match command {
-            AccessCommand::MakeToken {
+            AccessCommand::CreateToken {
                 secret,
                 role,
                 uses,
@@ -179,14 +179,14 @@ impl Access {
                 // Coordinator and operator certificates are long-lived, so their revocations are
                 // never pruned.
                 let lasts = |role| matches!(role, Role::Coordinator | Role::Operator);
-                let is_over = |role: Role, holder: &Holder| {
-                    let lifetime_ms = LIFETIME.as_millis() as u64;
+                let is_over = |role: Role, holder: &NameRegistration| {
+                    let lifetime_ms = CERTIFICATE_LIFETIME.as_millis() as u64;
                     let since = holder.revoked_ms.filter(|_| !lasts(role));
                     since.is_some_and(|since_ms| since_ms.saturating_add(lifetime_ms) < time_ms)
                 };
                 self.names
                     .retain(|(role, _), holder| !is_over(*role, holder));
-                let holder = self.names.entry((role, name)).or_insert(Holder {
+                let holder = self.names.entry((role, name)).or_insert(NameRegistration {
                     key: None,
                     revoked_ms: None,
                 });
@@ -239,8 +239,8 @@ impl Access {
                 "the token expired {minutes} minutes ago; create a new one with `evoring token`"
             ));
         }
-        if self.names.len() >= NAMES {
-            let message = format!("the limit of {NAMES} registered names is reached");
+        if self.names.len() >= MAX_NAMES {
+            let message = format!("the limit of {MAX_NAMES} registered names is reached");
             return Err((ErrorCode::Busy, message));
         }
         match &mut token.uses {
@@ -253,7 +253,8 @@ impl Access {
             None => {}
         }
         let (key, revoked_ms) = (Some(key), None);
-        self.names.insert((role, name), Holder { key, revoked_ms });
+        self.names
+            .insert((role, name), NameRegistration { key, revoked_ms });
         Ok(())
     }
 }
@@ -295,7 +296,7 @@ impl State {
     /// Returns an error message if a joining machine's name is already used by a coordinator or
     /// worker. The two roles share a namespace, because a coordinator's machine also runs a worker
     /// of the same name. The leader calls this before proposing.
-    pub fn refuses_newcomer(&self, command: &AccessCommand) -> Option<String> {
+    pub fn join_name_conflict(&self, command: &AccessCommand) -> Option<String> {
         let AccessCommand::Join { role, name, .. } = command else {
             return None;
         };
@@ -363,7 +364,7 @@ mod tests {
     const HOUR_MS: u64 = 3_600_000;
 
     fn token(secret: &[u8], uses: Option<u32>) -> AccessCommand {
-        AccessCommand::MakeToken {
+        AccessCommand::CreateToken {
             secret: Digest::of(secret),
             role: Role::Worker,
             uses,
@@ -383,7 +384,7 @@ mod tests {
     /// ACCESS-1, ACCESS-2: a token admits its configured number of joins, a duplicate request
     /// counts once, and each refusal gives its reason.
     #[test]
-    fn tokens_take_in_whom_they_say() {
+    fn tokens_limit_joins() {
         let mut access = Access::default();
         access.handle(token(b"t", Some(2)), 5).unwrap();
         for _ in 0..3 {
@@ -430,7 +431,7 @@ mod tests {
     /// Names registered without a token are also reserved, and neither Raft members nor unknown
     /// names can be revoked. Access state and gang progress survive a snapshot round trip.
     #[test]
-    fn names_of_those_who_are_there() {
+    fn existing_names_are_reserved() {
         let mut state = State::default();
         let member = crate::state::Member {
             name: "gpu1".to_owned(),
@@ -443,7 +444,7 @@ mod tests {
         };
         state.members.insert(1, member);
         state.members.insert(2, without_worker);
-        let admission = crate::state::Admission {
+        let admission = crate::state::WorkerRegistration {
             host: "h".to_owned(),
             slots: 1,
             numerics: evoring_protocol::numerics::NumericsClass("x".to_owned()),
@@ -451,7 +452,7 @@ mod tests {
         let worker = WorkerId::new("gpu1").unwrap();
         state.workers.insert(worker.clone(), admission);
         let names = ["gpu4", "gpu5"].map(|name| join(b"t", Role::Worker, name, b"k"));
-        let refused = names.map(|command| state.refuses_newcomer(&command).is_some());
+        let refused = names.map(|command| state.join_name_conflict(&command).is_some());
         assert_eq!(refused, [true, false]);
         let mut refusal = |command| match state.change_access(command) {
             Outcome::Refused { message, .. } => message,
@@ -508,7 +509,7 @@ mod tests {
             .handle(join(b"t", Role::Worker, "a", b"a"), 2)
             .unwrap_err();
         assert!(message.contains("was revoked"), "{message}");
-        let later = 2 + LIFETIME.as_millis() as u64;
+        let later = 2 + CERTIFICATE_LIFETIME.as_millis() as u64;
         access.handle(revoke("b"), later).unwrap();
         assert_eq!(access.revoked(), revoked("b"));
     }

@@ -72,7 +72,7 @@ impl FitnessCache {
     }
 
     /// Removes a result that turned out to be wrong.
-    pub(super) fn forget(&mut self, key: &Digest) {
+    pub(super) fn remove(&mut self, key: &Digest) {
         if self.results.remove(key).is_some() {
             self.order.retain(|_, other| other != key);
         }

@@ -47,7 +47,7 @@ pub enum Command {
         /// ID of the worker.
         worker: WorkerId,
         /// Host, slot count and numerics class of the worker.
-        admission: Admission,
+        admission: WorkerRegistration,
     },
     /// Pins a job to a numerics class before any of its work is scheduled.
     AssignClass {
@@ -57,7 +57,7 @@ pub enum Command {
         class: NumericsClass,
     },
     /// Records results and failed or lost attempts for items of a map.
-    Record {
+    RecordItems {
         /// ID of the job that the map belongs to.
         job: JobId,
         /// Demand ID of the map.
@@ -181,7 +181,7 @@ pub enum Command {
         request: RequestKey,
     },
     /// A job's client says something to its driver.
-    Tell {
+    SendToJob {
         /// ID of the receiving job.
         job: JobId,
         /// Encoded message for the driver.
@@ -192,7 +192,7 @@ pub enum Command {
     /// Changes who may join.
     Access(AccessCommand),
     /// A gang came so far before its roster ended: what failed before does not count any more.
-    GangReached {
+    GangProgress {
         /// ID of the job that the gang belongs to.
         job: JobId,
         /// Demand ID of the gang.
@@ -274,7 +274,7 @@ impl Submission {
 
 /// Replicated registration of a worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Admission {
+pub struct WorkerRegistration {
     /// Host name reported by the worker.
     pub host: String,
     /// Number of slots on the worker.

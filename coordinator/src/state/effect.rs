@@ -5,7 +5,7 @@ use evoring_protocol::{DemandId, Digest, ErrorCode, ItemIndex, JobId, WorkerId};
 
 /// Result of applying one entry.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Applied {
+pub struct ApplyResult {
     /// Outcome of each command, in order.
     pub outcomes: Vec<Outcome>,
     /// Side effects of all commands, in order.
@@ -67,7 +67,7 @@ pub enum Effect {
         items: Vec<ItemIndex>,
     },
     /// The driver canceled map items whose results it no longer needs.
-    ItemsGivenUp {
+    ItemsCanceled {
         /// ID of the job that the map belongs to.
         job: JobId,
         /// Demand ID of the map.
@@ -76,7 +76,7 @@ pub enum Effect {
         items: Vec<ItemIndex>,
     },
     /// Map items need scheduling, because they were added or must be retried.
-    ItemsWait {
+    ItemsPending {
         /// ID of the job that the map belongs to.
         job: JobId,
         /// Demand ID of the map.

@@ -99,29 +99,37 @@ impl GangState {
     }
 
     /// Invalidates the roster. Returns an error message if the gang has exhausted its retries.
-    pub(super) fn void(&mut self, cause: Option<FailureCause>, reason: &str) -> Option<String> {
+    pub(super) fn invalidate_roster(
+        &mut self,
+        cause: Option<FailureCause>,
+        reason: &str,
+    ) -> Option<String> {
         let number = self.roster.take().map(|roster| roster.number);
         self.results.clear();
         self.is_interrupted = cause.is_some();
         self.lost = number.filter(|_| cause == Some(FailureCause::Lost));
-        self.count(cause, reason)
+        self.count_retry(cause, reason)
     }
 
     /// Reclassifies a lost roster as failed, when a rank reports a failure after a peer reported
     /// the loss. Returns an error message if the gang has exhausted its retries.
-    pub(super) fn blame(&mut self, number: RosterNumber, reason: &str) -> Option<String> {
+    pub(super) fn reclassify_as_failed(
+        &mut self,
+        number: RosterNumber,
+        reason: &str,
+    ) -> Option<String> {
         if self.lost != Some(number) {
             return None;
         }
         self.lost = None;
         self.losses = self.losses.saturating_sub(1);
-        self.count(Some(FailureCause::Failed), reason)
+        self.count_retry(Some(FailureCause::Failed), reason)
     }
 
-    fn count(&mut self, cause: Option<FailureCause>, reason: &str) -> Option<String> {
+    fn count_retry(&mut self, cause: Option<FailureCause>, reason: &str) -> Option<String> {
         let (count, limit, what) = match cause? {
             FailureCause::Lost => (&mut self.losses, limits::LOSSES, "was lost"),
-            FailureCause::Failed | FailureCause::Final => {
+            FailureCause::Failed | FailureCause::Permanent => {
                 (&mut self.failures, limits::FAILURES, "failed")
             }
         };
@@ -172,7 +180,13 @@ impl GangState {
         }
         let sides: Vec<String> = groups
             .iter()
-            .map(|(result, ranks)| format!("ranks {} returned {}", ranks.join(", "), short(result)))
+            .map(|(result, ranks)| {
+                format!(
+                    "ranks {} returned {}",
+                    ranks.join(", "),
+                    short_digest(result)
+                )
+            })
             .collect();
         Some(Err(format!(
             "the ranks of roster {number} disagree on the result: {}",
@@ -182,6 +196,6 @@ impl GangState {
 }
 
 /// Returns a short prefix of a result's digest, for error messages.
-fn short(result: &[u8]) -> String {
+fn short_digest(result: &[u8]) -> String {
     Digest::of(result).to_string().chars().take(12).collect()
 }

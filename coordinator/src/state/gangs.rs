@@ -8,7 +8,7 @@ use evoring_protocol::{DemandId, JobId, Rank, RosterNumber, Step, limits};
 
 /// Identifies the roster that a command refers to, along with the command's log index.
 #[derive(Clone, Copy)]
-struct At {
+struct RosterRef {
     index: u64,
     job: JobId,
     demand: DemandId,
@@ -18,7 +18,7 @@ struct At {
 impl State {
     /// Applies a gang command.
     pub(super) fn gang_command(&mut self, index: u64, command: Command, effects: &mut Vec<Effect>) {
-        let at = |job, demand, number| At {
+        let at = |job, demand, number| RosterRef {
             index,
             job,
             demand,
@@ -68,7 +68,7 @@ impl State {
             } => {
                 self.checkpoint(at(job, demand, number), checkpoint, effects);
             }
-            Command::GangReached { job, demand, step } => {
+            Command::GangProgress { job, demand, step } => {
                 if step > self.reached(job, demand)
                     && let Some(gang) = self.gang_mut(job, demand)
                 {
@@ -98,12 +98,12 @@ impl State {
 
     fn commit_roster(
         &mut self,
-        at: At,
+        at: RosterRef,
         members: &[Member],
         secret: [u8; 32],
         effects: &mut Vec<Effect>,
     ) {
-        let At {
+        let RosterRef {
             job: id,
             demand,
             number,
@@ -141,8 +141,8 @@ impl State {
         job.retries += u64::from(is_retry);
     }
 
-    fn break_roster(&mut self, at: At, end: RosterEnd, effects: &mut Vec<Effect>) {
-        let At {
+    fn break_roster(&mut self, at: RosterRef, end: RosterEnd, effects: &mut Vec<Effect>) {
+        let RosterRef {
             job: id,
             demand,
             number,
@@ -163,7 +163,7 @@ impl State {
             return;
         }
         let cause = end.cause();
-        let given_up = gang.void(cause, &end.to_string());
+        let given_up = gang.invalidate_roster(cause, &end.to_string());
         effects.push(Effect::Event(EventKind::RosterBroken {
             job: id,
             demand,
@@ -179,14 +179,20 @@ impl State {
                 demand,
                 WorkError {
                     message,
-                    cause: FailureCause::Final,
+                    cause: FailureCause::Permanent,
                 },
                 effects,
             );
         }
     }
 
-    fn rank_failed(&mut self, at: At, rank: Rank, error: WorkError, effects: &mut Vec<Effect>) {
+    fn rank_failed(
+        &mut self,
+        at: RosterRef,
+        rank: Rank,
+        error: WorkError,
+        effects: &mut Vec<Effect>,
+    ) {
         let reason = error.message;
         let message = format!("rank {rank}: {reason}");
         let Some(gang) = self.gang_mut(at.job, at.demand) else {
@@ -195,9 +201,9 @@ impl State {
         let given_up = match error.cause {
             // Also accepted from an older roster, which a peer that noticed the loss first may have
             // invalidated.
-            FailureCause::Final => Some(message),
+            FailureCause::Permanent => Some(message),
             FailureCause::Failed if gang.current(at.number).is_none() => {
-                gang.blame(at.number, &message)
+                gang.reclassify_as_failed(at.number, &message)
             }
             FailureCause::Failed | FailureCause::Lost => {
                 let end = match error.cause {
@@ -208,14 +214,20 @@ impl State {
             }
         };
         if let Some(message) = given_up {
-            let cause = FailureCause::Final;
+            let cause = FailureCause::Permanent;
             let error = WorkError { message, cause };
             self.fail_demand(at.index, at.job, at.demand, error, effects);
         }
     }
 
-    fn rank_finished(&mut self, at: At, rank: Rank, result: &[u8], effects: &mut Vec<Effect>) {
-        let At {
+    fn rank_finished(
+        &mut self,
+        at: RosterRef,
+        rank: Rank,
+        result: &[u8],
+        effects: &mut Vec<Effect>,
+    ) {
+        let RosterRef {
             index,
             job: id,
             demand,
@@ -232,7 +244,7 @@ impl State {
                 rank,
                 WorkError {
                     message,
-                    cause: FailureCause::Final,
+                    cause: FailureCause::Permanent,
                 },
                 effects,
             );
@@ -265,8 +277,8 @@ impl State {
         }
     }
 
-    fn checkpoint(&mut self, at: At, checkpoint: Checkpoint, effects: &mut Vec<Effect>) {
-        let At {
+    fn checkpoint(&mut self, at: RosterRef, checkpoint: Checkpoint, effects: &mut Vec<Effect>) {
+        let RosterRef {
             job,
             demand,
             number,

@@ -31,7 +31,7 @@ impl State {
         if let Some(work) = job.work_mut() {
             for (&demand, state) in &mut work.demands {
                 if let Some(map) = state.map_mut() {
-                    map.answer_from(&self.cache, &class, ItemIndex(0));
+                    map.resolve_from_cache(&self.cache, &class, ItemIndex(0));
                     if map.is_complete() || map.is_open {
                         complete.push(demand);
                     }
@@ -95,7 +95,7 @@ impl State {
                 items: changes.retried,
                 reason: changes.reason,
             }));
-            effects.push(Effect::ItemsWait {
+            effects.push(Effect::ItemsPending {
                 job: id,
                 demand,
                 items,
@@ -133,12 +133,12 @@ impl State {
             let reopened = state
                 .map_mut()
                 .map(|map| map.reopen(&items, &mut self.cache, &class));
-            self.reopened(id, demand, reopened.unwrap_or_default(), &reason, effects);
+            self.emit_reopened(id, demand, reopened.unwrap_or_default(), &reason, effects);
         }
     }
 
     /// Counts retries and emits effects for items whose results were discarded.
-    pub(super) fn reopened(
+    pub(super) fn emit_reopened(
         &mut self,
         id: JobId,
         demand: DemandId,
@@ -160,7 +160,7 @@ impl State {
             items: attempts,
             reason: reason.to_owned(),
         }));
-        effects.push(Effect::ItemsWait {
+        effects.push(Effect::ItemsPending {
             job: id,
             demand,
             items,
@@ -197,21 +197,27 @@ impl State {
 
     /// Delivers the results recorded by this entry to the drivers of open maps, as one event per
     /// map.
-    pub(super) fn hear_results(&mut self, index: u64, effects: &mut Vec<Effect>) {
+    pub(super) fn deliver_results(&mut self, index: u64, effects: &mut Vec<Effect>) {
         let recorded = effects.iter().filter_map(|effect| match effect {
             Effect::ItemsRecorded { job, demand, .. } => Some((*job, *demand)),
             _ => None,
         });
         let maps: BTreeSet<(JobId, DemandId)> = recorded.collect();
         for (job, demand) in maps {
-            self.hear_map(index, job, demand, effects);
+            self.deliver_map_results(index, job, demand, effects);
         }
     }
 
-    fn hear_map(&mut self, index: u64, id: JobId, demand: DemandId, effects: &mut Vec<Effect>) {
+    fn deliver_map_results(
+        &mut self,
+        index: u64,
+        id: JobId,
+        demand: DemandId,
+        effects: &mut Vec<Effect>,
+    ) {
         let work = self.jobs.get_mut(&id).and_then(Job::work_mut);
         let map = work.and_then(|work| work.demands.get_mut(&demand)?.map_mut());
-        let results = map.map(MapState::hear).unwrap_or_default();
+        let results = map.map(MapState::take_undelivered).unwrap_or_default();
         if !results.is_empty() {
             self.step(index, id, DriverEvent::Results { demand, results }, effects);
         }
@@ -219,7 +225,7 @@ impl State {
 
     /// Removes a map and notifies its driver, if all items have results.
     fn finish_map(&mut self, index: u64, id: JobId, demand: DemandId, effects: &mut Vec<Effect>) {
-        self.hear_map(index, id, demand, effects);
+        self.deliver_map_results(index, id, demand, effects);
         let Some(job) = self.jobs.get_mut(&id) else {
             return;
         };

@@ -58,7 +58,7 @@ pub struct Job {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Phase {
     /// The job is pending or running.
-    Active(Box<Work>),
+    Active(Box<ActiveJob>),
     /// The job completed successfully.
     Finished {
         /// Final metrics of the job, by name.
@@ -75,7 +75,7 @@ pub enum Phase {
 
 /// Driver and outstanding demands of an active job.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Work {
+pub struct ActiveJob {
     /// State machine that decides which work the job runs next.
     pub driver: JobDriver,
     /// Outstanding demands, by ID.
@@ -90,12 +90,12 @@ pub struct DemandState {
     /// Human-readable description, shown while the demand runs.
     pub title: String,
     /// State of the gang or map.
-    pub body: Body,
+    pub body: DemandBody,
 }
 
 /// State specific to the type of a demand.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Body {
+pub enum DemandBody {
     /// A gang of ranks that run together.
     Gang(GangState),
     /// A map of independent items.
@@ -109,14 +109,14 @@ impl Job {
     }
 
     /// Returns the job's driver and demands, or `None` if it has ended.
-    pub fn work(&self) -> Option<&Work> {
+    pub fn work(&self) -> Option<&ActiveJob> {
         match &self.phase {
             Phase::Active(work) => Some(work),
             _ => None,
         }
     }
 
-    pub(super) fn work_mut(&mut self) -> Option<&mut Work> {
+    pub(super) fn work_mut(&mut self) -> Option<&mut ActiveJob> {
         match &mut self.phase {
             Phase::Active(work) => Some(work),
             _ => None,
@@ -141,38 +141,38 @@ impl DemandState {
     /// Returns the kernel call that the demand's items or ranks run.
     pub fn call(&self) -> &Call {
         match &self.body {
-            Body::Gang(gang) => &gang.call,
-            Body::Map(map) => &map.call,
+            DemandBody::Gang(gang) => &gang.call,
+            DemandBody::Map(map) => &map.call,
         }
     }
 
     /// Returns the gang state if the demand is a gang.
     pub fn gang(&self) -> Option<&GangState> {
         match &self.body {
-            Body::Gang(gang) => Some(gang),
-            Body::Map(_) => None,
+            DemandBody::Gang(gang) => Some(gang),
+            DemandBody::Map(_) => None,
         }
     }
 
     pub(super) fn gang_mut(&mut self) -> Option<&mut GangState> {
         match &mut self.body {
-            Body::Gang(gang) => Some(gang),
-            Body::Map(_) => None,
+            DemandBody::Gang(gang) => Some(gang),
+            DemandBody::Map(_) => None,
         }
     }
 
     /// Returns the map state if the demand is a map.
     pub fn map(&self) -> Option<&MapState> {
         match &self.body {
-            Body::Map(map) => Some(map),
-            Body::Gang(_) => None,
+            DemandBody::Map(map) => Some(map),
+            DemandBody::Gang(_) => None,
         }
     }
 
     pub(super) fn map_mut(&mut self) -> Option<&mut MapState> {
         match &mut self.body {
-            Body::Map(map) => Some(map),
-            Body::Gang(_) => None,
+            DemandBody::Map(map) => Some(map),
+            DemandBody::Gang(_) => None,
         }
     }
 }

@@ -17,9 +17,9 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ItemState {
     /// The item has no result yet.
-    Open(Tries),
+    Open(AttemptCounters),
     /// The item is a duplicate of an earlier one and shares its result.
-    Same(ItemIndex),
+    Duplicate(ItemIndex),
     /// The item is complete, with this encoded result.
     Done(
         #[serde(serialize_with = "bytes::serialize")]
@@ -30,7 +30,7 @@ pub enum ItemState {
 
 /// Attempt counters of a pending item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tries {
+pub struct AttemptCounters {
     /// Number of the current attempt.
     pub attempt: Attempt,
     /// Number of earlier attempts that failed. All other earlier attempts were lost.
@@ -49,7 +49,7 @@ pub struct MapState {
     pub is_open: bool,
     /// Items of an open map whose results have not been delivered to the driver. Always empty
     /// between log entries.
-    unheard: Vec<ItemIndex>,
+    undelivered: Vec<ItemIndex>,
     /// Encoded items. An open map clears each item once its result is delivered.
     #[serde(serialize_with = "pieces::serialize")]
     #[serde(deserialize_with = "pieces::at_most::<_, { usize::MAX }, { usize::MAX }>")]
@@ -66,7 +66,7 @@ pub struct MapState {
 
 /// Changes to a map caused by a batch of item reports.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Changes {
+pub(super) struct MapChanges {
     /// Items that received their result.
     pub recorded: Vec<ItemIndex>,
     /// Items to retry, with their next attempt numbers.
@@ -80,13 +80,13 @@ pub(super) struct Changes {
 /// Effect of a report on a pending item.
 enum Verdict<'a> {
     Result(&'a Vec<u8>),
-    Again(Tries, &'a str),
+    Retry(AttemptCounters, &'a str),
     Failed(String),
     /// A failure of an attempt that is no longer current.
     Stale,
 }
 
-fn judge(report: &ItemReport, tries: Tries, rule: ItemRule) -> Verdict<'_> {
+fn judge(report: &ItemReport, tries: AttemptCounters, rule: ItemRule) -> Verdict<'_> {
     let ItemReport { index, outcome, .. } = report;
     let most_failures = match rule {
         ItemRule::Each | ItemRule::Reuse => limits::FAILURES,
@@ -109,12 +109,12 @@ fn judge(report: &ItemReport, tries: Tries, rule: ItemRule) -> Verdict<'_> {
             let lost = next.attempt.0 - 1 - next.failures;
             let (count, limit, what) = match error.cause {
                 FailureCause::Lost => (lost, limits::LOSSES, "was lost"),
-                FailureCause::Failed | FailureCause::Final => {
+                FailureCause::Failed | FailureCause::Permanent => {
                     (next.failures, most_failures, "failed")
                 }
             };
             if count < limit {
-                Verdict::Again(next, &error.message)
+                Verdict::Retry(next, &error.message)
             } else if matches!(rule, ItemRule::Program { .. }) {
                 // The program's author sees this message next to the item, so it needs no prefix.
                 Verdict::Failed(error.message.clone())
@@ -128,7 +128,7 @@ fn judge(report: &ItemReport, tries: Tries, rule: ItemRule) -> Verdict<'_> {
     }
 }
 
-impl Tries {
+impl AttemptCounters {
     /// Counters of an item that has not been attempted.
     const NONE: Self = Self {
         attempt: Attempt(1),
@@ -153,23 +153,25 @@ impl MapState {
             states.push(match first.get(item.as_slice()) {
                 // Open maps are not deduplicated: their driver receives each item's result
                 // separately.
-                Some(&earlier) if rule == ItemRule::Reuse && !is_open => ItemState::Same(earlier),
+                Some(&earlier) if rule == ItemRule::Reuse && !is_open => {
+                    ItemState::Duplicate(earlier)
+                }
                 _ => {
                     first.insert(item, ItemIndex(index));
-                    ItemState::Open(Tries::NONE)
+                    ItemState::Open(AttemptCounters::NONE)
                 }
             });
         }
         let same = states
             .iter()
-            .filter(|state| matches!(state, ItemState::Same(_)))
+            .filter(|state| matches!(state, ItemState::Duplicate(_)))
             .count() as u32;
         let open = states.len() as u32 - same;
         Self {
             call,
             rule,
             is_open,
-            unheard: Vec::new(),
+            undelivered: Vec::new(),
             items,
             states,
             open,
@@ -183,7 +185,7 @@ impl MapState {
     }
 
     /// Resolves pending items from the cache, starting at index `first`.
-    pub(super) fn answer_from(
+    pub(super) fn resolve_from_cache(
         &mut self,
         cache: &FitnessCache,
         class: &NumericsClass,
@@ -201,7 +203,7 @@ impl MapState {
                 *state = ItemState::Done(result.clone());
                 self.open -= 1;
                 self.cache_hits += 1;
-                self.unheard
+                self.undelivered
                     .extend(self.is_open.then_some(ItemIndex(index)));
             }
         }
@@ -213,11 +215,11 @@ impl MapState {
         reports: &[ItemReport],
         cache: &mut FitnessCache,
         class: Option<&NumericsClass>,
-    ) -> Changes {
+    ) -> MapChanges {
         let prefix = class
             .filter(|_| self.rule == ItemRule::Reuse)
             .map(|class| self.prefix(class));
-        let mut changes = Changes::default();
+        let mut changes = MapChanges::default();
         for report in reports {
             let position = report.index.0 as usize;
             let Some(state) = self.states.get_mut(position) else {
@@ -237,7 +239,7 @@ impl MapState {
                     }
                     *state = ItemState::Done(match self.rule {
                         ItemRule::Program { .. } => {
-                            encode(&ProgramOutcome::Answered(result.clone()))
+                            encode(&ProgramOutcome::Completed(result.clone()))
                         }
                         ItemRule::Each | ItemRule::Reuse => result.clone(),
                     });
@@ -247,7 +249,7 @@ impl MapState {
                     *state = ItemState::Done(encode(&ProgramOutcome::Failed(message)));
                     self.done(report.index, &mut changes);
                 }
-                Verdict::Again(next, reason) => {
+                Verdict::Retry(next, reason) => {
                     *state = ItemState::Open(next);
                     changes.retried.push((report.index, next.attempt));
                     if changes.reason.is_empty() {
@@ -257,7 +259,7 @@ impl MapState {
                 Verdict::Failed(message) => {
                     changes.failed.get_or_insert(WorkError {
                         message,
-                        cause: FailureCause::Final,
+                        cause: FailureCause::Permanent,
                     });
                 }
                 Verdict::Stale => {}
@@ -267,10 +269,10 @@ impl MapState {
     }
 
     /// Updates the counters for an item that received its result.
-    fn done(&mut self, index: ItemIndex, changes: &mut Changes) {
+    fn done(&mut self, index: ItemIndex, changes: &mut MapChanges) {
         self.open -= 1;
         self.evaluated += 1;
-        self.unheard.extend(self.is_open.then_some(index));
+        self.undelivered.extend(self.is_open.then_some(index));
         changes.recorded.push(index);
     }
 
@@ -286,9 +288,9 @@ impl MapState {
         let mut reopened = Vec::new();
         for &index in items {
             if !self.is_open
-                && let Some((item, attempt)) = self.forget_result(index)
+                && let Some((item, attempt)) = self.discard_result(index)
             {
-                cache.forget(&prefix.key(item));
+                cache.remove(&prefix.key(item));
                 reopened.push((index, attempt));
             }
         }
@@ -299,7 +301,7 @@ impl MapState {
     /// next attempt numbers.
     pub(super) fn repeat(&mut self, items: Vec<(ItemIndex, Vec<u8>)>) -> Vec<(ItemIndex, Attempt)> {
         let repeat = |(index, content)| {
-            let (item, attempt) = self.forget_result(index)?;
+            let (item, attempt) = self.discard_result(index)?;
             *item = content;
             Some((index, attempt))
         };
@@ -307,12 +309,12 @@ impl MapState {
     }
 
     /// Discards an item's result, and returns its payload and next attempt number.
-    fn forget_result(&mut self, index: ItemIndex) -> Option<(&mut Vec<u8>, Attempt)> {
+    fn discard_result(&mut self, index: ItemIndex) -> Option<(&mut Vec<u8>, Attempt)> {
         let item = self.items.get_mut(index.0 as usize)?;
         let state @ ItemState::Done(_) = self.states.get_mut(index.0 as usize)? else {
             return None;
         };
-        let tries = Tries::NONE.after(FailureCause::Lost);
+        let tries = AttemptCounters::NONE.after(FailureCause::Lost);
         *state = ItemState::Open(tries);
         self.open += 1;
         self.evaluated = self.evaluated.saturating_sub(1);
@@ -321,13 +323,13 @@ impl MapState {
 
     /// Cancels items of an open map; the driver receives an empty result for each. Returns the
     /// items that were still pending.
-    pub(super) fn give_up(&mut self, items: &[ItemIndex]) -> Vec<ItemIndex> {
+    pub(super) fn cancel_items(&mut self, items: &[ItemIndex]) -> Vec<ItemIndex> {
         let mut given_up = Vec::new();
         for &index in items {
             if let Some(state @ ItemState::Open(_)) = self.states.get_mut(index.0 as usize) {
                 *state = ItemState::Done(Vec::new());
                 self.open -= 1;
-                self.unheard.push(index);
+                self.undelivered.push(index);
                 given_up.push(index);
             }
         }
@@ -339,16 +341,16 @@ impl MapState {
         let first = ItemIndex(self.items.len() as u32);
         self.open += items.len() as u32;
         self.states
-            .extend(items.iter().map(|_| ItemState::Open(Tries::NONE)));
+            .extend(items.iter().map(|_| ItemState::Open(AttemptCounters::NONE)));
         self.items.extend(items);
         first
     }
 
     /// Takes an open map's undelivered results. Their items and results are then dropped, so that a
     /// long search uses little memory.
-    pub(super) fn hear(&mut self) -> Vec<(ItemIndex, Vec<u8>)> {
+    pub(super) fn take_undelivered(&mut self) -> Vec<(ItemIndex, Vec<u8>)> {
         let mut results = Vec::new();
-        for index in std::mem::take(&mut self.unheard) {
+        for index in std::mem::take(&mut self.undelivered) {
             let at = index.0 as usize;
             if let (Some(ItemState::Done(result)), Some(item)) =
                 (self.states.get_mut(at), self.items.get_mut(at))
@@ -371,7 +373,7 @@ impl MapState {
     }
 
     /// Returns the attempt counters of a pending item.
-    pub fn tries(&self, index: ItemIndex) -> Option<Tries> {
+    pub fn tries(&self, index: ItemIndex) -> Option<AttemptCounters> {
         match self.states.get(index.0 as usize) {
             Some(ItemState::Open(tries)) => Some(*tries),
             _ => None,
@@ -392,7 +394,7 @@ impl MapState {
             .iter()
             .map(|state| match state {
                 ItemState::Done(result) => Some(result.clone()),
-                ItemState::Same(earlier) => match self.states.get(earlier.0 as usize) {
+                ItemState::Duplicate(earlier) => match self.states.get(earlier.0 as usize) {
                     Some(ItemState::Done(result)) => Some(result.clone()),
                     _ => None,
                 },

@@ -36,7 +36,7 @@ pub struct Member {
 
 impl State {
     /// Creates the state of a new group whose only member has ID 1.
-    pub fn of_new_group(group: GroupId, name: String, address: String) -> Self {
+    pub fn bootstrap(group: GroupId, name: String, address: String) -> Self {
         let mut state = Self {
             group,
             ..Self::default()

@@ -31,12 +31,14 @@ mod step;
 
 pub use access::{Access, AccessCommand, UNKNOWN_TOKEN};
 pub use cache::{CACHE_ENTRIES, FitnessCache};
-pub use command::{Admission, Batch, BatchEncoder, BatchError, Command, ItemReport, Submission};
-pub use effect::{Applied, Effect, Outcome};
+pub use command::{
+    Batch, BatchEncoder, BatchError, Command, ItemReport, Submission, WorkerRegistration,
+};
+pub use effect::{ApplyResult, Effect, Outcome};
 pub use encoding::StateError;
 pub use gang::GangState;
-pub use job::{Body, DemandState, Job, Phase, Work};
-pub use map::{ItemState, MapState, Tries};
+pub use job::{ActiveJob, DemandBody, DemandState, Job, Phase};
+pub use map::{AttemptCounters, ItemState, MapState};
 pub use members::{Member, NEWEST_RECORDS, OLDEST_RECORDS, TEST_NEXT_RECORDS};
 pub use owners::{OwnerCommand, Owners};
 
@@ -60,17 +62,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of retained jobs, including ended ones; the oldest ended jobs are evicted. At 8
 /// KiB per ended job, this is under 1 GB.
-pub const JOBS: usize = 100_000;
+pub const MAX_JOBS: usize = 100_000;
 /// Number of ended jobs evicted at a time.
-const FORGOTTEN: usize = 100;
+const EVICTION_BATCH: usize = 100;
 /// Maximum number of active jobs in the cluster.
-pub const ACTIVE_JOBS: usize = 40_000;
+pub const MAX_ACTIVE_JOBS: usize = 40_000;
 /// Maximum number of active jobs per owner, so that one owner cannot exhaust the cluster's limit.
-pub const ACTIVE_JOBS_OF_OWNER: usize = 10_000;
+pub const MAX_ACTIVE_JOBS_PER_OWNER: usize = 10_000;
 /// Label keys that are rejected, because they would be mistaken for the job fields of the same name.
 const RESERVED_LABELS: [&str; 4] = ["owner", "priority", "verify", "speculate"];
 /// Maximum number of registered workers.
-pub const WORKERS: usize = 100_000;
+pub const MAX_WORKERS: usize = 100_000;
 
 /// The replicated state of the cluster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -84,7 +86,7 @@ pub struct State {
     /// IDs of the jobs that have not ended.
     active: BTreeSet<JobId>,
     submissions: BTreeMap<SubmissionKey, JobId>,
-    workers: BTreeMap<WorkerId, Admission>,
+    workers: BTreeMap<WorkerId, WorkerRegistration>,
     cache: FitnessCache,
     /// Blobs written by drivers that are not yet in the blob store (`STATE-4`).
     #[serde(serialize_with = "map_to_bytes::serialize")]
@@ -108,7 +110,7 @@ pub struct State {
     histories: BTreeMap<JobId, Recorder>,
     /// Number of active jobs per owner. Derived from `jobs` and not serialized.
     #[serde(skip)]
-    active_of: BTreeMap<Option<String>, usize>,
+    active_per_owner: BTreeMap<Option<String>, usize>,
     /// Newest log format version that this process supports; not replicated.
     #[serde(skip, default = "newest_records")]
     reads: u16,
@@ -143,7 +145,7 @@ impl Default for State {
             owners: Owners::default(),
             distrusted: BTreeSet::new(),
             histories: BTreeMap::new(),
-            active_of: BTreeMap::new(),
+            active_per_owner: BTreeMap::new(),
             reads: NEWEST_RECORDS,
         }
     }
@@ -181,7 +183,7 @@ impl State {
     }
 
     /// Iterates over the jobs that have not ended.
-    pub fn active_jobs(&self) -> impl Iterator<Item = (JobId, &Job, &Work)> {
+    pub fn active_jobs(&self) -> impl Iterator<Item = (JobId, &Job, &ActiveJob)> {
         self.active.iter().filter_map(|&id| {
             let job = self.jobs.get(&id)?;
             job.work().map(|work| (id, job, work))
@@ -204,7 +206,7 @@ impl State {
     }
 
     /// Returns the registered workers.
-    pub fn workers(&self) -> &BTreeMap<WorkerId, Admission> {
+    pub fn workers(&self) -> &BTreeMap<WorkerId, WorkerRegistration> {
         &self.workers
     }
 
@@ -242,7 +244,7 @@ impl State {
     /// # Errors
     /// Returns [`BatchError`] if this build cannot decode the entry. The state is then unchanged,
     /// and the coordinator must stop.
-    pub fn apply(&mut self, index: u64, entry: &[u8]) -> Result<Applied, BatchError> {
+    pub fn apply(&mut self, index: u64, entry: &[u8]) -> Result<ApplyResult, BatchError> {
         let batch = match entry {
             [] => Batch {
                 time_ms: 0,
@@ -259,12 +261,12 @@ impl State {
         } else if is_injected(InjectedBug::ClockInApply) {
             self.time_ms = evoring_protocol::injected_bugs::machine_clock();
         }
-        let mut applied = Applied::default();
+        let mut applied = ApplyResult::default();
         for command in batch.commands {
             let outcome = self.command(index, command, &mut applied.effects);
             applied.outcomes.push(outcome);
         }
-        self.hear_results(index, &mut applied.effects);
+        self.deliver_results(index, &mut applied.effects);
         Ok(applied)
     }
 
@@ -276,12 +278,12 @@ impl State {
             Command::Submit(submission) => return self.submit(index, *submission, effects),
             Command::Cancel { job } => return self.cancel(job, effects),
             Command::AdmitWorker { worker, admission } => {
-                if self.workers.len() < WORKERS || self.workers.contains_key(&worker) {
+                if self.workers.len() < MAX_WORKERS || self.workers.contains_key(&worker) {
                     self.workers.insert(worker, admission);
                 }
             }
             Command::AssignClass { job, class } => self.assign_class(index, job, class, effects),
-            Command::Record {
+            Command::RecordItems {
                 job,
                 demand,
                 outcomes,
@@ -300,7 +302,9 @@ impl State {
                 value,
                 request,
             } => return self.label(job, key, value, request),
-            Command::Tell { job, message } => return self.tell(index, job, message, effects),
+            Command::SendToJob { job, message } => {
+                return self.send_to_job(index, job, message, effects);
+            }
             Command::AddMember { name, address } => return self.add_member(name, address),
             Command::RemoveMember { id } => return self.remove_member(id),
             Command::MemberJoined { id } => self.member_joined(id),
@@ -323,7 +327,7 @@ impl State {
             | Command::BreakRoster { .. }
             | Command::RankFailed { .. }
             | Command::RankFinished { .. }
-            | Command::GangReached { .. }
+            | Command::GangProgress { .. }
             | Command::Checkpoint { .. }) => self.gang_command(index, of_gang, effects),
             #[cfg(test)]
             Command::OfNextVersion => {}
@@ -360,11 +364,11 @@ impl State {
                 already_known: true,
             };
         }
-        if let Err(message) = self.check_room(owner.as_ref()) {
+        if let Err(message) = self.check_active_limit(owner.as_ref()) {
             let code = ErrorCode::Busy;
             return Outcome::Refused { code, message };
         }
-        self.forget_oldest();
+        self.evict_ended_jobs();
         let id = JobId(self.next_job);
         self.next_job += 1;
         self.submissions.insert(key, id);
@@ -385,7 +389,7 @@ impl State {
             ended_ms: None,
             stages: driver.stages(),
             stage: String::new(),
-            phase: Phase::Active(Box::new(Work {
+            phase: Phase::Active(Box::new(ActiveJob {
                 driver,
                 demands: BTreeMap::new(),
             })),
@@ -413,38 +417,42 @@ impl State {
     }
 
     fn count_active(&mut self, owner: Option<String>, is_new: bool) {
-        let count = self.active_of.entry(owner.clone()).or_default();
+        let count = self.active_per_owner.entry(owner.clone()).or_default();
         match is_new {
             true => *count += 1,
             false => *count -= 1,
         }
         if *count == 0 {
-            self.active_of.remove(&owner);
+            self.active_per_owner.remove(&owner);
         }
     }
 
     /// Checks that one more active job stays within the cluster and per-owner limits.
-    fn check_room(&self, owner: Option<&String>) -> Result<(), String> {
+    fn check_active_limit(&self, owner: Option<&String>) -> Result<(), String> {
         let active = self.active.len();
-        if active >= ACTIVE_JOBS {
+        if active >= MAX_ACTIVE_JOBS {
             return Err(format!(
-                "the cluster has {active} active jobs, at most {ACTIVE_JOBS} are allowed; wait for one or cancel one"
+                "the cluster has {active} active jobs, at most {MAX_ACTIVE_JOBS} are allowed; wait for one or cancel one"
             ));
         }
-        let own = self.active_of.get(&owner.cloned()).copied().unwrap_or(0);
-        if own < ACTIVE_JOBS_OF_OWNER {
+        let own = self
+            .active_per_owner
+            .get(&owner.cloned())
+            .copied()
+            .unwrap_or(0);
+        if own < MAX_ACTIVE_JOBS_PER_OWNER {
             return Ok(());
         }
         let owner = owner.map_or("the operators", String::as_str);
         Err(format!(
-            "{owner}: {own} active jobs, at most {ACTIVE_JOBS_OF_OWNER} are allowed; wait for one or cancel one, or put the work into one job with many items"
+            "{owner}: {own} active jobs, at most {MAX_ACTIVE_JOBS_PER_OWNER} are allowed; wait for one or cancel one, or put the work into one job with many items"
         ))
     }
 
     /// Evicts the oldest ended jobs of the owner with the most ended jobs, along with their
     /// submission keys, if the job table is full.
-    fn forget_oldest(&mut self) {
-        if self.jobs.len() < JOBS {
+    fn evict_ended_jobs(&mut self) {
+        if self.jobs.len() < MAX_JOBS {
             return;
         }
         let ended = || self.jobs.iter().filter(|(_, job)| job.work().is_none());
@@ -453,7 +461,7 @@ impl State {
         let most = counts.into_iter().max_by_key(|(_, count)| *count);
         let most = most.map(|(owner, _)| owner);
         let of_most = ended().filter(|(_, job)| Some(job.owner()) == most);
-        let forgotten: Vec<JobId> = of_most.map(|(&id, _)| id).take(FORGOTTEN).collect();
+        let forgotten: Vec<JobId> = of_most.map(|(&id, _)| id).take(EVICTION_BATCH).collect();
         for id in forgotten {
             if let Some(job) = self.jobs.remove(&id) {
                 self.submissions.remove(&job.key);
@@ -486,7 +494,7 @@ impl State {
     }
 
     /// Delivers a client's message to the driver of an interactive job.
-    fn tell(
+    fn send_to_job(
         &mut self,
         index: u64,
         id: JobId,
@@ -508,7 +516,7 @@ impl State {
             );
             return refused(ErrorCode::Invalid, message);
         }
-        self.step(index, id, DriverEvent::Told(message), effects);
+        self.step(index, id, DriverEvent::ClientMessage(message), effects);
         Outcome::Done
     }
 
@@ -569,7 +577,7 @@ impl State {
 
     /// Ends a job, dropping everything but its summary.
     fn end(&mut self, id: JobId, phase: Phase, effects: &mut Vec<Effect>) {
-        self.keep_history(id, true, effects);
+        self.flush_history(id, true, effects);
         self.histories.remove(&id);
         let Some(job) = self.jobs.get_mut(&id) else {
             return;

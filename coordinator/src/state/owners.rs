@@ -89,12 +89,14 @@ impl State {
         let refused = |code, message| Outcome::Refused { code, message };
         match command {
             OwnerCommand::AssignToken { secret, owner } => {
-                if !self.access.knows(&secret) {
+                if !self.access.has_token(&secret) {
                     return refused(ErrorCode::NotFound, super::UNKNOWN_TOKEN.to_owned());
                 }
                 if self.owners.tokens.len() >= TOKENS {
                     let access = &self.access;
-                    self.owners.tokens.retain(|secret, _| access.knows(secret));
+                    self.owners
+                        .tokens
+                        .retain(|secret, _| access.has_token(secret));
                 }
                 self.owners.tokens.insert(secret, owner);
             }
@@ -140,7 +142,7 @@ mod tests {
         let mut state = State::default();
         let secrets = ["for alice", "for whoever"].map(|secret| Digest::of(secret.as_bytes()));
         for secret in secrets {
-            let command = AccessCommand::MakeToken {
+            let command = AccessCommand::CreateToken {
                 secret,
                 role: Role::Submitter,
                 uses: None,
@@ -175,7 +177,7 @@ mod tests {
         // submitter's jobs.
         let viewer = Digest::of(b"viewer");
         let (role, uses, lifetime_ms) = (Role::Viewer, None, 1_000);
-        let command = AccessCommand::MakeToken {
+        let command = AccessCommand::CreateToken {
             secret: viewer,
             role,
             uses,

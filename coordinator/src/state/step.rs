@@ -1,7 +1,7 @@
 //! Execution of driver steps and their actions (`STATE-3`).
 
 use super::gang::GangState;
-use super::job::{Body, DemandState, Phase};
+use super::job::{DemandBody, DemandState, Phase};
 use super::map::MapState;
 use super::{Effect, Job, State};
 use evoring_jobs::driver::{Demand, Driver, DriverAction, DriverEvent};
@@ -13,9 +13,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// Maximum driver steps per command, to stop infinite loops. A fully cached search takes one step
 /// per generation.
-const STEPS: usize = 100_000;
+const MAX_STEPS: usize = 100_000;
 /// Maximum length of an artifact name in bytes.
-const NAME_BYTES: usize = 256;
+const MAX_ARTIFACT_NAME_BYTES: usize = 256;
 
 impl State {
     /// Delivers `event` to a job's driver, followed by any events that result immediately.
@@ -27,7 +27,7 @@ impl State {
         effects: &mut Vec<Effect>,
     ) {
         // Deliver pending open-map results first, because this step may close those maps.
-        let mut events: VecDeque<DriverEvent> = self.unheard(id).into();
+        let mut events: VecDeque<DriverEvent> = self.take_undelivered(id).into();
         events.push_back(event);
         let mut steps = 0;
         while let Some(event) = events.pop_front() {
@@ -38,14 +38,16 @@ impl State {
             }
             steps += 1;
             let taken = match self.take_step(id, &event) {
-                Ok(actions) if steps <= STEPS => {
+                Ok(actions) if steps <= MAX_STEPS => {
                     if let Some(history) = self.histories.get_mut(&id) {
                         history.add(&event, &actions);
-                        self.keep_history(id, false, effects);
+                        self.flush_history(id, false, effects);
                     }
-                    self.act(id, actions, &mut events, effects)
+                    self.apply_actions(id, actions, &mut events, effects)
                 }
-                Ok(_) => Err(format!("the driver took more than {STEPS} steps at once")),
+                Ok(_) => Err(format!(
+                    "the driver took more than {MAX_STEPS} steps at once"
+                )),
                 Err(error) => Err(error),
             };
             if let Err(error) = taken {
@@ -60,7 +62,7 @@ impl State {
 
     /// Flushes a search's recorded history to the blob store once enough has accumulated, or when
     /// the job ends. Later chunks are dropped once half the artifact limit is used.
-    pub(super) fn keep_history(&mut self, id: JobId, is_last: bool, effects: &mut Vec<Effect>) {
+    pub(super) fn flush_history(&mut self, id: JobId, is_last: bool, effects: &mut Vec<Effect>) {
         let history = self.histories.get_mut(&id);
         let Some((name, bytes)) = history.and_then(|history| history.piece(is_last)) else {
             return;
@@ -76,11 +78,11 @@ impl State {
     }
 
     /// Takes the undelivered results of a job's open maps, as driver events.
-    fn unheard(&mut self, id: JobId) -> Vec<DriverEvent> {
+    fn take_undelivered(&mut self, id: JobId) -> Vec<DriverEvent> {
         let work = self.jobs.get_mut(&id).and_then(Job::work_mut);
         let demands = work.into_iter().flat_map(|work| &mut work.demands);
         let results = demands.filter_map(|(&demand, state)| {
-            let results = state.map_mut()?.hear();
+            let results = state.map_mut()?.take_undelivered();
             (!results.is_empty()).then_some(DriverEvent::Results { demand, results })
         });
         results.collect()
@@ -88,12 +90,12 @@ impl State {
 
     fn take_step(&mut self, id: JobId, event: &DriverEvent) -> Result<Vec<DriverAction>, String> {
         match self.jobs.get_mut(&id).and_then(Job::work_mut) {
-            Some(work) => guarded(&mut work.driver, event),
+            Some(work) => guarded_step(&mut work.driver, event),
             None => Ok(Vec::new()),
         }
     }
 
-    fn act(
+    fn apply_actions(
         &mut self,
         id: JobId,
         actions: Vec<DriverAction>,
@@ -130,8 +132,8 @@ impl State {
                 DriverAction::Extend { demand, items } => {
                     self.extend(id, demand, items, events, effects)?;
                 }
-                DriverAction::GiveUp { demand, items } => {
-                    self.give_up(id, demand, &items, events, effects)?;
+                DriverAction::Cancel { demand, items } => {
+                    self.cancel_items(id, demand, &items, events, effects)?;
                 }
                 DriverAction::Repeat { demand, items } => {
                     self.repeat(id, demand, items, effects)?
@@ -143,11 +145,11 @@ impl State {
                 DriverAction::Store { name, bytes } => {
                     check("bytes of a blob", bytes.len(), limits::DRIVER_BLOB_BYTES)?;
                     let digest = Digest::of(&bytes);
-                    self.list(id, name, digest)?;
+                    self.add_artifact(id, name, digest)?;
                     self.blobs.insert(digest, bytes);
                     effects.push(Effect::StoreBlob(digest));
                 }
-                DriverAction::Artifact { name, digest } => self.list(id, name, digest)?,
+                DriverAction::Artifact { name, digest } => self.add_artifact(id, name, digest)?,
                 DriverAction::Finish { metrics } => {
                     check("metrics", metrics.len(), limits::METRICS)?;
                     check_names(metrics.iter().map(|(name, _)| name))?;
@@ -193,7 +195,7 @@ impl State {
             return Ok(());
         };
         if let (Some(map), Some(class)) = (state.map_mut(), &job.numerics) {
-            map.answer_from(&self.cache, class, ItemIndex(0));
+            map.resolve_from_cache(&self.cache, class, ItemIndex(0));
         }
         if let Some(results) = state
             .map()
@@ -216,7 +218,10 @@ impl State {
             return Ok(());
         };
         check("demands at once", work.demands.len() + 1, limits::DEMANDS)?;
-        let results = state.map_mut().map(MapState::hear).unwrap_or_default();
+        let results = state
+            .map_mut()
+            .map(MapState::take_undelivered)
+            .unwrap_or_default();
         if !results.is_empty() {
             events.push_back(DriverEvent::Results { demand, results });
         }
@@ -244,18 +249,18 @@ impl State {
         check_items(&items, map.items.len())?;
         let first = map.extend(items);
         if let Some(class) = &class {
-            map.answer_from(&self.cache, class, first);
+            map.resolve_from_cache(&self.cache, class, first);
         }
         let added = first.0..map.items.len() as u32;
         let waiting = added
             .map(ItemIndex)
             .filter(|&item| map.attempt(item).is_some());
         let items: Vec<ItemIndex> = waiting.collect();
-        let results = map.hear();
+        let results = map.take_undelivered();
         if !results.is_empty() {
             events.push_back(DriverEvent::Results { demand, results });
         }
-        effects.push(Effect::ItemsWait {
+        effects.push(Effect::ItemsPending {
             job: id,
             demand,
             items,
@@ -264,7 +269,7 @@ impl State {
     }
 
     /// Cancels items of an open map, so that the workers running them are stopped.
-    fn give_up(
+    fn cancel_items(
         &mut self,
         id: JobId,
         demand: DemandId,
@@ -276,13 +281,13 @@ impl State {
             return Ok(());
         };
         let map = open_map(job, demand)?;
-        let items = map.give_up(items);
-        let results = map.hear();
+        let items = map.cancel_items(items);
+        let results = map.take_undelivered();
         if !results.is_empty() {
             events.push_back(DriverEvent::Results { demand, results });
         }
         let job = id;
-        effects.push(Effect::ItemsGivenUp { job, demand, items });
+        effects.push(Effect::ItemsCanceled { job, demand, items });
         Ok(())
     }
 
@@ -297,7 +302,7 @@ impl State {
         if let Some(job) = self.jobs.get_mut(&id) {
             let attempts = open_map(job, demand)?.repeat(items);
             let reason = "their worker returned wrong results; see `evoring logs` for its name";
-            self.reopened(id, demand, attempts, reason, effects);
+            self.emit_reopened(id, demand, attempts, reason, effects);
         }
         Ok(())
     }
@@ -320,12 +325,16 @@ impl State {
         Ok(())
     }
 
-    fn list(&mut self, id: JobId, name: String, digest: Digest) -> Result<(), String> {
+    fn add_artifact(&mut self, id: JobId, name: String, digest: Digest) -> Result<(), String> {
         let Some(job) = self.jobs.get_mut(&id) else {
             return Ok(());
         };
         check("artifacts", job.artifacts.len() + 1, limits::ARTIFACTS)?;
-        check("bytes of an artifact's name", name.len(), NAME_BYTES)?;
+        check(
+            "bytes of an artifact's name",
+            name.len(),
+            MAX_ARTIFACT_NAME_BYTES,
+        )?;
         if job.artifacts.iter().any(|(known, _)| *known == name) {
             return Err(format!("the driver wrote two artifacts named {name:?}"));
         }
@@ -335,7 +344,7 @@ impl State {
 }
 
 /// Runs one driver step on a copy, catching panics. The copy replaces the driver only on success.
-pub(super) fn guarded<D: Driver + Clone>(
+pub(super) fn guarded_step<D: Driver + Clone>(
     driver: &mut D,
     event: &DriverEvent,
 ) -> Result<Vec<DriverAction>, String> {
@@ -362,7 +371,7 @@ fn open_map(job: &mut Job, demand: DemandId) -> Result<&mut MapState, String> {
 }
 
 /// Validates a demand against the limits and creates its state.
-fn body(demand: Demand) -> Result<Body, String> {
+fn body(demand: Demand) -> Result<DemandBody, String> {
     let (Demand::Gang { call, .. } | Demand::Map { call, .. }) = &demand;
     let bytes = call.payload.len();
     check("bytes of a payload", bytes, limits::PAYLOAD_BYTES)?;
@@ -376,7 +385,7 @@ fn body(demand: Demand) -> Result<Body, String> {
                     limits::GANG_RANKS
                 ));
             }
-            Ok(Body::Gang(GangState::new(&ranks, call)))
+            Ok(DemandBody::Gang(GangState::new(&ranks, call)))
         }
         Demand::Map {
             items,
@@ -385,7 +394,7 @@ fn body(demand: Demand) -> Result<Body, String> {
             open,
         } => {
             check_items(&items, 0)?;
-            Ok(Body::Map(MapState::new(call, items, rule, open)))
+            Ok(DemandBody::Map(MapState::new(call, items, rule, open)))
         }
     }
 }

@@ -28,7 +28,7 @@ struct Log {
 }
 
 impl Log {
-    fn apply(&mut self, commands: Vec<Command>) -> Applied {
+    fn apply(&mut self, commands: Vec<Command>) -> ApplyResult {
         let entry = Batch {
             time_ms: 1_000 + self.entries.len() as u64,
             commands,
@@ -38,7 +38,7 @@ impl Log {
         self.state.apply(self.entries.len() as u64, &entry).unwrap()
     }
 
-    fn one(&mut self, command: Command) -> Applied {
+    fn one(&mut self, command: Command) -> ApplyResult {
         self.apply(vec![command])
     }
 }
@@ -183,7 +183,7 @@ fn gang_gives_up() {
     for step in (10..20).chain([19]) {
         let (demand, step) = (GANG, Step(step));
         let job = JOB_1;
-        log.one(Command::GangReached { job, demand, step });
+        log.one(Command::GangProgress { job, demand, step });
         assert!(broken(&mut log, FAILED));
     }
     for _ in 2..limits::FAILURES - 1 {
@@ -202,7 +202,7 @@ fn gang_gives_up() {
 // A failing gang exhausts its retries even if peers always report the loss before the failing rank
 // reports. Each roster counts once.
 #[test]
-fn peers_speak_first() {
+fn peers_report_loss_first() {
     let mut log = Log::default();
     log.one(submission(1));
     let failed = |number, rank, cause| Command::RankFailed {
@@ -260,7 +260,7 @@ fn record(
         attempt: Attempt(attempt),
         outcome,
     };
-    Command::Record {
+    Command::RecordItems {
         job: JOB_1,
         demand,
         outcomes: vec![report],
@@ -285,7 +285,7 @@ fn first_result_counts() {
         })
     };
     let applied = log.one(record(demand, 0, 1, lost()));
-    assert!(applied.effects.contains(&Effect::ItemsWait {
+    assert!(applied.effects.contains(&Effect::ItemsPending {
         job: JOB_1,
         demand,
         items: vec![ItemIndex(0)]
@@ -377,7 +377,7 @@ fn cancelling_again_changes_nothing() {
 // When the job table is full, the oldest ended jobs and their submission keys are evicted, and
 // active jobs stay.
 #[test]
-fn oldest_jobs_are_forgotten() {
+fn oldest_jobs_are_evicted() {
     let mut log = Log::default();
     for number in 0..3 {
         log.one(submission(number));
@@ -386,18 +386,18 @@ fn oldest_jobs_are_forgotten() {
         log.one(Command::Cancel { job });
     }
     let ended = log.state.jobs[&JobId(3)].clone();
-    for number in 4..=JOBS as u64 {
+    for number in 4..=MAX_JOBS as u64 {
         log.state.jobs.insert(JobId(number), ended.clone());
     }
-    log.state.next_job = JOBS as u64 + 1;
-    let new = JobId(JOBS as u64 + 1);
+    log.state.next_job = MAX_JOBS as u64 + 1;
+    let new = JobId(MAX_JOBS as u64 + 1);
     let submitted = |already_known| Outcome::Submitted {
         job: new,
         already_known,
     };
     assert_eq!(log.one(submission(9)).outcomes, [submitted(false)]);
     let jobs = &log.state.jobs;
-    let left = JOBS - FORGOTTEN + 1;
+    let left = MAX_JOBS - EVICTION_BATCH + 1;
     assert!(jobs.len() == left && jobs.contains_key(&JOB_1) && !jobs.contains_key(&JobId(2)));
     assert_eq!(log.state.submission(&SubmissionKey([1; 16])), None);
     assert_eq!(log.state.submission(&SubmissionKey([0; 16])), Some(JOB_1));
@@ -434,7 +434,7 @@ fn panics_are_errors() {
         }
     }
     let mut driver = Panics(1);
-    let error = super::step::guarded(&mut driver, &DriverEvent::Start).unwrap_err();
+    let error = super::step::guarded_step(&mut driver, &DriverEvent::Start).unwrap_err();
     assert_eq!(error, "the driver panicked: index 2 out of range");
     assert_eq!(driver.0, 1);
 }
@@ -529,7 +529,7 @@ fn any_error() -> impl Strategy<Value = WorkError> {
     prop_oneof![
         2 => Just(FailureCause::Lost),
         2 => Just(FailureCause::Failed),
-        1 => Just(FailureCause::Final)
+        1 => Just(FailureCause::Permanent)
     ]
     .prop_map(|cause| WorkError {
         message: "made up".to_owned(),
@@ -628,7 +628,7 @@ fn any_command() -> impl Strategy<Value = Command> {
             class: NumericsClass(class)
         }),
         1 => (any_job(), any_demand(), outcomes).prop_map(|(job, demand, outcomes)| {
-            Command::Record {
+            Command::RecordItems {
                 job,
                 demand,
                 outcomes,

@@ -21,14 +21,14 @@ pub(super) enum Failure {
 
 /// Failure state shared between the store and its file backend.
 #[derive(Debug, Clone, Default)]
-pub(super) struct FileNotes {
+pub(super) struct FailureTracker {
     failure: Arc<Mutex<Option<Failure>>>,
     /// Failure to inject into writes and syncs.
     #[cfg(test)]
     injected: Arc<Mutex<Option<Failure>>>,
 }
 
-impl FileNotes {
+impl FailureTracker {
     /// Returns the first failure since the file was opened.
     pub(super) fn failure(&self) -> Option<Failure> {
         self.failure
@@ -37,7 +37,7 @@ impl FileNotes {
             .clone()
     }
 
-    pub(super) fn note(&self, failure: Failure) {
+    pub(super) fn record(&self, failure: Failure) {
         self.failure
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -75,18 +75,21 @@ impl FileNotes {
 #[derive(Debug)]
 pub(super) struct WatchedFile {
     file: Box<dyn DiskFile>,
-    notes: FileNotes,
+    failures: FailureTracker,
 }
 
 impl WatchedFile {
     /// Wraps an open file.
-    pub(super) fn new(file: Box<dyn DiskFile>, notes: FileNotes) -> Self {
-        Self { file, notes }
+    pub(super) fn new(file: Box<dyn DiskFile>, notes: FailureTracker) -> Self {
+        Self {
+            file,
+            failures: notes,
+        }
     }
 
-    fn keep<T>(&self, outcome: io::Result<T>, is_sync: bool) -> io::Result<T> {
+    fn track<T>(&self, outcome: io::Result<T>, is_sync: bool) -> io::Result<T> {
         if let Err(error) = &outcome {
-            self.notes.note(match is_sync {
+            self.failures.record(match is_sync {
                 true => Failure::Sync(error.to_string()),
                 false if is_full(error) => Failure::Full,
                 false => Failure::Other(error.to_string()),
@@ -104,15 +107,15 @@ fn is_whole(start: Bound<u64>, end: Bound<u64>) -> bool {
 /// process with one database.
 impl StorageBackend for WatchedFile {
     fn len(&self) -> io::Result<u64> {
-        self.keep(self.file.len(), false)
+        self.track(self.file.len(), false)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.keep(self.file.read_at(offset, out), false)
+        self.track(self.file.read_at(offset, out), false)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.keep(self.file.set_len(len), false)
+        self.track(self.file.set_len(len), false)
     }
 
     fn sync_data(&self) -> io::Result<()> {
@@ -120,15 +123,15 @@ impl StorageBackend for WatchedFile {
         if is_injected(InjectedBug::WritesNotSynced) {
             return Ok(());
         }
-        self.keep(
-            self.notes.injected(true).and_then(|()| self.file.sync()),
+        self.track(
+            self.failures.injected(true).and_then(|()| self.file.sync()),
             true,
         )
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.keep(
-            self.notes
+        self.track(
+            self.failures
                 .injected(false)
                 .and_then(|()| self.file.write_at(offset, data)),
             false,

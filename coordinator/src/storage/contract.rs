@@ -3,7 +3,7 @@
 use super::backend::Failure;
 use super::{
     DiskFaults, Fault, LogStore, LogWrite, MemoryStore, RedbStore, SimDisk, SnapshotRecord,
-    StorageError, Stored,
+    StorageError, StoredLog,
 };
 use proptest::prelude::*;
 use raft::eraftpb::{ConfState, Entry, HardState};
@@ -46,14 +46,14 @@ pub(super) fn snapshot(index: u64, term: u64) -> LogWrite {
         entries: Vec::new(),
         hard_state,
         snapshot: Some(snapshot),
-        installs: false,
+        replaces_log: false,
     }
 }
 
 /// Returns a write that installs a snapshot from the leader.
 pub(super) fn install(index: u64, term: u64) -> LogWrite {
     LogWrite {
-        installs: true,
+        replaces_log: true,
         ..snapshot(index, term)
     }
 }
@@ -131,8 +131,8 @@ fn on_disk() -> OnDisk {
 /// snapshots compact the log.
 fn takes_writes(kind: &mut impl Kind) {
     let mut store = kind.open();
-    assert_eq!(store.load().unwrap(), Stored::default());
-    let mut model = Stored::default();
+    assert_eq!(store.load().unwrap(), StoredLog::default());
+    let mut model = StoredLog::default();
     let hard_state = LogWrite {
         hard_state: Some(HardState {
             term: 3,
@@ -152,7 +152,7 @@ fn takes_writes(kind: &mut impl Kind) {
     ];
     for write in &writes {
         store.write(write).unwrap();
-        model.take(write).unwrap();
+        model.apply(write).unwrap();
         assert_eq!(store.load().unwrap(), model);
         assert_eq!(store.snapshot().unwrap(), model.snapshot);
     }
@@ -186,7 +186,7 @@ fn refuses_gaps(kind: &mut impl Kind) {
     }
     for wrong in [snapshot(3, 1), beyond] {
         let outcome = store.write(&wrong);
-        let is_misused = matches!(outcome, Err(StorageError::Misused(_)));
+        let is_misused = matches!(outcome, Err(StorageError::InvalidWrite(_)));
         assert!(is_misused, "{wrong:?}: {outcome:?}");
         assert_eq!(store.load().unwrap(), before);
     }
@@ -202,7 +202,7 @@ fn refuses_gaps(kind: &mut impl Kind) {
     store.write(&commits).unwrap();
     assert!(matches!(
         store.write(&entries(6..=6, 1)),
-        Err(StorageError::Misused(_))
+        Err(StorageError::InvalidWrite(_))
     ));
     store.write(&entries(8..=8, 1)).unwrap();
 }
@@ -216,7 +216,7 @@ fn installs_snapshots(kind: &mut impl Kind) {
     store.write(&entries(3..=9, 1)).unwrap();
     let before = store.load().unwrap();
     let bare = LogWrite {
-        installs: true,
+        replaces_log: true,
         ..LogWrite::default()
     };
     let with_entries = LogWrite {
@@ -226,7 +226,7 @@ fn installs_snapshots(kind: &mut impl Kind) {
     for wrong in [bare, with_entries] {
         let refused = store.write(&wrong);
         assert!(
-            matches!(refused, Err(StorageError::Misused(_))),
+            matches!(refused, Err(StorageError::InvalidWrite(_))),
             "{wrong:?}"
         );
         assert_eq!(store.load().unwrap(), before);
@@ -315,7 +315,7 @@ fn any_write() -> impl Strategy<Value = LogWrite> {
         }
     });
     let cut = (1u64..12, 1u64..4, any::<bool>()).prop_map(|(index, term, installs)| LogWrite {
-        installs,
+        replaces_log: installs,
         ..snapshot(index, term)
     });
     let hard_state = (1u64..4, 0u64..12).prop_map(|(term, commit)| LogWrite {
@@ -365,8 +365,8 @@ proptest! {
             if single.write(&write).is_err() {
                 continue;
             }
-            if waiting.takes(&write) {
-                waiting.join(write);
+            if waiting.can_merge(&write) {
+                waiting.merge(write);
             } else {
                 joined.write(&waiting).unwrap();
                 waiting = write;
@@ -378,7 +378,7 @@ proptest! {
 }
 
 /// Creates a store in `folder`, writes some entries, closes it and returns its contents.
-pub(super) fn closed_store(folder: &Path) -> Stored {
+pub(super) fn closed_store(folder: &Path) -> StoredLog {
     let mut store = RedbStore::open(folder).unwrap();
     store.write(&snapshot(1, 1)).unwrap();
     for index in 2..=40 {

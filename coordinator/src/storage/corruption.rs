@@ -2,13 +2,13 @@
 //! `STORE-4`).
 
 use super::contract::{closed_store, entries};
-use super::{LogStore, RedbStore, StorageError, Stored};
+use super::{LogStore, RedbStore, StorageError, StoredLog};
 use std::fs;
 use std::path::Path;
 
 /// Opens a damaged store and returns whether corruption was reported. If it was not, the log must
 /// be intact.
-fn open_damaged(folder: &Path, whole: &Stored, what: &str) -> bool {
+fn open_damaged(folder: &Path, whole: &StoredLog, what: &str) -> bool {
     match RedbStore::open(folder) {
         Ok(store) => {
             assert_eq!(

@@ -3,7 +3,7 @@
 
 use super::contract::{OnSimDisk, entries, snapshot};
 use super::sim_disk::SplitMix;
-use super::{DiskFaults, Flip, LogStore, LogWrite, RedbStore, StorageError, Stored};
+use super::{BitFlip, DiskFaults, LogStore, LogWrite, RedbStore, StorageError, StoredLog};
 use raft::eraftpb::{Entry, HardState};
 
 /// Maximum number of writes between two power cuts.
@@ -15,7 +15,7 @@ const FIRST_OPERATIONS: u64 = 40;
 
 /// Returns a random write that is valid for `stored`: usually an append or overwrite of entries,
 /// otherwise a hard state, a local snapshot or a leader snapshot.
-fn fitting_write(random: &mut SplitMix, stored: &Stored) -> LogWrite {
+fn fitting_write(random: &mut SplitMix, stored: &StoredLog) -> LogWrite {
     let (cut, last) = (stored.snapshot_index(), stored.last_index());
     let committed = stored.hard_state.as_ref().map_or(0, |it| it.commit);
     let term = 1 + random.below(1 << 40);
@@ -30,7 +30,7 @@ fn fitting_write(random: &mut SplitMix, stored: &Stored) -> LogWrite {
         },
         1 if last > 0 => snapshot(cut + random.below(last - cut + 1), term),
         2 => LogWrite {
-            installs: true,
+            replaces_log: true,
             ..snapshot(cut + 1 + random.below(9), term)
         },
         kind => {
@@ -55,16 +55,16 @@ fn fitting_write(random: &mut SplitMix, stored: &Stored) -> LogWrite {
 }
 
 /// Returns `stored` with `write` applied.
-fn after(stored: &Stored, write: &LogWrite) -> Stored {
+fn after(stored: &StoredLog, write: &LogWrite) -> StoredLog {
     let mut stored = stored.clone();
-    stored.take(write).unwrap();
+    stored.apply(write).unwrap();
     stored
 }
 
 /// Performs random writes and returns the first one that fails, if any.
 fn write_some(
     store: &mut RedbStore,
-    model: &mut Stored,
+    model: &mut StoredLog,
     random: &mut SplitMix,
 ) -> Option<LogWrite> {
     for _ in 0..WRITES {
@@ -72,7 +72,7 @@ fn write_some(
         if store.write(&write).is_err() {
             return Some(write);
         }
-        model.take(&write).unwrap();
+        model.apply(&write).unwrap();
     }
     None
 }
@@ -83,7 +83,7 @@ fn write_some(
 fn power_cuts() {
     let kind = OnSimDisk::default();
     let mut random = SplitMix(7);
-    let mut model = Stored::default();
+    let mut model = StoredLog::default();
     // Counts of: no write in flight, write lost, write persisted.
     let mut outcomes = [0; 3];
     for cut in 0..400 {
@@ -127,9 +127,9 @@ fn first_starts() {
             .is_ok_and(|mut store| store.write(&entries(1..=2, 1)).is_ok());
         kind.0.power_cut(seed);
         let found = kind.try_open().unwrap().load().unwrap();
-        let whole = after(&Stored::default(), &entries(1..=2, 1));
+        let whole = after(&StoredLog::default(), &entries(1..=2, 1));
         assert!(
-            found == whole || !is_taken && found == Stored::default(),
+            found == whole || !is_taken && found == StoredLog::default(),
             "seed {seed}: {found:?}"
         );
     }
@@ -145,25 +145,25 @@ fn written(kind: &OnSimDisk) -> RedbStore {
 }
 
 /// Populates a store, closes it cleanly and flushes the disk.
-fn closed(kind: &OnSimDisk) -> Stored {
+fn closed(kind: &OnSimDisk) -> StoredLog {
     let stored = written(kind).load().unwrap();
-    kind.0.settle();
+    kind.0.write_back();
     stored
 }
 
 /// Populates a store, kills the process without closing its files, and flushes the disk.
-fn killed(kind: &OnSimDisk) -> Stored {
+fn killed(kind: &OnSimDisk) -> StoredLog {
     let store = written(kind);
     let stored = store.load().unwrap();
-    kind.0.end_process();
+    kind.0.exit_process();
     drop(store);
-    kind.0.settle();
+    kind.0.write_back();
     stored
 }
 
 /// STORE-3, STORE-4: opens a copy with one flipped bit and returns whether corruption was reported.
 /// If it was not, the log must be intact, also after more writes and a reopen.
-fn is_reported(kind: &OnSimDisk, whole: &Stored, flip: &Flip) -> bool {
+fn is_reported(kind: &OnSimDisk, whole: &StoredLog, flip: &BitFlip) -> bool {
     let disk = kind.0.fork();
     disk.flip(flip);
     let damaged = OnSimDisk(disk);
@@ -267,7 +267,7 @@ fn full_then_room() {
             store.write(&write).unwrap();
             times += 1;
         }
-        model.take(&write).unwrap();
+        model.apply(&write).unwrap();
         if times == 20 {
             break;
         }
@@ -294,7 +294,7 @@ fn lying_syncs() {
         for _ in 0..6 {
             let write = fitting_write(&mut random, &model);
             store.write(&write).unwrap();
-            model.take(&write).unwrap();
+            model.apply(&write).unwrap();
             history.push(model.clone());
         }
         kind.0.power_cut(seed);
@@ -330,9 +330,9 @@ fn flips() {
     let header = (0..320 * 8).step_by(37).chain(9 * 8..10 * 8);
     let header = header.map(|bit| ("log.redb", bit));
     let witness = (0..12 * 8).step_by(5).map(|bit| ("log.witness", bit));
-    let chosen: Vec<Flip> = header
+    let chosen: Vec<BitFlip> = header
         .chain(witness)
-        .map(|(name, bit)| Flip {
+        .map(|(name, bit)| BitFlip {
             name: name.to_owned(),
             offset: bit / 8,
             bit: bit as u32 % 8,

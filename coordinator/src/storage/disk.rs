@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 
 /// Creation and truncation behavior when opening a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum OpenAs {
+pub enum OpenMode {
     /// Opens an existing file; fails with [`io::ErrorKind::NotFound`] if it is missing.
-    Present,
+    Existing,
     /// Creates the file if it is missing.
-    PresentOrNew,
+    Create,
     /// Creates the file, or truncates it if it exists.
-    Emptied,
+    Truncate,
 }
 
 /// A directory of files.
@@ -26,7 +26,7 @@ pub trait Disk: Debug + Send + Sync {
     ///
     /// # Errors
     /// Returns the underlying I/O error.
-    fn open(&self, name: &str, open_as: OpenAs) -> io::Result<Box<dyn DiskFile>>;
+    fn open(&self, name: &str, open_as: OpenMode) -> io::Result<Box<dyn DiskFile>>;
 
     /// Returns whether the file exists.
     fn exists(&self, name: &str) -> bool;
@@ -112,25 +112,25 @@ pub trait DiskFile: Debug + Send + Sync {
 /// A directory on the real file system.
 #[derive(Debug, Clone)]
 pub struct RealDisk {
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 impl RealDisk {
     /// Creates a disk backed by an existing directory.
     pub fn new(folder: &Path) -> Self {
         Self {
-            folder: folder.to_owned(),
+            dir: folder.to_owned(),
         }
     }
 }
 
 impl Disk for RealDisk {
-    fn open(&self, name: &str, open_as: OpenAs) -> io::Result<Box<dyn DiskFile>> {
+    fn open(&self, name: &str, open_as: OpenMode) -> io::Result<Box<dyn DiskFile>> {
         let file = OpenOptions::new()
             .read(true)
             .write(true)
-            .create(open_as != OpenAs::Present)
-            .truncate(open_as == OpenAs::Emptied)
+            .create(open_as != OpenMode::Existing)
+            .truncate(open_as == OpenMode::Truncate)
             .open(self.path(name))?;
         Ok(Box::new(RealFile(file)))
     }
@@ -150,14 +150,14 @@ impl Disk for RealDisk {
     }
 
     fn sync_names(&self) -> io::Result<()> {
-        File::open(&self.folder)?.sync_all()
+        File::open(&self.dir)?.sync_all()
     }
 
     fn path(&self, name: &str) -> PathBuf {
         if name.is_empty() {
-            self.folder.clone()
+            self.dir.clone()
         } else {
-            self.folder.join(name)
+            self.dir.join(name)
         }
     }
 }

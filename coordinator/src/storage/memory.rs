@@ -1,7 +1,7 @@
 //! In-memory log store with fault injection, for tests and the simulator. It retains exactly the
 //! acknowledged writes.
 
-use super::{LogStore, LogWrite, SnapshotRecord, StorageError, Stored};
+use super::{LogStore, LogWrite, SnapshotRecord, StorageError, StoredLog};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -19,8 +19,8 @@ pub enum Fault {
 
 /// Store state that survives a simulated process restart.
 #[derive(Debug, Clone, Default)]
-struct Kept {
-    stored: Stored,
+struct SharedState {
+    stored: StoredLog,
     fault: Fault,
     writes: u64,
 }
@@ -31,7 +31,7 @@ struct Kept {
 /// injected fault, but each tracks its own failed state.
 #[derive(Debug, Clone, Default)]
 pub struct MemoryStore {
-    kept: Arc<Mutex<Kept>>,
+    shared: Arc<Mutex<SharedState>>,
     failed: Option<Fault>,
 }
 
@@ -43,25 +43,25 @@ impl MemoryStore {
 
     /// Returns an independent copy of the store.
     pub fn fork(&self) -> Self {
-        let kept = self.kept().clone();
+        let kept = self.shared().clone();
         Self {
-            kept: Arc::new(Mutex::new(kept)),
+            shared: Arc::new(Mutex::new(kept)),
             failed: None,
         }
     }
 
     /// Sets the fault to inject into subsequent writes.
     pub fn set_fault(&self, fault: Fault) {
-        self.kept().fault = fault;
+        self.shared().fault = fault;
     }
 
     /// Number of acknowledged writes.
     pub fn writes(&self) -> u64 {
-        self.kept().writes
+        self.shared().writes
     }
 
-    fn kept(&self) -> MutexGuard<'_, Kept> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    fn shared(&self) -> MutexGuard<'_, SharedState> {
+        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn path() -> PathBuf {
@@ -80,32 +80,32 @@ impl MemoryStore {
 }
 
 impl LogStore for MemoryStore {
-    fn load(&self) -> Result<Stored, StorageError> {
-        Ok(self.kept().stored.clone())
+    fn load(&self) -> Result<StoredLog, StorageError> {
+        Ok(self.shared().stored.clone())
     }
 
     fn snapshot(&self) -> Result<Option<SnapshotRecord>, StorageError> {
-        Ok(self.kept().stored.snapshot.clone())
+        Ok(self.shared().stored.snapshot.clone())
     }
 
     fn write(&mut self, write: &LogWrite) -> Result<(), StorageError> {
         if let Some(fault) = self.failed {
             return Err(Self::refuse(fault));
         }
-        let mut kept = self.kept();
+        let mut kept = self.shared();
         let fault = kept.fault;
         if fault != Fault::None {
             drop(kept);
             self.failed = Some(fault);
             return Err(Self::refuse(fault));
         }
-        kept.stored.take(write)?;
+        kept.stored.apply(write)?;
         kept.writes += 1;
         Ok(())
     }
 
     fn reopen(&mut self) -> Result<(), StorageError> {
-        let is_full = self.kept().fault == Fault::Full;
+        let is_full = self.shared().fault == Fault::Full;
         match self.failed {
             Some(Fault::Sync) => Err(Self::refuse(Fault::Sync)),
             Some(fault) if is_full => Err(Self::refuse(fault)),

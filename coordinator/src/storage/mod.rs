@@ -28,10 +28,10 @@ mod corruption;
 #[cfg(test)]
 mod crash;
 
-pub use disk::{Disk, DiskFile, OpenAs, RealDisk};
+pub use disk::{Disk, DiskFile, OpenMode, RealDisk};
 pub use memory::{Fault, MemoryStore};
 pub use redb_store::{LOG_FILE, RedbStore};
-pub use sim_disk::{DiskFaults, Flip, SimDisk};
+pub use sim_disk::{BitFlip, DiskFaults, SimDisk};
 pub use write_queue::{TRANSACTION_BYTES, WriteQueue};
 
 #[cfg(evoring_injected_bugs)]
@@ -40,7 +40,7 @@ use raft::eraftpb::{ConfState, Entry, HardState};
 use std::path::PathBuf;
 
 /// Maximum log index, chosen so that `index + 1` cannot overflow.
-const LAST_INDEX: u64 = u64::MAX - 1;
+const MAX_LOG_INDEX: u64 = u64::MAX - 1;
 
 /// A snapshot of the replicated state at one log index.
 #[derive(Debug, Clone, PartialEq)]
@@ -66,19 +66,19 @@ pub struct LogWrite {
     pub snapshot: Option<SnapshotRecord>,
     /// Whether the snapshot came from the leader and replaces the whole log, including later
     /// entries. Such a write must have a snapshot and no entries.
-    pub installs: bool,
+    pub replaces_log: bool,
 }
 
 impl LogWrite {
     /// Returns whether the directly following write `next` can share this write's transaction.
     /// Snapshot writes are never merged, because later writes are validated against their result.
-    pub fn takes(&self, next: &LogWrite) -> bool {
-        let is_plain = |write: &LogWrite| write.snapshot.is_none() && !write.installs;
+    pub fn can_merge(&self, next: &LogWrite) -> bool {
+        let is_plain = |write: &LogWrite| write.snapshot.is_none() && !write.replaces_log;
         is_plain(self) && is_plain(next)
     }
 
     /// Merges the following write into this one. Requires [`takes`](Self::takes) to be true.
-    pub fn join(&mut self, next: LogWrite) {
+    pub fn merge(&mut self, next: LogWrite) {
         if let Some(first) = next.entries.first() {
             let kept = self
                 .entries
@@ -103,7 +103,7 @@ impl LogWrite {
 
 /// The complete contents of a log store.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Stored {
+pub struct StoredLog {
     /// Term, vote and commit, if ever written.
     pub hard_state: Option<HardState>,
     /// The snapshot, if ever written.
@@ -112,7 +112,7 @@ pub struct Stored {
     pub entries: Vec<Entry>,
 }
 
-impl Stored {
+impl StoredLog {
     /// Index of the last entry, or of the snapshot.
     pub fn last_index(&self) -> u64 {
         self.entries
@@ -129,16 +129,16 @@ impl Stored {
     /// (`STORE-2`).
     ///
     /// # Errors
-    /// Returns [`StorageError::NotContiguous`] or [`StorageError::Misused`] if the write is
+    /// Returns [`StorageError::NotContiguous`] or [`StorageError::InvalidWrite`] if the write is
     /// invalid, and changes nothing.
-    pub fn take(&mut self, write: &LogWrite) -> Result<(), StorageError> {
+    pub fn apply(&mut self, write: &LogWrite) -> Result<(), StorageError> {
         check_write(Extent::of(self, 0), write)?;
         if let Some(first) = write.entries.first() {
             let kept = self.before(first.index);
             self.entries.truncate(kept);
             self.entries.extend_from_slice(&write.entries);
         }
-        if write.installs {
+        if write.replaces_log {
             self.entries.clear();
         }
         if let Some(snapshot) = &write.snapshot {
@@ -169,7 +169,7 @@ struct Extent {
 }
 
 impl Extent {
-    fn of(stored: &Stored, sequence: u64) -> Self {
+    fn of(stored: &StoredLog, sequence: u64) -> Self {
         Self {
             sequence,
             snapshot: stored.snapshot_index(),
@@ -189,7 +189,7 @@ impl Extent {
         }
         if let Some(snapshot) = &write.snapshot {
             self.snapshot = snapshot.index;
-            self.last = if write.installs {
+            self.last = if write.replaces_log {
                 snapshot.index
             } else {
                 self.last.max(snapshot.index)
@@ -214,14 +214,14 @@ impl Extent {
 /// snapshot has no entries, and the commit index lies within the log.
 fn check_write(stored: Extent, write: &LogWrite) -> Result<(), StorageError> {
     let Extent { snapshot, last, .. } = stored;
-    if write.installs && (write.snapshot.is_none() || !write.entries.is_empty()) {
-        return Err(StorageError::Misused(
+    if write.replaces_log && (write.snapshot.is_none() || !write.entries.is_empty()) {
+        return Err(StorageError::InvalidWrite(
             "a write that replaces the log must have a snapshot and no entries".to_owned(),
         ));
     }
     let mut next = None;
     for entry in &write.entries {
-        let fits = entry.index <= LAST_INDEX
+        let fits = entry.index <= MAX_LOG_INDEX
             && match next {
                 None => entry.index > snapshot && entry.index <= last + 1,
                 Some(next) => entry.index == next,
@@ -236,9 +236,9 @@ fn check_write(stored: Extent, write: &LogWrite) -> Result<(), StorageError> {
         next = Some(entry.index + 1);
     }
     if let Some(new) = &write.snapshot
-        && (new.index < snapshot || new.index > LAST_INDEX)
+        && (new.index < snapshot || new.index > MAX_LOG_INDEX)
     {
-        return Err(StorageError::Misused(format!(
+        return Err(StorageError::InvalidWrite(format!(
             "invalid snapshot index {}; the current snapshot is at {snapshot}",
             new.index
         )));
@@ -246,13 +246,13 @@ fn check_write(stored: Extent, write: &LogWrite) -> Result<(), StorageError> {
     stored
         .after(write)
         .check_commit()
-        .map_err(StorageError::Misused)
+        .map_err(StorageError::InvalidWrite)
 }
 
 /// Checks that a loaded snapshot's index is in range.
 fn check_snapshot(snapshot: &Option<SnapshotRecord>) -> Result<(), String> {
     match snapshot {
-        Some(snapshot) if snapshot.index > LAST_INDEX => {
+        Some(snapshot) if snapshot.index > MAX_LOG_INDEX => {
             Err(format!("snapshot index {} is out of range", snapshot.index))
         }
         _ => Ok(()),
@@ -314,7 +314,7 @@ pub enum StorageError {
     },
     /// A write is inconsistent. Indicates a bug in the caller.
     #[error("invalid log write: {0}")]
-    Misused(String),
+    InvalidWrite(String),
 }
 
 impl StorageError {
@@ -327,7 +327,7 @@ impl StorageError {
 /// Durable storage of one coordinator.
 pub trait LogStore: Send {
     /// Loads the store's contents, verifying every record.
-    fn load(&self) -> Result<Stored, StorageError>;
+    fn load(&self) -> Result<StoredLog, StorageError>;
 
     /// Loads and verifies only the latest snapshot.
     fn snapshot(&self) -> Result<Option<SnapshotRecord>, StorageError>;

@@ -1,13 +1,13 @@
 //! On-disk log store: a redb file plus a witness file that records the last acknowledged
 //! transaction.
 
-use super::backend::{Failure, FileNotes, WatchedFile};
-use super::disk::{Disk, OpenAs, RealDisk};
+use super::backend::{Failure, FailureTracker, WatchedFile};
+use super::disk::{Disk, OpenMode, RealDisk};
 use super::record::{frame, frame_message, unframe, unframe_message};
-use super::witness::{Statement, WITNESS_FILE, Witness};
+use super::witness::{WITNESS_FILE, Witness, WitnessState};
 use super::{
-    Extent, LAST_INDEX, LogStore, LogWrite, SnapshotRecord, StorageError, Stored, check_snapshot,
-    check_write,
+    Extent, LogStore, LogWrite, MAX_LOG_INDEX, SnapshotRecord, StorageError, StoredLog,
+    check_snapshot, check_write,
 };
 #[cfg(evoring_injected_bugs)]
 use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
@@ -27,18 +27,18 @@ const SINGLES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("singles/1
 const SEQUENCE: u64 = 1;
 const HARD_STATE: u64 = 2;
 const MEMBERSHIP: u64 = 3;
-const SNAPSHOT_PLACE: u64 = 4;
+const SNAPSHOT_POSITION: u64 = 4;
 const SNAPSHOT_DATA: u64 = 5;
 
 /// Size of redb's page cache in bytes. It can be small because Raft reads the log from memory.
 const CACHE_BYTES: usize = 16 << 20;
 /// Maximum number of copies of a corrupt file, so that a crash loop cannot fill the disk.
-const COPIES: u32 = 3;
+const MAX_CORRUPT_COPIES: u32 = 3;
 /// Length of the magic number at the start of a redb file.
 const MAGIC_BYTES: usize = 9;
 /// Range of redb repair progress that signals a rollback. Every integrity check reports 0.0 and
 /// 0.6; 0.3 means that the latest commit is corrupt and an older one would be used.
-const FALLS_BACK: std::ops::Range<f64> = 0.2..0.5;
+const ROLLBACK_PROGRESS: std::ops::Range<f64> = 0.2..0.5;
 
 /// Log store backed by a redb file.
 #[derive(Debug)]
@@ -47,7 +47,7 @@ pub struct RedbStore {
     /// Open database; `None` only after a failed reopen.
     database: Option<Database>,
     witness: Witness,
-    notes: FileNotes,
+    failures: FailureTracker,
     extent: Extent,
     failed: bool,
     has_space: bool,
@@ -74,16 +74,16 @@ impl RedbStore {
         let had_witness = disk.exists(WITNESS_FILE);
         let witness = Witness::open(&*disk).map_err(io)?;
         let statement = witness.read().map_err(io)?;
-        if had_witness && matches!(statement, Statement::Nothing | Statement::Empty) {
-            empty_unmade(&*disk).map_err(io)?;
+        if had_witness && matches!(statement, WitnessState::Nothing | WitnessState::Empty) {
+            truncate_if_uninitialized(&*disk).map_err(io)?;
         }
-        let notes = FileNotes::default();
+        let notes = FailureTracker::default();
         #[cfg(evoring_injected_bugs)]
         let statement = match is_injected(InjectedBug::DamagedLogEmptied)
-            .then(|| open_database(&*disk, &FileNotes::default()))
+            .then(|| open_database(&*disk, &FailureTracker::default()))
         {
             Some(Err(StorageError::Corrupt { .. })) => {
-                disk.open(LOG_FILE, OpenAs::Emptied).map_err(io)?;
+                disk.open(LOG_FILE, OpenMode::Emptied).map_err(io)?;
                 Statement::Nothing
             }
             _ => statement,
@@ -93,44 +93,44 @@ impl RedbStore {
             disk: Arc::clone(&disk),
             database: Some(database),
             witness,
-            notes,
+            failures: notes,
             extent: Extent::default(),
             failed: false,
             has_space: false,
         };
         let (stored, sequence) = store.read()?;
         store.extent = Extent::of(&stored, sequence);
-        store.check_statement(statement)?;
+        store.check_witness(statement)?;
         if sequence > 0 {
-            store.witness.state_durably(sequence).map_err(io)?;
+            store.witness.record_and_sync(sequence).map_err(io)?;
         }
         Ok(store)
     }
 
     /// Checks the loaded sequence number against the witness file.
-    fn check_statement(&mut self, statement: Statement) -> Result<(), StorageError> {
+    fn check_witness(&mut self, statement: WitnessState) -> Result<(), StorageError> {
         let sequence = self.extent.sequence;
         match statement {
             // The witness is synced before the first transaction is acknowledged, so it can lag by
             // at most that one.
-            Statement::Nothing if sequence <= 1 => Ok(()),
-            Statement::Nothing => Err(self.corrupt(format!(
+            WitnessState::Nothing if sequence <= 1 => Ok(()),
+            WitnessState::Nothing => Err(self.corrupt(format!(
                 "log.witness has no record of the log's {sequence} transactions; it was removed or emptied"
             ))),
             // Nothing was ever acknowledged: the first start was interrupted.
-            Statement::Empty if sequence == 0 => {
-                self.witness = Witness::make(&*self.disk).map_err(|e| StorageError::Io {
+            WitnessState::Empty if sequence == 0 => {
+                self.witness = Witness::create(&*self.disk).map_err(|e| StorageError::Io {
                     path: self.disk.path(WITNESS_FILE),
                     reason: e.to_string(),
                 })?;
                 Ok(())
             }
-            Statement::Empty => Err(self.corrupt("log.witness is empty".to_owned())),
-            Statement::Acknowledged(acknowledged) if acknowledged <= sequence => Ok(()),
-            Statement::Acknowledged(acknowledged) => Err(self.corrupt(format!(
+            WitnessState::Empty => Err(self.corrupt("log.witness is empty".to_owned())),
+            WitnessState::Acknowledged(acknowledged) if acknowledged <= sequence => Ok(()),
+            WitnessState::Acknowledged(acknowledged) => Err(self.corrupt(format!(
                 "the log ends at transaction {sequence}, but transaction {acknowledged} was acknowledged"
             ))),
-            Statement::Damaged(what) => Err(self.corrupt(what)),
+            WitnessState::Damaged(what) => Err(self.corrupt(what)),
         }
     }
 
@@ -140,7 +140,7 @@ impl RedbStore {
 
     #[cfg(test)]
     pub(super) fn inject(&self, failure: Option<Failure>) {
-        self.notes.inject(failure);
+        self.failures.inject(failure);
     }
 
     fn corrupt(&self, what: String) -> StorageError {
@@ -155,7 +155,7 @@ impl RedbStore {
     }
 
     /// Reads the store's contents and the sequence number of the last transaction.
-    fn read(&self) -> Result<(Stored, u64), StorageError> {
+    fn read(&self) -> Result<(StoredLog, u64), StorageError> {
         self.try_read().map_err(|error| self.read_error(error))
     }
 
@@ -179,15 +179,15 @@ impl RedbStore {
         }
     }
 
-    fn try_read(&self) -> Result<(Stored, u64), ReadError> {
+    fn try_read(&self) -> Result<(StoredLog, u64), ReadError> {
         let transaction = self.database()?.begin_read()?;
         let Some(singles) = open_singles(&transaction)? else {
-            return Ok((Stored::default(), 0));
+            return Ok((StoredLog::default(), 0));
         };
         let sequence = single(&singles, SEQUENCE)?
             .as_deref()
             .and_then(number)
-            .filter(|&sequence| sequence <= LAST_INDEX)
+            .filter(|&sequence| sequence <= MAX_LOG_INDEX)
             .ok_or_else(|| ReadError::Record("no sequence number".to_owned()))?;
         let hard_state = match singles.get(HARD_STATE)? {
             Some(record) => Some(
@@ -196,7 +196,7 @@ impl RedbStore {
             ),
             None => None,
         };
-        let mut stored = Stored {
+        let mut stored = StoredLog {
             hard_state,
             snapshot: read_snapshot(&singles)?,
             entries: Vec::new(),
@@ -208,7 +208,7 @@ impl RedbStore {
             let index = index.value();
             let entry: Entry = unframe_message(index, record.value()).map_err(ReadError::Record)?;
             let expected = stored.last_index() + 1;
-            if index != entry.index || index != expected || index > LAST_INDEX {
+            if index != entry.index || index != expected || index > MAX_LOG_INDEX {
                 return Err(ReadError::Record(format!(
                     "entry {index}: expected index {expected}"
                 )));
@@ -237,7 +237,7 @@ impl RedbStore {
             let first = write.entries.first().map(|entry| entry.index);
             // Most writes only append.
             let replaced = first.filter(|first| *first <= self.extent.last);
-            if let Some(replaced) = replaced.or(write.installs.then_some(0)) {
+            if let Some(replaced) = replaced.or(write.replaces_log.then_some(0)) {
                 entries.retain_in(replaced.., |_, _| false)?;
             }
             for entry in &write.entries {
@@ -256,7 +256,7 @@ impl RedbStore {
             if let Some(snapshot) = &write.snapshot {
                 let mut place = snapshot.index.to_le_bytes().to_vec();
                 place.extend_from_slice(&snapshot.term.to_le_bytes());
-                put(SNAPSHOT_PLACE, &place)?;
+                put(SNAPSHOT_POSITION, &place)?;
                 put(
                     MEMBERSHIP,
                     &prost::Message::encode_to_vec(&snapshot.membership),
@@ -272,7 +272,7 @@ impl RedbStore {
     /// Classifies a failed write by the first I/O failure that the backend recorded.
     fn failure(&self, error: &redb::Error) -> StorageError {
         let path = self.path();
-        match self.notes.failure() {
+        match self.failures.failure() {
             Some(Failure::Full) => StorageError::Full { path },
             Some(Failure::Sync(reason)) => StorageError::Poisoned { path, reason },
             Some(Failure::Other(reason)) => StorageError::Poisoned { path, reason },
@@ -285,7 +285,7 @@ impl RedbStore {
 }
 
 impl LogStore for RedbStore {
-    fn load(&self) -> Result<Stored, StorageError> {
+    fn load(&self) -> Result<StoredLog, StorageError> {
         self.read().map(|(stored, _)| stored)
     }
 
@@ -309,7 +309,7 @@ impl LogStore for RedbStore {
             return Err(self.failure(&error));
         }
         self.extent = self.extent.after(write);
-        self.witness.state(self.extent.sequence).map_err(|e| {
+        self.witness.record(self.extent.sequence).map_err(|e| {
             self.failed = true;
             StorageError::Poisoned {
                 path: self.disk.path(WITNESS_FILE),
@@ -319,18 +319,18 @@ impl LogStore for RedbStore {
     }
 
     fn reopen(&mut self) -> Result<(), StorageError> {
-        match self.notes.failure() {
+        match self.failures.failure() {
             None if !self.failed => return Ok(()),
             Some(Failure::Full) => {}
             _ => return Err(self.failure(&redb::Error::PreviousIo)),
         }
         // Closing releases the file lock and discards the failed transaction.
         self.database = None;
-        let notes = self.notes.reopened();
+        let notes = self.failures.reopened();
         let opened = open_database(&*self.disk, &notes);
         if let Some(failure) = notes.failure() {
             if failure != Failure::Full {
-                self.notes = notes;
+                self.failures = notes;
             }
             return Err(self.failure(&redb::Error::PreviousIo));
         }
@@ -343,7 +343,7 @@ impl LogStore for RedbStore {
                 self.extent
             )));
         }
-        self.notes = notes;
+        self.failures = notes;
         self.failed = false;
         Ok(())
     }
@@ -383,7 +383,7 @@ fn single(singles: &Singles, key: u64) -> Result<Option<Vec<u8>>, ReadError> {
 }
 
 fn read_snapshot(singles: &Singles) -> Result<Option<SnapshotRecord>, ReadError> {
-    let Some(place) = single(singles, SNAPSHOT_PLACE)? else {
+    let Some(place) = single(singles, SNAPSHOT_POSITION)? else {
         return Ok(None);
     };
     let missing = |what: &str| ReadError::Record(format!("snapshot is missing its {what}"));
@@ -403,19 +403,19 @@ fn read_snapshot(singles: &Singles) -> Result<Option<SnapshotRecord>, ReadError>
     }))
 }
 
-fn open_database(disk: &dyn Disk, notes: &FileNotes) -> Result<Database, StorageError> {
+fn open_database(disk: &dyn Disk, notes: &FailureTracker) -> Result<Database, StorageError> {
     let io = |e: io::Error| StorageError::Io {
         path: disk.path(LOG_FILE),
         reason: e.to_string(),
     };
-    let file = disk.open(LOG_FILE, OpenAs::PresentOrNew).map_err(io)?;
+    let file = disk.open(LOG_FILE, OpenMode::Create).map_err(io)?;
     let backend = WatchedFile::new(file, notes.clone());
     let mut builder = Builder::new();
     builder
         .set_cache_size(CACHE_BYTES)
         .set_check_integrity_on_open(true)
         .set_repair_callback(|session| {
-            if FALLS_BACK.contains(&session.progress()) {
+            if ROLLBACK_PROGRESS.contains(&session.progress()) {
                 session.abort();
             }
         });
@@ -429,8 +429,8 @@ fn open_database(disk: &dyn Disk, notes: &FileNotes) -> Result<Database, Storage
 
 /// Truncates a log file whose creation was interrupted. redb writes the magic number last, so a
 /// file without it holds no data if nothing was acknowledged.
-fn empty_unmade(disk: &dyn Disk) -> io::Result<()> {
-    let file = match disk.open(LOG_FILE, OpenAs::Present) {
+fn truncate_if_uninitialized(disk: &dyn Disk) -> io::Result<()> {
+    let file = match disk.open(LOG_FILE, OpenMode::Existing) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error),
@@ -475,7 +475,7 @@ fn database_error(disk: &dyn Disk, error: DatabaseError) -> StorageError {
 
 /// Builds a corruption error and saves a copy of the file for diagnosis.
 fn corrupt(disk: &dyn Disk, what: String) -> StorageError {
-    let copy = (0..COPIES)
+    let copy = (0..MAX_CORRUPT_COPIES)
         .map(|number| format!("{LOG_FILE}.corrupt-{number}"))
         .find(|candidate| !disk.exists(candidate))
         .filter(|candidate| disk.copy(LOG_FILE, candidate).is_ok());

@@ -8,14 +8,14 @@
 //! updates it durably. The first record is synced, so from then on an empty log is never mistaken
 //! for a first start.
 
-use super::disk::{Disk, DiskFile, OpenAs};
+use super::disk::{Disk, DiskFile, OpenMode};
 use super::record::{frame, unframe};
 use std::io;
 
 /// File name of the witness in the data directory.
 pub(super) const WITNESS_FILE: &str = "log.witness";
 /// Temporary file name used while the witness is being created.
-const UNMADE_FILE: &str = "log.witness.new";
+const TEMP_FILE: &str = "log.witness.new";
 const KEY: u64 = 0x7769_746e_6573_7300;
 const RECORD_BYTES: usize = 12;
 
@@ -27,7 +27,7 @@ pub(super) struct Witness {
 
 /// Contents of the witness file.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Statement {
+pub(super) enum WitnessState {
     /// No transaction has been acknowledged.
     Nothing,
     /// Transactions up to this sequence number were acknowledged.
@@ -39,57 +39,57 @@ pub(super) enum Statement {
 }
 
 impl Witness {
-    /// Opens the witness file, or creates one that reads as [`Statement::Nothing`].
+    /// Opens the witness file, or creates one that reads as [`WitnessState::Nothing`].
     pub(super) fn open(disk: &dyn Disk) -> io::Result<Self> {
-        match disk.open(WITNESS_FILE, OpenAs::Present) {
+        match disk.open(WITNESS_FILE, OpenMode::Existing) {
             Ok(file) => Ok(Self { file }),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Self::make(disk),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Self::create(disk),
             Err(error) => Err(error),
         }
     }
 
     /// Atomically creates or replaces the witness file with one that reads as
-    /// [`Statement::Nothing`].
-    pub(super) fn make(disk: &dyn Disk) -> io::Result<Self> {
-        let file = disk.open(UNMADE_FILE, OpenAs::Emptied)?;
+    /// [`WitnessState::Nothing`].
+    pub(super) fn create(disk: &dyn Disk) -> io::Result<Self> {
+        let file = disk.open(TEMP_FILE, OpenMode::Truncate)?;
         // Allocate the blocks now, so that a full disk cannot fail later in-place updates. On a
         // copy-on-write file system it still can, which stops the store.
         file.write_at(0, &[0; RECORD_BYTES])?;
         file.sync()?;
-        disk.rename(UNMADE_FILE, WITNESS_FILE)?;
+        disk.rename(TEMP_FILE, WITNESS_FILE)?;
         disk.sync_names()?;
         Ok(Self { file })
     }
 
     /// Reads and verifies the witness record.
-    pub(super) fn read(&self) -> io::Result<Statement> {
+    pub(super) fn read(&self) -> io::Result<WitnessState> {
         if self.file.is_empty()? {
-            return Ok(Statement::Empty);
+            return Ok(WitnessState::Empty);
         }
         let mut record = [0u8; RECORD_BYTES];
         match self.file.read_at(0, &mut record) {
             Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => {
-                return Ok(Statement::Damaged(format!(
+                return Ok(WitnessState::Damaged(format!(
                     "witness is shorter than {RECORD_BYTES} bytes"
                 )));
             }
             other => other?,
         }
         if record == [0; RECORD_BYTES] {
-            return Ok(Statement::Nothing);
+            return Ok(WitnessState::Nothing);
         }
         Ok(match unframe(KEY, &record) {
             Ok(payload) => match payload.try_into() {
-                Ok(bytes) => Statement::Acknowledged(u64::from_le_bytes(bytes)),
-                Err(_) => Statement::Damaged("witness has the wrong size".to_owned()),
+                Ok(bytes) => WitnessState::Acknowledged(u64::from_le_bytes(bytes)),
+                Err(_) => WitnessState::Damaged("witness has the wrong size".to_owned()),
             },
-            Err(reason) => Statement::Damaged(format!("witness: {reason}")),
+            Err(reason) => WitnessState::Damaged(format!("witness: {reason}")),
         })
     }
 
     /// Records that all transactions up to `sequence` are durable. Syncs only for the first
     /// transaction.
-    pub(super) fn state(&self, sequence: u64) -> io::Result<()> {
+    pub(super) fn record(&self, sequence: u64) -> io::Result<()> {
         self.file
             .write_at(0, &frame(KEY, &sequence.to_le_bytes()))?;
         if sequence == 1 {
@@ -99,8 +99,8 @@ impl Witness {
     }
 
     /// Records `sequence` and syncs the witness file.
-    pub(super) fn state_durably(&self, sequence: u64) -> io::Result<()> {
-        self.state(sequence)?;
+    pub(super) fn record_and_sync(&self, sequence: u64) -> io::Result<()> {
+        self.record(sequence)?;
         self.file.sync()
     }
 }

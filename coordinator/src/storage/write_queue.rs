@@ -18,16 +18,16 @@ impl WriteQueue {
 
     /// Merges the writes at the front into one and returns it, or `None` if the queue is empty. The
     /// merged write has the last write's token, which implies all earlier ones.
-    pub fn join(&mut self) -> Option<&(u64, LogWrite)> {
+    pub fn merge_front(&mut self) -> Option<&(u64, LogWrite)> {
         let (mut token, mut joined) = self.0.pop_front()?;
         let mut bytes = joined.bytes();
         while let Some((next, write)) = self.0.pop_front() {
             bytes += write.bytes();
-            if bytes > TRANSACTION_BYTES || !joined.takes(&write) {
+            if bytes > TRANSACTION_BYTES || !joined.can_merge(&write) {
                 self.0.push_front((next, write));
                 break;
             }
-            joined.join(write);
+            joined.merge(write);
             token = next;
         }
         self.0.push_front((token, joined));

@@ -51,7 +51,7 @@ impl Agent {
     pub async fn run(mut self, connector: Connector, addresses: Vec<SocketAddr>) {
         for address in addresses.into_iter().cycle() {
             let limit = Duration::from_millis(500);
-            let connected = connector.connect_within(limit, address, Role::Coordinator);
+            let connected = connector.connect_timeout(limit, address, Role::Coordinator);
             let Ok(connection) = connected.await else {
                 tokio::time::sleep(Duration::from_millis(20)).await;
                 continue;

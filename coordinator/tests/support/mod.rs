@@ -329,7 +329,7 @@ impl Client {
             .replies(ClientRequest::Events {
                 from: 1,
                 follow: false,
-                of: None,
+                cursor: None,
             })
             .await
         {

@@ -1,6 +1,6 @@
 //! Messaging between a running job and the client that submitted it.
 //!
-//! Client messages reach the driver as [`DriverEvent::Told`](crate::driver::DriverEvent::Told).
+//! Client messages reach the driver as [`DriverEvent::ClientMessage`](crate::driver::DriverEvent::Told).
 //! Responses stay in its [`Conversation`] until the client acknowledges them. Both directions use
 //! sequence numbers, so retransmissions after a reconnect are ignored and no response is lost.
 
@@ -31,32 +31,32 @@ impl<'de> Deserialize<'de> for Shared {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Conversation {
     /// Sequence number of the last client message, starting at 1.
-    heard: u64,
+    last_received: u64,
     /// Number of responses acknowledged and dropped.
     read: u64,
-    answers: VecDeque<Shared>,
+    responses: VecDeque<Shared>,
 }
 
 impl Conversation {
     /// Records client message `number` and drops the responses up to `read`. Returns `false` for a
     /// duplicate message.
-    pub fn hear(&mut self, number: u64, read: u64) -> bool {
-        while self.read < read && self.answers.pop_front().is_some() {
+    pub fn receive(&mut self, number: u64, read: u64) -> bool {
+        while self.read < read && self.responses.pop_front().is_some() {
             self.read += 1;
         }
-        let is_new = number > self.heard;
-        self.heard = self.heard.max(number);
+        let is_new = number > self.last_received;
+        self.last_received = self.last_received.max(number);
         is_new
     }
 
     /// Returns whether the client has acknowledged all responses.
-    pub fn is_read(&self) -> bool {
-        self.answers.is_empty()
+    pub fn is_acknowledged(&self) -> bool {
+        self.responses.is_empty()
     }
 
     /// Queues a response. Responses are numbered from 1.
-    pub fn say(&mut self, answer: Vec<u8>) {
-        self.answers.push_back(Shared(Arc::new(answer)));
+    pub fn respond(&mut self, answer: Vec<u8>) {
+        self.responses.push_back(Shared(Arc::new(answer)));
     }
 
     /// Returns the sequence number of the first queued response after `after`, and a page of
@@ -70,7 +70,11 @@ impl Conversation {
             bytes += answer.0.len();
             is_first || bytes <= most
         };
-        let kept = self.answers.iter().skip(skipped as usize).take(PAGE_ITEMS);
+        let kept = self
+            .responses
+            .iter()
+            .skip(skipped as usize)
+            .take(PAGE_ITEMS);
         let answers = kept.take_while(fits).map(|answer| answer.0.to_vec());
         (after.max(self.read).saturating_add(1), answers.collect())
     }
@@ -83,12 +87,12 @@ mod tests {
     /// Duplicates are detected, and responses stay queued until acknowledged and are paged in order
     /// from any position.
     #[test]
-    fn nothing_is_missed_or_heard_twice() {
+    fn messages_are_delivered_exactly_once() {
         let mut conversation = Conversation::default();
-        assert!(conversation.hear(1, 0));
-        assert!(!conversation.hear(1, 0));
+        assert!(conversation.receive(1, 0));
+        assert!(!conversation.receive(1, 0));
         for number in 1..=5u8 {
-            conversation.say(vec![number; 10]);
+            conversation.respond(vec![number; 10]);
         }
         let given = |conversation: &Conversation, after, most| {
             let (first, answers) = conversation.after(after, most);
@@ -97,7 +101,7 @@ mod tests {
         };
         assert_eq!(given(&conversation, 0, 25), (1, vec![1, 2]));
         assert_eq!(given(&conversation, 2, 5), (3, vec![3]));
-        assert!(conversation.hear(2, 3));
+        assert!(conversation.receive(2, 3));
         assert_eq!(given(&conversation, 0, 100), (4, vec![4, 5]));
         assert_eq!(given(&conversation, 4, 100), (5, vec![5]));
         assert_eq!(given(&conversation, 5, 100), (6, vec![]));

@@ -50,7 +50,7 @@ pub enum DriverEvent {
         error: WorkError,
     },
     /// A message from the job's client. Delivered only to drivers with a [`Conversation`].
-    Told(Vec<u8>),
+    ClientMessage(Vec<u8>),
     /// Previously delivered results of an open map are invalid: their worker was found to return
     /// wrong results.
     Retracted {
@@ -130,7 +130,7 @@ pub enum ItemRule {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ProgramOutcome {
     /// Serialized result returned by the kernel.
-    Answered(
+    Completed(
         #[serde(serialize_with = "bytes::serialize")]
         #[serde(deserialize_with = "bytes::at_most::<_, { usize::MAX }>")]
         Vec<u8>,
@@ -173,7 +173,7 @@ pub enum DriverAction {
         items: Vec<Vec<u8>>,
     },
     /// Cancels items of an open map; they produce no result.
-    GiveUp {
+    Cancel {
         /// ID of the map's demand.
         demand: DemandId,
         /// Indices of the items to cancel.

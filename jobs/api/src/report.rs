@@ -47,7 +47,7 @@ pub struct Report {
     /// Tables in display order.
     pub tables: Vec<Table>,
     /// Figures, most important first.
-    pub pictures: Vec<Picture>,
+    pub figures: Vec<Figure>,
 }
 
 /// A table that fits in 80 columns.
@@ -63,7 +63,7 @@ pub struct Table {
 
 /// A figure of a report.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Picture {
+pub struct Figure {
     /// File stem of the figure, also its name in `evoring plot --what`.
     pub name: &'static str,
     /// Title shown above the figure.
@@ -148,7 +148,7 @@ pub enum Scale {
     /// Linear scale, with this many decimals in tick labels.
     Linear(usize),
     /// Linear scale with integer ticks.
-    Whole,
+    Integer,
     /// Logarithmic scale; values below 1 are clamped to 1.
     Logarithmic,
 }

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 /// A failed collective operation: a peer was lost, or the gang was asked to stop.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
-pub struct Lost {
+pub struct ProcessGroupError {
     /// Description of the failure, naming the lost peer if known.
     pub message: String,
-    /// Failure class: [`FailureCause::Final`] if the ranks disagree, which a new roster cannot fix.
+    /// Failure class: [`FailureCause::Permanent`] if the ranks disagree, which a new roster cannot fix.
     pub cause: FailureCause,
 }
 
@@ -37,7 +37,7 @@ pub enum KernelError {
     },
     /// A built-in dataset is not installed on this machine.
     #[error("dataset {name:?} not found in {}; run `make setup`, or set EVORING_DATA to the parent directory", folder.display())]
-    NoDataSet {
+    DatasetNotFound {
         /// Dataset name from the job file.
         name: String,
         /// Directory where the dataset was expected.
@@ -45,13 +45,13 @@ pub enum KernelError {
     },
     /// Pretrained weights are not installed on this machine.
     #[error("no weights in {}: `make weights` downloads the mobilenetv2 weights; see docs/job-file.md for custom weights or random initialization", path.display())]
-    NoWeights {
+    WeightsNotFound {
         /// Path where the weights were expected.
         path: PathBuf,
     },
     /// The images or labels differ from those the job started with.
     #[error("{}: images and labels have digest {got}, expected {expected} as when the job started; give every worker the same files, or resubmit the job to use these", path.display())]
-    OtherData {
+    DatasetMismatch {
         /// Path of the dataset, or of the checkpoint that was trained on it.
         path: PathBuf,
         /// Digest of the dataset when the job started.
@@ -61,7 +61,7 @@ pub enum KernelError {
     },
     /// The arguments are inconsistent with each other or with the data. Not retryable.
     #[error("{0}")]
-    Unfit(String),
+    InvalidArgument(String),
     /// A user program failed; the message includes its error output.
     #[error("{0}")]
     Program(String),
@@ -93,7 +93,7 @@ impl KernelError {
     }
 
     /// Creates the error for a collective operation that failed in step `step`.
-    pub fn lost(step: u64, Lost { message, cause }: Lost) -> Self {
+    pub fn lost(step: u64, ProcessGroupError { message, cause }: ProcessGroupError) -> Self {
         Self::Stopped {
             step,
             message,
@@ -130,12 +130,12 @@ impl KernelError {
         match self {
             Self::Stopped { .. }
             | Self::Io { .. }
-            | Self::NoDataSet { .. }
-            | Self::NoWeights { .. }
-            | Self::OtherData { .. }
+            | Self::DatasetNotFound { .. }
+            | Self::WeightsNotFound { .. }
+            | Self::DatasetMismatch { .. }
             | Self::Program(_)
             | Self::Library { .. } => true,
-            Self::Corrupt { .. } | Self::Unfit(_) => false,
+            Self::Corrupt { .. } | Self::InvalidArgument(_) => false,
         }
     }
 }
@@ -145,7 +145,7 @@ impl From<&KernelError> for WorkError {
         let cause = match error {
             KernelError::Stopped { cause, .. } => *cause,
             error if error.can_retry() => FailureCause::Failed,
-            _ => FailureCause::Final,
+            _ => FailureCause::Permanent,
         };
         Self {
             message: error.to_string(),
@@ -156,6 +156,6 @@ impl From<&KernelError> for WorkError {
 
 impl From<evoring_jobs_api::payload::CallError> for KernelError {
     fn from(error: evoring_jobs_api::payload::CallError) -> Self {
-        Self::Unfit(error.to_string())
+        Self::InvalidArgument(error.to_string())
     }
 }

@@ -23,7 +23,8 @@ pub fn read_bounded(path: &Path, limit: u64) -> Result<Vec<u8>, KernelError> {
 pub fn write_tensors<'a>(
     tensors: impl Iterator<Item = (&'a str, Dtype, Vec<usize>, &'a [u8])>,
 ) -> Result<Vec<u8>, KernelError> {
-    let unfit = |e: safetensors::SafeTensorError| KernelError::Unfit(format!("safetensors: {e}"));
+    let unfit =
+        |e: safetensors::SafeTensorError| KernelError::InvalidArgument(format!("safetensors: {e}"));
     let views: Result<Vec<_>, _> = tensors
         .map(|(name, kind, shape, bytes)| {
             TensorView::new(kind, shape, bytes).map(|view| (name, view))

@@ -22,7 +22,7 @@ impl MapKernel for Evaluate {
         let call: FunctionCall = work.call()?;
         let point: Point = payload::decode(item)?;
         let value = call.function.value(&point).ok_or_else(|| {
-            KernelError::Unfit(format!(
+            KernelError::InvalidArgument(format!(
                 "{} is undefined at {point:?}",
                 call.function.name()
             ))

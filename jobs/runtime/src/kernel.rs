@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-pub use crate::process_group::Exchange;
+pub use crate::process_group::BufferLayout;
 
 /// An entry in a kernel registry.
 pub struct Kernel {
@@ -70,7 +70,7 @@ impl Work<'_> {
         let index = index as usize;
         match (self.inputs.get(index), self.digests.get(index)) {
             (Some(path), Some(digest)) => Ok((path, *digest)),
-            _ => Err(KernelError::Unfit(format!(
+            _ => Err(KernelError::InvalidArgument(format!(
                 "{}: no input {index}, there are {}",
                 self.kernel,
                 self.inputs.len()
@@ -180,13 +180,13 @@ pub trait BatchKernel {
 
     /// Releases resources cached between batches. Called when the kernel is idle or another kernel
     /// is about to run.
-    fn rest(&mut self);
+    fn release(&mut self);
 }
 
 /// Sink for the results, failures and logs of a [`BatchKernel`].
 pub trait Batch {
     /// Reports results, encoded like [`Output::value`], and the files they refer to.
-    fn answer(&mut self, results: Vec<(ItemIndex, Vec<u8>)>, files: Vec<PathBuf>);
+    fn complete(&mut self, results: Vec<(ItemIndex, Vec<u8>)>, files: Vec<PathBuf>);
     /// Reports that an item failed.
     fn fail(&mut self, index: ItemIndex, error: KernelError);
     /// Appends a line to the job log.
@@ -203,7 +203,7 @@ pub trait GangKernel: Sync {
     ///
     /// # Errors
     /// Returns an error if the arguments are inconsistent.
-    fn exchange(&self, work: &Work<'_>) -> Result<Exchange, KernelError>;
+    fn exchange(&self, work: &Work<'_>) -> Result<BufferLayout, KernelError>;
 
     /// Loads the data and creates the task, resuming from `state` if given.
     ///
@@ -237,7 +237,7 @@ pub trait Task {
     ) -> Result<Vec<(&'static str, f64)>, KernelError>;
 
     /// Returns the log lines produced since the previous call.
-    fn said(&mut self) -> Vec<String> {
+    fn take_logs(&mut self) -> Vec<String> {
         Vec::new()
     }
 
@@ -260,7 +260,7 @@ fn find(tables: Tables, name: &KernelName) -> Option<&'static Run> {
 /// An executor's map kernel instances, each created on first use.
 pub struct MapKernels {
     tables: Tables,
-    begun: BTreeMap<KernelName, Box<dyn MapKernel>>,
+    instances: BTreeMap<KernelName, Box<dyn MapKernel>>,
     batches: BTreeMap<KernelName, Box<dyn BatchKernel>>,
 }
 
@@ -269,7 +269,7 @@ impl MapKernels {
     pub fn new(tables: Tables) -> Self {
         Self {
             tables,
-            begun: BTreeMap::new(),
+            instances: BTreeMap::new(),
             batches: BTreeMap::new(),
         }
     }
@@ -284,11 +284,11 @@ impl MapKernels {
     }
 
     /// Releases the cached resources of all batch kernels except `but`.
-    pub fn rest(&mut self, but: Option<&KernelName>) {
+    pub fn release_except(&mut self, but: Option<&KernelName>) {
         let others = self.batches.iter_mut();
         others
             .filter(|(name, _)| Some(*name) != but)
-            .for_each(|(_, kernel)| kernel.rest());
+            .for_each(|(_, kernel)| kernel.release());
     }
 
     /// Computes the result of one item.
@@ -296,13 +296,13 @@ impl MapKernels {
     /// # Errors
     /// Returns an error if the map kernel is unknown or fails.
     pub fn item(&mut self, work: &Work<'_>, item: &[u8]) -> Result<Output, KernelError> {
-        if !self.begun.contains_key(work.kernel) {
+        if !self.instances.contains_key(work.kernel) {
             let Some(Run::Map(begin)) = find(self.tables, work.kernel) else {
                 return Err(unknown(work.kernel, "map"));
             };
-            self.begun.insert(work.kernel.clone(), begin());
+            self.instances.insert(work.kernel.clone(), begin());
         }
-        match self.begun.get_mut(work.kernel) {
+        match self.instances.get_mut(work.kernel) {
             Some(kernel) => kernel.item(work, item),
             None => Err(unknown(work.kernel, "map")),
         }
@@ -324,5 +324,5 @@ pub fn gang_kernel(
 }
 
 fn unknown(name: &KernelName, what: &str) -> KernelError {
-    KernelError::Unfit(format!("this executor has no kernel {name} for a {what}"))
+    KernelError::InvalidArgument(format!("this executor has no kernel {name} for a {what}"))
 }

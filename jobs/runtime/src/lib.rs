@@ -24,7 +24,7 @@ pub use numerics::numerics_class;
 /// The kernels that every executor has.
 pub const KERNELS: &[kernel::Kernel] = &[
     function::EVALUATE,
-    measure::SUM,
+    measure::ALL_REDUCE,
     program::RUN,
     program::TRAIN,
 ];

@@ -3,48 +3,48 @@
 use crate::KernelError;
 use crate::checkpoint::State;
 use crate::device::GpuUse;
-use crate::kernel::{Exchange, GangKernel, Kernel, Output, Run, Task, Work};
+use crate::kernel::{BufferLayout, GangKernel, Kernel, Output, Run, Task, Work};
 use crate::process_group::ProcessGroup;
-use evoring_jobs::kinds::measure::{self, SumCall, Sums};
+use evoring_jobs::kinds::measure::{self, AllReduceCall, AllReduceTimings};
 use std::time::Instant;
 
 /// Kernel that measures all-reduce latency.
-pub const SUM: Kernel = Kernel {
-    name: measure::SUM,
-    run: Run::Gang(&Sum),
+pub const ALL_REDUCE: Kernel = Kernel {
+    name: measure::ALL_REDUCE,
+    run: Run::Gang(&AllReduceBenchmark),
     gpu: GpuUse::Never,
 };
 
-struct Sum;
+struct AllReduceBenchmark;
 
-struct SumTask {
-    call: SumCall,
-    sums: Sums,
+struct AllReduceTask {
+    call: AllReduceCall,
+    sums: AllReduceTimings,
 }
 
-impl GangKernel for Sum {
-    fn exchange(&self, work: &Work<'_>) -> Result<Exchange, KernelError> {
-        let SumCall { shards, values, .. } = work.call()?;
-        Ok(Exchange {
+impl GangKernel for AllReduceBenchmark {
+    fn exchange(&self, work: &Work<'_>) -> Result<BufferLayout, KernelError> {
+        let AllReduceCall { shards, values, .. } = work.call()?;
+        Ok(BufferLayout {
             shards,
             values: values as usize,
         })
     }
 
     fn begin(&self, work: &Work<'_>, _: Option<State>) -> Result<Box<dyn Task>, KernelError> {
-        let sums = Sums {
+        let sums = AllReduceTimings {
             ranks: 0,
             hosts: 0,
             seconds: Vec::new(),
         };
-        Ok(Box::new(SumTask {
+        Ok(Box::new(AllReduceTask {
             call: work.call()?,
             sums,
         }))
     }
 }
 
-impl Task for SumTask {
+impl Task for AllReduceTask {
     fn steps(&self) -> u64 {
         u64::from(self.call.iterations) + 1
     }
@@ -80,7 +80,7 @@ impl Task for SumTask {
         if (first, last) != (expected, expected) {
             let message =
                 format!("all-reduce returned {first:?} … {last:?}, expected {expected:?}");
-            return Err(KernelError::Unfit(message));
+            return Err(KernelError::InvalidArgument(message));
         }
         let times = gang.gather(&vec![vec![seconds]; own.len()]).map_err(lost)?;
         let most = |values: &[Vec<f32>]| values.iter().flatten().copied().fold(0.0, f32::max);

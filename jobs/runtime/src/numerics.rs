@@ -20,13 +20,13 @@ pub fn numerics_class() -> NumericsClass {
     NumericsClass(format!(
         "evoring-{}/libtorch-{LIBTORCH}/{gpu}cpu-{}/{}",
         env!("CARGO_PKG_VERSION"),
-        processor_maker(),
+        cpu_vendor(),
         settings.join(",")
     ))
 }
 
 /// Returns the CPU vendor ID from `/proc/cpuinfo`, such as "AuthenticAMD".
-fn processor_maker() -> String {
+fn cpu_vendor() -> String {
     let text = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let line = text
         .lines()

@@ -10,11 +10,11 @@ use serde::de::DeserializeOwned;
 use std::net::IpAddr;
 use std::ops::Range;
 
-pub use crate::error::Lost;
+pub use crate::error::ProcessGroupError;
 
 /// Layout of a gang's all-reduce buffers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Exchange {
+pub struct BufferLayout {
     /// Number of micro-batches per step, a power of two. Determines the reduction order.
     pub shards: u32,
     /// Number of `f32` values per shard in the task's largest all-reduce.
@@ -24,7 +24,7 @@ pub struct Exchange {
 /// Position of a rank in the gang's host topology, for programs that set up their own
 /// communication.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Place {
+pub struct RankTopology {
     /// Index of this rank's host.
     pub host: u32,
     /// Number of hosts.
@@ -39,7 +39,7 @@ pub struct Place {
     pub other: Option<IpAddr>,
 }
 
-impl Default for Place {
+impl Default for RankTopology {
     /// Returns the topology of a single rank on a single host.
     fn default() -> Self {
         Self {
@@ -60,8 +60,8 @@ pub trait ProcessGroup {
     fn rank(&self) -> u32;
 
     /// Returns this rank's position in the host topology.
-    fn place(&self) -> Place {
-        Place::default()
+    fn place(&self) -> RankTopology {
+        RankTopology::default()
     }
 
     /// Returns the shards assigned to this rank.
@@ -77,24 +77,24 @@ pub trait ProcessGroup {
     ///
     /// # Errors
     /// Returns an error if a peer was lost.
-    fn all_reduce(&mut self) -> Result<&[f32], Lost>;
+    fn all_reduce(&mut self) -> Result<&[f32], ProcessGroupError>;
 
     /// All-gathers variable-length values from every shard, in shard order. `own` holds the values
     /// of this rank's shards.
     ///
     /// # Errors
     /// Returns an error if a peer was lost.
-    fn gather(&mut self, own: &[Vec<f32>]) -> Result<Vec<Vec<f32>>, Lost>;
+    fn gather(&mut self, own: &[Vec<f32>]) -> Result<Vec<Vec<f32>>, ProcessGroupError>;
 
     /// Broadcasts `values` from rank `from`. The length must be equal on all ranks.
     ///
     /// # Errors
     /// Returns an error if a peer was lost.
-    fn broadcast(&mut self, from: u32, values: &mut [f32]) -> Result<(), Lost>;
+    fn broadcast(&mut self, from: u32, values: &mut [f32]) -> Result<(), ProcessGroupError>;
 }
 
 /// Rows processed between two gathers; bounds how long ranks wait for each other.
-const ROUND: usize = 1 << 10;
+const ROWS_PER_ROUND: usize = 1 << 10;
 
 /// Returns the rows assigned to `shard` in an even, contiguous partition.
 pub fn rows_of(shard: u32, shards: u32, rows: usize) -> Range<usize> {
@@ -112,8 +112,8 @@ pub fn by_shard(
     mut make: impl FnMut(Range<usize>) -> Result<Vec<f32>, KernelError>,
 ) -> Result<Vec<f32>, KernelError> {
     let (shards, mut all) = (gang.shard_count(), Vec::new());
-    for start in (0..rows).step_by(ROUND) {
-        let length = ROUND.min(rows - start);
+    for start in (0..rows).step_by(ROWS_PER_ROUND) {
+        let length = ROWS_PER_ROUND.min(rows - start);
         let part = |shard| {
             let own = rows_of(shard, shards, length);
             make(start + own.start..start + own.end)
@@ -187,7 +187,7 @@ pub fn check_equal(own: Digest, gang: &mut dyn ProcessGroup) -> Result<(), Kerne
         return Ok(());
     }
     let message = "the workers of this gang found different files for this job: give every worker identical files, and do not modify them while the job runs";
-    Err(KernelError::Unfit(message.to_owned()))
+    Err(KernelError::InvalidArgument(message.to_owned()))
 }
 
 /// A process group of one rank that computes every shard; the reference implementation.
@@ -224,25 +224,25 @@ impl ProcessGroup for SingleProcess {
         &mut self.parts[shard as usize]
     }
 
-    fn all_reduce(&mut self) -> Result<&[f32], Lost> {
+    fn all_reduce(&mut self) -> Result<&[f32], ProcessGroupError> {
         let parts: Vec<&[f32]> = self.parts.iter().map(Vec::as_slice).collect();
         let length = self.sum.len();
         tree_sum(&parts, 0..length, &mut self.sum);
         Ok(&self.sum)
     }
 
-    fn gather(&mut self, own: &[Vec<f32>]) -> Result<Vec<Vec<f32>>, Lost> {
+    fn gather(&mut self, own: &[Vec<f32>]) -> Result<Vec<Vec<f32>>, ProcessGroupError> {
         Ok(own.to_vec())
     }
 
-    fn broadcast(&mut self, _: u32, _: &mut [f32]) -> Result<(), Lost> {
+    fn broadcast(&mut self, _: u32, _: &mut [f32]) -> Result<(), ProcessGroupError> {
         Ok(())
     }
 }
 
 /// A process group whose ranks are threads, for tests and for benchmarks without a cluster.
 pub mod threads {
-    use super::{Exchange, Lost, ProcessGroup};
+    use super::{BufferLayout, ProcessGroup, ProcessGroupError};
     use evoring_protocol::tree::{shards_of, tree_sum};
     use std::ops::Range;
     use std::sync::{Barrier, Mutex, MutexGuard, PoisonError};
@@ -271,10 +271,10 @@ pub mod threads {
     /// Runs `work` on one thread per rank and returns the results in rank order.
     pub fn run<T: Send>(
         world_size: u32,
-        exchange: Exchange,
+        exchange: BufferLayout,
         work: impl Fn(&mut dyn ProcessGroup) -> T + Sync,
     ) -> Vec<T> {
-        let Exchange { shards, values } = exchange;
+        let BufferLayout { shards, values } = exchange;
         let shared = Shared {
             barrier: Barrier::new(world_size as usize),
             shards: Mutex::new(vec![Vec::new(); shards as usize]),
@@ -328,16 +328,16 @@ pub mod threads {
         fn shard_buffer(&mut self, shard: u32) -> &mut [f32] {
             &mut self.parts[(shard - self.own.start) as usize]
         }
-        fn all_reduce(&mut self) -> Result<&[f32], Lost> {
+        fn all_reduce(&mut self) -> Result<&[f32], ProcessGroupError> {
             let all = self.meet(&self.parts);
             let parts: Vec<&[f32]> = all.iter().map(Vec::as_slice).collect();
             tree_sum(&parts, 0..self.sum.len(), &mut self.sum);
             Ok(&self.sum)
         }
-        fn gather(&mut self, own: &[Vec<f32>]) -> Result<Vec<Vec<f32>>, Lost> {
+        fn gather(&mut self, own: &[Vec<f32>]) -> Result<Vec<Vec<f32>>, ProcessGroupError> {
             Ok(self.meet(own))
         }
-        fn broadcast(&mut self, from: u32, values: &mut [f32]) -> Result<(), Lost> {
+        fn broadcast(&mut self, from: u32, values: &mut [f32]) -> Result<(), ProcessGroupError> {
             // Shard 0's buffer carries the broadcast.
             if self.rank == from {
                 self.shared.lock()[0] = values.to_vec();
@@ -357,10 +357,10 @@ mod tests {
     /// Rows come back in order over several rounds, for any world size.
     #[test]
     fn rows_are_gathered_in_order() {
-        let rows = 2 * ROUND + 5;
+        let rows = 2 * ROWS_PER_ROUND + 5;
         let values = |rows: Range<usize>| rows.map(|row| row as f32).collect::<Vec<_>>();
         for world_size in 1..=3 {
-            let exchange = Exchange {
+            let exchange = BufferLayout {
                 shards: 4,
                 values: 1,
             };

@@ -30,7 +30,7 @@ pub trait Observer {
 /// In-memory state of an interrupted rank. The next roster resumes from it, and needs a checkpoint
 /// only if all ranks were lost.
 #[derive(Debug)]
-pub struct Kept {
+pub struct RetainedState {
     /// Number of completed steps.
     step: u64,
     state: State,
@@ -48,14 +48,14 @@ pub fn run(
     kernel: &dyn GangKernel,
     work: &Work<'_>,
     resume: Option<(u64, &Path)>,
-    kept: &mut Option<Kept>,
+    kept: &mut Option<RetainedState>,
     gang: &mut dyn ProcessGroup,
     observer: &mut dyn Observer,
 ) -> Result<Output, KernelError> {
     let checkpoint = resume.map_or(0, |(step, _)| step);
-    hand_over(kept, checkpoint, gang)?;
+    transfer_state(kept, checkpoint, gang)?;
     let (first, state) = match kept.take() {
-        Some(Kept { step, state }) => {
+        Some(RetainedState { step, state }) => {
             observer.log(format!("resuming after step {step}: nothing was lost"));
             (step, Some(state))
         }
@@ -74,7 +74,7 @@ pub fn run(
         && task.checkpoint_steps() < u64::MAX
     {
         let (step, state) = (*step, task.state()?);
-        *kept = Some(Kept { step, state });
+        *kept = Some(RetainedState { step, state });
     }
     outcome?;
     task.finish(work)
@@ -82,8 +82,8 @@ pub fn run(
 
 /// Broadcasts the most advanced retained state to all ranks, or discards it if it is not newer than
 /// the checkpoint. A rank keeps its own state until the transfer completes.
-fn hand_over(
-    kept: &mut Option<Kept>,
+fn transfer_state(
+    kept: &mut Option<RetainedState>,
     checkpoint: u64,
     gang: &mut dyn ProcessGroup,
 ) -> Result<(), KernelError> {
@@ -139,7 +139,7 @@ fn hand_over(
         .collect();
     let name = format!("the state of rank {from}");
     let state = State::decode(&bytes[..length], Path::new(&name), step)?;
-    *kept = Some(Kept { step, state });
+    *kept = Some(RetainedState { step, state });
     Ok(())
 }
 
@@ -155,10 +155,12 @@ fn steps(
     while task.steps() == 0 || done < task.steps() {
         let step = done;
         if observer.should_stop() {
-            return Err(told_to_stop(step));
+            return Err(stop_requested(step));
         }
         let values = task.step(step, gang).map_err(|error| error.at(step));
-        task.said().into_iter().for_each(|line| observer.log(line));
+        task.take_logs()
+            .into_iter()
+            .for_each(|line| observer.log(line));
         let (values, total) = (values?, task.steps());
         if values.len() > PROGRESS_VALUES {
             let message = format!(
@@ -166,7 +168,7 @@ fn steps(
                 work.kernel,
                 values.len()
             );
-            return Err(KernelError::Unfit(message));
+            return Err(KernelError::InvalidArgument(message));
         }
         done = step + 1;
         if total > 0 {
@@ -184,7 +186,7 @@ fn steps(
             let state = task.state()?;
             // Reserve space for the file and its copy in the blob store.
             if !observer.wait_for_space(&path, 2 * state.bytes()) {
-                return Err(told_to_stop(done));
+                return Err(stop_requested(done));
             }
             state.save(done, &path)?;
             observer.checkpoint(done, &path)?;
@@ -192,12 +194,12 @@ fn steps(
     }
     // Every rank writes its result, which is smaller than the state.
     if !observer.wait_for_space(&work.file("result")?, task.state()?.bytes()) {
-        return Err(told_to_stop(done));
+        return Err(stop_requested(done));
     }
     Ok(())
 }
 
-fn told_to_stop(step: u64) -> KernelError {
+fn stop_requested(step: u64) -> KernelError {
     KernelError::Stopped {
         step,
         message: "stop requested".to_owned(),

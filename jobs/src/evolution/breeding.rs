@@ -2,7 +2,8 @@
 
 use super::{Breeding, Chromosome, Crossover, Mutation, Selection, Wheel};
 use super::{
-    Fit, exchange, fit, flip, invert_segment, repair, swap_segment, swap_uniformly, tournament,
+    BudgetRepair, exchange, fit, flip, invert_segment, repair, swap_segment, swap_uniformly,
+    tournament,
 };
 use crate::calls::Score;
 use crate::random::{Purpose, Stream};
@@ -73,7 +74,7 @@ pub fn order(a: &Individual, b: &Individual) -> Ordering {
 pub fn breed(
     breeding: &Breeding,
     layers: &[Range<u32>],
-    size: Option<Fit<'_>>,
+    size: Option<BudgetRepair<'_>>,
     parents: &[Individual],
     (generation, seed): (u32, u64),
 ) -> Vec<Individual> {
@@ -104,7 +105,7 @@ pub fn breed(
 struct Breeder<'a> {
     breeding: &'a Breeding,
     layers: &'a [Range<u32>],
-    size: Option<Fit<'a>>,
+    size: Option<BudgetRepair<'a>>,
     parents: &'a [Individual],
     /// Positions of the parents, best first.
     ranking: Vec<u32>,
@@ -129,7 +130,7 @@ impl Breeder<'_> {
             let parent = self.pick(stream);
             let mut child = self.genome(parent);
             self.mutate(&mut child, stream);
-            self.mend(&mut child, stream);
+            self.repair_child(&mut child, stream);
             vec![Individual::new(child, Operator::Mutation, vec![parent])]
         }
     }
@@ -145,7 +146,7 @@ impl Breeder<'_> {
             if stream.uniform() < self.breeding.offspring_mutation_prob {
                 self.mutate(&mut child, stream);
             }
-            self.mend(&mut child, stream);
+            self.repair_child(&mut child, stream);
             Individual::new(child, Operator::Crossover, parents.to_vec())
         };
         vec![finish(a), finish(b)]
@@ -166,7 +167,7 @@ impl Breeder<'_> {
     }
 
     /// Repairs empty layers and fits the child to the parameter budget.
-    fn mend(&self, child: &mut Chromosome, stream: &mut Stream) {
+    fn repair_child(&self, child: &mut Chromosome, stream: &mut Stream) {
         repair(child, self.layers, stream);
         if let Some(size) = self.size {
             fit(child, self.layers, size, stream);
@@ -204,14 +205,14 @@ fn elites(breeding: &Breeding, parents: &[Individual], ranking: &[u32]) -> Vec<I
 
 #[cfg(test)]
 pub(super) mod tests {
-    use super::super::{Scaling, Start, first_generation};
+    use super::super::{PopulationInit, Scaling, first_generation};
     use super::*;
     use crate::network::NetworkSpec;
 
     pub(in super::super) fn settings() -> Breeding {
         Breeding {
             population_size: 32,
-            init: Start::Bernoulli,
+            init: PopulationInit::Bernoulli,
             keep_rates: [0.7, 0.95],
             selection: Selection::Roulette,
             tournament_size: 2,
@@ -378,7 +379,7 @@ pub(super) mod tests {
     fn children_are_brought_to_size() {
         let network = NetworkSpec::lenet(10);
         let layers: Vec<Range<u32>> = network.prunable().iter().map(|each| each.genes()).collect();
-        let size = Fit {
+        let size = BudgetRepair {
             formula: &network.size_formula(),
             budget: network.parameters() / 8,
             weakness: &[0.5; 570],

@@ -10,7 +10,7 @@ pub struct Diversity {
 
 impl Diversity {
     /// Adds a numeric gene with values from `low` to `high`.
-    pub fn add_numbers(&mut self, values: impl Iterator<Item = f64> + Clone, low: f64, high: f64) {
+    pub fn add_numeric(&mut self, values: impl Iterator<Item = f64> + Clone, low: f64, high: f64) {
         if high <= low {
             return self.add(0.0);
         }
@@ -24,7 +24,7 @@ impl Diversity {
     }
 
     /// Adds a categorical gene with `kinds` categories, given by index.
-    pub fn add_things(&mut self, values: impl Iterator<Item = f64>, kinds: f64) {
+    pub fn add_categorical(&mut self, values: impl Iterator<Item = f64>, kinds: f64) {
         let mut values: Vec<f64> = values.collect();
         values.sort_by(f64::total_cmp);
         let count = values.len() as f64;
@@ -68,14 +68,14 @@ mod tests {
     fn diversity_has_a_range() {
         let of = |numbers: [f64; 4], things: [f64; 4]| {
             let mut diversity = Diversity::default();
-            diversity.add_numbers(numbers.into_iter(), -1e300, 1e300);
-            diversity.add_things(things.into_iter(), 4.0);
+            diversity.add_numeric(numbers.into_iter(), -1e300, 1e300);
+            diversity.add_categorical(things.into_iter(), 4.0);
             diversity.value()
         };
         assert_eq!(of([3.0; 4], [2.0; 4]), 0.0);
         assert!((of([-1e300, 1e300, -1e300, 1e300], [0.0, 1.0, 2.0, 3.0]) - 1.0).abs() < 1e-9);
         let mut fixed = Diversity::default();
-        fixed.add_numbers([3.0; 7].into_iter(), 3.0, 3.0);
+        fixed.add_numeric([3.0; 7].into_iter(), 3.0, 3.0);
         assert_eq!(fixed.value(), 0.0);
         let some = of([-1e299, 0.0, 0.0, 1e299], [0.0, 0.0, 0.0, 1.0]);
         assert!(some > 0.0 && some < 1.0);

@@ -17,8 +17,8 @@ pub use breeding::{Individual, Operator, breed, order};
 pub use chromosome::Chromosome;
 pub use measures::{Diversity, hypervolume};
 pub use selection::{Wheel, tournament};
-pub use settings::{Breeding, Crossover, Mutation, Scaling, Selection, Start};
+pub use settings::{Breeding, Crossover, Mutation, PopulationInit, Scaling, Selection};
 pub use start::{first_generation, strongest};
 pub use variation::{
-    Fit, exchange, fit, flip, invert_segment, repair, swap_segment, swap_uniformly,
+    BudgetRepair, exchange, fit, flip, invert_segment, repair, swap_segment, swap_uniformly,
 };

@@ -47,7 +47,7 @@ pub enum Mutation {
 /// Population initialization method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Start {
+pub enum PopulationInit {
     /// The full net; others keep each gene with a rate of their own, drawn from the keep rates.
     KeepRates,
     /// Each gene with probability ½.
@@ -64,7 +64,7 @@ pub struct Breeding {
     /// Number of individuals per generation.
     pub population_size: u32,
     /// Population initialization method.
-    pub init: Start,
+    pub init: PopulationInit,
     /// Range of keep rates of the first generation, 0 to 1.
     pub keep_rates: [f64; 2],
     /// Parent selection method.

@@ -1,6 +1,6 @@
 //! Population initialization.
 
-use super::{Breeding, Chromosome, Individual, Operator, Start, repair};
+use super::{Breeding, Chromosome, Individual, Operator, PopulationInit, repair};
 use crate::random::{Purpose, Stream};
 use std::ops::Range;
 
@@ -31,13 +31,17 @@ pub fn first_generation(
     let individual = |index: u32| {
         let mut stream = Stream::new(seed, Purpose::FirstGeneration, 0, u64::from(index));
         let genome = match breeding.init {
-            Start::KeepRates | Start::L1 | Start::L1Target if index == 0 => Chromosome::ones(genes),
-            Start::KeepRates => {
+            PopulationInit::KeepRates | PopulationInit::L1 | PopulationInit::L1Target
+                if index == 0 =>
+            {
+                Chromosome::ones(genes)
+            }
+            PopulationInit::KeepRates => {
                 let rate = between(breeding.keep_rates, &mut stream);
                 bernoulli(genes, rate, &mut stream)
             }
-            Start::Bernoulli => bernoulli(genes, 0.5, &mut stream),
-            Start::L1 => {
+            PopulationInit::Bernoulli => bernoulli(genes, 0.5, &mut stream),
+            PopulationInit::L1 => {
                 let width = |layer: &Range<u32>| {
                     let filters = layer.end - layer.start;
                     let kept = between(breeding.keep_rates, &mut stream) * f64::from(filters);
@@ -47,7 +51,7 @@ pub fn first_generation(
                 strongest(layers, l1, &widths)
             }
             // A small net may have fewer allocations than the population has members.
-            Start::L1Target => {
+            PopulationInit::L1Target => {
                 let place = (index as usize - 1) % allocations.len().max(1);
                 let whole: Vec<u32> = layers.iter().map(|layer| layer.end - layer.start).collect();
                 strongest(layers, l1, allocations.get(place).unwrap_or(&whole))
@@ -88,7 +92,7 @@ mod tests {
     #[test]
     fn first_generation_starts_from_high_keep_rates() {
         let breeding = Breeding {
-            init: Start::KeepRates,
+            init: PopulationInit::KeepRates,
             keep_rates: [0.7, 0.95],
             ..settings()
         };
@@ -109,7 +113,7 @@ mod tests {
     #[test]
     fn other_starts_do_as_they_say() {
         let breeding = Breeding {
-            init: Start::L1,
+            init: PopulationInit::L1,
             keep_rates: [0.15, 0.95],
             ..settings()
         };
@@ -129,7 +133,7 @@ mod tests {
             }
         }
         let breeding = Breeding {
-            init: Start::Bernoulli,
+            init: PopulationInit::Bernoulli,
             ..settings()
         };
         let generation = first_generation(&breeding, &LAYERS, &l1(), &[], 1);

@@ -86,7 +86,7 @@ pub fn repair(chromosome: &mut Chromosome, layers: &[Range<u32>], stream: &mut S
 
 /// Parameter budget and filter ranking used to repair offspring.
 #[derive(Debug, Clone, Copy)]
-pub struct Fit<'a> {
+pub struct BudgetRepair<'a> {
     /// Parameters as a function of the widths.
     pub formula: &'a SizeFormula,
     /// Maximum parameter count.
@@ -103,7 +103,7 @@ enum Preferred {
     Stronger,
 }
 
-impl Fit<'_> {
+impl BudgetRepair<'_> {
     /// Draws two of `filters` (layer, gene), with replacement, and takes the preferred one out.
     fn take(
         &self,
@@ -127,7 +127,12 @@ impl Fit<'_> {
 /// Where accuracy alone decides among nets that are small enough, a child above the budget would be
 /// an evaluation for nothing, and one far below it a handicap. The lean towards large norms is for
 /// what comes after the search: filters chosen by accuracy alone gained less from fine-tuning.
-pub fn fit(chromosome: &mut Chromosome, layers: &[Range<u32>], size: Fit<'_>, stream: &mut Stream) {
+pub fn fit(
+    chromosome: &mut Chromosome,
+    layers: &[Range<u32>],
+    size: BudgetRepair<'_>,
+    stream: &mut Stream,
+) {
     let mut widths: Vec<u32> = layers
         .iter()
         .map(|layer| chromosome.count(layer.clone()))
@@ -188,7 +193,7 @@ mod tests {
             f64::from(gene - layer.start) / f64::from(layer.end - layer.start)
         };
         let weakness: Vec<f64> = (0..570).map(place).collect();
-        let size = Fit {
+        let size = BudgetRepair {
             formula: &network.size_formula(),
             budget: network.parameters() / 4,
             weakness: &weakness,

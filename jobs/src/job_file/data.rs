@@ -1,11 +1,14 @@
 //! Parser for the `[data]` section.
 
 use super::input::InputKind;
-use super::network::Expected;
+use super::network::InputRequirements;
 use super::reader::{Field, Section};
 use super::training::Images;
-use crate::data::{DataSource, DataSpec, KNOWN_SETS, KnownSet, LeftOut, default_parts, reduction};
-use evoring_protocol::limits::FILES_FOLDER;
+use crate::data::{
+    BUILTIN_DATASETS, BuiltinDataset, DataSource, DataSpec, InferredSettings, default_split_sizes,
+    reduction,
+};
+use evoring_protocol::limits::JOB_FILES_DIR;
 
 /// Maximum number of images per split.
 const MAX_IMAGES: u32 = 1 << 30;
@@ -13,7 +16,7 @@ const MAX_IMAGES: u32 = 1 << 30;
 /// Parsed `[data]` section and the settings left to infer.
 pub(crate) struct Data {
     pub(crate) spec: DataSpec,
-    pub(crate) left_out: LeftOut,
+    pub(crate) left_out: InferredSettings,
 }
 
 /// Parses the section, or reports an error and returns `None`. [`fit`] fills in the shape. Only
@@ -22,15 +25,16 @@ pub(crate) fn read(section: &mut Section<'_>, seed: u64, has_search: bool) -> Op
     let source = source(section);
     let known = source.as_ref().and_then(DataSource::known);
     // For a custom dataset, these are inferred once the images are read.
-    let [fitness, selection] = default_parts(known.map_or(u32::MAX, |set| set.train_side_images));
+    let [fitness, selection] =
+        default_split_sizes(known.map_or(u32::MAX, |set| set.train_side_images));
     let classes = known.map_or(10, |set| set.class_names.len() as u32);
     let is_left_out = |name| known.is_none() && section.find(name).is_none();
-    let left_out = LeftOut {
+    let left_out = InferredSettings {
         num_classes: is_left_out("num_classes"),
         channels: false,
         fitness_images: has_search && is_left_out("fitness_images"),
         validation_images: is_left_out("validation_images"),
-        ..LeftOut::default()
+        ..InferredSettings::default()
     };
     let spec = DataSpec {
         shape: [0; 3],
@@ -41,7 +45,7 @@ pub(crate) fn read(section: &mut Section<'_>, seed: u64, has_search: bool) -> Op
             false => 0,
         },
         validation_images: section.count("validation_images", selection, 1..=MAX_IMAGES),
-        train_images: section.count_if_given("train_images", 1..=MAX_IMAGES),
+        train_images: section.optional_count("train_images", 1..=MAX_IMAGES),
         digest: None,
         source: source?,
     };
@@ -49,7 +53,7 @@ pub(crate) fn read(section: &mut Section<'_>, seed: u64, has_search: bool) -> Op
 }
 
 /// Applies the network's input requirements and validates them against a built-in dataset.
-pub(crate) fn fit(section: &Section<'_>, data: Data, expected: &Expected) -> Option<Data> {
+pub(crate) fn fit(section: &Section<'_>, data: Data, expected: &InputRequirements) -> Option<Data> {
     let Data {
         mut spec,
         mut left_out,
@@ -96,7 +100,7 @@ pub(crate) fn fit(section: &Section<'_>, data: Data, expected: &Expected) -> Opt
 pub(crate) fn training_images(section: &Section<'_>, data: &DataSpec) -> Option<Images> {
     let line = |name| section.find(name).map(|field| field.line);
     let line = line("train_images").or(line("set")).unwrap_or(section.line);
-    let left = |known: &KnownSet| data.training_images(known.train_side_images).ok();
+    let left = |known: &BuiltinDataset| data.training_images(known.train_side_images).ok();
     let images = data.train_images.or(data.source.known().and_then(left))?;
     Some((images, line))
 }
@@ -124,11 +128,13 @@ fn source(section: &mut Section<'_>) -> Option<DataSource> {
     if name == "set" {
         // The dataset was uploaded with the job.
         let value = field.value.as_str().unwrap_or_default();
-        if value.starts_with(FILES_FOLDER) {
+        if value.starts_with(JOB_FILES_DIR) {
             return section.as_path(name, field).map(DataSource::Named);
         }
         section.declare_input(name, field, InputKind::Dataset);
-        let names = KNOWN_SETS.each_ref().map(|known| (known.name, known.name));
+        let names = BUILTIN_DATASETS
+            .each_ref()
+            .map(|known| (known.name, known.name));
         return section
             .chosen("set", field, &names)
             .map(|name| DataSource::Named(name.to_owned()));

@@ -25,7 +25,7 @@ use evoring_jobs_api::job_file::{input, reader, words};
 use evoring_protocol::byte_size::{EXPECTED_BYTES, parse_bytes};
 use evoring_protocol::job::{PRIORITIES, Policy, Resources};
 use evoring_protocol::limits::JOB_FILE_BYTES;
-use evoring_protocol::numerics::GpuNeed;
+use evoring_protocol::numerics::GpuRequirement;
 use reader::{Lines, Reader};
 use toml_parser::lexer::{Token, TokenKind};
 
@@ -138,13 +138,13 @@ fn excess(text: &str) -> Option<String> {
     if text.len() > JOB_FILE_BYTES {
         return Some(format!("{JOB_FILE_BYTES} bytes, got {}", text.len()));
     }
-    let pieces = pieces(text);
+    let pieces = count_tokens(text);
     let is_excessive = pieces > MAX_PIECES;
     is_excessive.then(|| format!("{MAX_PIECES} TOML tokens, got {pieces}; shorten its lists"))
 }
 
 /// Counts TOML tokens. A string is one token regardless of length.
-fn pieces(text: &str) -> usize {
+fn count_tokens(text: &str) -> usize {
     let tokens = toml_parser::Source::new(text).lex();
     let has_meaning =
         |token: &Token| !matches!(token.kind(), TokenKind::Whitespace | TokenKind::Eof);
@@ -190,7 +190,7 @@ fn priority(top: &mut Section<'_>) -> i32 {
     let number = number.filter(|number| PRIORITIES.contains(number));
     if number.is_none() {
         let (first, last) = (PRIORITIES.start(), PRIORITIES.end());
-        top.wrong(
+        top.invalid(
             "priority",
             field,
             &format!("an integer from {first} to {last}"),
@@ -200,19 +200,19 @@ fn priority(top: &mut Section<'_>) -> i32 {
 }
 
 /// Parses the `gpus` and `gpu_memory` keys.
-fn gpu_need(top: &mut Section<'_>, kind: &KindEntry) -> Option<GpuNeed> {
+fn gpu_need(top: &mut Section<'_>, kind: &KindEntry) -> Option<GpuRequirement> {
     let gpus = top.count("gpus", 0, 0..=1);
     if gpus > 0 && !kind.uses_gpus {
         let expected = format!("0, as jobs of kind {} run on CPUs only", kind.name);
         if let Some(field) = top.find("gpus") {
-            top.wrong("gpus", field, &expected);
+            top.invalid("gpus", field, &expected);
         }
     }
     let memory = bytes(top, "gpu_memory");
     if let Some(field) = top.find("gpu_memory").filter(|_| gpus == 0) {
-        top.wrong("gpu_memory", field, "`gpus = 1` beside it");
+        top.invalid("gpu_memory", field, "`gpus = 1` beside it");
     }
-    (gpus > 0).then(|| GpuNeed {
+    (gpus > 0).then(|| GpuRequirement {
         memory_mib: memory.unwrap_or(0).div_ceil(1 << 20) as u32,
     })
 }
@@ -222,7 +222,7 @@ pub(crate) fn bytes(section: &mut Section<'_>, name: &'static str) -> Option<u64
     let field = section.field(name)?;
     let bytes = field.value.as_str().and_then(parse_bytes);
     if bytes.is_none() {
-        section.wrong(name, field, EXPECTED_BYTES);
+        section.invalid(name, field, EXPECTED_BYTES);
     }
     bytes
 }

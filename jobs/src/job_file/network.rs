@@ -11,11 +11,11 @@ const MAX_GENES: u32 = 1 << 16;
 /// Parsed `[network]` section.
 pub(crate) struct Network {
     pub(crate) spec: NetworkSpec,
-    pub(crate) images: Expected,
+    pub(crate) images: InputRequirements,
 }
 
 /// A network's requirements on its input data.
-pub(crate) struct Expected {
+pub(crate) struct InputRequirements {
     /// `[channels, height, width]`.
     pub(crate) shape: [u32; 3],
     /// Whether the shape is a preset's default rather than explicit.
@@ -57,7 +57,7 @@ pub(crate) fn read(section: &mut Section<'_>, classes: Option<u32>) -> Option<Ne
             }
         }
         (Some(field), Some(_)) => {
-            section.wrong("name", field, "either a name or layers, not both");
+            section.invalid("name", field, "either a name or layers, not both");
             return None;
         }
         (None, None) => {
@@ -71,7 +71,7 @@ pub(crate) fn read(section: &mut Section<'_>, classes: Option<u32>) -> Option<Ne
     };
     let line = layers.or(name).map_or(section.line, |field| field.line);
     check(section, &network, classes, line)?;
-    let images = Expected {
+    let images = InputRequirements {
         shape: network.input,
         has_usual_shape: layers.is_none() && section.find("input_size").is_none(),
         classes: layers.map(|_| network.classes()),
@@ -144,7 +144,7 @@ pub(crate) fn input(section: &mut Section<'_>) -> Option<Option<[u32; 3]>> {
     match sizes.as_deref() {
         Some([channels, height, width]) => Some(Some([*channels, *height, *width])),
         _ => {
-            section.wrong(
+            section.invalid(
                 "input_size",
                 field,
                 "[channels, height, width], each from 1 to 16384",
@@ -235,7 +235,7 @@ fn dropout_percent(section: &mut Section<'_>) -> Option<u32> {
     let p = number(field.value);
     let percent = (0..=90).find(|percent| p == Some(f64::from(*percent) / 100.0));
     if percent.is_none() {
-        section.wrong("p", field, expected);
+        section.invalid("p", field, expected);
     }
     percent
 }

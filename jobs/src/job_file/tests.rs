@@ -12,7 +12,7 @@ fn job(text: &str) -> PruneJob {
     driver
         .downcast::<PruneKind>()
         .unwrap()
-        .as_cut()
+        .one_shot()
         .unwrap()
         .job()
         .clone()
@@ -43,7 +43,7 @@ fn message(section: &str, lines: &str) -> String {
 #[test]
 fn words_and_signs_are_limited() {
     let numbers = |count: usize| format!("{SMALLEST}a = [{}]", "1,".repeat(count));
-    let left = MAX_PIECES - pieces(&numbers(0));
+    let left = MAX_PIECES - count_tokens(&numbers(0));
     let fits = numbers(left / 2) + &"\n".repeat(left % 2);
     assert!(
         messages(&fits)[0].contains("unknown field"),

@@ -6,7 +6,7 @@ use crate::network::{Layer, NetworkSpec, Shape};
 use evoring_protocol::limits::GANG_RANKS;
 
 /// Maximum total values in all shards' gradients and batch statistics (16 GiB per host).
-pub(crate) const EXCHANGE_VALUES: u64 = 1 << 32;
+pub(crate) const MAX_ALL_REDUCE_VALUES: u64 = 1 << 32;
 /// Minimum values per channel and shard for batch norm to compute a variance.
 const FEWEST_VALUES: u32 = 2;
 
@@ -21,7 +21,7 @@ pub(crate) fn values(network: &NetworkSpec) -> u64 {
 
 /// Reports an error if the shards' gradients exceed the host memory limit.
 pub(crate) fn check_shards(section: &Section<'_>, shards: u32, values: u64) {
-    let most = EXCHANGE_VALUES / values.max(1);
+    let most = MAX_ALL_REDUCE_VALUES / values.max(1);
     if u64::from(shards) > most {
         let line = section.find("shards").map(|field| field.line);
         let message = format!(
@@ -96,7 +96,7 @@ pub(crate) fn shards(section: &mut Section<'_>) -> u32 {
     match shards {
         Some(shards) if shards.is_power_of_two() && shards <= GANG_RANKS => shards,
         _ => {
-            section.wrong(
+            section.invalid(
                 "shards",
                 field,
                 &format!("a power of two from 1 to {GANG_RANKS}"),
@@ -142,7 +142,7 @@ fn batch(section: &mut Section<'_>, shards: u32, default: u32) -> u32 {
     match batch {
         Some(batch) if (1..=65_536).contains(&batch) && batch % shards == 0 => batch,
         _ => {
-            section.wrong(
+            section.invalid(
                 "batch_size",
                 field,
                 &format!("a multiple of shards ({shards}) from {shards} to 65536"),
@@ -172,7 +172,7 @@ pub(crate) fn ranks(section: &mut Section<'_>, shards: u32, default: [u32; 2]) -
         _ => {
             let expected =
                 format!("\"MIN..MAX\" with 1 ≤ MIN ≤ MAX ≤ {shards} (shards), or one number");
-            section.wrong("ranks", field, &expected);
+            section.invalid("ranks", field, &expected);
             default
         }
     }

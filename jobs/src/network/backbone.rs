@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// Per-channel ImageNet mean for pixels in `[0, 1]`, as torchvision's weights expect.
 pub const IMAGENET_MEAN: [f32; 3] = [0.485, 0.456, 0.406];
 /// Per-channel ImageNet standard deviation; see [`IMAGENET_MEAN`].
-pub const IMAGENET_DEVIATION: [f32; 3] = [0.229, 0.224, 0.225];
+pub const IMAGENET_STD: [f32; 3] = [0.229, 0.224, 0.225];
 
 /// Image feature extractor, with torchvision's tensor names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

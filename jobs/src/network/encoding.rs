@@ -24,7 +24,7 @@ impl PrunableLayer {
 
 /// Indices that pruning keeps in one layer's tensors.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Cut {
+pub struct KeptIndices {
     /// Position in [`NetworkSpec::layers`].
     pub layer: usize,
     /// Sorted indices kept along dimension 0 of every tensor of the layer.
@@ -105,7 +105,7 @@ impl NetworkSpec {
 
     /// Returns the indices to copy into the pruned network. Removing a filter also removes its
     /// bias, batch norm entries and the next layer's matching inputs.
-    pub fn cuts(&self, chromosome: &Chromosome) -> Vec<Cut> {
+    pub fn cuts(&self, chromosome: &Chromosome) -> Vec<KeptIndices> {
         let prunable = self.prunable();
         let kept = self.kept(chromosome);
         let mut channels: Vec<u32> = (0..self.input[0]).collect();
@@ -121,13 +121,13 @@ impl NetworkSpec {
                         None => (0..self.classes()).collect(),
                     };
                     let inputs = std::mem::replace(&mut channels, outputs.clone());
-                    cuts.push(Cut {
+                    cuts.push(KeptIndices {
                         layer,
                         outputs,
                         inputs,
                     });
                 }
-                Layer::BatchNorm => cuts.push(Cut {
+                Layer::BatchNorm => cuts.push(KeptIndices {
                     layer,
                     outputs: channels.clone(),
                     inputs: Vec::new(),

@@ -1,7 +1,7 @@
 //! `model.json`: the architecture needed to rebuild a trained network.
 
 use super::{Layer, NetworkSpec, Shape, Tensor};
-use crate::data::{PIXEL_DEVIATION, PIXEL_MEAN};
+use crate::data::{PIXEL_MEAN, PIXEL_STD};
 use crate::evolution::Chromosome;
 use serde::Serialize;
 
@@ -99,7 +99,7 @@ pub(crate) fn model_file(full: &NetworkSpec, genome: &Chromosome) -> Vec<u8> {
         class_names: "classes.json",
         pixels: Pixels {
             mean: PIXEL_MEAN,
-            std: PIXEL_DEVIATION,
+            std: PIXEL_STD,
         },
         parameters: small.parameters(),
         full_parameters: full.parameters(),

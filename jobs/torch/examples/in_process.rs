@@ -11,7 +11,7 @@
 
 use evoring_jobs::driver::{Call, DriverAction};
 use evoring_protocol::work::Progress;
-use evoring_torch::local::{Answers, Local, Runner, drive, enter_executor_environment};
+use evoring_torch::local::{Local, MapResults, Runner, drive, enter_executor_environment};
 use std::error::Error;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -49,14 +49,14 @@ impl Runner for Printer {
         call: &Call,
         items: &[Vec<u8>],
         reuse: bool,
-    ) -> Result<Answers, Self::Error> {
+    ) -> Result<MapResults, Self::Error> {
         let begin = Instant::now();
         let answers = self.local.map(call, items, reuse)?;
         println!("{}: {:.2} s", title, begin.elapsed().as_secs_f64());
         Ok(answers)
     }
 
-    fn hear(&mut self, action: DriverAction) -> Result<ControlFlow<()>, Self::Error> {
+    fn handle_action(&mut self, action: DriverAction) -> Result<ControlFlow<()>, Self::Error> {
         match action {
             DriverAction::Store { name, bytes } => std::fs::write(self.artifact(&name)?, bytes)?,
             DriverAction::Artifact { name, digest } => {

@@ -25,7 +25,7 @@ pub mod training;
 pub use registry::KERNELS;
 
 /// Restricts libtorch to one thread. Call before any computation; later calls do nothing.
-pub fn initialise() {
+pub fn initialize() {
     // The inter-op thread count can be set only once, before libtorch does any work.
     static ONCE: std::sync::Once = std::sync::Once::new();
     ONCE.call_once(|| {

@@ -9,7 +9,7 @@
 mod tests;
 
 use crate::KERNELS;
-use crate::data::{Side, find_out, load};
+use crate::data::{Split, inspect_dataset, load};
 use evoring_jobs::calls::{TRAIN_CLASSIFY, TrainCall, decode, encode};
 use evoring_jobs::driver::{
     Call, Demand, Driver, DriverAction, DriverError, DriverEvent, ItemRule,
@@ -31,7 +31,7 @@ const TABLES: Tables = &[evoring_runtime::KERNELS, KERNELS];
 
 /// Results of a map.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answers {
+pub struct MapResults {
     /// Results in item order.
     pub results: Vec<Vec<u8>>,
     /// Number of results served from the cache.
@@ -51,9 +51,9 @@ pub trait Runner {
         call: &Call,
         items: &[Vec<u8>],
         reuse: bool,
-    ) -> Result<Answers, Self::Error>;
+    ) -> Result<MapResults, Self::Error>;
     /// Handles an action other than [`DriverAction::Run`]. Returning `Break` stops the job.
-    fn hear(&mut self, action: DriverAction) -> Result<ControlFlow<()>, Self::Error>;
+    fn handle_action(&mut self, action: DriverAction) -> Result<ControlFlow<()>, Self::Error>;
 }
 
 /// Runs a job from its start; a break if `runner` stopped it.
@@ -71,7 +71,7 @@ pub fn drive<R: Runner>(
                 ..
             } = action
             else {
-                if runner.hear(action)?.is_break() {
+                if runner.handle_action(action)?.is_break() {
                     return Ok(ControlFlow::Break(()));
                 }
                 continue;
@@ -88,7 +88,7 @@ pub fn drive<R: Runner>(
                 Demand::Map {
                     items, call, rule, ..
                 } => {
-                    let Answers {
+                    let MapResults {
                         results,
                         cache_hits,
                     } = runner.map(&title, call, items, *rule == ItemRule::Reuse)?;
@@ -139,7 +139,7 @@ impl Local {
         folder: &Path,
         progress: impl FnMut(&Progress) + 'static,
     ) -> Result<Self, KernelError> {
-        crate::initialise();
+        crate::initialize();
         std::fs::create_dir_all(folder).map_err(KernelError::io(folder))?;
         Ok(Self {
             folder: folder.to_owned(),
@@ -160,8 +160,8 @@ impl Local {
             true => {
                 let call: TrainCall = decode(&call.payload)?;
                 Some(match &call.left_out {
-                    Some(left_out) => find_out(&call.data, left_out)?.0.digest,
-                    None => load(&call.data, Side::Train)?.digest,
+                    Some(left_out) => inspect_dataset(&call.data, left_out)?.0.digest,
+                    None => load(&call.data, Split::Train)?.digest,
                 })
             }
             false => None,
@@ -197,10 +197,10 @@ impl Local {
         call: &Call,
         items: &[Vec<u8>],
         reuse: bool,
-    ) -> Result<Answers, KernelError> {
+    ) -> Result<MapResults, KernelError> {
         let (inputs, folder) = (self.blobs(&call.inputs), self.folder.clone());
         let work = work(call, &inputs, &folder);
-        let mut answers = Answers {
+        let mut answers = MapResults {
             results: Vec::new(),
             cache_hits: 0,
         };

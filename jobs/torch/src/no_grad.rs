@@ -8,7 +8,7 @@ pub(crate) struct NoGrad<K>(pub K);
 
 impl<K: MapKernel> MapKernel for NoGrad<K> {
     fn item(&mut self, work: &Work<'_>, item: &[u8]) -> Result<Output, KernelError> {
-        crate::initialise();
+        crate::initialize();
         tch::no_grad(|| self.0.item(work, item))
     }
 }

@@ -1,6 +1,6 @@
 //! SGD, Adam and AdamW over a flat parameter vector, matching `torch.optim`.
 
-use evoring_jobs::calls::Rule;
+use evoring_jobs::calls::OptimizerKind;
 use evoring_runtime::KernelError;
 use evoring_runtime::checkpoint::State;
 use std::ops::Range;
@@ -12,27 +12,27 @@ const ADAM_EPSILON: f32 = 1e-8;
 /// An optimizer and its state.
 #[derive(Debug, Clone)]
 pub struct Optimizer {
-    rule: Rule,
+    rule: OptimizerKind,
     weight_decay: f32,
     /// SGD momentum buffer, or Adam's first moment.
-    first: Vec<f32>,
+    exp_avg: Vec<f32>,
     /// Adam's second moment; empty for SGD.
-    second: Vec<f32>,
+    exp_avg_sq: Vec<f32>,
     steps: u64,
 }
 
 impl Optimizer {
     /// Creates an optimizer for `parameters` values.
-    pub fn new(rule: Rule, weight_decay: f64, parameters: usize) -> Self {
+    pub fn new(rule: OptimizerKind, weight_decay: f64, parameters: usize) -> Self {
         let squares = match rule {
-            Rule::Sgd { .. } => 0,
-            Rule::Adam | Rule::AdamW => parameters,
+            OptimizerKind::Sgd { .. } => 0,
+            OptimizerKind::Adam | OptimizerKind::AdamW => parameters,
         };
         Self {
             rule,
             weight_decay: weight_decay as f32,
-            first: vec![0.0; parameters],
-            second: vec![0.0; squares],
+            exp_avg: vec![0.0; parameters],
+            exp_avg_sq: vec![0.0; squares],
             steps: 0,
         }
     }
@@ -51,9 +51,9 @@ impl Optimizer {
         for (range, is_decayed) in stretches {
             let decay = if *is_decayed { self.weight_decay } else { 0.0 };
             let (values, sums) = (&mut values[range.clone()], &sums[range.clone()]);
-            let first = &mut self.first[range.clone()];
+            let first = &mut self.exp_avg[range.clone()];
             match self.rule {
-                Rule::Sgd { momentum } => {
+                OptimizerKind::Sgd { momentum } => {
                     let (rate, keep) = (rate as f32, momentum as f32);
                     for ((value, momentum), sum) in values.iter_mut().zip(first).zip(sums) {
                         let gradient = sum * each + decay * *value;
@@ -61,18 +61,18 @@ impl Optimizer {
                         *value -= rate * *momentum;
                     }
                 }
-                Rule::Adam | Rule::AdamW => {
+                OptimizerKind::Adam | OptimizerKind::AdamW => {
                     // libm gives identical results on every machine.
                     let [first_bias, second_bias] =
                         ADAM.map(|new| 1.0 - libm::pow(1.0 - new, self.steps as f64));
                     let [new, new_square] = ADAM.map(|new| new as f32);
                     let (size, root) = ((rate / first_bias) as f32, second_bias.sqrt() as f32);
-                    let is_decoupled = self.rule == Rule::AdamW;
+                    let is_decoupled = self.rule == OptimizerKind::AdamW;
                     let (in_gradient, shrink) = match is_decoupled {
                         true => (0.0, 1.0 - rate as f32 * decay),
                         false => (decay, 1.0),
                     };
-                    let second = &mut self.second[range.clone()];
+                    let second = &mut self.exp_avg_sq[range.clone()];
                     let moments = first.iter_mut().zip(second);
                     for ((value, (mean, square)), sum) in values.iter_mut().zip(moments).zip(sums) {
                         let gradient = sum * each + in_gradient * *value;
@@ -88,8 +88,8 @@ impl Optimizer {
 
     /// Adds the optimizer state to a checkpoint under `name`.
     pub fn save(&self, name: &str, state: &mut State) {
-        state.insert(&format!("{name}.first"), &self.first);
-        state.insert(&format!("{name}.second"), &self.second);
+        state.insert(&format!("{name}.first"), &self.exp_avg);
+        state.insert(&format!("{name}.second"), &self.exp_avg_sq);
         let steps = [self.steps.cast_signed()];
         state.insert(&format!("{name}.steps"), &steps);
     }
@@ -99,7 +99,10 @@ impl Optimizer {
     /// # Errors
     /// Returns an error if the checkpoint belongs to a different optimizer.
     pub fn restore(&mut self, name: &str, state: &mut State) -> Result<(), KernelError> {
-        for (part, values) in [("first", &mut self.first), ("second", &mut self.second)] {
+        for (part, values) in [
+            ("first", &mut self.exp_avg),
+            ("second", &mut self.exp_avg_sq),
+        ] {
             *values = state.take(&format!("{name}.{part}"), values.len())?;
         }
         let steps = state.take::<i64>(&format!("{name}.steps"), 1)?;
@@ -125,7 +128,7 @@ mod tests {
     use super::*;
 
     /// Steps of `rule` with weight decay 0.1 and rate 0.5 on one weight of 1 and one bias of 1.
-    fn steps(rule: Rule, gradients: &[f32]) -> [f32; 2] {
+    fn steps(rule: OptimizerKind, gradients: &[f32]) -> [f32; 2] {
         let mut optimizer = Optimizer::new(rule, 0.1, 2);
         let mut values = [1.0; 2];
         for gradient in gradients {
@@ -146,9 +149,9 @@ mod tests {
     #[test]
     fn steps_are_those_of_pytorch() {
         for (rule, expected) in [
-            (Rule::Sgd { momentum: 0.9 }, [-0.168, 0.06]),
-            (Rule::Adam, [-0.053_254_31, 0.037_775_725]),
-            (Rule::AdamW, [-0.049_440_86, 0.037_775_725]),
+            (OptimizerKind::Sgd { momentum: 0.9 }, [-0.168, 0.06]),
+            (OptimizerKind::Adam, [-0.053_254_31, 0.037_775_725]),
+            (OptimizerKind::AdamW, [-0.049_440_86, 0.037_775_725]),
         ] {
             let values = steps(rule, &[0.5, -0.25, 1.0]);
             for (value, expected) in values.iter().zip(expected) {

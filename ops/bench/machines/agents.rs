@@ -42,7 +42,7 @@ async fn main() {
     while connected().await < AGENTS {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    let idle = share(&cluster).await;
+    let idle = cpu_percent(&cluster).await;
     for number in 0..JOBS {
         let mut key = [0; 16];
         key[..8].copy_from_slice(&number.to_le_bytes());
@@ -67,7 +67,7 @@ async fn main() {
     }
     // Wait until all workers are busy.
     tokio::time::sleep(Duration::from_secs(3)).await;
-    let busy = share(&cluster).await;
+    let busy = cpu_percent(&cluster).await;
     println!(
         "{{\"agents\": {AGENTS}, \"% of a core, idle\": {idle:.1}, \"% of a core, items of 1 s\": {busy:.1}, \
          \"ms for the metrics, median\": {scrape:.1}, \"series\": {series}}}"
@@ -98,15 +98,15 @@ fn scrape(cluster: &Cluster) -> (f64, usize) {
 }
 
 /// Measures the coordinator's CPU usage in percent of one core.
-async fn share(cluster: &Cluster) -> f64 {
-    let (before, began) = (processor_seconds(cluster.process()), Instant::now());
+async fn cpu_percent(cluster: &Cluster) -> f64 {
+    let (before, began) = (cpu_seconds(cluster.process()), Instant::now());
     tokio::time::sleep(MEASURED).await;
-    let used = processor_seconds(cluster.process()) - before;
+    let used = cpu_seconds(cluster.process()) - before;
     100.0 * used / began.elapsed().as_secs_f64()
 }
 
 /// Returns the CPU time of a process in seconds.
-fn processor_seconds(process: u32) -> f64 {
+fn cpu_seconds(process: u32) -> f64 {
     let text = std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap();
     // Skip the command name, which may contain spaces.
     let (_, fields) = text.rsplit_once(") ").unwrap();

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 const NAME: &str = "streams";
-const PIECE: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
@@ -51,15 +51,15 @@ async fn main() -> Result<(), Box<dyn Error>> {
             endpoint.connect_with(config, address, NAME)?.await?
         }
     };
-    let piece = vec![7; PIECE];
+    let piece = vec![7; CHUNK_BYTES];
     // The first pass is a warm-up.
-    for length in [bytes.min(10 * PIECE), bytes] {
+    for length in [bytes.min(10 * CHUNK_BYTES), bytes] {
         let began = Instant::now();
         let send = async {
             let mut stream = connection.open_uni().await?;
             let mut left = length;
             while left > 0 {
-                let part = left.min(PIECE);
+                let part = left.min(CHUNK_BYTES);
                 stream.write_all(&piece[..part]).await?;
                 left -= part;
             }
@@ -70,7 +70,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let receive = async {
             let mut stream = connection.accept_uni().await?;
             let mut got = 0;
-            while let Some(chunk) = stream.read_chunk(PIECE, true).await? {
+            while let Some(chunk) = stream.read_chunk(CHUNK_BYTES, true).await? {
                 got += chunk.bytes.len();
             }
             match got == length {

@@ -23,7 +23,7 @@ use evoring_jobs::evolution::Chromosome;
 use evoring_jobs::kinds::prune::calls::{EVALUATE, PruneEvaluateCall};
 use evoring_protocol::work::Progress;
 use evoring_torch::data::prepare;
-use evoring_torch::local::{Answers, Local, Runner, drive, enter_executor_environment};
+use evoring_torch::local::{Local, MapResults, Runner, drive, enter_executor_environment};
 use evoring_torch::nn::weights::{Weights, float_values};
 use evoring_torch::prune::engine::Engine;
 use masked_net::MaskedNet;
@@ -111,7 +111,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let file = file.map_or(EXAMPLE, String::as_str);
     let mut driver = evoring_jobs::job_file::parse(file, &std::fs::read_to_string(file)?)?.driver;
     let mut timer = Timer {
-        local: Local::new(&target_folder()?, print)?,
+        local: Local::new(&target_dir()?, print)?,
         is_all: arguments.iter().any(|argument| argument == "--all"),
         benches: BTreeMap::new(),
         known: BTreeMap::new(),
@@ -140,7 +140,7 @@ fn print(progress: &Progress) {
 }
 
 /// Returns `bench-prune` in the Cargo target directory that contains this executable.
-fn target_folder() -> Result<PathBuf, Box<dyn Error>> {
+fn target_dir() -> Result<PathBuf, Box<dyn Error>> {
     let program = std::env::current_exe()?;
     Ok(program
         .ancestors()
@@ -162,7 +162,7 @@ impl Runner for Timer {
         call: &Call,
         items: &[Vec<u8>],
         reuse: bool,
-    ) -> Result<Answers, Self::Error> {
+    ) -> Result<MapResults, Self::Error> {
         if call.kernel == EVALUATE {
             return self.evaluate(title, call, items);
         }
@@ -170,7 +170,7 @@ impl Runner for Timer {
     }
 
     /// Stops the job at the end of its search.
-    fn hear(&mut self, action: DriverAction) -> Result<ControlFlow<()>, Self::Error> {
+    fn handle_action(&mut self, action: DriverAction) -> Result<ControlFlow<()>, Self::Error> {
         match action {
             DriverAction::StageStarted(stage) if stage == "finetune" => Ok(ControlFlow::Break(())),
             DriverAction::Fail { error } => Err(error.into()),
@@ -186,7 +186,7 @@ impl Timer {
         title: &str,
         call: &Call,
         items: &[Vec<u8>],
-    ) -> Result<Answers, Box<dyn Error>> {
+    ) -> Result<MapResults, Box<dyn Error>> {
         let (payload, inputs) = (&call.payload, &call.inputs);
         let call: PruneEvaluateCall = decode(payload)?;
         if !self.benches.contains_key(payload) {
@@ -246,7 +246,7 @@ impl Timer {
         }
         let result = |item: &Vec<u8>| self.known.get(&encode(&(payload, item))).cloned();
         let results: Option<Vec<Vec<u8>>> = items.iter().map(result).collect();
-        Ok(Answers {
+        Ok(MapResults {
             results: results.ok_or("missing score")?,
             cache_hits: 0,
         })

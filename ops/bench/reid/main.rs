@@ -5,10 +5,10 @@
 
 use evoring_jobs::kinds::reid::Clusters;
 use evoring_runtime::KernelError;
-use evoring_runtime::kernel::Exchange;
+use evoring_runtime::kernel::BufferLayout;
 use evoring_runtime::process_group::{ProcessGroup, threads};
 use evoring_torch::local::enter_executor_environment;
-use evoring_torch::reid::{Person, Ranking, agreement, cluster, score};
+use evoring_torch::reid::{Person, Ranking, adjusted_rand_index, cluster, score};
 use serde_json::{Value, json};
 use std::error::Error;
 use std::path::Path;
@@ -73,7 +73,7 @@ fn ranks<T: Send>(
                 .collect::<Vec<_>>()
         };
         let copies = Mutex::new(vec![copy(), copy()]);
-        let exchange = Exchange {
+        let exchange = BufferLayout {
             shards: 4,
             values: 1,
         };
@@ -93,7 +93,7 @@ fn ranks<T: Send>(
 
 fn main() -> Result<(), Box<dyn Error>> {
     enter_executor_environment()?;
-    evoring_torch::initialise();
+    evoring_torch::initialize();
     let folder = std::env::args()
         .nth(1)
         .ok_or("usage: reid DIR, where DIR holds the output of usual.py")?;
@@ -125,9 +125,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     let (found, rank_seconds) = ranks(&[&queries, &gallery], |tensors, gang| {
         let ranking = Ranking {
             queries: &tensors[0],
-            wanted: &wanted,
+            query_ids: &wanted,
             gallery: &tensors[1],
-            seen: &seen,
+            gallery_ids: &seen,
         };
         score(ranking, false, gang)
     })?;
@@ -138,7 +138,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         "cluster_megabytes": megabytes,
         "cluster_memory_share": megabytes / usual("cluster_megabytes"),
         "clusters": [clusters, usual("clusters")],
-        "same_clusters": agreement(&labels, &labelled),
+        "same_clusters": adjusted_rand_index(&labels, &labelled),
         "rank_seconds": rank_seconds,
         "rank_times_faster": usual("rank_seconds") / rank_seconds,
         "mAP_difference": f64::from(scores.mean_ap) - usual("mAP"),

@@ -2,8 +2,10 @@
 //! workers, network and clock.
 
 use crate::group::Group;
-use evoring_coordinator::consensus::Committed;
-use evoring_coordinator::leader::{Action, CoordinatorCore, Event, LeaderConfig, Secrets, Ticket};
+use evoring_coordinator::consensus::CommittedEntry;
+use evoring_coordinator::leader::{
+    Action, CoordinatorCore, Event, LeaderConfig, SecretGenerator, Ticket,
+};
 use evoring_coordinator::scheduler::{ConnectionId, Now};
 use evoring_coordinator::state::{State, Submission};
 use evoring_jobs::job_file::JobSpec;
@@ -32,7 +34,7 @@ pub enum Task<'a> {
 
 /// A scheduled simulation event.
 enum Due {
-    Commit(Committed),
+    Commit(CommittedEntry),
     Item(ConnectionId, Lease, ItemOutcome),
     Rank(ConnectionId, HeldRank),
 }
@@ -48,7 +50,7 @@ pub struct Cluster {
     due: BTreeMap<(u64, u64), Due>,
     numbers: u64,
     /// Returns a task's duration in milliseconds, or `None` if it never finishes.
-    takes: Box<dyn FnMut(Task<'_>) -> Option<u64>>,
+    task_duration: Box<dyn FnMut(Task<'_>) -> Option<u64>>,
     sequences: BTreeMap<ConnectionId, u64>,
     stopped: BTreeSet<(Term, u64)>,
     stopped_ranks: BTreeSet<HeldRank>,
@@ -87,14 +89,14 @@ impl Cluster {
             is_advertised: true,
         };
         let mut cluster = Self {
-            leader: CoordinatorCore::new(config, State::default(), Secrets::new([1; 32])),
+            leader: CoordinatorCore::new(config, State::default(), SecretGenerator::new([1; 32])),
             group,
             now_ms: 1,
             workers,
             index: 0,
             due: BTreeMap::new(),
             numbers: 0,
-            takes: Box::new(takes),
+            task_duration: Box::new(takes),
             sequences: BTreeMap::new(),
             stopped: BTreeSet::new(),
             stopped_ranks: BTreeSet::new(),
@@ -125,7 +127,7 @@ impl Cluster {
             let connection = ConnectionId(number);
             cluster.feed(Event::Hello { connection, hello });
             let address = SocketAddr::from(([10, 0, (number >> 8) as u8, number as u8], 7_401));
-            let report = WorkerReport::Listens { address };
+            let report = WorkerReport::LinkAddress { address };
             cluster.feed(Event::Report { connection, report });
         }
         cluster
@@ -147,7 +149,7 @@ impl Cluster {
             return;
         }
         self.index += 1;
-        let entry = Committed {
+        let entry = CommittedEntry {
             index: self.index,
             term: 1,
             proposal,
@@ -209,7 +211,7 @@ impl Cluster {
                 let mut due_ms = self.now_ms;
                 for (leased, bytes) in lease.items.iter().zip(&items) {
                     let task = Task::Item(&assignment, leased.index, is_copy);
-                    let Some(takes_ms) = (self.takes)(task) else {
+                    let Some(takes_ms) = (self.task_duration)(task) else {
                         return;
                     };
                     due_ms += takes_ms;
@@ -230,7 +232,7 @@ impl Cluster {
                     self.waits.push(since.elapsed().as_secs_f64() * 1e3);
                 }
                 self.busy_slots += 1;
-                if let Some(takes_ms) = (self.takes)(Task::Rank(&assignment)) {
+                if let Some(takes_ms) = (self.task_duration)(Task::Rank(&assignment)) {
                     self.at(self.now_ms + takes_ms, Due::Rank(connection, held));
                 }
             }
@@ -244,7 +246,7 @@ impl Cluster {
         }
     }
 
-    fn happens(&mut self, due: Due) {
+    fn dispatch(&mut self, due: Due) {
         match due {
             Due::Commit(entry) => self.feed(Event::Committed(vec![entry])),
             Due::Item(connection, lease, outcome) => {
@@ -299,7 +301,7 @@ impl Cluster {
             && first.key().0 <= self.now_ms
         {
             let due = first.remove();
-            self.happens(due);
+            self.dispatch(due);
         }
         for number in (self.now_ms % HEARTBEAT_MS..self.workers).step_by(HEARTBEAT_MS as usize) {
             let connection = ConnectionId(number);

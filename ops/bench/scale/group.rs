@@ -1,7 +1,7 @@
 //! A group of three coordinators with real consensus and replicated state, and in-memory logs.
 
 use evoring_coordinator::consensus::{
-    Action, Committed, Consensus, Event, NodeConfig, first_write,
+    Action, CommittedEntry, Consensus, Event, NodeConfig, bootstrap_write,
 };
 use evoring_coordinator::state::State;
 use evoring_coordinator::storage::{LogStore, MemoryStore};
@@ -25,7 +25,7 @@ impl Group {
     pub fn new() -> Self {
         let member = |id| {
             let mut store = MemoryStore::new();
-            let mut write = first_write(id, State::default().encode());
+            let mut write = bootstrap_write(id, State::default().encode());
             if let Some(snapshot) = &mut write.snapshot {
                 snapshot.membership.voters = (1..=MEMBERS).collect();
             }
@@ -47,7 +47,7 @@ impl Group {
     }
 
     /// Elects the first member and returns its term and the committed entries.
-    pub fn elect(&mut self) -> (u64, Vec<Committed>) {
+    pub fn elect(&mut self) -> (u64, Vec<CommittedEntry>) {
         let mut committed = Vec::new();
         while !self.members[0].consensus.is_leader() {
             committed.extend(self.handle(0, Event::Tick));
@@ -56,14 +56,14 @@ impl Group {
     }
 
     /// Proposes an entry and returns the newly committed entries.
-    pub fn commit(&mut self, token: Option<u64>, data: Vec<u8>) -> Vec<Committed> {
+    pub fn commit(&mut self, token: Option<u64>, data: Vec<u8>) -> Vec<CommittedEntry> {
         let token = token.unwrap_or(0);
         self.handle(0, Event::Propose { token, data })
     }
 
     /// Delivers an event to a member and runs the group until it is quiescent. Returns the entries
     /// that the leader applied.
-    fn handle(&mut self, at: usize, event: Event) -> Vec<Committed> {
+    fn handle(&mut self, at: usize, event: Event) -> Vec<CommittedEntry> {
         let mut committed = Vec::new();
         let mut events = VecDeque::from([(at, event)]);
         while let Some((at, event)) = events.pop_front() {

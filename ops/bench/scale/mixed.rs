@@ -3,7 +3,7 @@
 
 use crate::cluster::{Cluster, Task, percentile};
 use crate::picture::{self, Minutes};
-use evoring_coordinator::leader::{Answer, Question};
+use evoring_coordinator::leader::{Query, QueryResult};
 use evoring_coordinator::scheduler::Now;
 use evoring_jobs::job_file::JobSpec;
 use evoring_jobs::random::{Purpose, Stream};
@@ -66,8 +66,8 @@ impl Pool {
                 mono_ms: self.cluster.now_ms,
                 wall_ms: 0,
             };
-            let answer = leader.answer(Question::Job(**job), now);
-            matches!(answer, Ok(Answer::Job(view)) if view.status == JobStatus::Finished)
+            let answer = leader.query(Query::Job(**job), now);
+            matches!(answer, Ok(QueryResult::Job(view)) if view.status == JobStatus::Finished)
         };
         let left = |(_, kind): &&(u64, EventKind)| {
             let EventKind::RosterBroken { cause, .. } = kind else {

@@ -7,7 +7,7 @@ mod support;
 use crate::cluster::percentile;
 use evoring_protocol::client::{ClientReply, ClientRequest, ClusterView, MemberRole};
 use evoring_protocol::transport::{Connector, Identity, Role};
-use evoring_protocol::worker::{CONNECT_MS, RECONNECT_MS};
+use evoring_protocol::worker::{CONNECT_TIMEOUT_MS, RECONNECT_MS};
 use evoring_protocol::{ClusterId, JobId, RequestKey};
 use rustix::thread::{CpuSet, sched_setaffinity};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -24,11 +24,11 @@ use tokio::sync::Semaphore;
 use tokio::time::{interval, sleep};
 
 /// Connection attempts started per millisecond.
-const IN_A_MS: u64 = 2;
+const ATTEMPTS_PER_MS: u64 = 2;
 const CALM: Duration = Duration::from_secs(20);
 const FLOOD: Duration = Duration::from_secs(60);
 /// Maximum concurrent handshakes of the flood. Further attempts are skipped and not counted.
-const OPEN: usize = 1_000;
+const MAX_HANDSHAKES: usize = 1_000;
 /// Number of workers that connect simultaneously from one address, as behind NAT after a leader
 /// change.
 const WORKERS: usize = 1_000;
@@ -153,12 +153,12 @@ async fn flood(address: SocketAddr, is_over: &AtomicBool) -> (u64, u64) {
     let mut begun = 0;
     let mut endpoint = quinn::Endpoint::client("127.0.0.1:0".parse().unwrap()).unwrap();
     endpoint.set_default_client_config(strangers());
-    let open = Arc::new(Semaphore::new(OPEN));
+    let open = Arc::new(Semaphore::new(MAX_HANDSHAKES));
     let connected = Arc::new(AtomicU64::new(0));
     let mut ticks = interval(Duration::from_millis(1));
     while !is_over.load(Ordering::Relaxed) {
         ticks.tick().await;
-        for _ in 0..IN_A_MS {
+        for _ in 0..ATTEMPTS_PER_MS {
             let Ok(permit) = Arc::clone(&open).try_acquire_owned() else {
                 continue;
             };
@@ -183,9 +183,9 @@ async fn connect_all(address: SocketAddr, identities: Vec<Identity>) -> f64 {
     let connectors: Vec<Connector> = connectors.map(Result::unwrap).collect();
     let began = Instant::now();
     let connect = async |connector: Connector| {
-        let within = Duration::from_millis(CONNECT_MS);
+        let within = Duration::from_millis(CONNECT_TIMEOUT_MS);
         loop {
-            let connecting = connector.connect_within(within, address, Role::Coordinator);
+            let connecting = connector.connect_timeout(within, address, Role::Coordinator);
             match connecting.await {
                 Ok(connection) => return connection,
                 Err(_) => sleep(Duration::from_millis(RECONNECT_MS)).await,
@@ -199,7 +199,7 @@ async fn connect_all(address: SocketAddr, identities: Vec<Identity>) -> f64 {
 }
 
 /// Pins this thread, and the threads and processes that it spawns, to one core.
-fn stay_on(core: usize) {
+fn pin_to_core(core: usize) {
     let mut cores = CpuSet::new();
     cores.set(core);
     sched_setaffinity(None, &cores).unwrap();
@@ -232,7 +232,7 @@ async fn measure_all() -> Value {
     let is_over = Arc::new(AtomicBool::new(false));
     let (address, end) = (all[0].address, Arc::clone(&is_over));
     let strangers = std::thread::spawn(move || {
-        stay_on(1);
+        pin_to_core(1);
         runtime().block_on(flood(address, &end))
     });
     let flooded = waits(&client, job, FLOOD).await;
@@ -245,7 +245,7 @@ async fn measure_all() -> Value {
     let identities = names.map(|name| all[0].identity(Role::Worker, &name));
     let identities = identities.collect();
     let workers = std::thread::spawn(move || {
-        stay_on(1);
+        pin_to_core(1);
         runtime().block_on(connect_all(address, identities))
     });
     json!({
@@ -261,6 +261,6 @@ async fn measure_all() -> Value {
 /// Runs the benchmark with the coordinators on one core and the flood on another, as if on separate
 /// machines.
 pub fn measure() -> Value {
-    stay_on(0);
+    pin_to_core(0);
     runtime().block_on(measure_all())
 }

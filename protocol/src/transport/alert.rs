@@ -14,7 +14,7 @@ pub(super) const CERTIFICATE_REQUIRED: u8 = 116;
 pub(super) const NO_APPLICATION_PROTOCOL: u8 = 120;
 
 /// Extracts the TLS alert from a QUIC error code, if it carries one.
-pub(super) fn of(code: TransportErrorCode) -> Option<u8> {
+pub(super) fn from_error_code(code: TransportErrorCode) -> Option<u8> {
     u64::from(code)
         .checked_sub(0x100)
         .and_then(|alert| u8::try_from(alert).ok())

@@ -27,7 +27,7 @@ impl Announcement {
     /// # Errors
     /// Returns an error if the file cannot be read, is too large, or is malformed.
     pub fn read(path: &Path) -> io::Result<Self> {
-        Ok(serde_json::from_slice(&small_file(path, FILE_BYTES)?)?)
+        Ok(serde_json::from_slice(&read_small_file(path, FILE_BYTES)?)?)
     }
 
     /// Writes the announcement to `path` atomically.
@@ -48,7 +48,7 @@ impl Announcement {
 ///
 /// # Errors
 /// Returns an error if the file cannot be read or exceeds the limit.
-pub fn small_file(path: &Path, most: u64) -> io::Result<Vec<u8>> {
+pub fn read_small_file(path: &Path, most: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let file = File::open(path)?;
     file.take(most.saturating_add(1)).read_to_end(&mut bytes)?;

@@ -3,7 +3,7 @@
 use super::error::IdentityError;
 use super::identity::{Identity, IdentityPart, KEY_FILE, key_digest, read_file, write_file};
 use super::peer::{Peer, cluster_name};
-use crate::join::{Certificate, LIFETIME};
+use crate::join::{CERTIFICATE_LIFETIME, Certificate};
 use crate::limits::PUBLIC_KEY_BYTES;
 use crate::{ClusterId, Role};
 use rcgen::{
@@ -17,7 +17,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 use time::OffsetDateTime;
 
-/// Validity period of CA and coordinator certificates, used instead of [`LIFETIME`]. Coordinators
+/// Validity period of CA and coordinator certificates, used instead of [`CERTIFICATE_LIFETIME`]. Coordinators
 /// hold the CA key, so they could issue themselves any certificate anyway.
 pub const AUTHORITY_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
 
@@ -51,7 +51,7 @@ impl Authority {
     /// Loads the CA key from `directory`, generating one if there is none, and creates a new CA
     /// certificate for it. A CA is identified by name and key, so peers that trust an earlier CA
     /// certificate also trust newly issued certificates.
-    pub fn keep(
+    pub fn load_or_create(
         directory: &Path,
         cluster: ClusterId,
         now: SystemTime,
@@ -104,12 +104,12 @@ impl Authority {
     }
 
     /// Returns whether `identity` has this CA's key as its trust anchor.
-    pub fn is_of(&self, identity: &Identity) -> bool {
+    pub fn is_issuer_of(&self, identity: &Identity) -> bool {
         let own = key_digest(self.issuer.der()).ok();
         own.is_some() && own == identity.authority_digest().ok()
     }
 
-    /// Saves a CA key in `directory`, where [`Authority::keep`] loads it.
+    /// Saves a CA key in `directory`, where [`Authority::load_or_create`] loads it.
     ///
     /// # Errors
     /// Returns an error if the file cannot be written.
@@ -117,7 +117,7 @@ impl Authority {
         write_file(directory, KEY_FILE, key_pem, 0o600)
     }
 
-    /// Issues an identity with a new key. It is valid from `now` for [`LIFETIME`]
+    /// Issues an identity with a new key. It is valid from `now` for [`CERTIFICATE_LIFETIME`]
     /// ([`AUTHORITY_LIFETIME`] for coordinators and operators), but never beyond the CA's own
     /// expiry.
     ///
@@ -177,7 +177,7 @@ impl Authority {
         };
         let lifetime = match peer.role {
             Role::Coordinator | Role::Operator => AUTHORITY_LIFETIME,
-            _ => LIFETIME,
+            _ => CERTIFICATE_LIFETIME,
         };
         let (not_before, not_after) = validity(now, lifetime)?;
         let mut parameters = parameters(

@@ -154,8 +154,8 @@ fn verified_peer(connection: &quinn::Connection) -> Result<Peer, Option<String>>
     let data = connection.handshake_data();
     let data = data.and_then(|data| data.downcast::<HandshakeData>().ok());
     let protocol = data.and_then(|data| data.protocol).unwrap_or_default();
-    tls::cluster_of_newcomer(&protocol)
-        .map(Peer::newcomer)
+    tls::parse_join_alpn(&protocol)
+        .map(Peer::unauthenticated)
         .ok_or(None)
 }
 
@@ -167,7 +167,7 @@ pub(super) fn lost(remote: &Arc<Remote>, error: ConnectionError) -> TransportErr
             remote,
             reason: String::from_utf8_lossy(&close.reason).into_owned(),
         },
-        ConnectionError::LocallyClosed => TransportError::ClosedHere { remote },
+        ConnectionError::LocallyClosed => TransportError::ClosedLocally { remote },
         ConnectionError::TimedOut => TransportError::Lost {
             remote,
             reason: "idle timeout".to_owned(),

@@ -4,7 +4,7 @@ use super::connection::{CloseCode, Connection};
 use super::error::{IdentityError, TransportError};
 use super::identity::Identity;
 use super::peer::{Peer, cluster_name};
-use super::settings::{self, CONNECT_TIMEOUT, HEAD_START};
+use super::settings::{self, CONNECT_STAGGER, CONNECT_TIMEOUT};
 use super::{alert, tls};
 use crate::join::Token;
 use crate::{ClusterId, Role};
@@ -32,10 +32,10 @@ impl Connector {
 
     /// Creates a connector without a client certificate, which can only request one from a
     /// coordinator.
-    pub(super) fn of_newcomer(token: &Token) -> Result<Self, IdentityError> {
+    pub(super) fn unauthenticated(token: &Token) -> Result<Self, IdentityError> {
         Ok(Self {
             config: tls::joining(token)?,
-            peer: Peer::newcomer(token.cluster),
+            peer: Peer::unauthenticated(token.cluster),
         })
     }
 
@@ -51,12 +51,12 @@ impl Connector {
         address: SocketAddr,
         expected: Role,
     ) -> Result<Connection, TransportError> {
-        self.connect_within(CONNECT_TIMEOUT, address, expected)
+        self.connect_timeout(CONNECT_TIMEOUT, address, expected)
             .await
     }
 
     /// Like [`Connector::connect`], but times out after `limit`.
-    pub async fn connect_within(
+    pub async fn connect_timeout(
         &self,
         limit: Duration,
         address: SocketAddr,
@@ -67,7 +67,7 @@ impl Connector {
             expected,
             cluster: self.peer.cluster,
         };
-        let no_answer = TransportError::NoAnswer {
+        let no_answer = TransportError::ConnectTimeout {
             address,
             expected,
             waited: limit,
@@ -77,10 +77,11 @@ impl Connector {
             .unwrap_or(Err(no_answer))
     }
 
-    /// Shortens the idle timeout to [`WATCHED_IDLE_TIMEOUT`](super::WATCHED_IDLE_TIMEOUT), for a
+    /// Shortens the idle timeout to [`FAILOVER_IDLE_TIMEOUT`](super::FAILOVER_IDLE_TIMEOUT), for a
     /// replicated service where the caller can fail over to another address.
-    pub fn watchful(mut self) -> Self {
-        self.config.transport_config(Arc::new(settings::watching()));
+    pub fn with_fast_failover(mut self) -> Self {
+        self.config
+            .transport_config(Arc::new(settings::connecting_with_failover()));
         self
     }
 
@@ -103,15 +104,16 @@ impl Connector {
         loop {
             if let Some(address) = waiting.next() {
                 let connector = self.clone();
-                attempts
-                    .spawn(async move { connector.connect_within(limit, address, expected).await });
+                attempts.spawn(
+                    async move { connector.connect_timeout(limit, address, expected).await },
+                );
             } else if attempts.is_empty() {
                 return Err(failures);
             }
             let head_start = async {
                 match waiting.len() {
                     0 => std::future::pending().await,
-                    _ => tokio::time::sleep(HEAD_START).await,
+                    _ => tokio::time::sleep(CONNECT_STAGGER).await,
                 }
             };
             tokio::select! {
@@ -159,7 +161,7 @@ impl Connector {
         }
         // In TLS 1.3, the client's handshake completes before the server has verified the client
         // certificate.
-        greeted(connection.inner())
+        wait_for_greeting(connection.inner())
             .await
             .map_err(|e| target.failed(e))?;
         Ok(connection)
@@ -167,7 +169,7 @@ impl Connector {
 }
 
 /// Waits for the server's greeting, which confirms that it accepted our certificate.
-async fn greeted(connection: &quinn::Connection) -> Result<(), ConnectionError> {
+async fn wait_for_greeting(connection: &quinn::Connection) -> Result<(), ConnectionError> {
     // The stream's existence is the signal; its single byte only makes it visible.
     connection.accept_uni().await.map(drop)
 }
@@ -199,7 +201,7 @@ impl Target {
             cluster,
         } = self;
         match error {
-            ConnectionError::TransportError(e) => match alert::of(e.code) {
+            ConnectionError::TransportError(e) => match alert::from_error_code(e.code) {
                 Some(alert::UNKNOWN_CA | alert::DECRYPT_ERROR | alert::NO_APPLICATION_PROTOCOL) => {
                     TransportError::ForeignServer {
                         address,
@@ -217,24 +219,26 @@ impl Target {
                 },
                 None => self.unreachable(e),
             },
-            ConnectionError::ConnectionClosed(close) => match alert::of(close.error_code) {
-                Some(alert::UNKNOWN_CA | alert::DECRYPT_ERROR | alert::NO_APPLICATION_PROTOCOL) => {
-                    TransportError::OtherCluster {
+            ConnectionError::ConnectionClosed(close) => {
+                match alert::from_error_code(close.error_code) {
+                    Some(
+                        alert::UNKNOWN_CA | alert::DECRYPT_ERROR | alert::NO_APPLICATION_PROTOCOL,
+                    ) => TransportError::OtherCluster {
                         address,
                         expected,
                         cluster,
-                    }
+                    },
+                    Some(alert::CERTIFICATE_EXPIRED) => TransportError::Expired {
+                        address,
+                        whose: "this process's",
+                    },
+                    Some(_) => TransportError::Refused {
+                        address,
+                        reason: close.to_string(),
+                    },
+                    None => self.unreachable(close),
                 }
-                Some(alert::CERTIFICATE_EXPIRED) => TransportError::Expired {
-                    address,
-                    whose: "this process's",
-                },
-                Some(_) => TransportError::Refused {
-                    address,
-                    reason: close.to_string(),
-                },
-                None => self.unreachable(close),
-            },
+            }
             ConnectionError::ApplicationClosed(close) => {
                 self.unreachable(String::from_utf8_lossy(&close.reason))
             }

@@ -109,7 +109,7 @@ pub enum TransportError {
         "{address} did not respond within {:.1} s: check that the {expected} is running there and reachable over UDP",
         waited.as_secs_f64()
     )]
-    NoAnswer {
+    ConnectTimeout {
         /// Address of the connection attempt.
         address: SocketAddr,
         /// Role that the peer was expected to have.
@@ -207,7 +207,7 @@ pub enum TransportError {
     },
     /// This side closed the connection.
     #[error("the connection with {remote} was closed locally")]
-    ClosedHere {
+    ClosedLocally {
         /// Identity and address of the peer.
         remote: Arc<Remote>,
     },
@@ -231,7 +231,7 @@ pub enum TransportError {
     },
     /// The peer stopped reading this stream or reset it.
     #[error("{remote} aborted the stream")]
-    Abandoned {
+    StreamAborted {
         /// Identity and address of the peer.
         remote: Arc<Remote>,
     },
@@ -250,11 +250,11 @@ impl TransportError {
     pub fn can_retry(&self) -> bool {
         matches!(
             self,
-            Self::NoAnswer { .. }
+            Self::ConnectTimeout { .. }
                 | Self::Unreachable { .. }
                 | Self::Closed { .. }
                 | Self::Lost { .. }
-                | Self::Abandoned { .. }
+                | Self::StreamAborted { .. }
         )
     }
 }

@@ -1,11 +1,12 @@
 //! The server side of the transport.
 
-use super::addresses::Addresses;
+use super::addresses::AddressLimiter;
 use super::connection::{CloseCode, Connection};
 use super::error::{IdentityError, TransportError};
 use super::identity::Identity;
 use super::settings::{
-    ACCEPTED_QUEUE, CLOSE_TIMEOUT, CONNECT_TIMEOUT, CONNECTIONS, HANDSHAKES, TRANSPORT_VERSION,
+    ACCEPTED_QUEUE, CLOSE_TIMEOUT, CONNECT_TIMEOUT, MAX_CONNECTIONS, MAX_HANDSHAKES,
+    TRANSPORT_VERSION,
 };
 use super::{alert, settings, tls};
 use crate::{ClusterId, Role};
@@ -100,8 +101,8 @@ type Accepted = mpsc::Sender<Result<Connection, TransportError>>;
 
 /// Accepts connections until the listener is dropped or closed.
 async fn accept_all(endpoint: quinn::Endpoint, cluster: ClusterId, accepted: Accepted) {
-    let handshakes = Arc::new(Semaphore::new(HANDSHAKES));
-    let addresses = Addresses::default();
+    let handshakes = Arc::new(Semaphore::new(MAX_HANDSHAKES));
+    let addresses = AddressLimiter::default();
     loop {
         let incoming = tokio::select! {
             biased;
@@ -110,17 +111,21 @@ async fn accept_all(endpoint: quinn::Endpoint, cluster: ClusterId, accepted: Acc
         };
         let Some(incoming) = incoming else { break };
         let ip = incoming.remote_address().ip();
-        if endpoint.open_connections() >= CONNECTIONS || addresses.is_flooding(ip, Instant::now()) {
+        if endpoint.open_connections() >= MAX_CONNECTIONS
+            || addresses.is_flooding(ip, Instant::now())
+        {
             incoming.refuse();
             continue;
         }
         // Under load, require address validation (a QUIC retry) first.
-        if handshakes.available_permits() < HANDSHAKES / 2 && !incoming.remote_address_validated() {
+        if handshakes.available_permits() < MAX_HANDSHAKES / 2
+            && !incoming.remote_address_validated()
+        {
             // Fails only for a validated address.
             let _ = incoming.retry();
             continue;
         }
-        let Some(place) = addresses.take(ip, incoming.remote_address_validated()) else {
+        let Some(place) = addresses.try_acquire(ip, incoming.remote_address_validated()) else {
             // The client will retransmit its initial packet soon.
             incoming.ignore();
             continue;
@@ -134,12 +139,12 @@ async fn accept_all(endpoint: quinn::Endpoint, cluster: ClusterId, accepted: Acc
             let began = Instant::now();
             let outcome = handshake(incoming, cluster).await;
             let is_stranger = match &outcome {
-                Ok(connection) => connection.peer().role == Role::Newcomer,
+                Ok(connection) => connection.peer().role == Role::Unauthenticated,
                 // A timeout does not count: the source address may have been spoofed.
                 Err(_) => began.elapsed() < CONNECT_TIMEOUT,
             };
             if is_stranger {
-                addresses.stranger(ip, Instant::now());
+                addresses.record_unauthenticated(ip, Instant::now());
             }
             // Fails only if the listener is gone.
             let _ = accepted.send(outcome).await;
@@ -200,7 +205,7 @@ async fn greet(connection: &quinn::Connection) -> Result<(), ConnectionError> {
 
 fn refused(address: SocketAddr, cluster: ClusterId, error: ConnectionError) -> TransportError {
     match error {
-        ConnectionError::TransportError(e) => match alert::of(e.code) {
+        ConnectionError::TransportError(e) => match alert::from_error_code(e.code) {
             Some(alert::UNKNOWN_CA | alert::DECRYPT_ERROR | alert::NO_APPLICATION_PROTOCOL) => {
                 TransportError::ForeignClient { address, cluster }
             }
@@ -214,19 +219,21 @@ fn refused(address: SocketAddr, cluster: ClusterId, error: ConnectionError) -> T
                 reason: e.to_string(),
             },
         },
-        ConnectionError::ConnectionClosed(close) => match alert::of(close.error_code) {
-            Some(alert::UNKNOWN_CA | alert::DECRYPT_ERROR) => {
-                TransportError::ForeignClient { address, cluster }
+        ConnectionError::ConnectionClosed(close) => {
+            match alert::from_error_code(close.error_code) {
+                Some(alert::UNKNOWN_CA | alert::DECRYPT_ERROR) => {
+                    TransportError::ForeignClient { address, cluster }
+                }
+                Some(alert::CERTIFICATE_EXPIRED) => TransportError::Expired {
+                    address,
+                    whose: "this process's",
+                },
+                _ => TransportError::Refused {
+                    address,
+                    reason: close.to_string(),
+                },
             }
-            Some(alert::CERTIFICATE_EXPIRED) => TransportError::Expired {
-                address,
-                whose: "this process's",
-            },
-            _ => TransportError::Refused {
-                address,
-                reason: close.to_string(),
-            },
-        },
+        }
         ConnectionError::ApplicationClosed(close) => TransportError::Refused {
             address,
             reason: String::from_utf8_lossy(&close.reason).into_owned(),

@@ -7,7 +7,7 @@
 //! certificate encodes a [`Role`], a name and the cluster in the DNS names
 //! `ROLE.NAME.CLUSTER.evoring` and `CLUSTER.evoring`, and the CA's name constraint allows no
 //! others. There is no insecure mode: a process without a certificate requests one from a
-//! coordinator with a join token ([`Newcomer`]).
+//! coordinator with a join token ([`JoinClient`]).
 //!
 //! # Connections
 //!
@@ -125,9 +125,9 @@ mod stream;
 mod tls;
 mod transfer;
 
-pub use crate::join::LIFETIME;
+pub use crate::join::CERTIFICATE_LIFETIME;
 pub use crate::role::Role;
-pub use announcement::{Announcement, small_file};
+pub use announcement::{Announcement, read_small_file};
 pub use authority::{AUTHORITY_LIFETIME, Authority, BACKDATING};
 pub use connection::Connection;
 pub use connector::Connector;
@@ -135,10 +135,10 @@ pub use error::{IdentityError, TransportError};
 pub use identity::{AUTHORITY_FILE, CERTIFICATE_FILE, Identity, IdentityPart, KEY_FILE};
 pub use listener::Listener;
 pub use look_up::look_up;
-pub use newcomer::{Newcomer, is_renewal_due, renew};
+pub use newcomer::{JoinClient, is_renewal_due, renew};
 pub use peer::{Peer, Remote};
-pub use search::Search;
-pub use settings::{CONNECT_TIMEOUT, IDLE_TIMEOUT, KEEP_ALIVE, WATCHED_IDLE_TIMEOUT};
+pub use search::LeaderDiscovery;
+pub use settings::{CONNECT_TIMEOUT, FAILOVER_IDLE_TIMEOUT, IDLE_TIMEOUT, KEEP_ALIVE};
 pub use stream::{Receiver, Sender};
 pub use transfer::{TransferError, receive_blob, send_blob};
 

@@ -8,7 +8,7 @@ use super::peer::Peer;
 use super::settings::CONNECT_TIMEOUT;
 use super::transfer::TransferError;
 use crate::client::{ClientReply, ClientRequest};
-use crate::join::{Certificate, JoinReply, JoinRequest, LIFETIME, Secret, Token};
+use crate::join::{CERTIFICATE_LIFETIME, Certificate, JoinReply, JoinRequest, Secret, Token};
 use crate::{ClusterId, ErrorCode, RemoteError, Role};
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use std::fmt;
@@ -34,7 +34,7 @@ impl PendingKey {
         })
     }
 
-    fn of(identity: &Identity) -> Result<Self, IdentityError> {
+    fn from_identity(identity: &Identity) -> Result<Self, IdentityError> {
         let key = KeyPair::from_pem(identity.key_pem());
         key.map(Self).map_err(|e| IdentityPart::Key.malformed(e))
     }
@@ -43,7 +43,7 @@ impl PendingKey {
         self.0.public_key_raw().to_vec()
     }
 
-    fn certified(&self, certificate: Certificate) -> Result<Identity, IdentityError> {
+    fn with_certificate(&self, certificate: Certificate) -> Result<Identity, IdentityError> {
         let Certificate { own, authority } = certificate;
         Identity::from_pem(own, self.0.serialize_pem(), authority)
     }
@@ -51,21 +51,21 @@ impl PendingKey {
 
 /// Client that exchanges a join token for a certificate.
 #[derive(Debug)]
-pub struct Newcomer {
+pub struct JoinClient {
     connector: Connector,
     cluster: ClusterId,
     secret: Secret,
     key: PendingKey,
 }
 
-impl Newcomer {
+impl JoinClient {
     /// Creates a client with a new private key. Performs no network I/O.
     ///
     /// # Errors
     /// Returns an error if the system's random number generator fails.
     pub fn new(token: &Token) -> Result<Self, IdentityError> {
         Ok(Self {
-            connector: Connector::of_newcomer(token)?,
+            connector: Connector::unauthenticated(token)?,
             cluster: token.cluster,
             secret: token.secret,
             key: PendingKey::new()?,
@@ -77,7 +77,7 @@ impl Newcomer {
     ///
     /// # Errors
     /// Returns the error of every address if all of them fail.
-    pub async fn ask(
+    pub async fn join(
         &self,
         addresses: &[SocketAddr],
         role: Role,
@@ -117,7 +117,7 @@ impl Newcomer {
         role: Role,
         name: &str,
     ) -> Result<Identity, IdentityError> {
-        let identity = self.key.certified(certificate)?;
+        let identity = self.key.with_certificate(certificate)?;
         let expected = Peer::new(role, name, self.cluster)?;
         if *identity.peer() != expected {
             let got = identity.peer();
@@ -134,7 +134,7 @@ impl Newcomer {
 /// Returns an error if the certificate file is missing.
 pub fn is_renewal_due(folder: &Path) -> std::io::Result<bool> {
     let made = std::fs::metadata(folder.join(CERTIFICATE_FILE))?.modified()?;
-    Ok(made.elapsed().unwrap_or_default() >= LIFETIME / 2)
+    Ok(made.elapsed().unwrap_or_default() >= CERTIFICATE_LIFETIME / 2)
 }
 
 /// Requests a new certificate for the existing key from the connected coordinator and saves it in
@@ -146,7 +146,7 @@ pub fn is_renewal_due(folder: &Path) -> std::io::Result<bool> {
 pub async fn renew(connection: &Connection, folder: &Path) -> Result<Identity, TransferError> {
     let transport = |error: IdentityError| TransportError::from(error);
     let old = Identity::load(folder).map_err(transport)?;
-    let key = PendingKey::of(&old).map_err(transport)?;
+    let key = PendingKey::from_identity(&old).map_err(transport)?;
     let (mut sender, mut receiver) = connection.open().await?;
     let public_key = key.public_key();
     sender.send(&ClientRequest::Renew { public_key }).await?;
@@ -160,7 +160,7 @@ pub async fn renew(connection: &Connection, folder: &Path) -> Result<Identity, T
             return Err(TransferError::Refused(error));
         }
     };
-    let identity = key.certified(certificate).map_err(transport)?;
+    let identity = key.with_certificate(certificate).map_err(transport)?;
     identity.save_certificate(folder).map_err(transport)?;
     Ok(identity)
 }

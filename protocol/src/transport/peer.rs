@@ -48,9 +48,9 @@ impl Peer {
     }
 
     /// Returns the placeholder for a peer without a certificate.
-    pub(super) fn newcomer(cluster: ClusterId) -> Self {
+    pub(super) fn unauthenticated(cluster: ClusterId) -> Self {
         Self {
-            role: Role::Newcomer,
+            role: Role::Unauthenticated,
             name: "without-a-name".to_owned(),
             cluster,
         }

@@ -5,23 +5,23 @@ use std::net::SocketAddr;
 /// State of the search for the current leader. Performs no network I/O.
 ///
 /// Callers connect to the first responsive address in [`Search::order`], then report the outcome
-/// with [`Search::elsewhere`] or [`Search::found`].
+/// with [`Search::on_not_leader`] or [`Search::on_leader_found`].
 #[derive(Debug, Clone, Default)]
-pub struct Search {
+pub struct LeaderDiscovery {
     /// Leader addresses from the most recent redirect.
     hinted: Vec<SocketAddr>,
     /// Address most recently found not to be the leader.
-    left: Option<SocketAddr>,
+    last_tried: Option<SocketAddr>,
     /// Number of redirects since the leader was last found or all addresses were unreachable.
-    steps: usize,
+    redirects: usize,
 }
 
-impl Search {
+impl LeaderDiscovery {
     /// Returns the addresses in the order to try: the leader hint, then `known`, rotated so that
     /// the most recently tried address comes last.
     pub fn order(&self, known: &[SocketAddr]) -> Vec<SocketAddr> {
         let begin = self
-            .left
+            .last_tried
             .and_then(|left| known.iter().position(|address| *address == left))
             .map_or(0, |index| index + 1);
         let (first, last) = known.split_at(begin);
@@ -39,25 +39,30 @@ impl Search {
     ///
     /// Returns whether to retry immediately. After one round over all `known` coordinators there is
     /// probably no leader, and the caller must back off.
-    pub fn elsewhere(&mut self, left: SocketAddr, hinted: Vec<SocketAddr>, known: usize) -> bool {
+    pub fn on_not_leader(
+        &mut self,
+        left: SocketAddr,
+        hinted: Vec<SocketAddr>,
+        known: usize,
+    ) -> bool {
         self.hinted = hinted.into_iter().filter(|hint| *hint != left).collect();
-        self.left = Some(left);
-        self.steps += 1;
+        self.last_tried = Some(left);
+        self.redirects += 1;
         // Allow one extra attempt, to follow the last coordinator's hint.
-        self.steps <= known && known > 1
+        self.redirects <= known && known > 1
     }
 
     /// Records that no coordinator responded. Drops the hint and allows another round without
     /// backoff.
-    pub fn nobody(&mut self) {
+    pub fn on_unreachable(&mut self) {
         self.hinted.clear();
-        self.steps = 0;
+        self.redirects = 0;
     }
 
     /// Records that the leader was found.
-    pub fn found(&mut self) {
+    pub fn on_leader_found(&mut self) {
         self.hinted.clear();
-        self.steps = 0;
+        self.redirects = 0;
     }
 }
 
@@ -74,19 +79,19 @@ mod tests {
     #[test]
     fn hint_then_next() {
         let known = [at(1), at(2), at(3)];
-        let mut search = Search::default();
+        let mut search = LeaderDiscovery::default();
         assert_eq!(search.order(&known), known);
-        search.elsewhere(at(2), Vec::new(), known.len());
+        search.on_not_leader(at(2), Vec::new(), known.len());
         assert_eq!(search.order(&known), [at(3), at(1), at(2)]);
-        search.elsewhere(at(2), vec![at(1)], known.len());
+        search.on_not_leader(at(2), vec![at(1)], known.len());
         assert_eq!(search.order(&known), [at(1), at(3), at(2)]);
         // A hint outside the known list is followed; a coordinator's hint at itself is ignored.
-        search.elsewhere(at(1), vec![at(9)], known.len());
+        search.on_not_leader(at(1), vec![at(9)], known.len());
         assert_eq!(search.order(&known), [at(9), at(2), at(3), at(1)]);
-        search.elsewhere(at(1), vec![at(1)], known.len());
+        search.on_not_leader(at(1), vec![at(1)], known.len());
         assert_eq!(search.order(&known), [at(2), at(3), at(1)]);
-        search.elsewhere(at(1), vec![at(9)], known.len());
-        search.nobody();
+        search.on_not_leader(at(1), vec![at(9)], known.len());
+        search.on_unreachable();
         assert_eq!(search.order(&known), [at(2), at(3), at(1)]);
     }
 
@@ -94,20 +99,20 @@ mod tests {
     // does.
     #[test]
     fn a_circle_of_hints_is_paced() {
-        let mut search = Search::default();
-        let step = |search: &mut Search, left: u16, hint: u16| {
-            search.elsewhere(at(left), vec![at(hint)], 2)
+        let mut search = LeaderDiscovery::default();
+        let step = |search: &mut LeaderDiscovery, left: u16, hint: u16| {
+            search.on_not_leader(at(left), vec![at(hint)], 2)
         };
         for _ in 0..2 {
             assert!(step(&mut search, 1, 2) && step(&mut search, 2, 1));
             assert!(!step(&mut search, 1, 2) && !step(&mut search, 2, 1));
-            search.found();
+            search.on_leader_found();
         }
         assert!(step(&mut search, 1, 2) && step(&mut search, 2, 1));
         assert!(!step(&mut search, 1, 2));
         // After all addresses were unreachable, the first hint is followed immediately.
-        search.nobody();
-        assert!(search.elsewhere(at(1), vec![at(2)], 2));
-        assert!(!Search::default().elsewhere(at(1), Vec::new(), 1));
+        search.on_unreachable();
+        assert!(search.on_not_leader(at(1), vec![at(2)], 2));
+        assert!(!LeaderDiscovery::default().on_not_leader(at(1), Vec::new(), 1));
     }
 }

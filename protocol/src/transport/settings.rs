@@ -19,11 +19,12 @@ pub const KEEP_ALIVE: Duration = Duration::from_secs(2);
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Replaces [`IDLE_TIMEOUT`] for connections that can fail over. A frozen coordinator is abandoned
 /// after this time; one that only stalled briefly is found again.
-pub const WATCHED_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
+pub const FAILOVER_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Replaces [`KEEP_ALIVE`] for connections that can fail over. Tolerates two lost packets.
-const WATCHED_KEEP_ALIVE: Duration = Duration::from_secs(1);
+const FAILOVER_KEEP_ALIVE: Duration = Duration::from_secs(1);
 /// Delay before the next address is tried in parallel.
-pub(super) const HEAD_START: Duration = Duration::from_millis(crate::worker::HEAD_START_MS);
+pub(super) const CONNECT_STAGGER: Duration =
+    Duration::from_millis(crate::worker::CONNECT_STAGGER_MS);
 /// Maximum time to wait for a close to reach the peer.
 pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -34,23 +35,23 @@ const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 /// us buffer.
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// Maximum number of concurrent streams per peer; `open` waits beyond that.
-const STREAMS: u32 = 64;
+const MAX_STREAMS: u32 = 64;
 /// Buffer size for out-of-order handshake data. Our certificates are under 1,000 bytes.
 const HANDSHAKE_BYTES: usize = 16 << 10;
 /// Initial round-trip time estimate, which determines when a lost first packet is retransmitted.
-const FIRST_ROUND_TRIP: Duration = Duration::from_millis(100);
+const INITIAL_RTT: Duration = Duration::from_millis(100);
 
 /// Maximum number of concurrent handshakes. Above half of this, clients must validate their address
 /// first.
-pub(super) const HANDSHAKES: usize = 256;
+pub(super) const MAX_HANDSHAKES: usize = 256;
 /// Maximum number of concurrent handshakes per validated address; further ones wait.
-pub(super) const HANDSHAKES_OF_ONE: usize = 64;
+pub(super) const MAX_HANDSHAKES_PER_ADDRESS: usize = 64;
 /// Maximum number of connections with a missing or rejected certificate per address and
-/// [`STRANGERS_WINDOW`].
-pub(super) const STRANGERS: usize = 10;
+/// [`UNAUTHENTICATED_WINDOW`].
+pub(super) const MAX_UNAUTHENTICATED: usize = 10;
 /// Rate-limit window for unauthenticated connections. An address over the limit is blocked for the
 /// rest of the window, because each handshake costs about 0.25 ms, as much as a legitimate one.
-pub(super) const STRANGERS_WINDOW: Duration = Duration::from_secs(1);
+pub(super) const UNAUTHENTICATED_WINDOW: Duration = Duration::from_secs(1);
 /// Maximum number of incoming connections waiting for a handshake slot.
 const PENDING_HANDSHAKES: usize = 1024;
 /// Buffer size per waiting incoming connection.
@@ -58,7 +59,7 @@ const PENDING_BYTES: u64 = 16 << 10;
 /// Total buffer size for all waiting incoming connections.
 const PENDING_BYTES_TOTAL: u64 = 4 << 20;
 /// Maximum number of connections per listener: enough for 10,000 workers plus clients.
-pub(super) const CONNECTIONS: usize = 16_384;
+pub(super) const MAX_CONNECTIONS: usize = 16_384;
 /// Requested size of the kernel's send and receive buffers for a socket.
 const SOCKET_BYTES: usize = 4 << 20;
 /// Capacity of the queue of established connections waiting for `accept`.
@@ -89,11 +90,11 @@ pub(super) fn connecting() -> TransportConfig {
 }
 
 /// Returns the transport config of a client that can fail over to another server.
-pub(super) fn watching() -> TransportConfig {
+pub(super) fn connecting_with_failover() -> TransportConfig {
     let mut config = connecting();
-    let idle = VarInt::from_u32(WATCHED_IDLE_TIMEOUT.as_millis() as u32);
+    let idle = VarInt::from_u32(FAILOVER_IDLE_TIMEOUT.as_millis() as u32);
     config
-        .keep_alive_interval(Some(WATCHED_KEEP_ALIVE))
+        .keep_alive_interval(Some(FAILOVER_KEEP_ALIVE))
         .max_idle_timeout(Some(IdleTimeout::from(idle)));
     config
 }
@@ -101,7 +102,7 @@ pub(super) fn watching() -> TransportConfig {
 fn common(one_way_streams: u32) -> TransportConfig {
     let mut config = TransportConfig::default();
     config
-        .max_concurrent_bidi_streams(VarInt::from_u32(STREAMS))
+        .max_concurrent_bidi_streams(VarInt::from_u32(MAX_STREAMS))
         .max_concurrent_uni_streams(VarInt::from_u32(one_way_streams))
         .max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(
             IDLE_TIMEOUT.as_millis() as u32,
@@ -110,14 +111,14 @@ fn common(one_way_streams: u32) -> TransportConfig {
         .receive_window(VarInt::from_u32(CONNECTION_WINDOW_BYTES))
         .send_window(u64::from(CONNECTION_WINDOW_BYTES))
         .crypto_buffer_size(HANDSHAKE_BYTES)
-        .initial_rtt(FIRST_ROUND_TRIP)
+        .initial_rtt(INITIAL_RTT)
         .datagram_receive_buffer_size(None)
         .datagram_send_buffer_size(0);
     config
 }
 
 /// Applies the limits for incoming connections that have not completed a handshake.
-pub(super) fn limit_newcomers(config: &mut quinn::ServerConfig) {
+pub(super) fn limit_incoming(config: &mut quinn::ServerConfig) {
     config
         .max_incoming(PENDING_HANDSHAKES)
         .incoming_buffer_size(PENDING_BYTES)

@@ -59,7 +59,7 @@ impl Sender {
         self.finish();
         match self.inner.stopped().await {
             Ok(None) => Ok(()),
-            Ok(Some(_)) => Err(TransportError::Abandoned {
+            Ok(Some(_)) => Err(TransportError::StreamAborted {
                 remote: self.remote,
             }),
             Err(quinn::StoppedError::ConnectionLost(e)) => Err(lost(&self.remote, e)),
@@ -98,7 +98,7 @@ impl Sender {
     fn failed(&self, error: WriteError) -> TransportError {
         match error {
             WriteError::ConnectionLost(e) => lost(&self.remote, e),
-            WriteError::Stopped(_) => TransportError::Abandoned {
+            WriteError::Stopped(_) => TransportError::StreamAborted {
                 remote: Arc::clone(&self.remote),
             },
             other => TransportError::Lost {
@@ -249,7 +249,7 @@ impl Receiver {
     fn failed(&self, error: ReadError) -> TransportError {
         match error {
             ReadError::ConnectionLost(e) => lost(&self.remote, e),
-            ReadError::Reset(_) => TransportError::Abandoned {
+            ReadError::Reset(_) => TransportError::StreamAborted {
                 remote: Arc::clone(&self.remote),
             },
             other => TransportError::Lost {

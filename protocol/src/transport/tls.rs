@@ -1,7 +1,7 @@
 //! Mutual TLS 1.3 configuration, without session resumption or early data.
 //!
 //! Only coordinators accept clients without a certificate, under a separate ALPN name, so that they
-//! can request one ([`super::Newcomer`]).
+//! can request one ([`super::JoinClient`]).
 
 use super::error::IdentityError;
 use super::identity::{Identity, IdentityPart, key_digest};
@@ -22,7 +22,7 @@ use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, S
 use std::sync::Arc;
 
 /// Prefix of the ALPN name for join connections.
-const JOINING: &str = "evoring-join/1/";
+const JOIN_ALPN_PREFIX: &str = "evoring-join/1/";
 
 /// Builds the server config, which requires a client certificate from the same cluster.
 pub(super) fn listening(identity: &Identity) -> Result<quinn::ServerConfig, IdentityError> {
@@ -51,7 +51,7 @@ pub(super) fn listening(identity: &Identity) -> Result<quinn::ServerConfig, Iden
         QuicServerConfig::try_from(tls).map_err(|e| IdentityPart::Certificate.malformed(e))?;
     let mut config = quinn::ServerConfig::with_crypto(Arc::new(tls));
     config.transport_config(Arc::new(settings::listening()));
-    settings::limit_newcomers(&mut config);
+    settings::limit_incoming(&mut config);
     Ok(config)
 }
 
@@ -181,12 +181,14 @@ fn protocol_name(cluster: ClusterId) -> Vec<u8> {
 
 /// Returns the cluster's ALPN name for join connections.
 fn joining_protocol_name(cluster: ClusterId) -> Vec<u8> {
-    format!("{JOINING}{cluster}").into_bytes()
+    format!("{JOIN_ALPN_PREFIX}{cluster}").into_bytes()
 }
 
 /// Parses the cluster ID from a join ALPN name. Returns `None` for any other name.
-pub(super) fn cluster_of_newcomer(protocol: &[u8]) -> Option<ClusterId> {
-    let cluster = std::str::from_utf8(protocol).ok()?.strip_prefix(JOINING)?;
+pub(super) fn parse_join_alpn(protocol: &[u8]) -> Option<ClusterId> {
+    let cluster = std::str::from_utf8(protocol)
+        .ok()?
+        .strip_prefix(JOIN_ALPN_PREFIX)?;
     from_hexadecimal(cluster).map(ClusterId)
 }
 

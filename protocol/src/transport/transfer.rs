@@ -9,7 +9,7 @@ use sha2::{Digest as _, Sha256};
 use std::io::{Read, Write};
 
 /// Maximum number of unacknowledged upload chunks in flight.
-const PIECES_AHEAD: u32 = 4;
+const MAX_CHUNKS_IN_FLIGHT: u32 = 4;
 
 /// An error from a blob transfer.
 #[derive(Debug, thiserror::Error)]
@@ -28,7 +28,7 @@ pub enum TransferError {
     NotLeader(Option<LeaderHint>),
     /// The received data is not the requested blob.
     #[error("blob {digest}: {reason}")]
-    Damaged {
+    Corrupt {
         /// Digest of the requested blob.
         digest: Digest,
         /// Description of the mismatch.
@@ -43,7 +43,7 @@ impl TransferError {
             Self::Transport(error) => error.can_retry(),
             Self::Refused(error) => error.code.can_retry(),
             Self::NotLeader(_) => true,
-            Self::File(_) | Self::Damaged { .. } => false,
+            Self::File(_) | Self::Corrupt { .. } => false,
         }
     }
 }
@@ -53,11 +53,11 @@ fn refusal(digest: Digest, reply: Option<ClientReply>) -> TransferError {
     match reply {
         Some(ClientReply::Error(error)) => TransferError::Refused(error),
         Some(ClientReply::NotLeader { leader }) => TransferError::NotLeader(leader),
-        Some(other) => TransferError::Damaged {
+        Some(other) => TransferError::Corrupt {
             digest,
             reason: format!("unexpected reply: {}", short(&other)),
         },
-        None => TransferError::Damaged {
+        None => TransferError::Corrupt {
             digest,
             reason: "the transfer was interrupted".to_owned(),
         },
@@ -79,17 +79,19 @@ pub async fn send_blob(
     mut file: impl Read,
 ) -> Result<(), TransferError> {
     let (mut sender, mut receiver) = connection.open().await?;
-    sender.send(&ClientRequest::Store { digest, bytes }).await?;
+    sender
+        .send(&ClientRequest::Upload { digest, bytes })
+        .await?;
     // Number of unacknowledged chunks.
     let mut sent = 0;
     loop {
         match receiver.receive::<ClientReply>().await? {
             Some(ClientReply::Done) => return Ok(()),
-            Some(ClientReply::Wanted) => {}
+            Some(ClientReply::ContinueUpload) => {}
             other => return Err(refusal(digest, other)),
         }
         sent = u32::saturating_sub(sent, 1);
-        while sent < PIECES_AHEAD {
+        while sent < MAX_CHUNKS_IN_FLIGHT {
             let mut piece = Vec::with_capacity(BLOB_CHUNK_BYTES);
             let mut part = (&mut file).take(BLOB_CHUNK_BYTES as u64);
             part.read_to_end(&mut piece)?;
@@ -97,7 +99,7 @@ pub async fn send_blob(
             if piece.is_empty() && sent > 0 {
                 break;
             }
-            sender.send(&ClientRequest::Piece(piece)).await?;
+            sender.send(&ClientRequest::UploadChunk(piece)).await?;
             sent += 1;
         }
     }
@@ -115,7 +117,7 @@ pub async fn receive_blob(
     let (mut sender, mut receiver) = connection.open().await?;
     sender.send(&ClientRequest::Blob { digest }).await?;
     sender.finish();
-    let damaged = |reason: String| TransferError::Damaged { digest, reason };
+    let damaged = |reason: String| TransferError::Corrupt { digest, reason };
     let expected = match receiver.receive::<ClientReply>().await? {
         Some(ClientReply::BlobStart { bytes }) if bytes <= BLOB_BYTES => bytes,
         Some(ClientReply::BlobStart { bytes }) => {

@@ -1,20 +1,20 @@
 //! Simulated workers: the real agent core driven by a model of its I/O shell.
 
 use super::counters::Sometimes;
-use super::executors::{Executor, Meeting, Order};
+use super::executors::{Executor, ExecutorTask, Rendezvous};
 use super::invariants::rosters::Gang;
-use super::invariants::{Checked, Violation};
-use super::network::Place;
+use super::invariants::{CheckResult, Violation};
+use super::network::NodeAddress;
 use super::world::{MS, SECOND, SimEvent, World};
 use evoring_coordinator::scheduler::ConnectionId;
 use evoring_jobs::made_up::KERNELS;
 use evoring_protocol::executor::ExecutorCommand;
 use evoring_protocol::numerics::NumericsClass;
 use evoring_protocol::work::{FailureCause, WorkError};
-use evoring_protocol::worker::{CONNECT_MS, RECONNECT_MS, WorkerCommand};
+use evoring_protocol::worker::{CONNECT_TIMEOUT_MS, RECONNECT_MS, WorkerCommand};
 use evoring_protocol::{Digest, RosterNumber, SlotIndex, WorkerId};
 use evoring_worker::agent::core::Core;
-use evoring_worker::agent::work::{Action, Event, Profile, Purpose, Work};
+use evoring_worker::agent::work::{Action, Event, Profile, UploadPurpose, Work};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ const FIRST_WAIT_US: u64 = 50 * MS;
 
 /// A message or close notification sent from a coordinator to an agent.
 #[derive(Debug)]
-pub(super) enum Down {
+pub(super) enum Downstream {
     Command(Box<WorkerCommand>),
     Close,
 }
@@ -42,7 +42,7 @@ pub(super) enum AgentEvent {
     Restart(SlotIndex),
     Ready(SlotIndex, u32),
     Prepared(SlotIndex, u32, u64, Box<Work>),
-    Stored(Purpose),
+    Stored(UploadPurpose),
     /// An executor advances its task by one step: slot, process ID, task ID.
     Step(usize, u32, u64),
     /// An executor has stopped a task: slot, process ID, task ID.
@@ -96,7 +96,7 @@ impl World {
                 rosters: BTreeMap::new(),
                 started_us: 0,
                 clock_percent: match self.plan.clock_faults {
-                    true => self.dice.between(90, 110),
+                    true => self.rng.between(90, 110),
                     false => 100,
                 },
                 session: 0,
@@ -105,12 +105,12 @@ impl World {
                 wait_us: FIRST_WAIT_US,
                 is_dialing: false,
             });
-            let delay = self.dice.below(2 * SECOND);
+            let delay = self.rng.below(2 * SECOND);
             self.after(delay, SimEvent::AgentStart(index));
         }
     }
 
-    pub(super) fn start_agent(&mut self, index: usize) -> Checked {
+    pub(super) fn start_agent(&mut self, index: usize) -> CheckResult {
         let slots = self.plan.slots;
         let now = self.now;
         let Some(agent) = self.agents.get_mut(index) else {
@@ -135,7 +135,7 @@ impl World {
             host: format!("host{host}"),
             slots,
             metrics: None,
-            listens: agent
+            link_address: agent
                 .is_linked
                 .then(|| ([10, 0, 0, host as u8], 7_402).into()),
         }));
@@ -153,7 +153,7 @@ impl World {
     /// Kills an agent process and its executors, and schedules a restart.
     pub(super) fn kill_agent(&mut self, index: usize) {
         for slot in 0..self.agents[index].executors.len() {
-            self.leave_meeting(index, slot);
+            self.leave_rendezvous(index, slot);
         }
         let agent = &mut self.agents[index];
         agent.core = None;
@@ -163,7 +163,7 @@ impl World {
         if let Some(connection) = agent.connection.take() {
             self.agent_gone(connection);
         }
-        let wait = self.dice.between(SECOND, 4 * SECOND);
+        let wait = self.rng.between(SECOND, 4 * SECOND);
         self.after(wait, SimEvent::AgentStart(index));
     }
 
@@ -180,7 +180,7 @@ impl World {
         true
     }
 
-    pub(super) fn resume_agent(&mut self, index: usize, incarnation: u64) -> Checked {
+    pub(super) fn resume_agent(&mut self, index: usize, incarnation: u64) -> CheckResult {
         let agent = &mut self.agents[index];
         let backlog = match agent.incarnation == incarnation {
             true => agent.backlog.take(),
@@ -204,7 +204,7 @@ impl World {
         index: usize,
         incarnation: u64,
         event: AgentEvent,
-    ) -> Checked {
+    ) -> CheckResult {
         let Some(agent) = self.agents.get_mut(index) else {
             return Ok(());
         };
@@ -219,10 +219,10 @@ impl World {
             AgentEvent::Tick => {
                 let next = SimEvent::Agent(index, incarnation, AgentEvent::Tick);
                 self.after(TICK_US, next);
-                self.tell_agent(index, Event::Tick)
+                self.feed_agent(index, Event::Tick)
             }
             AgentEvent::Dial => {
-                self.dials(index);
+                self.start_dial(index);
                 Ok(())
             }
             AgentEvent::Dialed(host) => self.dialed(index, host),
@@ -233,28 +233,30 @@ impl World {
                 }
                 self.agent_commanded(index, *command)
             }
-            AgentEvent::Restart(slot) => self.tell_agent(index, Event::RestartDue { slot }),
+            AgentEvent::Restart(slot) => self.feed_agent(index, Event::RestartDue { slot }),
             AgentEvent::Ready(slot, process) => self.executor_ready(index, slot, process),
             AgentEvent::Prepared(slot, process, task, work) => {
                 let event = prepared(slot, process, task, *work);
-                self.tell_agent(index, event)
+                self.feed_agent(index, event)
             }
             AgentEvent::Stored(purpose) => {
-                let outcome = match self.dice.chance(20_000) {
+                let outcome = match self.rng.chance(20_000) {
                     true => Err(WorkError {
                         message: "blob store unavailable".to_owned(),
                         cause: FailureCause::Lost,
                     }),
                     false => Ok(Some(match &purpose {
-                        Purpose::Checkpoint(held, step) => {
+                        UploadPurpose::Checkpoint(held, step) => {
                             let gang = (held.job, held.demand);
-                            self.watch.checkpoints.stored(gang, *step)
+                            self.checker.checkpoints.stored(gang, *step)
                         }
-                        Purpose::Result(held, _) => Digest::of(&[held.rank.0 as u8]),
-                        Purpose::Items(_, results) => Digest::of(&results[0].0.0.to_le_bytes()),
+                        UploadPurpose::Result(held, _) => Digest::of(&[held.rank.0 as u8]),
+                        UploadPurpose::Items(_, results) => {
+                            Digest::of(&results[0].0.0.to_le_bytes())
+                        }
                     })),
                 };
-                self.tell_agent(index, Event::Stored { purpose, outcome })
+                self.feed_agent(index, Event::Stored { purpose, outcome })
             }
             AgentEvent::Step(slot, process, task) => {
                 self.executor_steps(index, slot, process, task)
@@ -267,7 +269,7 @@ impl World {
     }
 
     /// Feeds an event to the agent core and executes the resulting actions.
-    pub(super) fn tell_agent(&mut self, index: usize, event: Event) -> Checked {
+    pub(super) fn feed_agent(&mut self, index: usize, event: Event) -> CheckResult {
         let now = self.now;
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {
@@ -279,13 +281,17 @@ impl World {
                 return Ok(());
             };
             for action in core.handle(event, clock) {
-                events.extend(self.agent_acts(index, action)?);
+                events.extend(self.execute_agent_action(index, action)?);
             }
         }
         Ok(())
     }
 
-    fn agent_acts(&mut self, index: usize, action: Action) -> Result<Option<Event>, Violation> {
+    fn execute_agent_action(
+        &mut self,
+        index: usize,
+        action: Action,
+    ) -> Result<Option<Event>, Violation> {
         let agent = &self.agents[index];
         let incarnation = agent.incarnation;
         let happens = |event| SimEvent::Agent(index, incarnation, event);
@@ -306,7 +312,7 @@ impl World {
                 task,
                 work,
             } => {
-                let delay = self.dice.between(MS, 30 * MS);
+                let delay = self.rng.between(MS, 30 * MS);
                 self.after(
                     delay,
                     happens(AgentEvent::Prepared(slot, process, task, work)),
@@ -316,9 +322,9 @@ impl World {
                 slot,
                 process,
                 command,
-            } => self.executor_ordered(index, slot, Some(process), *command)?,
+            } => self.deliver_to_executor(index, slot, Some(process), *command)?,
             Action::Stop { slot, task } => {
-                self.executor_ordered(index, slot, None, ExecutorCommand::Stop { task })?;
+                self.deliver_to_executor(index, slot, None, ExecutorCommand::Stop { task })?;
             }
             Action::Kill { slot } => {
                 let process = self.agents[index].process(slot);
@@ -328,19 +334,19 @@ impl World {
             Action::Store { purpose, .. } => {
                 // Some uploads are slow enough for the gang's roster to change before they
                 // complete.
-                let is_slow = self.dice.chance(200_000);
+                let is_slow = self.rng.chance(200_000);
                 let longest = if is_slow { 8 * SECOND } else { 100 * MS };
-                let delay = self.dice.between(5 * MS, longest);
+                let delay = self.rng.between(5 * MS, longest);
                 self.after(delay, happens(AgentEvent::Stored(purpose)));
             }
             Action::Exit { .. } => self.kill_agent(index),
-            Action::UseBlobs(_) | Action::Count(_) | Action::Log(_) => {}
+            Action::SetBlobStore(_) | Action::Count(_) | Action::Log(_) => {}
         }
         Ok(None)
     }
 
     /// Starts a connection attempt to the agent's target coordinator.
-    fn dials(&mut self, index: usize) {
+    fn start_dial(&mut self, index: usize) {
         let agent = &mut self.agents[index];
         let incarnation = agent.incarnation;
         let can_connect = agent.core.as_ref().is_some_and(Core::can_connect);
@@ -355,16 +361,16 @@ impl World {
         agent.is_dialing = true;
         let host = agent.target;
         let is_there = self.hosts.get(host).is_some_and(|h| h.process.is_some());
-        let (there, back) = (Place::agent(index), Place::host(host));
+        let (there, back) = (NodeAddress::agent(index), NodeAddress::host(host));
         let is_cut = self.network.is_cut(there, back) || self.network.is_cut(back, there);
         let wait = match is_there && !is_cut {
-            true => 2 * self.network.delay(&mut self.dice),
-            false => CONNECT_MS * MS,
+            true => 2 * self.network.delay(&mut self.rng),
+            false => CONNECT_TIMEOUT_MS * MS,
         };
         self.after(wait, happens(AgentEvent::Dialed(host)));
     }
 
-    fn dialed(&mut self, index: usize, host: usize) -> Checked {
+    fn dialed(&mut self, index: usize, host: usize) -> CheckResult {
         let incarnation = self.agents[index].incarnation;
         self.agents[index].is_dialing = false;
         let connection = self.dial(index, incarnation, host);
@@ -375,17 +381,17 @@ impl World {
                 agent.session += 1;
                 agent.wait_us = FIRST_WAIT_US;
                 let session = agent.session;
-                self.tell_agent(index, Event::Connected { session })
+                self.feed_agent(index, Event::Connected { session })
             }
             None => {
-                self.turn_elsewhere(index, None);
+                self.schedule_redial(index, None);
                 Ok(())
             }
         }
     }
 
     /// Schedules a reconnect with backoff, to the hinted leader if there is one.
-    fn turn_elsewhere(&mut self, index: usize, leader: Option<&str>) {
+    fn schedule_redial(&mut self, index: usize, leader: Option<&str>) {
         let hosts = self.hosts.len();
         let named = leader.and_then(|address| self.host_at(address));
         let agent = &mut self.agents[index];
@@ -396,7 +402,7 @@ impl World {
         self.after(wait, SimEvent::Agent(index, incarnation, AgentEvent::Dial));
     }
 
-    fn agent_disconnected(&mut self, index: usize, connection: ConnectionId) -> Checked {
+    fn agent_disconnected(&mut self, index: usize, connection: ConnectionId) -> CheckResult {
         let agent = &mut self.agents[index];
         if agent.connection != Some(connection) {
             return Ok(());
@@ -405,14 +411,14 @@ impl World {
         let incarnation = agent.incarnation;
         let wait = agent.wait_us;
         agent.wait_us = (wait * 2).min(RECONNECT_MS * MS);
-        self.tell_agent(index, Event::Disconnected)?;
+        self.feed_agent(index, Event::Disconnected)?;
         self.after(wait, SimEvent::Agent(index, incarnation, AgentEvent::Dial));
         Ok(())
     }
 
-    fn agent_commanded(&mut self, index: usize, command: WorkerCommand) -> Checked {
+    fn agent_commanded(&mut self, index: usize, command: WorkerCommand) -> CheckResult {
         if matches!(command, WorkerCommand::StartRankAcrossHosts { .. }) {
-            self.watch.counters.hit(Sometimes::GangSpansHosts);
+            self.checker.counters.hit(Sometimes::GangSpansHosts);
             let Agent {
                 name, is_linked, ..
             } = &self.agents[index];
@@ -426,8 +432,8 @@ impl World {
         | WorkerCommand::StartRankAcrossHosts { held, roster, .. } = &command
         {
             let (gang, now) = ((held.job, held.demand), self.now);
-            self.watch.checkpoints.resumes(gang, roster)?;
-            self.meetings.entry(roster.secret).or_default().roster = Some((gang, roster.number));
+            self.checker.checkpoints.resumes(gang, roster)?;
+            self.rendezvous.entry(roster.secret).or_default().roster = Some((gang, roster.number));
             let newest = self.agents[index].rosters.entry(gang);
             let newest = newest.or_insert((roster.number, now));
             if newest.0 < roster.number {
@@ -435,25 +441,25 @@ impl World {
             }
         }
         let WorkerCommand::NotLeader { leader } = &command else {
-            return self.tell_agent(index, Event::Command(command));
+            return self.feed_agent(index, Event::Command(command));
         };
-        self.watch.counters.hit(Sometimes::AgentSentElsewhere);
+        self.checker.counters.hit(Sometimes::AgentSentElsewhere);
         let address = leader.as_ref().map(|leader| leader.address.clone());
         if let Some(connection) = self.agents[index].connection.take() {
             self.agent_gone(connection);
         }
-        self.tell_agent(index, Event::Disconnected)?;
-        self.turn_elsewhere(index, address.as_deref());
+        self.feed_agent(index, Event::Disconnected)?;
+        self.schedule_redial(index, address.as_deref());
         Ok(())
     }
 
     fn executor_starts(&mut self, index: usize, slot: SlotIndex) -> Option<Event> {
-        let delay = self.dice.between(100 * MS, 800 * MS);
+        let delay = self.rng.between(100 * MS, 800 * MS);
         let agent = self.agents.get_mut(index)?;
         let incarnation = agent.incarnation;
         let executor = agent.executors.get_mut(slot.0 as usize)?;
-        executor.born += 1;
-        executor.process = incarnation as u32 * 10_000 + slot.0 * 1_000 + executor.born;
+        executor.starts += 1;
+        executor.process = incarnation as u32 * 10_000 + slot.0 * 1_000 + executor.starts;
         executor.is_alive = true;
         executor.order = None;
         let process = executor.process;
@@ -462,7 +468,7 @@ impl World {
         Some(Event::ExecutorStarted { slot, process })
     }
 
-    fn executor_ready(&mut self, index: usize, slot: SlotIndex, process: u32) -> Checked {
+    fn executor_ready(&mut self, index: usize, slot: SlotIndex, process: u32) -> CheckResult {
         if self.agents[index].process(slot) != process {
             return Ok(());
         }
@@ -470,15 +476,15 @@ impl World {
             numerics: NumericsClass("cpu".to_owned()),
             kernels: KERNELS.to_vec(),
         };
-        self.tell_agent(index, Event::Report { slot, report })
+        self.feed_agent(index, Event::Report { slot, report })
     }
 
     /// Clears a slot's task. If the task was a rank, marks its rendezvous as broken.
-    pub(super) fn leave_meeting(&mut self, index: usize, slot: usize) {
+    pub(super) fn leave_rendezvous(&mut self, index: usize, slot: usize) {
         let executor = self.agents[index].executors.get_mut(slot);
         let order = executor.and_then(|executor| executor.order.take());
-        if let Some(Order::Rank { secret, .. }) = order
-            && let Some(meeting) = self.meetings.get_mut(&secret)
+        if let Some(ExecutorTask::Rank { secret, .. }) = order
+            && let Some(meeting) = self.rendezvous.get_mut(&secret)
         {
             meeting.is_broken = true;
         }
@@ -486,7 +492,7 @@ impl World {
 }
 
 /// Gang rendezvous points, keyed by roster secret.
-pub(super) type Meetings = BTreeMap<[u8; 32], Meeting>;
+pub(super) type RendezvousMap = BTreeMap<[u8; 32], Rendezvous>;
 
 impl Agent {
     /// Returns the process ID of a slot's executor, or 0 if none is running.

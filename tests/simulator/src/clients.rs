@@ -2,23 +2,23 @@
 //! client is the operator, which adds and removes members.
 
 use super::counters::Sometimes;
-use super::invariants::{Checked, Violation};
+use super::invariants::{CheckResult, Violation};
 use super::made_up;
-use super::network::Place;
+use super::network::NodeAddress;
 use super::process::Input;
 use super::world::{MS, SECOND, SimEvent, World};
-use evoring_coordinator::leader::{self, Answer, Denial, Question, Ticket};
+use evoring_coordinator::leader::{self, Denial, Query, QueryResult, Ticket};
 use evoring_coordinator::state::{Command, Outcome, OwnerCommand};
 use evoring_protocol::client::JobView;
 use evoring_protocol::{ErrorCode, JobId, RemoteError};
 use std::collections::VecDeque;
 
 /// Duration of a request burst.
-const HURRY_US: u64 = 1_500 * MS;
+const BURST_US: u64 = 1_500 * MS;
 /// Minimum and maximum think time between requests during a burst.
-const HURRIED_PAUSE_US: (u64, u64) = (MS, 20 * MS);
+const BURST_THINK_TIME_US: (u64, u64) = (MS, 20 * MS);
 /// Probability (parts per million) that a request in a burst goes to a random coordinator.
-const HURRIED_ELSEWHERE: u64 = 400_000;
+const BURST_RETARGET_PPM: u64 = 400_000;
 /// Percentage of the run during which jobs are submitted.
 const SUBMITTING_PERCENT: u64 = 50;
 /// Key of the only label that clients set.
@@ -65,11 +65,11 @@ pub(super) enum Response {
 /// State of a simulated client.
 pub(super) struct Client {
     /// In-flight request and its operation ID in the history.
-    pub asking: Option<(Request, usize)>,
+    pub in_flight: Option<(Request, usize)>,
     /// Time at which the current request was first sent.
     pub since_us: u64,
     /// Whether the first queued request is a retry.
-    asks_again: bool,
+    is_retry: bool,
     /// Whether the current request has been sent to more than one coordinator.
     has_copies: bool,
     /// Attempt counter. Responses to earlier attempts are discarded.
@@ -96,15 +96,15 @@ impl World {
         // The extra client is the operator.
         for index in 0..=self.plan.clients as usize {
             self.clients.push(Client {
-                asking: None,
+                in_flight: None,
                 since_us: 0,
-                asks_again: false,
+                is_retry: false,
                 has_copies: false,
                 number: 0,
                 target: index % self.hosts.len().max(1),
                 tasks: VecDeque::new(),
             });
-            let delay = self.dice.between(SECOND / 2, 3 * SECOND);
+            let delay = self.rng.between(SECOND / 2, 3 * SECOND);
             self.after(delay, SimEvent::ClientWakes(index));
         }
     }
@@ -115,13 +115,13 @@ impl World {
     }
 
     pub(super) fn client_wakes(&mut self, index: usize) {
-        if self.clients[index].asking.is_some() {
+        if self.clients[index].in_flight.is_some() {
             return;
         }
         let is_operator = index + 1 == self.clients.len();
-        let is_again = std::mem::take(&mut self.clients[index].asks_again);
+        let is_again = std::mem::take(&mut self.clients[index].is_retry);
         let request = match self.clients[index].tasks.pop_front() {
-            None if !is_operator => self.wish(),
+            None if !is_operator => self.draw_request(),
             task => task,
         };
         let Some(request) = request else {
@@ -131,37 +131,37 @@ impl World {
         if !is_again {
             self.clients[index].since_us = self.now;
         }
-        let operation = self.watch.history.asks(index, &request, self.now);
-        self.clients[index].asking = Some((request, operation));
+        let operation = self.checker.history.invoke(index, &request, self.now);
+        self.clients[index].in_flight = Some((request, operation));
         self.clients[index].has_copies = false;
-        self.attempts(index);
+        self.send_attempt(index);
     }
 
     /// Draws a client's next request.
-    fn wish(&mut self) -> Option<Request> {
+    fn draw_request(&mut self) -> Option<Request> {
         let jobs = self.submitted;
         let may_submit = self.now < self.plan.end_us / 100 * SUBMITTING_PERCENT;
         // In upgrade runs, spread submissions before, during and after the upgrade.
         let is_due = !self.plan.upgrade
             || self.now * 100
                 >= self.plan.end_us * (SUBMITTING_PERCENT - 5) * jobs / (self.plan.jobs - 1);
-        if may_submit && is_due && jobs < self.plan.jobs && self.dice.chance(250_000) {
+        if may_submit && is_due && jobs < self.plan.jobs && self.rng.chance(250_000) {
             self.submitted += 1;
             return Some(Request::Submit { key: jobs });
         }
         // Resubmit a key that may already be known.
-        if may_submit && jobs > 0 && self.dice.chance(80_000) {
-            let key = self.dice.below(jobs);
+        if may_submit && jobs > 0 && self.rng.chance(80_000) {
+            let key = self.rng.below(jobs);
             return Some(Request::Submit { key });
         }
-        let index = self.dice.below(self.known_jobs.len() as u64) as usize;
+        let index = self.rng.below(self.known_jobs.len() as u64) as usize;
         let KnownJob { key, job } = *self.known_jobs.get(index)?;
-        let cancels = if self.hurries() {
+        let cancels = if self.is_in_burst() {
             0
         } else {
             self.plan.load.cancels
         };
-        Some(match self.dice.below(1_000) {
+        Some(match self.rng.below(1_000) {
             choice if choice < cancels => Request::Cancel { job, key },
             ..=310 => {
                 self.labels += 1;
@@ -171,26 +171,26 @@ impl World {
                 }
             }
             311..=330 => Request::Quota {
-                client: self.dice.below(self.plan.clients),
-                slots: self.dice.below(4) as u32,
+                client: self.rng.below(self.plan.clients),
+                slots: self.rng.below(4) as u32,
             },
             _ => Request::Show { job, key },
         })
     }
 
     /// Sends a client's current request as a new attempt.
-    fn attempts(&mut self, index: usize) {
+    fn send_attempt(&mut self, index: usize) {
         let client = &mut self.clients[index];
-        let Some((request, _)) = client.asking.clone() else {
+        let Some((request, _)) = client.in_flight.clone() else {
             return;
         };
         client.number += 1;
         let (number, host) = (client.number, client.target);
         self.after(self.plan.timeout_us, SimEvent::Timeout(index, number));
-        let (from, to) = (Place::client(index), Place::host(host));
+        let (from, to) = (NodeAddress::client(index), NodeAddress::host(host));
         let [time, _] = self
             .network
-            .route(from, to, &mut self.dice, &mut self.watch.counters);
+            .route(from, to, &mut self.rng, &mut self.checker.counters);
         if let Some(time) = time {
             self.after(time, SimEvent::Request(host, index, number, request));
         }
@@ -199,27 +199,27 @@ impl World {
     pub(super) fn time_out(&mut self, index: usize, number: u64) {
         let hosts = self.hosts.len();
         let client = &mut self.clients[index];
-        if client.number != number || client.asking.is_none() {
+        if client.number != number || client.in_flight.is_none() {
             return;
         }
         client.target = (client.target + 1) % hosts.max(1);
-        self.watch.counters.hit(Sometimes::RequestTimedOut);
-        let is_label = matches!(client.asking, Some((Request::Label { .. }, _)));
-        if is_label && self.dice.chance(700_000) {
+        self.checker.counters.hit(Sometimes::RequestTimedOut);
+        let is_label = matches!(client.in_flight, Some((Request::Label { .. }, _)));
+        if is_label && self.rng.chance(700_000) {
             // Resend with the same request key, as the CLI does: the first copy to arrive takes
             // effect.
             self.clients[index].has_copies = true;
-            self.watch.counters.hit(Sometimes::LabelSentAgain);
-            return self.attempts(index);
+            self.checker.counters.hit(Sometimes::LabelSentAgain);
+            return self.send_attempt(index);
         }
-        self.gives_up(index);
+        self.abandon_request(index);
     }
 
     /// Abandons the current request with an unknown outcome. Submissions and membership changes are
     /// queued for retry.
-    fn gives_up(&mut self, index: usize) {
+    fn abandon_request(&mut self, index: usize) {
         let client = &mut self.clients[index];
-        let Some((request, operation)) = client.asking.take() else {
+        let Some((request, operation)) = client.in_flight.take() else {
             return;
         };
         client.number += 1;
@@ -230,37 +230,39 @@ impl World {
         if must {
             let client = &mut self.clients[index];
             client.tasks.push_front(request);
-            client.asks_again = true;
+            client.is_retry = true;
         }
-        self.watch.history.unknown(operation);
-        self.thinks(index);
+        self.checker.history.unknown(operation);
+        self.schedule_next_request(index);
     }
 
     /// Starts a burst of reads and label writes from all clients when a fault is injected, if the
     /// plan enables bursts.
-    pub(super) fn clients_hurry(&mut self) {
-        if !self.plan.hurry || self.now < self.hurry_until || self.dice.chance(500_000) {
+    pub(super) fn maybe_start_burst(&mut self) {
+        if !self.plan.bursts || self.now < self.burst_until || self.rng.chance(500_000) {
             return;
         }
-        self.watch.counters.hit(Sometimes::ClientsHurried);
-        self.hurry_until = self.now + HURRY_US;
+        self.checker.counters.hit(Sometimes::ClientsHurried);
+        self.burst_until = self.now + BURST_US;
         for index in 0..self.plan.clients as usize {
-            let wait = self.dice.below(HURRIED_PAUSE_US.1);
+            let wait = self.rng.below(BURST_THINK_TIME_US.1);
             self.after(wait, SimEvent::ClientWakes(index));
         }
     }
 
-    fn hurries(&self) -> bool {
-        self.now < self.hurry_until
+    fn is_in_burst(&self) -> bool {
+        self.now < self.burst_until
     }
 
-    fn thinks(&mut self, index: usize) {
-        let delay = match self.hurries() {
-            true => self.dice.between(HURRIED_PAUSE_US.0, HURRIED_PAUSE_US.1),
-            false => self.dice.wait(SECOND).max(20 * MS),
+    fn schedule_next_request(&mut self, index: usize) {
+        let delay = match self.is_in_burst() {
+            true => self
+                .rng
+                .between(BURST_THINK_TIME_US.0, BURST_THINK_TIME_US.1),
+            false => self.rng.exponential(SECOND).max(20 * MS),
         };
-        if self.hurries() && self.dice.chance(HURRIED_ELSEWHERE) {
-            self.clients[index].target = self.dice.below(self.hosts.len() as u64) as usize;
+        if self.is_in_burst() && self.rng.chance(BURST_RETARGET_PPM) {
+            self.clients[index].target = self.rng.below(self.hosts.len() as u64) as usize;
         }
         self.after(delay, SimEvent::ClientWakes(index));
     }
@@ -271,7 +273,7 @@ impl World {
         client: usize,
         number: u64,
         request: Request,
-    ) -> Checked {
+    ) -> CheckResult {
         let members: Vec<(String, String)> = match &request {
             Request::AddMember { host } => {
                 let host = &self.hosts[*host];
@@ -305,8 +307,8 @@ impl World {
                 return self.feed(host, Input::Lead(event));
             }
             Request::Show { job, .. } => {
-                let question = Question::Job(job);
-                let event = leader::Event::Ask { ticket, question };
+                let question = Query::Job(job);
+                let event = leader::Event::Query { ticket, question };
                 return self.feed(host, Input::Lead(event));
             }
             Request::Cancel { job, .. } => Command::Cancel { job },
@@ -332,29 +334,34 @@ impl World {
     }
 
     pub(super) fn reply(&mut self, host: usize, ticket: Ticket, outcome: Result<Outcome, Denial>) {
-        self.responds(host, ticket, Response::Done(outcome));
+        self.send_response(host, ticket, Response::Done(outcome));
     }
 
-    pub(super) fn answer(&mut self, host: usize, ticket: Ticket, answer: Result<Answer, Denial>) {
+    pub(super) fn answer(
+        &mut self,
+        host: usize,
+        ticket: Ticket,
+        answer: Result<QueryResult, Denial>,
+    ) {
         let response = match answer {
-            Ok(Answer::Job(view)) => Response::Answer(Ok(view)),
+            Ok(QueryResult::Job(view)) => Response::Answer(Ok(view)),
             Ok(_) => return,
             Err(denial) => Response::Answer(Err(denial)),
         };
-        self.responds(host, ticket, response);
+        self.send_response(host, ticket, response);
     }
 
-    fn responds(&mut self, host: usize, ticket: Ticket, response: Response) {
+    fn send_response(&mut self, host: usize, ticket: Ticket, response: Response) {
         let Some(process) = &mut self.hosts[host].process else {
             return;
         };
         let Some((client, number)) = process.tickets.remove(&ticket) else {
             return;
         };
-        let (from, to) = (Place::host(host), Place::client(client));
+        let (from, to) = (NodeAddress::host(host), NodeAddress::client(client));
         let [time, _] = self
             .network
-            .route(from, to, &mut self.dice, &mut self.watch.counters);
+            .route(from, to, &mut self.rng, &mut self.checker.counters);
         if let Some(time) = time {
             self.after(time, SimEvent::Response(client, number, response));
         }
@@ -365,61 +372,61 @@ impl World {
         index: usize,
         number: u64,
         response: Response,
-    ) -> Checked {
+    ) -> CheckResult {
         let client = &self.clients[index];
         if client.number != number {
             return Ok(());
         }
-        let Some((request, operation)) = client.asking.clone() else {
+        let Some((request, operation)) = client.in_flight.clone() else {
             return Ok(());
         };
         let denial = match response {
             Response::Done(Ok(outcome)) => {
-                return self.is_done(index, &request, operation, outcome);
+                return self.on_outcome(index, &request, operation, outcome);
             }
             Response::Answer(Ok(view)) => {
-                self.watch
+                self.checker
                     .history
                     .shown(operation, &view, LABEL, self.now)?;
-                self.watch.counters.hit(Sometimes::JobShown);
-                self.is_content(index);
+                self.checker.counters.hit(Sometimes::JobShown);
+                self.finish_request(index);
                 return Ok(());
             }
             Response::Done(Err(denial)) | Response::Answer(Err(denial)) => denial,
         };
-        self.is_denied(index, &request, denial)
+        self.on_denial(index, &request, denial)
     }
 
-    fn is_content(&mut self, index: usize) {
+    fn finish_request(&mut self, index: usize) {
         let client = &mut self.clients[index];
-        client.asking = None;
+        client.in_flight = None;
         client.number += 1;
-        self.thinks(index);
+        self.schedule_next_request(index);
     }
 
-    fn is_done(
+    fn on_outcome(
         &mut self,
         index: usize,
         request: &Request,
         operation: usize,
         outcome: Outcome,
-    ) -> Checked {
-        self.watch.history.done(operation, &outcome, self.now)?;
+    ) -> CheckResult {
+        self.checker.history.done(operation, &outcome, self.now)?;
         match (request, outcome) {
             (Request::Submit { key }, Outcome::Submitted { job, already_known }) => {
                 if already_known {
-                    self.watch.counters.hit(Sometimes::SubmissionKnown);
+                    self.checker.counters.hit(Sometimes::SubmissionKnown);
                 }
-                self.watch.jobs.acknowledged(*key, job)?;
+                self.checker.jobs.acknowledged(*key, job)?;
                 if !self.known_jobs.iter().any(|known| known.job == job) {
                     self.known_jobs.push(KnownJob { key: *key, job });
                 }
             }
             (Request::Cancel { .. }, Outcome::Done) => {
-                self.watch.counters.hit(Sometimes::JobCancelled);
+                self.checker.counters.hit(Sometimes::JobCancelled);
             }
             (Request::Label { .. }, Outcome::Done) => {
-                self.watch.counters.hit(Sometimes::Labelled);
+                self.checker.counters.hit(Sometimes::Labelled);
             }
             (
                 Request::Cancel { job, .. },
@@ -433,26 +440,26 @@ impl World {
             }
             (Request::AddMember { .. }, Outcome::MemberAdded { .. }) => {}
             (Request::Quota { .. }, Outcome::Done) => {
-                self.watch.counters.hit(Sometimes::QuotaSet);
+                self.checker.counters.hit(Sometimes::QuotaSet);
             }
             (Request::RemoveMember { .. }, Outcome::Done) => {
-                self.watch.counters.hit(Sometimes::MemberRemoved);
+                self.checker.counters.hit(Sometimes::MemberRemoved);
             }
             _ => {}
         }
-        self.is_content(index);
+        self.finish_request(index);
         Ok(())
     }
 
     /// Handles a redirect or error from a coordinator.
-    fn is_denied(&mut self, index: usize, request: &Request, denial: Denial) -> Checked {
+    fn on_denial(&mut self, index: usize, request: &Request, denial: Denial) -> CheckResult {
         let hosts = self.hosts.len();
         match denial {
             Denial::NotLeader(hint) => {
-                self.watch.counters.hit(Sometimes::ClientSentElsewhere);
+                self.checker.counters.hit(Sometimes::ClientSentElsewhere);
                 if self.clients[index].has_copies {
                     // Another copy of the request may still take effect.
-                    self.gives_up(index);
+                    self.abandon_request(index);
                     return Ok(());
                 }
                 let named = hint.and_then(|hint| self.host_at(&hint.address));
@@ -461,31 +468,36 @@ impl World {
                 // The request had no effect: drop it from the history and retry on another
                 // coordinator.
                 client.number += 1;
-                let (request, operation) = match client.asking.take() {
+                let (request, operation) = match client.in_flight.take() {
                     Some(asking) => asking,
                     None => return Ok(()),
                 };
-                self.watch.history.failed(operation);
+                self.checker.history.failed(operation);
                 self.retry_later(index, request);
                 Ok(())
             }
-            Denial::Error(error) => self.is_refused(index, request, &error),
+            Denial::Error(error) => self.on_remote_error(index, request, &error),
         }
     }
 
     /// Retries a request after a short delay, as a new operation in the history.
     fn retry_later(&mut self, index: usize, request: Request) {
         self.clients[index].tasks.push_front(request);
-        let delay = self.dice.between(20 * MS, 200 * MS);
+        let delay = self.rng.between(20 * MS, 200 * MS);
         self.after(delay, SimEvent::ClientWakes(index));
     }
 
-    fn is_refused(&mut self, index: usize, request: &Request, error: &RemoteError) -> Checked {
+    fn on_remote_error(
+        &mut self,
+        index: usize,
+        request: &Request,
+        error: &RemoteError,
+    ) -> CheckResult {
         if let (Request::Show { job, .. }, ErrorCode::NotFound) = (request, error.code) {
             let what = format!("job {job} was acknowledged but is not found: {error}");
             return Err(Violation::new("jobs", what));
         }
-        self.gives_up(index);
+        self.abandon_request(index);
         Ok(())
     }
 }

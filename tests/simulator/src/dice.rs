@@ -4,9 +4,9 @@ use crate::random::SplitMix;
 
 /// A deterministic, seeded pseudorandom number generator.
 #[derive(Debug, Clone)]
-pub(super) struct Dice(SplitMix);
+pub(super) struct SimRng(SplitMix);
 
-impl Dice {
+impl SimRng {
     pub(super) fn new(seed: u64) -> Self {
         let mut dice = Self(SplitMix(seed ^ 0x5eed_0fe0_0b1a_5e00));
         dice.next();
@@ -39,7 +39,7 @@ impl Dice {
     }
 
     /// Draws an exponentially distributed interval with the given mean.
-    pub(super) fn wait(&mut self, mean: u64) -> u64 {
+    pub(super) fn exponential(&mut self, mean: u64) -> u64 {
         let share = (self.below(1 << 24) + 1) as f64 / (1u64 << 24) as f64;
         // Cap at seven times the mean so that no seed waits forever.
         ((-share.ln()).min(7.0) * mean as f64) as u64 + 1

@@ -1,7 +1,7 @@
 //! Simulated disks that hold a coordinator's log across process restarts.
 
 use super::counters::Sometimes;
-use super::dice::Dice;
+use super::dice::SimRng;
 use evoring_coordinator::storage::{
     DiskFaults, Fault, LogStore, LogWrite, MemoryStore, RedbStore, SimDisk, StorageError,
 };
@@ -59,7 +59,7 @@ impl Disk {
     /// Makes all previous writes durable.
     pub(super) fn settle(&self) {
         if let Self::Sectors(disk) = self {
-            disk.settle();
+            disk.write_back();
         }
     }
 
@@ -73,7 +73,7 @@ impl Disk {
         mut store: Box<dyn LogStore>,
         writing: Option<&LogWrite>,
         power: Option<u64>,
-        dice: &mut Dice,
+        dice: &mut SimRng,
     ) {
         if let Some(write) = writing {
             // Number of disk writes and syncs that complete before the crash.
@@ -100,16 +100,16 @@ impl Disk {
         match (self, power) {
             (Self::Memory(_), _) => {}
             (Self::Sectors(disk), Some(seed)) => disk.power_cut(seed),
-            (Self::Sectors(disk), None) => disk.end_process(),
+            (Self::Sectors(disk), None) => disk.exit_process(),
         }
     }
 
     /// Injects a bit flip or a misdirected write. Returns `None` if there is nothing to corrupt.
-    pub(super) fn damage(&self, seed: u64) -> Option<Sometimes> {
+    pub(super) fn corrupt(&self, seed: u64) -> Option<Sometimes> {
         let Self::Sectors(disk) = self else {
             return None;
         };
-        disk.settle();
+        disk.write_back();
         match seed.is_multiple_of(MISDIRECTED_EVERY) {
             true => disk.misdirect(seed).map(|_| Sometimes::WriteMisdirected),
             false => disk.flip_bit(seed).map(|_| Sometimes::BitFlipped),

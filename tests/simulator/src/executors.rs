@@ -2,9 +2,9 @@
 
 use super::agents::AgentEvent;
 use super::counters::Sometimes;
-use super::invariants::rosters::{Gang, RankSteps};
-use super::invariants::{Checked, slots};
-use super::trace::of_bytes;
+use super::invariants::rosters::{Gang, RankStep};
+use super::invariants::{CheckResult, slots};
+use super::trace::hash_bytes;
 use super::world::{MS, SECOND, SimEvent, World};
 use crate::random::mix;
 use evoring_jobs::made_up::{compute, falsified, trained};
@@ -18,7 +18,7 @@ use std::path::PathBuf;
 /// Training steps between checkpoints. The next constant is the number of steps per simulated
 /// event.
 const CHECKPOINT_STEPS: u64 = 10;
-const LOOK_STEPS: u64 = 5;
+const STEPS_PER_EVENT: u64 = 5;
 /// Minimum and maximum interval at which a rank polls for missing peers.
 const WAIT_US: (u64, u64) = (20 * MS, 150 * MS);
 /// Under heavy load, one in this many items hangs for longer than its initial lease.
@@ -32,15 +32,15 @@ const TIMEOUT_US: u64 = 2 * SECOND;
 /// The simulated executor process of one slot.
 #[derive(Debug, Default)]
 pub(super) struct Executor {
-    pub born: u32,
+    pub starts: u32,
     pub process: u32,
     pub is_alive: bool,
-    pub order: Option<Order>,
+    pub order: Option<ExecutorTask>,
 }
 
 /// The task that an executor is running.
 #[derive(Debug)]
-pub(super) enum Order {
+pub(super) enum ExecutorTask {
     Items {
         task: u64,
         assignment: Assignment,
@@ -56,7 +56,7 @@ pub(super) enum Order {
     },
 }
 
-impl Order {
+impl ExecutorTask {
     pub(super) fn task(&self) -> u64 {
         match self {
             Self::Items { task, .. } | Self::Rank { task, .. } => *task,
@@ -66,7 +66,7 @@ impl Order {
 
 /// Rendezvous state of the ranks of one roster.
 #[derive(Debug, Default)]
-pub(super) struct Meeting {
+pub(super) struct Rendezvous {
     present: BTreeSet<Rank>,
     world_size: usize,
     /// Whether a rank has left the rendezvous.
@@ -84,13 +84,13 @@ fn lost(message: &str) -> WorkError {
 
 impl World {
     /// Delivers a command to an executor.
-    pub(super) fn executor_ordered(
+    pub(super) fn deliver_to_executor(
         &mut self,
         index: usize,
         slot: SlotIndex,
         process: Option<u32>,
         command: ExecutorCommand,
-    ) -> Checked {
+    ) -> CheckResult {
         let (agent, now) = (&mut self.agents[index], self.now);
         let name = agent.name.clone();
         let Some(executor) = agent.executors.get_mut(slot.0 as usize) else {
@@ -105,7 +105,7 @@ impl World {
                 let runs = executor.order.as_ref().is_some_and(|o| o.task() == task);
                 let process = executor.process;
                 if runs {
-                    self.soon_stopped(index, slot, process, task);
+                    self.schedule_stop(index, slot, process, task);
                 }
                 return Ok(());
             }
@@ -114,7 +114,7 @@ impl World {
                 assignment,
                 items,
                 ..
-            } => Order::Items {
+            } => ExecutorTask::Items {
                 task,
                 assignment,
                 left: items.into(),
@@ -128,10 +128,10 @@ impl World {
                 resume,
                 ..
             } => {
-                let meeting = self.meetings.entry(secret).or_default();
+                let meeting = self.rendezvous.entry(secret).or_default();
                 meeting.world_size = world_size as usize;
                 meeting.present.insert(rank);
-                Order::Rank {
+                ExecutorTask::Rank {
                     task,
                     assignment,
                     rank,
@@ -141,32 +141,34 @@ impl World {
                 }
             }
         };
-        slots::given(&name, slot, executor.order.as_ref(), &order)?;
+        slots::check_idle(&name, slot, executor.order.as_ref(), &order)?;
         let (process, task) = (executor.process, order.task());
         executor.order = Some(order);
         let first = match &executor.order {
-            Some(Order::Items { left, .. }) => left.front().map(|(_, bytes)| of_bytes(bytes)),
+            Some(ExecutorTask::Items { left, .. }) => {
+                left.front().map(|(_, bytes)| hash_bytes(bytes))
+            }
             _ => None,
         };
-        let takes = first.map_or(WAIT_US, |item| self.item_takes(item));
+        let takes = first.map_or(WAIT_US, |item| self.item_duration_us(item));
         self.next_step(index, slot.0 as usize, process, task, takes);
         Ok(())
     }
 
-    fn soon_stopped(&mut self, index: usize, slot: SlotIndex, process: u32, task: u64) {
+    fn schedule_stop(&mut self, index: usize, slot: SlotIndex, process: u32, task: u64) {
         let incarnation = self.agents[index].incarnation;
         let event = AgentEvent::Stopped(slot.0 as usize, process, task);
-        let delay = self.dice.between(MS, 300 * MS);
+        let delay = self.rng.between(MS, 300 * MS);
         self.after(delay, SimEvent::Agent(index, incarnation, event));
     }
 
     /// Returns the range of an item's duration in microseconds. Hangs depend on the item's hash, so
     /// they recur on every worker.
-    fn item_takes(&mut self, item: u64) -> (u64, u64) {
+    fn item_duration_us(&mut self, item: u64) -> (u64, u64) {
         let load = self.plan.load;
-        let may_hang = load.is_heavy && self.now + HANGS_UNTIL_US < self.plan.calm_us;
+        let may_hang = load.is_heavy && self.now + HANGS_UNTIL_US < self.plan.recovery_start_us;
         if may_hang && mix(item ^ self.plan.seed).is_multiple_of(HANGS_EVERY) {
-            self.watch.counters.hit(Sometimes::ItemHung);
+            self.checker.counters.hit(Sometimes::ItemHung);
             return HANGS_US;
         }
         load.item_us
@@ -181,14 +183,19 @@ impl World {
         (least, most): (u64, u64),
     ) {
         let incarnation = self.agents[index].incarnation;
-        let delay = self.dice.between(least, most);
+        let delay = self.rng.between(least, most);
         let event = AgentEvent::Step(slot, process, task);
         self.after(delay, SimEvent::Agent(index, incarnation, event));
     }
 
-    fn says(&mut self, index: usize, slot: usize, report: ExecutorReport) -> Checked {
+    fn report_to_agent(
+        &mut self,
+        index: usize,
+        slot: usize,
+        report: ExecutorReport,
+    ) -> CheckResult {
         let slot = SlotIndex(slot as u32);
-        self.tell_agent(index, Event::Report { slot, report })
+        self.feed_agent(index, Event::Report { slot, report })
     }
 
     fn executor(&mut self, index: usize, slot: usize, process: u32) -> Option<&mut Executor> {
@@ -202,13 +209,13 @@ impl World {
         slot: usize,
         process: u32,
         task: u64,
-    ) -> Checked {
-        let lies = self.watch.trust.liar.as_ref() == Some(&self.agents[index].name);
+    ) -> CheckResult {
+        let lies = self.checker.trust.liar.as_ref() == Some(&self.agents[index].name);
         let Some(executor) = self.executor(index, slot, process) else {
             return Ok(());
         };
         match &mut executor.order {
-            Some(Order::Items {
+            Some(ExecutorTask::Items {
                 task: running,
                 assignment,
                 left,
@@ -216,7 +223,7 @@ impl World {
                 let Some((item, bytes)) = left.pop_front() else {
                     return Ok(());
                 };
-                let next = left.front().map(|(_, bytes)| of_bytes(bytes));
+                let next = left.front().map(|(_, bytes)| hash_bytes(bytes));
                 let mut result = compute(&assignment.kernel, &assignment.payload, &bytes);
                 if lies {
                     result = result.map(|result| falsified(&assignment.kernel, result));
@@ -228,27 +235,27 @@ impl World {
                 match next {
                     None => executor.order = None,
                     Some(item) => {
-                        let takes = self.item_takes(item);
+                        let takes = self.item_duration_us(item);
                         self.next_step(index, slot, process, task, takes);
                     }
                 }
-                self.says(index, slot, ExecutorReport::Items { task, outcomes })?;
+                self.report_to_agent(index, slot, ExecutorReport::Items { task, outcomes })?;
                 match next {
-                    None => self.says(index, slot, ExecutorReport::ItemsDone { task }),
+                    None => self.report_to_agent(index, slot, ExecutorReport::ItemsDone { task }),
                     Some(_) => Ok(()),
                 }
             }
-            Some(Order::Rank { task: running, .. }) if *running == task => {
+            Some(ExecutorTask::Rank { task: running, .. }) if *running == task => {
                 self.rank_steps(index, slot, process, task)
             }
             _ => Ok(()),
         }
     }
 
-    fn rank_steps(&mut self, index: usize, slot: usize, process: u32, task: u64) -> Checked {
+    fn rank_steps(&mut self, index: usize, slot: usize, process: u32, task: u64) -> CheckResult {
         let now = self.now;
         let executor = self.agents[index].executors.get_mut(slot);
-        let Some(Order::Rank {
+        let Some(ExecutorTask::Rank {
             assignment,
             rank,
             secret,
@@ -259,19 +266,19 @@ impl World {
         else {
             return Ok(());
         };
-        let meeting = self.meetings.entry(*secret).or_default();
+        let meeting = self.rendezvous.entry(*secret).or_default();
         let is_complete = meeting.present.len() == meeting.world_size;
         let is_vain = !is_complete && now - *since > TIMEOUT_US;
         if meeting.is_broken || is_vain {
-            self.leave_meeting(index, slot);
+            self.leave_rendezvous(index, slot);
             let error = lost("peer rank disconnected");
-            return self.says(index, slot, ExecutorReport::RankFailed { task, error });
+            return self.report_to_agent(index, slot, ExecutorReport::RankFailed { task, error });
         }
         if !is_complete {
             self.next_step(index, slot, process, task, WAIT_US);
             return Ok(());
         }
-        *step += LOOK_STEPS;
+        *step += STEPS_PER_EVENT;
         let (step, rank) = (*step, *rank);
         let result = trained(&assignment.payload);
         let roster = meeting.roster;
@@ -297,7 +304,7 @@ impl World {
                 result,
                 blobs,
             };
-            return self.says(index, slot, report);
+            return self.report_to_agent(index, slot, report);
         }
         let takes = self.plan.load.steps_us;
         self.next_step(index, slot, process, task, takes);
@@ -306,32 +313,34 @@ impl World {
             total: steps,
             values: Vec::new(),
         };
-        self.says(index, slot, ExecutorReport::Progress { task, progress })?;
+        self.report_to_agent(index, slot, ExecutorReport::Progress { task, progress })?;
         if rank == Rank(0) && step.is_multiple_of(CHECKPOINT_STEPS) {
             let report = ExecutorReport::Checkpoint {
                 task,
                 step: Step(step),
                 path: PathBuf::from("checkpoint"),
             };
-            return self.says(index, slot, report);
+            return self.report_to_agent(index, slot, report);
         }
         Ok(())
     }
 
     /// Checks the roster invariant after a rank has taken a step.
-    fn rank_stepped(&mut self, index: usize, roster: Option<(Gang, RosterNumber)>) -> Checked {
+    fn rank_stepped(&mut self, index: usize, roster: Option<(Gang, RosterNumber)>) -> CheckResult {
         let Some((gang, roster)) = roster else {
             return Ok(());
         };
         let agent = &self.agents[index];
-        let steps = RankSteps {
+        let steps = RankStep {
             worker: &agent.name,
             gang,
             roster,
             told: agent.rosters.get(&gang).copied(),
             now: self.now,
         };
-        self.watch.rosters.steps(&steps, &mut self.watch.counters)
+        self.checker
+            .rosters
+            .steps(&steps, &mut self.checker.counters)
     }
 
     pub(super) fn executor_stopped(
@@ -340,7 +349,7 @@ impl World {
         slot: usize,
         process: u32,
         task: u64,
-    ) -> Checked {
+    ) -> CheckResult {
         let Some(executor) = self.executor(index, slot, process) else {
             return Ok(());
         };
@@ -348,21 +357,21 @@ impl World {
             return Ok(());
         };
         let report = match order {
-            Order::Items { .. } => ExecutorReport::ItemsDone { task },
-            Order::Rank { .. } => ExecutorReport::RankFailed {
+            ExecutorTask::Items { .. } => ExecutorReport::ItemsDone { task },
+            ExecutorTask::Rank { .. } => ExecutorReport::RankFailed {
                 task,
                 error: lost("stopped"),
             },
         };
-        self.leave_meeting(index, slot);
-        self.says(index, slot, report)
+        self.leave_rendezvous(index, slot);
+        self.report_to_agent(index, slot, report)
     }
 
-    pub(super) fn executor_dies(&mut self, index: usize, slot: usize, process: u32) -> Checked {
+    pub(super) fn executor_dies(&mut self, index: usize, slot: usize, process: u32) -> CheckResult {
         if self.executor(index, slot, process).is_none() {
             return Ok(());
         }
-        self.leave_meeting(index, slot);
+        self.leave_rendezvous(index, slot);
         if let Some(executor) = self.executor(index, slot, process) {
             executor.is_alive = false;
         }
@@ -372,6 +381,6 @@ impl World {
             status: "signal: 9 (SIGKILL)".to_owned(),
             last_lines: String::new(),
         };
-        self.tell_agent(index, event)
+        self.feed_agent(index, event)
     }
 }

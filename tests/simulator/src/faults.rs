@@ -2,9 +2,9 @@
 
 use super::agents::AgentEvent;
 use super::counters::Sometimes;
-use super::hosts::Absence;
-use super::invariants::Checked;
-use super::network::{Conditions, Place};
+use super::hosts::DownReason;
+use super::invariants::CheckResult;
+use super::network::{Conditions, NodeAddress};
 use super::process::Input;
 use super::world::{MS, SECOND, SimEvent, World};
 use evoring_coordinator::consensus;
@@ -13,7 +13,7 @@ use evoring_coordinator::storage;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Times at which a disk is corrupted, as percentages of the run.
-const DAMAGES_AT: [u64; 7] = [5, 13, 22, 31, 39, 48, 56];
+const CORRUPTIONS_AT: [u64; 7] = [5, 13, 22, 31, 39, 48, 56];
 /// Times at which all coordinators lose power, as percentages of the run.
 const CUTS_AT: [u64; 3] = [18, 40, 62];
 /// Probability (parts per million) that a group power cut is deferred until a write is in flight,
@@ -21,7 +21,7 @@ const CUTS_AT: [u64; 3] = [18, 40, 62];
 const CUTS_IN_WRITES: u64 = 750_000;
 /// Probability (parts per million) that a coordinator crash is deferred until it has a write in
 /// flight.
-const ENDS_IN_WRITES: u64 = 500_000;
+const CRASHES_IN_WRITES: u64 = 500_000;
 /// Start of the rolling coordinator upgrade, as a percentage of the run.
 const UPGRADE_FROM: u64 = 15;
 /// Times at which the first two workers restart with a peer address, in percent of the run.
@@ -35,18 +35,18 @@ const NOTICED_PAUSE_US: u64 = (LOST_MS - 2 * HEARTBEAT_MS) * MS;
 pub(super) enum Fault {
     /// Draws and injects the next random fault.
     Next,
-    Mend(Vec<(Place, Place)>),
-    Flap(Vec<(Place, Place)>, u32),
+    Heal(Vec<(NodeAddress, NodeAddress)>),
+    Flap(Vec<(NodeAddress, NodeAddress)>, u32),
     GoodConditions,
     DiskWorks(usize),
     /// Restarts a process whose store failed permanently: host index, boot ID.
-    Replug(usize, u64),
+    RestartFailedStore(usize, u64),
     CutAll,
     /// Cuts power to all coordinators immediately.
     CutAllNow,
     /// Crashes a coordinator: host index, and whether the machine also loses power.
-    Ends(usize, bool),
-    Damage,
+    Crash(usize, bool),
+    Corrupt,
     Upgrade(usize),
     LinkAgent(usize),
     /// Adds or removes a member.
@@ -54,12 +54,12 @@ pub(super) enum Fault {
     /// Wipes a member's disk.
     Wipe,
     /// Starts an outage of all coordinators.
-    AllAway,
+    FullOutage,
     AgentDies(usize),
     LateJob,
     LosesConnection,
     /// Runs the periodic liveness and queue-bound checks.
-    Look,
+    CheckInvariants,
 }
 
 /// State of the fault injector.
@@ -70,11 +70,11 @@ pub(super) struct Faults {
     pub count: u64,
     is_calm: bool,
     /// Time before which no coordinator may start.
-    pub away_until: u64,
+    pub outage_until: u64,
     /// Whether all coordinators lose power during the next write.
     cuts_next_write: bool,
     /// Hosts that crash during their next write, and whether they also lose power.
-    ends_next_write: BTreeMap<usize, bool>,
+    crashes_next_write: BTreeMap<usize, bool>,
 }
 
 /// A kind of randomly injected fault.
@@ -120,8 +120,8 @@ impl World {
         if self.plan.uses_redb {
             planned.extend(CUTS_AT.map(|percent| (share(percent), Fault::CutAll)));
         }
-        if self.plan.damages {
-            planned.extend(DAMAGES_AT.map(|percent| (share(percent), Fault::Damage)));
+        if self.plan.corruption {
+            planned.extend(CORRUPTIONS_AT.map(|percent| (share(percent), Fault::Corrupt)));
         }
         if self.plan.upgrade {
             let hosts = 0..self.plan.members as usize;
@@ -136,36 +136,36 @@ impl World {
         if self.plan.membership {
             let times = [5, 15, 25, 35, 45, 55];
             planned.extend(times.map(|percent| (share(percent), Fault::Churn)));
-            planned.push((share(self.dice.between(10, 60)), Fault::Wipe));
+            planned.push((share(self.rng.between(10, 60)), Fault::Wipe));
         }
         if self.plan.load.is_heavy {
             self.make_outages();
         }
         for (time, fault) in planned {
-            let time = time + self.dice.below(5 * SECOND);
+            let time = time + self.rng.below(5 * SECOND);
             self.after(time, SimEvent::Fault(fault));
         }
         if let Some(mean) = self.plan.fault_every_us {
-            let wait = self.dice.wait(mean);
+            let wait = self.rng.exponential(mean);
             self.after(wait, SimEvent::Fault(Fault::Next));
         }
-        self.after(SECOND, SimEvent::Fault(Fault::Look));
-        self.after(self.plan.calm_us, SimEvent::Calm);
+        self.after(SECOND, SimEvent::Fault(Fault::CheckInvariants));
+        self.after(self.plan.recovery_start_us, SimEvent::StartRecovery);
     }
 
-    pub(super) fn fault(&mut self, fault: Fault) -> Checked {
+    pub(super) fn fault(&mut self, fault: Fault) -> CheckResult {
         match fault {
             Fault::Next if !self.faults.is_calm => {
                 if let Some(mean) = self.plan.fault_every_us {
-                    let wait = self.dice.wait(mean);
+                    let wait = self.rng.exponential(mean);
                     self.after(wait, SimEvent::Fault(Fault::Next));
                 }
                 self.next_fault()
             }
             Fault::Next => Ok(()),
-            Fault::Mend(paths) => {
+            Fault::Heal(paths) => {
                 for (from, to) in paths {
-                    self.network.mend(from, to);
+                    self.network.heal(from, to);
                 }
                 Ok(())
             }
@@ -181,7 +181,7 @@ impl World {
                 self.set_disk(host, storage::Fault::None);
                 Ok(())
             }
-            Fault::Replug(host, boot) => {
+            Fault::RestartFailedStore(host, boot) => {
                 if self.hosts[host].boot() == boot {
                     self.end_process(host, None);
                     self.set_disk(host, storage::Fault::None);
@@ -189,22 +189,22 @@ impl World {
                 }
                 Ok(())
             }
-            Fault::CutAll if !self.faults.is_calm && self.dice.chance(CUTS_IN_WRITES) => {
+            Fault::CutAll if !self.faults.is_calm && self.rng.chance(CUTS_IN_WRITES) => {
                 self.faults.cuts_next_write = true;
                 Ok(())
             }
             Fault::CutAll | Fault::CutAllNow if !self.faults.is_calm => self.cut_all(),
-            Fault::Damage if !self.faults.is_calm => self.damage(),
+            Fault::Corrupt if !self.faults.is_calm => self.corrupt_disk(),
             Fault::Wipe if !self.faults.is_calm => {
                 self.wipe_one();
                 Ok(())
             }
-            Fault::Ends(host, with_power) if !self.faults.is_calm => {
-                self.ends(host, with_power);
+            Fault::Crash(host, with_power) if !self.faults.is_calm => {
+                self.crash_host(host, with_power);
                 Ok(())
             }
-            Fault::CutAll | Fault::CutAllNow | Fault::Ends(..) => Ok(()),
-            Fault::Damage | Fault::Wipe => Ok(()),
+            Fault::CutAll | Fault::CutAllNow | Fault::Crash(..) => Ok(()),
+            Fault::Corrupt | Fault::Wipe => Ok(()),
             Fault::Upgrade(host) => self.upgrade(host),
             Fault::LinkAgent(index) => {
                 self.link_agent(index);
@@ -214,25 +214,25 @@ impl World {
                 self.churn();
                 Ok(())
             }
-            Fault::AllAway | Fault::AgentDies(_) | Fault::LateJob | Fault::LosesConnection => {
+            Fault::FullOutage | Fault::AgentDies(_) | Fault::LateJob | Fault::LosesConnection => {
                 self.outage(&fault);
                 Ok(())
             }
-            Fault::Look => {
-                self.after(SECOND, SimEvent::Fault(Fault::Look));
-                super::invariants::liveness::now(self)?;
-                super::invariants::bounds::now(self)
+            Fault::CheckInvariants => {
+                self.after(SECOND, SimEvent::Fault(Fault::CheckInvariants));
+                super::invariants::liveness::check(self)?;
+                super::invariants::bounds::check(self)
             }
         }
     }
 
     /// Counts an injected fault.
-    pub(super) fn strikes(&mut self, what: Sometimes) {
-        self.watch.counters.hit(what);
+    pub(super) fn record_fault(&mut self, what: Sometimes) {
+        self.checker.counters.hit(what);
         self.faults.count += 1;
     }
 
-    fn next_fault(&mut self) -> Checked {
+    fn next_fault(&mut self) -> CheckResult {
         let mut kinds = KINDS.to_vec();
         if self.plan.clock_faults {
             kinds.push(Kind::ClockJump);
@@ -243,49 +243,49 @@ impl World {
         if self.plan.uses_redb {
             kinds.push(Kind::Power);
         }
-        let host = self.dice.below(self.hosts.len() as u64) as usize;
-        let length = self.dice.wait(4 * SECOND);
-        let kind = self.dice.pick(&kinds).unwrap_or(Kind::Kill);
+        let host = self.rng.below(self.hosts.len() as u64) as usize;
+        let length = self.rng.exponential(4 * SECOND);
+        let kind = self.rng.pick(&kinds).unwrap_or(Kind::Kill);
         if matches!(kind, Kind::Partition | Kind::OneWay | Kind::Pause) {
-            self.clients_hurry();
+            self.maybe_start_burst();
         }
         match kind {
-            Kind::Kill | Kind::Power if self.dice.chance(ENDS_IN_WRITES) => {
+            Kind::Kill | Kind::Power if self.rng.chance(CRASHES_IN_WRITES) => {
                 let with_power = matches!(kind, Kind::Power);
-                self.faults.ends_next_write.insert(host, with_power);
+                self.faults.crashes_next_write.insert(host, with_power);
             }
-            Kind::Kill | Kind::Power => self.ends(host, matches!(kind, Kind::Power)),
+            Kind::Kill | Kind::Power => self.crash_host(host, matches!(kind, Kind::Power)),
             Kind::Partition => self.partition(length),
             Kind::OneWay => {
-                self.strikes(Sometimes::OneWayPartition);
-                let to_all = self.dice.chance(500_000);
+                self.record_fault(Sometimes::OneWayPartition);
+                let to_all = self.rng.chance(500_000);
                 let paths = self.paths_of(host, to_all, !to_all);
                 self.cut_paths(paths, length);
             }
             Kind::Flap => {
-                self.strikes(Sometimes::FlappingPath);
+                self.record_fault(Sometimes::FlappingPath);
                 let paths = self.paths_of(host, true, true);
-                let times = self.dice.between(4, 30) as u32;
+                let times = self.rng.between(4, 30) as u32;
                 self.flap(paths, times);
             }
             Kind::Conditions => self.bad_conditions(length),
             Kind::Pause => self.pause(host),
             Kind::HandOver => {
-                self.watch.counters.hit(Sometimes::HandOver);
+                self.checker.counters.hit(Sometimes::HandOver);
                 for host in 0..self.hosts.len() {
                     if self.hosts[host].backlog.is_none() {
-                        self.feed(host, Input::Raft(consensus::Event::HandOver))?;
+                        self.feed(host, Input::Raft(consensus::Event::TransferLeader))?;
                     }
                 }
             }
             Kind::KillAgent => {
-                let agent = self.dice.below(self.agents.len() as u64) as usize;
+                let agent = self.rng.below(self.agents.len() as u64) as usize;
                 self.agent_dies(agent);
             }
             Kind::PauseAgent => {
-                let agent = self.dice.below(self.agents.len() as u64) as usize;
+                let agent = self.rng.below(self.agents.len() as u64) as usize;
                 if self.pause_agent(agent, length.min(30 * SECOND)) {
-                    self.strikes(Sometimes::AgentPaused);
+                    self.record_fault(Sometimes::AgentPaused);
                 }
             }
             Kind::KillExecutor => return self.kill_executor(),
@@ -301,7 +301,7 @@ impl World {
     /// Breaks a random worker connection, dropping in-flight messages.
     pub(super) fn loses_connection(&mut self) {
         let links: Vec<ConnectionId> = self.links.keys().copied().collect();
-        if let Some(connection) = self.dice.pick(&links) {
+        if let Some(connection) = self.rng.pick(&links) {
             self.faults.count += 1;
             self.break_link(connection);
         }
@@ -311,13 +311,13 @@ impl World {
     fn machine_fault(&mut self, kind: Kind, host: usize, length: u64) {
         match kind {
             Kind::ClockJump => {
-                self.strikes(Sometimes::ClockJumped);
-                let jump = self.dice.between(0, 7_200_000) as i64 - 3_600_000;
+                self.record_fault(Sometimes::ClockJumped);
+                let jump = self.rng.between(0, 7_200_000) as i64 - 3_600_000;
                 self.hosts[host].wall_offset_ms = jump;
             }
             Kind::DiskStall => {
-                self.strikes(Sometimes::DiskStalled);
-                let stall = self.dice.wait(5 * SECOND).min(60 * SECOND);
+                self.record_fault(Sometimes::DiskStalled);
+                let stall = self.rng.exponential(5 * SECOND).min(60 * SECOND);
                 self.hosts[host].stalled_until = self.now + stall;
             }
             Kind::DiskFull => {
@@ -335,39 +335,39 @@ impl World {
     }
 
     /// Kills a coordinator or cuts its power, and schedules a restart.
-    fn ends(&mut self, host: usize, with_power: bool) {
+    fn crash_host(&mut self, host: usize, with_power: bool) {
         if with_power {
-            let seed = self.dice.next();
-            self.strikes(Sometimes::PowerCut);
+            let seed = self.rng.next();
+            self.record_fault(Sometimes::PowerCut);
             self.end_process(host, Some(seed));
         } else if self.hosts[host].process.is_some() {
-            self.strikes(Sometimes::ProcessKilled);
+            self.record_fault(Sometimes::ProcessKilled);
             self.end_process(host, None);
         }
         self.start_soon(host);
     }
 
     fn start_soon(&mut self, host: usize) {
-        let wait = self.dice.wait(1_500 * MS);
+        let wait = self.rng.exponential(1_500 * MS);
         self.after(wait, SimEvent::Start(host));
     }
 
-    fn kill_executor(&mut self) -> Checked {
-        let agent = self.dice.below(self.agents.len() as u64) as usize;
-        let slot = self.dice.below(u64::from(self.plan.slots)) as usize;
+    fn kill_executor(&mut self) -> CheckResult {
+        let agent = self.rng.below(self.agents.len() as u64) as usize;
+        let slot = self.rng.below(u64::from(self.plan.slots)) as usize;
         let incarnation = self.agents[agent].incarnation;
         let Some(executor) = self.agents[agent].executors.get(slot) else {
             return Ok(());
         };
         let process = executor.process;
-        self.strikes(Sometimes::ExecutorKilled);
+        self.record_fault(Sometimes::ExecutorKilled);
         self.agent_event(agent, incarnation, AgentEvent::ExecutorDies(slot, process))
     }
 
     /// Returns the network paths from a host to all other nodes (`there`) and from them to the host
     /// (`back`).
-    fn paths_of(&self, host: usize, there: bool, back: bool) -> Vec<(Place, Place)> {
-        let place = Place::host(host);
+    fn paths_of(&self, host: usize, there: bool, back: bool) -> Vec<(NodeAddress, NodeAddress)> {
+        let place = NodeAddress::host(host);
         let mut paths = Vec::new();
         for other in self.places().into_iter().filter(|other| *other != place) {
             paths.extend(there.then_some((place, other)));
@@ -376,20 +376,20 @@ impl World {
         paths
     }
 
-    fn places(&self) -> Vec<Place> {
-        let hosts = (0..self.hosts.len()).map(Place::host);
-        let agents = (0..self.agents.len()).map(Place::agent);
-        let clients = (0..self.clients.len()).map(Place::client);
+    fn places(&self) -> Vec<NodeAddress> {
+        let hosts = (0..self.hosts.len()).map(NodeAddress::host);
+        let agents = (0..self.agents.len()).map(NodeAddress::agent);
+        let clients = (0..self.clients.len()).map(NodeAddress::client);
         hosts.chain(agents).chain(clients).collect()
     }
 
     fn partition(&mut self, length: u64) {
-        self.strikes(Sometimes::Partition);
+        self.record_fault(Sometimes::Partition);
         let places = self.places();
-        let side: BTreeSet<Place> = places
+        let side: BTreeSet<NodeAddress> = places
             .iter()
             .copied()
-            .filter(|_| self.dice.chance(500_000))
+            .filter(|_| self.rng.chance(500_000))
             .collect();
         let mut paths = Vec::new();
         for from in &places {
@@ -402,51 +402,51 @@ impl World {
         self.cut_paths(paths, length);
     }
 
-    fn cut_paths(&mut self, paths: Vec<(Place, Place)>, length: u64) {
+    fn cut_paths(&mut self, paths: Vec<(NodeAddress, NodeAddress)>, length: u64) {
         for (from, to) in &paths {
             self.network.cut(*from, *to);
         }
-        self.after(length, SimEvent::Fault(Fault::Mend(paths)));
+        self.after(length, SimEvent::Fault(Fault::Heal(paths)));
     }
 
     /// Cuts and heals the given paths `left` more times.
-    fn flap(&mut self, paths: Vec<(Place, Place)>, left: u32) {
+    fn flap(&mut self, paths: Vec<(NodeAddress, NodeAddress)>, left: u32) {
         if left == 0 || self.faults.is_calm {
             return;
         }
-        let length = self.dice.between(50 * MS, 500 * MS);
+        let length = self.rng.between(50 * MS, 500 * MS);
         self.cut_paths(paths.clone(), length);
-        let wait = length + self.dice.between(50 * MS, 500 * MS);
+        let wait = length + self.rng.between(50 * MS, 500 * MS);
         self.after(wait, SimEvent::Fault(Fault::Flap(paths, left - 1)));
     }
 
     fn bad_conditions(&mut self, length: u64) {
-        self.strikes(Sometimes::BadConditions);
+        self.record_fault(Sometimes::BadConditions);
         self.network.conditions = Conditions {
-            loss: self.dice.below(200_000),
-            doubling: self.dice.below(100_000),
-            slowness: self.dice.below(200_000),
-            latency_us: self.dice.between(100, 20_000),
-            jitter_us: self.dice.between(100, 60_000),
+            loss: self.rng.below(200_000),
+            duplication: self.rng.below(100_000),
+            reordering: self.rng.below(200_000),
+            latency_us: self.rng.between(100, 20_000),
+            jitter_us: self.rng.between(100, 60_000),
         };
         self.after(2 * length, SimEvent::Fault(Fault::GoodConditions));
     }
 
     /// Pauses a coordinator for a random time. Its events are queued until it resumes.
     fn pause(&mut self, mut host: usize) {
-        let mut length = self.dice.wait(4 * SECOND).min(30 * SECOND);
-        if self.plan.hurry && self.dice.chance(500_000) {
+        let mut length = self.rng.exponential(4 * SECOND).min(30 * SECOND);
+        if self.plan.bursts && self.rng.chance(500_000) {
             // Pause the leader long enough to trigger an election, but so briefly that it may not
             // detect the pause.
-            host = self.leads().unwrap_or(host);
-            length = self.dice.between(300 * MS, 1_200 * MS);
+            host = self.leader_host().unwrap_or(host);
+            length = self.rng.between(300 * MS, 1_200 * MS);
         }
         if self.pause_for(host, length) {
-            self.strikes(Sometimes::ProcessPaused);
+            self.record_fault(Sometimes::ProcessPaused);
         }
     }
 
-    fn leads(&self) -> Option<usize> {
+    fn leader_host(&self) -> Option<usize> {
         let leads = |host: &super::hosts::Host| {
             let process = host.process.as_ref();
             process.is_some_and(|process| process.consensus.is_leader())
@@ -468,7 +468,7 @@ impl World {
     }
 
     /// Queues an event addressed to a paused host, and returns any other event unchanged.
-    pub(super) fn held_back(&mut self, what: SimEvent) -> Option<SimEvent> {
+    pub(super) fn queue_if_paused(&mut self, what: SimEvent) -> Option<SimEvent> {
         let host = match &what {
             SimEvent::Process(host, ..) | SimEvent::Peer(host, _) | SimEvent::Request(host, ..) => {
                 *host
@@ -489,7 +489,7 @@ impl World {
         }
     }
 
-    pub(super) fn resume(&mut self, host: usize) -> Checked {
+    pub(super) fn resume(&mut self, host: usize) -> CheckResult {
         let Some(machine) = self.hosts.get_mut(host) else {
             return Ok(());
         };
@@ -498,17 +498,17 @@ impl World {
         if paused > NOTICED_PAUSE_US {
             let process = machine.process.as_ref();
             if process.is_some_and(|process| process.consensus.is_leader()) {
-                self.watch.counters.hit(Sometimes::PausedResigned);
+                self.checker.counters.hit(Sometimes::PausedResigned);
             }
             self.feed(host, Input::Raft(consensus::Event::Paused))?;
         }
         // Connections are not ordered relative to each other: client requests may arrive before
         // peer messages.
-        if self.dice.chance(500_000) {
+        if self.rng.chance(500_000) {
             backlog.sort_by_key(|what| matches!(what, SimEvent::Peer(..)));
         }
         for what in backlog {
-            self.happen(what)?;
+            self.dispatch(what)?;
         }
         Ok(())
     }
@@ -521,27 +521,27 @@ impl World {
     /// Schedules any deferred crash or power cut within a write that has just started and lasts
     /// `takes_us`.
     pub(super) fn write_begins(&mut self, host: usize, takes_us: u64) {
-        if let Some(with_power) = self.faults.ends_next_write.remove(&host) {
-            let wait = self.dice.below(takes_us);
-            self.after(wait, SimEvent::Fault(Fault::Ends(host, with_power)));
+        if let Some(with_power) = self.faults.crashes_next_write.remove(&host) {
+            let wait = self.rng.below(takes_us);
+            self.after(wait, SimEvent::Fault(Fault::Crash(host, with_power)));
         }
         if std::mem::take(&mut self.faults.cuts_next_write) {
-            let wait = self.dice.below(takes_us);
+            let wait = self.rng.below(takes_us);
             self.after(wait, SimEvent::Fault(Fault::CutAllNow));
         }
     }
 
     /// Cuts power to all coordinators at once.
-    fn cut_all(&mut self) -> Checked {
-        self.strikes(Sometimes::GroupPowerCut);
+    fn cut_all(&mut self) -> CheckResult {
+        self.record_fault(Sometimes::GroupPowerCut);
         let mut processes = self.hosts.iter().filter_map(|host| host.process.as_ref());
         if processes.any(super::process::Process::is_writing) {
-            self.watch
+            self.checker
                 .counters
                 .hit(Sometimes::GroupPowerCutWhileWriting);
         }
         for host in 0..self.hosts.len() {
-            let seed = self.dice.next();
+            let seed = self.rng.next();
             self.hosts[host].backlog = None;
             self.end_process(host, Some(seed));
             self.start_soon(host);
@@ -550,17 +550,17 @@ impl World {
     }
 
     /// Injects a bit flip or misdirected write on one host while all others are healthy.
-    fn damage(&mut self) -> Checked {
+    fn corrupt_disk(&mut self) -> CheckResult {
         let Some(host) = self.expendable().filter(|_| self.has_spare()) else {
             // Retry once the group is healthy.
-            self.after(2 * SECOND, SimEvent::Fault(Fault::Damage));
+            self.after(2 * SECOND, SimEvent::Fault(Fault::Corrupt));
             return Ok(());
         };
         self.end_process(host, None);
-        let seed = self.dice.next();
-        if let Some(damage) = self.hosts[host].disk.damage(seed) {
-            self.strikes(damage);
-            self.hosts[host].was_damaged = true;
+        let seed = self.rng.next();
+        if let Some(damage) = self.hosts[host].disk.corrupt(seed) {
+            self.record_fault(damage);
+            self.hosts[host].was_corrupted = true;
             self.hosts[host].is_suspect = true;
         }
         self.start_soon(host);
@@ -572,14 +572,14 @@ impl World {
     fn expendable(&mut self) -> Option<usize> {
         let is_well = |host: &super::hosts::Host| {
             host.id.is_none()
-                || host.absence == Absence::Retired
+                || host.absence == DownReason::Retired
                 || (host.process.is_some() && !host.is_suspect)
-                || (host.absence == Absence::Corrupt && host.is_replaced)
+                || (host.absence == DownReason::Corrupt && host.is_replaced)
         };
         let members: Vec<usize> = (0..self.hosts.len())
             .filter(|host| self.hosts[*host].process.is_some())
             .collect();
-        let wanted = self.watch.log.reference().members();
+        let wanted = self.checker.log.reference().members();
         let is_settled = members.len() == wanted.len()
             && members.iter().all(|host| {
                 let process = self.hosts[*host].process.as_ref();
@@ -591,16 +591,16 @@ impl World {
         let is_idle = self
             .clients
             .last()
-            .is_some_and(|operator| operator.tasks.is_empty() && operator.asking.is_none());
+            .is_some_and(|operator| operator.tasks.is_empty() && operator.in_flight.is_none());
         if !self.hosts.iter().all(is_well) || members.len() < 3 || !is_settled || !is_idle {
             return None;
         }
-        self.dice.pick(&members)
+        self.rng.pick(&members)
     }
 
     fn has_spare(&self) -> bool {
         let is_spare =
-            |host: &super::hosts::Host| host.absence == Absence::Spare && !host.is_reserved;
+            |host: &super::hosts::Host| host.absence == DownReason::Spare && !host.is_reserved;
         self.hosts.iter().any(is_spare)
     }
 
@@ -613,10 +613,10 @@ impl World {
         let Some(id) = self.hosts[host].id else {
             return;
         };
-        self.strikes(Sometimes::DiskLost);
+        self.record_fault(Sometimes::DiskLost);
         self.wipe(host);
-        self.tell_operator(super::clients::Request::RemoveMember { id });
-        self.tell_operator(super::clients::Request::AddMember { host });
+        self.enqueue_for_operator(super::clients::Request::RemoveMember { id });
+        self.enqueue_for_operator(super::clients::Request::AddMember { host });
     }
 
     /// Has the operator replace a corrupt member with a spare machine.
@@ -624,12 +624,12 @@ impl World {
         let Some(id) = self.hosts[host].id else {
             return;
         };
-        self.watch.counters.hit(Sometimes::MemberReplaced);
+        self.checker.counters.hit(Sometimes::MemberReplaced);
         self.hosts[host].is_replaced = true;
         let spare = self.spare();
-        self.tell_operator(super::clients::Request::RemoveMember { id });
+        self.enqueue_for_operator(super::clients::Request::RemoveMember { id });
         if let Some(host) = spare {
-            self.tell_operator(super::clients::Request::AddMember { host });
+            self.enqueue_for_operator(super::clients::Request::AddMember { host });
         }
     }
 
@@ -637,15 +637,15 @@ impl World {
     fn spare(&mut self) -> Option<usize> {
         let host = (0..self.hosts.len()).find(|host| {
             let host = &self.hosts[*host];
-            host.absence == Absence::Spare && host.id.is_none() && !host.is_reserved
+            host.absence == DownReason::Spare && host.id.is_none() && !host.is_reserved
         })?;
         self.hosts[host].is_reserved = true;
         Some(host)
     }
 
     /// Restarts a coordinator with the latest build.
-    fn upgrade(&mut self, host: usize) -> Checked {
-        self.hosts[host].reads = self.plan.final_records();
+    fn upgrade(&mut self, host: usize) -> CheckResult {
+        self.hosts[host].records_version = self.plan.final_records();
         self.end_process(host, None);
         self.start_soon(host);
         Ok(())
@@ -653,30 +653,30 @@ impl World {
 
     /// Has the operator add or remove a member.
     fn churn(&mut self) {
-        let members = self.watch.log.reference().members().clone();
+        let members = self.checker.log.reference().members().clone();
         let is_small = members.len() < 3;
-        if is_small || (members.len() < 6 && self.dice.chance(500_000)) {
+        if is_small || (members.len() < 6 && self.rng.chance(500_000)) {
             if let Some(host) = self.spare() {
-                self.tell_operator(super::clients::Request::AddMember { host });
+                self.enqueue_for_operator(super::clients::Request::AddMember { host });
             }
             return;
         }
         let ids: Vec<u64> = members.keys().copied().collect();
-        if let Some(id) = self.dice.pick(&ids) {
-            self.tell_operator(super::clients::Request::RemoveMember { id });
+        if let Some(id) = self.rng.pick(&ids) {
+            self.enqueue_for_operator(super::clients::Request::RemoveMember { id });
         }
     }
 
-    fn tell_operator(&mut self, request: super::clients::Request) {
+    fn enqueue_for_operator(&mut self, request: super::clients::Request) {
         if let Some(operator) = self.operator() {
             operator.tasks.push_back(request);
         }
     }
 
     /// Starts the recovery phase: stops injecting faults and heals the active ones.
-    pub(super) fn calm_down(&mut self) {
+    pub(super) fn start_recovery(&mut self) {
         self.faults.is_calm = true;
-        self.network.mend_all();
+        self.network.heal_all();
         for host in 0..self.hosts.len() {
             self.set_disk(host, storage::Fault::None);
             let machine = &mut self.hosts[host];
@@ -687,8 +687,9 @@ impl World {
             }
             self.start_soon(host);
             let newest = self.plan.final_records();
-            let is_old = |process: &super::process::Process| process.birth.reads < newest;
-            self.hosts[host].reads = newest;
+            let is_old =
+                |process: &super::process::Process| process.config.records_version < newest;
+            self.hosts[host].records_version = newest;
             if self.hosts[host].process.as_ref().is_some_and(is_old) {
                 self.after(0, SimEvent::Fault(Fault::Upgrade(host)));
             }

@@ -1,14 +1,14 @@
 //! Simulated coordinator machines: their processes, disks and clocks.
 
-use super::agents::Down;
+use super::agents::Downstream;
 use super::counters::Sometimes;
-use super::dice::Dice;
+use super::dice::SimRng;
 use super::disks::Disk;
-use super::invariants::{Checked, Violation};
-use super::peers::PeerNote;
+use super::invariants::{CheckResult, Violation};
+use super::peers::PeerPacket;
 use super::plan;
-use super::process::{Birth, Broken, Input, Output, Process, Thread};
-use super::world::{MS, OfProcess, SECOND, SimEvent, World};
+use super::process::{Input, Output, Process, ProcessConfig, StoreFailure, Thread};
+use super::world::{MS, ProcessEvent, SECOND, SimEvent, World};
 use evoring_coordinator::consensus::{self, StopReason};
 use evoring_coordinator::leader;
 use evoring_coordinator::scheduler::Now;
@@ -27,7 +27,7 @@ const SUPERVISOR_US: u64 = 5 * SECOND;
 
 /// Reason why a host has no running process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Absence {
+pub(super) enum DownReason {
     /// The host has not been added to the group.
     Spare,
     /// The process is down and will be restarted.
@@ -44,11 +44,11 @@ pub(super) struct Host {
     pub address: String,
     pub id: Option<u64>,
     pub process: Option<Process>,
-    pub absence: Absence,
+    pub absence: DownReason,
     pub disk: Disk,
-    pub reads: u16,
+    pub records_version: u16,
     /// Whether corruption was injected into the disk.
-    pub was_damaged: bool,
+    pub was_corrupted: bool,
     /// Whether the store has not been opened since the last injected corruption.
     pub is_suspect: bool,
     /// Clock drift in parts per million. Positive values run fast.
@@ -88,12 +88,12 @@ impl Host {
     pub(super) fn boot(&self) -> u64 {
         self.process
             .as_ref()
-            .map_or(0, |process| process.birth.boot)
+            .map_or(0, |process| process.config.boot)
     }
 }
 
 impl World {
-    pub(super) fn make_hosts(&mut self, first: &State) -> Checked {
+    pub(super) fn make_hosts(&mut self, first: &State) -> CheckResult {
         let count = self.plan.members + self.plan.spares;
         for index in 0..count as usize {
             let is_member = (index as u64) < self.plan.members;
@@ -103,18 +103,18 @@ impl World {
                 id: is_member.then_some(index as u64 + 1),
                 process: None,
                 absence: if is_member {
-                    Absence::Down
+                    DownReason::Down
                 } else {
-                    Absence::Spare
+                    DownReason::Spare
                 },
                 disk: Disk::new(self.plan.uses_redb),
                 // Spare machines run the latest build.
-                reads: if is_member {
+                records_version: if is_member {
                     NEWEST_RECORDS
                 } else {
                     self.plan.final_records()
                 },
-                was_damaged: false,
+                was_corrupted: false,
                 is_suspect: false,
                 drift: 0,
                 wall_offset_ms: 0,
@@ -125,17 +125,17 @@ impl World {
                 is_replaced: false,
             };
             if self.plan.clock_faults {
-                host.drift = self.dice.between(0, 200_000) as i64 - 100_000;
+                host.drift = self.rng.between(0, 200_000) as i64 - 100_000;
             }
             if is_member {
                 let write = first_write(self.plan.members, first.encode());
                 let stored = host.disk.open().and_then(|mut store| store.write(&write));
                 stored.map_err(|error| Violation::new("store", error.to_string()))?;
-                self.watch.stores.begins(index, &write)?;
+                self.checker.stores.initialize(index, &write)?;
                 host.disk.end_process(None);
                 host.disk.settle();
                 host.disk.set_fault(Fault::None, self.plan.disks_lie);
-                let delay = self.dice.below(300 * MS);
+                let delay = self.rng.below(300 * MS);
                 self.after(delay, SimEvent::Start(index));
             }
             self.hosts.push(host);
@@ -143,7 +143,7 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn start_host(&mut self, index: usize) -> Checked {
+    pub(super) fn start_host(&mut self, index: usize) -> CheckResult {
         let (seed, snapshot_entries) = (self.plan.seed, self.plan.snapshot_entries);
         self.last_boot += 1;
         let boot = self.last_boot;
@@ -153,24 +153,24 @@ impl World {
         let Some(id) = host.id.filter(|_| host.process.is_none()) else {
             return Ok(());
         };
-        let is_away = self.now < self.faults.away_until;
-        if is_away || matches!(host.absence, Absence::Retired | Absence::Corrupt) {
+        let is_away = self.now < self.faults.outage_until;
+        if is_away || matches!(host.absence, DownReason::Retired | DownReason::Corrupt) {
             return Ok(());
         }
-        let birth = Birth {
+        let birth = ProcessConfig {
             host: index,
             id,
             boot,
             seed,
             name: host.name.clone(),
             address: host.address.clone(),
-            reads: host.reads,
+            records_version: host.records_version,
             snapshot_entries,
             is_slow: self.plan.slow_threads,
         };
         let mut store = match host.disk.open() {
             Ok(store) => store,
-            Err(StorageError::Corrupt { .. }) if host.was_damaged => {
+            Err(StorageError::Corrupt { .. }) if host.was_corrupted => {
                 return self.found_corrupt(index);
             }
             Err(StorageError::Io { .. } | StorageError::Full { .. }) if host.disk.fails() => {
@@ -182,22 +182,22 @@ impl World {
             Err(error) => return Err(Violation::new("store", error.to_string())),
         };
         store.expect_space(self.plan.expects_space);
-        let process = match Process::start(birth, store, self.now, &mut self.watch) {
+        let process = match Process::start(birth, store, self.now, &mut self.checker) {
             Ok(process) => process,
-            Err(violation) if host.was_damaged && violation.invariant == "corrupt" => {
+            Err(violation) if host.was_corrupted && violation.invariant == "corrupt" => {
                 return self.found_corrupt(index);
             }
             Err(violation) => return Err(violation),
         };
         if std::mem::take(&mut host.is_suspect) {
             // The corruption hit no live data: all acknowledged writes are intact.
-            self.watch.counters.hit(Sometimes::HarmlessDamage);
+            self.checker.counters.hit(Sometimes::HarmlessDamage);
         }
         host.process = Some(process);
-        host.absence = Absence::Down;
-        let phase = self.dice.below(20 * MS);
-        self.after_of(phase, index, boot, OfProcess::RaftTick);
-        self.after_of(0, index, boot, OfProcess::TellHealth);
+        host.absence = DownReason::Down;
+        let phase = self.rng.below(20 * MS);
+        self.schedule_for_process(phase, index, boot, ProcessEvent::RaftTick);
+        self.schedule_for_process(0, index, boot, ProcessEvent::SendHealth);
         let is_alone = |process: &Process| process.consensus.membership().voters == [id];
         match &self.hosts[index].process {
             Some(process) if is_alone(process) => {
@@ -208,28 +208,28 @@ impl World {
     }
 
     /// Handles detected store corruption: the host stays down and is replaced.
-    fn found_corrupt(&mut self, index: usize) -> Checked {
-        if !self.hosts[index].was_damaged {
+    fn found_corrupt(&mut self, index: usize) -> CheckResult {
+        if !self.hosts[index].was_corrupted {
             let what = format!("host {index} detected corruption although none was injected");
             return Err(Violation::new("stores", what));
         }
-        self.watch.counters.hit(Sometimes::CorruptionFound);
-        self.hosts[index].absence = Absence::Corrupt;
+        self.checker.counters.hit(Sometimes::CorruptionFound);
+        self.hosts[index].absence = DownReason::Corrupt;
         self.hosts[index].is_suspect = false;
         self.replace(index);
         Ok(())
     }
 
     /// Feeds an input to a host's process and executes the resulting outputs.
-    pub(super) fn feed(&mut self, index: usize, input: Input) -> Checked {
+    pub(super) fn feed(&mut self, index: usize, input: Input) -> CheckResult {
         let mut outputs = std::mem::take(&mut self.outputs);
         if let Some(host) = self.hosts.get_mut(index) {
             let clock = host.clock(self.now);
             if let Some(process) = &mut host.process {
-                process.feed(input, clock, &mut self.watch, &mut outputs)?;
+                process.feed(input, clock, &mut self.checker, &mut outputs)?;
             }
         }
-        let outcome = self.carry_out(index, &mut outputs);
+        let outcome = self.execute_outputs(index, &mut outputs);
         self.outputs = outputs;
         outcome?;
         self.schedule(index);
@@ -237,16 +237,16 @@ impl World {
     }
 
     /// Runs one turn of a process's thread and executes the resulting outputs.
-    fn turn(&mut self, index: usize, thread: Thread) -> Checked {
+    fn turn(&mut self, index: usize, thread: Thread) -> CheckResult {
         let mut outputs = std::mem::take(&mut self.outputs);
         if let Some(host) = self.hosts.get_mut(index) {
             let clock = host.clock(self.now);
             if let Some(process) = &mut host.process {
                 process.turn_planned[thread as usize] = false;
-                process.turn(thread, clock, &mut self.watch, &mut outputs)?;
+                process.turn(thread, clock, &mut self.checker, &mut outputs)?;
             }
         }
-        let outcome = self.carry_out(index, &mut outputs);
+        let outcome = self.execute_outputs(index, &mut outputs);
         self.outputs = outputs;
         outcome?;
         self.schedule(index);
@@ -254,7 +254,7 @@ impl World {
     }
 
     /// Schedules a turn for each thread that has pending events.
-    fn plan_turns(&mut self, index: usize) {
+    fn schedule_turns(&mut self, index: usize) {
         for thread in Thread::ALL {
             let Some(process) = self
                 .hosts
@@ -263,20 +263,20 @@ impl World {
             else {
                 return;
             };
-            let (boot, is_planned) = (process.birth.boot, process.turn_planned[thread as usize]);
-            if process.birth.is_slow && !is_planned && process.has_work(thread) {
+            let (boot, is_planned) = (process.config.boot, process.turn_planned[thread as usize]);
+            if process.config.is_slow && !is_planned && process.has_work(thread) {
                 process.turn_planned[thread as usize] = true;
-                let is_late = self.dice.chance(50_000);
+                let is_late = self.rng.chance(50_000);
                 let longest = if is_late { 20 * MS } else { MS };
-                let wait = self.dice.below(longest);
-                self.after_of(wait, index, boot, OfProcess::Turn(thread));
+                let wait = self.rng.below(longest);
+                self.schedule_for_process(wait, index, boot, ProcessEvent::Turn(thread));
             }
         }
     }
 
     /// Schedules thread turns, the next pending write and the leader's next tick.
     fn schedule(&mut self, index: usize) {
-        self.plan_turns(index);
+        self.schedule_turns(index);
         let Some(host) = self.hosts.get_mut(index) else {
             return;
         };
@@ -286,7 +286,7 @@ impl World {
         let Some(process) = &mut host.process else {
             return;
         };
-        let boot = process.birth.boot;
+        let boot = process.config.boot;
         let begins = process.begin_write();
         let tick_at = process.leader.deadline_ms();
         // Do not schedule another tick while the leader thread has pending events.
@@ -296,16 +296,21 @@ impl World {
             process.tick_at_ms = tick_at;
             let wait_us = tick_at.saturating_sub(mono_ms) * MS;
             let real = (i128::from(wait_us) * 1_000_000 / (1_000_000 + i128::from(drift))) as u64;
-            self.after_of(real + 1, index, boot, OfProcess::LeaderTick(tick_at));
+            self.schedule_for_process(real + 1, index, boot, ProcessEvent::LeaderTick(tick_at));
         }
         if begins {
-            let delay = stalled + self.plan.write_us / 2 + self.dice.below(self.plan.write_us);
-            self.after_of(delay, index, boot, OfProcess::WriteEnds);
+            let delay = stalled + self.plan.write_us / 2 + self.rng.below(self.plan.write_us);
+            self.schedule_for_process(delay, index, boot, ProcessEvent::WriteEnds);
             self.write_begins(index, delay);
         }
     }
 
-    pub(super) fn of_process(&mut self, index: usize, boot: u64, what: OfProcess) -> Checked {
+    pub(super) fn handle_process_event(
+        &mut self,
+        index: usize,
+        boot: u64,
+        what: ProcessEvent,
+    ) -> CheckResult {
         let Some(host) = self.hosts.get_mut(index) else {
             return Ok(());
         };
@@ -317,51 +322,51 @@ impl World {
             return Ok(());
         };
         match what {
-            OfProcess::RaftTick => {
+            ProcessEvent::RaftTick => {
                 let tick = i128::from(consensus::TICK_MS * MS) * 1_000_000;
                 let next = (tick / (1_000_000 + i128::from(drift))) as u64;
-                self.after_of(next, index, boot, OfProcess::RaftTick);
+                self.schedule_for_process(next, index, boot, ProcessEvent::RaftTick);
                 self.feed(index, Input::Raft(consensus::Event::Tick))
             }
-            OfProcess::LeaderTick(at) if process.tick_at_ms == at => {
+            ProcessEvent::LeaderTick(at) if process.tick_at_ms == at => {
                 process.tick_at_ms = 0;
                 self.feed(index, Input::Lead(leader::Event::Tick))
             }
-            OfProcess::LeaderTick(_) => Ok(()),
-            OfProcess::Turn(thread) => self.turn(index, thread),
-            OfProcess::WriteEnds => {
-                let input = process.end_write(&mut self.watch)?;
+            ProcessEvent::LeaderTick(_) => Ok(()),
+            ProcessEvent::Turn(thread) => self.turn(index, thread),
+            ProcessEvent::WriteEnds => {
+                let input = process.end_write(&mut self.checker)?;
                 self.after_write(index, boot)?;
                 match input {
                     Some(input) => self.feed(index, input),
                     None => Ok(()),
                 }
             }
-            OfProcess::RetryStore => {
-                let inputs = process.retry(&mut self.watch)?;
+            ProcessEvent::RetryStore => {
+                let inputs = process.retry(&mut self.checker)?;
                 self.after_write(index, boot)?;
                 inputs
                     .into_iter()
                     .try_for_each(|input| self.feed(index, input))
             }
-            OfProcess::TellHealth => {
+            ProcessEvent::SendHealth => {
                 let report = process.report();
-                self.after_of(HEALTH_US, index, boot, OfProcess::TellHealth);
+                self.schedule_for_process(HEALTH_US, index, boot, ProcessEvent::SendHealth);
                 self.feed(index, Input::Lead(report))?;
-                self.tell_health(index);
+                self.broadcast_health(index);
                 Ok(())
             }
-            OfProcess::BlobStored(digest) => {
+            ProcessEvent::BlobStored(digest) => {
                 self.feed(index, Input::Lead(leader::Event::BlobStored(digest)))
             }
-            OfProcess::SnapshotSent(to, arrived) => self.feed(
+            ProcessEvent::SnapshotSent(to, arrived) => self.feed(
                 index,
                 Input::Raft(consensus::Event::SnapshotSent { to, arrived }),
             ),
-            OfProcess::Unreachable(id) => {
+            ProcessEvent::Unreachable(id) => {
                 self.feed(index, Input::Raft(consensus::Event::Unreachable { id }))
             }
-            OfProcess::Disconnected(connection) => {
+            ProcessEvent::Disconnected(connection) => {
                 if !process.links.remove(&connection) {
                     return Ok(());
                 }
@@ -372,31 +377,31 @@ impl World {
         }
     }
 
-    fn after_write(&mut self, index: usize, boot: u64) -> Checked {
+    fn after_write(&mut self, index: usize, boot: u64) -> CheckResult {
         let broken = self.hosts[index]
             .process
             .as_ref()
             .and_then(|process| process.broken);
         match broken {
             None => {}
-            Some(Broken::Full) => {
-                self.watch.counters.hit(Sometimes::DiskFull);
-                self.after_of(RETRY_US, index, boot, OfProcess::RetryStore);
+            Some(StoreFailure::Full) => {
+                self.checker.counters.hit(Sometimes::DiskFull);
+                self.schedule_for_process(RETRY_US, index, boot, ProcessEvent::RetryStore);
             }
-            Some(Broken::Corrupt) => {
+            Some(StoreFailure::Corrupt) => {
                 self.end_process(index, None);
                 return self.found_corrupt(index);
             }
-            Some(Broken::ForGood) => {
-                self.watch.counters.hit(Sometimes::SyncFailed);
-                let replug = super::faults::Fault::Replug(index, boot);
+            Some(StoreFailure::Permanent) => {
+                self.checker.counters.hit(Sometimes::SyncFailed);
+                let replug = super::faults::Fault::RestartFailedStore(index, boot);
                 self.after(SUPERVISOR_US, SimEvent::Fault(replug));
             }
         }
         Ok(())
     }
 
-    fn carry_out(&mut self, index: usize, outputs: &mut Vec<Output>) -> Checked {
+    fn execute_outputs(&mut self, index: usize, outputs: &mut Vec<Output>) -> CheckResult {
         let boot = self.hosts[index].boot();
         let mut stop = None;
         for output in outputs.drain(..) {
@@ -404,19 +409,19 @@ impl World {
                 Output::Send(message) => self.send_raft(index, message),
                 Output::SendSnapshot(message) => self.send_snapshot(index, message),
                 Output::Command(connection, command) => {
-                    self.link_down(connection, Down::Command(Box::new(command)));
+                    self.link_down(connection, Downstream::Command(Box::new(command)));
                 }
                 Output::Close(connection) => {
                     if let Some(process) = &mut self.hosts[index].process {
                         process.links.remove(&connection);
                     }
-                    self.link_down(connection, Down::Close);
+                    self.link_down(connection, Downstream::Close);
                 }
                 Output::Reply(ticket, outcome) => self.reply(index, ticket, outcome),
                 Output::Answer(ticket, answer) => self.answer(index, ticket, answer),
                 Output::StoreBlob(digest) => {
-                    let delay = self.dice.between(MS, 50 * MS);
-                    self.after_of(delay, index, boot, OfProcess::BlobStored(digest));
+                    let delay = self.rng.between(MS, 50 * MS);
+                    self.schedule_for_process(delay, index, boot, ProcessEvent::BlobStored(digest));
                 }
                 Output::Stop(reason) => stop = Some(reason),
             }
@@ -428,15 +433,15 @@ impl World {
     }
 
     /// Handles a process that stops itself.
-    pub(super) fn stopped(&mut self, index: usize, reason: &StopReason) -> Checked {
+    pub(super) fn stopped(&mut self, index: usize, reason: &StopReason) -> CheckResult {
         match reason {
             StopReason::Removed => {
-                self.watch.counters.hit(Sometimes::RemovedStopped);
+                self.checker.counters.hit(Sometimes::RemovedStopped);
                 self.end_process(index, None);
-                self.hosts[index].absence = Absence::Retired;
+                self.hosts[index].absence = DownReason::Retired;
                 Ok(())
             }
-            StopReason::Forgot(_) => {
+            StopReason::LogLost(_) => {
                 let what = format!("host {index} stopped: {reason}");
                 Err(Violation::new("stores", what))
             }
@@ -450,7 +455,7 @@ impl World {
     /// Kills a host's process. If `power` is set, the machine also loses power, and that seed
     /// selects which unsynced writes survive.
     pub(super) fn end_process(&mut self, index: usize, power: Option<u64>) {
-        let mut dice = Dice::new(self.dice.next());
+        let mut dice = SimRng::new(self.rng.next());
         let Some(host) = self.hosts.get_mut(index) else {
             return;
         };
@@ -458,10 +463,10 @@ impl World {
         if let Some(process) = host.process.take() {
             let (writing, store) = process.end();
             if writing.is_some() {
-                self.watch.counters.hit(Sometimes::KilledWhileWriting);
+                self.checker.counters.hit(Sometimes::KilledWhileWriting);
             }
             host.disk.kill(store, writing.as_ref(), power, &mut dice);
-            self.watch.ended(index, writing);
+            self.checker.ended(index, writing);
         } else {
             host.disk.end_process(power);
         }
@@ -473,22 +478,22 @@ impl World {
     /// Replaces a host's disk with an empty one. The host then waits to be added to the group.
     pub(super) fn wipe(&mut self, index: usize) {
         self.end_process(index, None);
-        self.watch.stores.is_empty(index);
+        self.checker.stores.wiped(index);
         let host = &mut self.hosts[index];
         host.disk = Disk::new(self.plan.uses_redb);
-        host.was_damaged = false;
+        host.was_corrupted = false;
         host.is_suspect = false;
         host.id = None;
-        host.reads = self.plan.final_records();
-        host.absence = Absence::Spare;
+        host.records_version = self.plan.final_records();
+        host.absence = DownReason::Spare;
         host.is_reserved = true;
     }
 
-    pub(super) fn send_note(&mut self, from: usize, to: usize, make: impl Fn() -> PeerNote) {
-        let (from, to_place) = (self.place_of(from), self.place_of(to));
+    pub(super) fn send_note(&mut self, from: usize, to: usize, make: impl Fn() -> PeerPacket) {
+        let (from, to_place) = (self.node_address(from), self.node_address(to));
         let times = self
             .network
-            .route(from, to_place, &mut self.dice, &mut self.watch.counters);
+            .route(from, to_place, &mut self.rng, &mut self.checker.counters);
         for time in times.into_iter().flatten() {
             self.after(time, SimEvent::Peer(to, make()));
         }
@@ -497,7 +502,7 @@ impl World {
 
 /// Returns the initial store contents for a group of `members` voters.
 fn first_write(members: u64, state: Vec<u8>) -> LogWrite {
-    let mut write = consensus::first_write(1, state);
+    let mut write = consensus::bootstrap_write(1, state);
     if let Some(snapshot) = &mut write.snapshot {
         snapshot.membership = ConfState {
             voters: (1..=members).collect(),

@@ -122,11 +122,11 @@ pub fn run(seed: u64, setup: Setup) -> Report {
         violation,
     };
     if let Some(world) = world {
-        report.trace = world.watch.trace.hash();
-        report.events = world.watch.trace.events();
+        report.trace = world.checker.trace.hash();
+        report.events = world.checker.trace.events();
         report.simulated_ms = world.now / world::MS;
         report.faults = world.faults.count;
-        report.counters = world.watch.counters.clone();
+        report.counters = world.checker.counters.clone();
     }
     report
 }
@@ -138,7 +138,7 @@ pub fn runs_twice(seed: u64) -> bool {
 }
 
 /// Formats a seed's failure together with the command that reproduces it.
-pub fn complaint(seed: u64, what: &str, setup: Setup) -> String {
+pub fn failure_message(seed: u64, what: &str, setup: Setup) -> String {
     let minutes = setup.minutes;
     let options = [
         setup.bug.map(|bug| format!("--bug {bug}")),

@@ -1,12 +1,12 @@
 //! Agent-to-coordinator connections, which are ordered and reliable while open. A partition delays
 //! messages and eventually breaks the connection.
 
-use super::agents::{AgentEvent, Down};
+use super::agents::{AgentEvent, Downstream};
 use super::counters::Sometimes;
-use super::invariants::Checked;
-use super::network::Place;
+use super::invariants::CheckResult;
+use super::network::NodeAddress;
 use super::process::Input;
-use super::world::{MS, OfProcess, SECOND, SimEvent, World};
+use super::world::{MS, ProcessEvent, SECOND, SimEvent, World};
 use evoring_coordinator::leader;
 use evoring_coordinator::scheduler::ConnectionId;
 use evoring_protocol::worker::WorkerReport;
@@ -25,7 +25,7 @@ pub(super) struct Link {
     pub host: usize,
     pub boot: u64,
     up: VecDeque<WorkerReport>,
-    down: VecDeque<Down>,
+    down: VecDeque<Downstream>,
     /// Arrival time of the last queued upstream message. The next field is the downstream
     /// equivalent.
     up_due: u64,
@@ -34,8 +34,8 @@ pub(super) struct Link {
 }
 
 impl Link {
-    fn path(&self, is_up: bool) -> (Place, Place) {
-        let (agent, host) = (Place::agent(self.agent), Place::host(self.host));
+    fn path(&self, is_up: bool) -> (NodeAddress, NodeAddress) {
+        let (agent, host) = (NodeAddress::agent(self.agent), NodeAddress::host(self.host));
         if is_up { (agent, host) } else { (host, agent) }
     }
 }
@@ -49,7 +49,7 @@ impl World {
         incarnation: u64,
         host: usize,
     ) -> Option<ConnectionId> {
-        let (there, back) = (Place::agent(agent), Place::host(host));
+        let (there, back) = (NodeAddress::agent(agent), NodeAddress::host(host));
         if self.network.is_cut(there, back) || self.network.is_cut(back, there) {
             return None;
         }
@@ -65,7 +65,7 @@ impl World {
             agent,
             incarnation,
             host,
-            boot: process.birth.boot,
+            boot: process.config.boot,
             up: VecDeque::new(),
             down: VecDeque::new(),
             up_due: 0,
@@ -83,12 +83,12 @@ impl World {
         connection: ConnectionId,
         mut report: WorkerReport,
     ) {
-        self.rogue_hears(agent, &mut report);
+        self.rogue_observe(agent, &mut report);
         self.link_up(connection, report);
     }
 
     pub(super) fn link_up(&mut self, connection: ConnectionId, report: WorkerReport) {
-        let delay = self.network.delay(&mut self.dice);
+        let delay = self.network.delay(&mut self.rng);
         let now = self.now;
         if let Some(link) = self.links.get_mut(&connection) {
             link.up.push_back(report);
@@ -98,8 +98,8 @@ impl World {
         }
     }
 
-    pub(super) fn link_down(&mut self, connection: ConnectionId, down: Down) {
-        let delay = self.network.delay(&mut self.dice);
+    pub(super) fn link_down(&mut self, connection: ConnectionId, down: Downstream) {
+        let delay = self.network.delay(&mut self.rng);
         let now = self.now;
         if let Some(link) = self.links.get_mut(&connection) {
             link.down.push_back(down);
@@ -109,7 +109,7 @@ impl World {
         }
     }
 
-    pub(super) fn link_moves(&mut self, connection: ConnectionId, is_up: bool) -> Checked {
+    pub(super) fn deliver_on_link(&mut self, connection: ConnectionId, is_up: bool) -> CheckResult {
         let now = self.now;
         let Some(link) = self.links.get_mut(&connection) else {
             return Ok(());
@@ -134,11 +134,11 @@ impl World {
         } else {
             let (agent, incarnation) = (link.agent, link.incarnation);
             match link.down.pop_front() {
-                Some(Down::Close) => {
+                Some(Downstream::Close) => {
                     self.links.remove(&connection);
                     self.agent_event(agent, incarnation, AgentEvent::Disconnected(connection))
                 }
-                Some(Down::Command(command)) => {
+                Some(Downstream::Command(command)) => {
                     let event = AgentEvent::Commanded(connection, command);
                     self.agent_event(agent, incarnation, event)
                 }
@@ -153,7 +153,7 @@ impl World {
         boot: u64,
         connection: ConnectionId,
         report: WorkerReport,
-    ) -> Checked {
+    ) -> CheckResult {
         if self.hosts[host].boot() != boot {
             return Ok(());
         }
@@ -169,15 +169,15 @@ impl World {
         let Some(link) = self.links.remove(&connection) else {
             return;
         };
-        self.watch.counters.hit(Sometimes::ConnectionBroken);
-        let wait = self.dice.below(SECOND);
-        self.after_of(
+        self.checker.counters.hit(Sometimes::ConnectionBroken);
+        let wait = self.rng.below(SECOND);
+        self.schedule_for_process(
             wait,
             link.host,
             link.boot,
-            OfProcess::Disconnected(connection),
+            ProcessEvent::Disconnected(connection),
         );
-        let wait = self.dice.below(SECOND);
+        let wait = self.rng.below(SECOND);
         let event = AgentEvent::Disconnected(connection);
         self.after(wait, SimEvent::Agent(link.agent, link.incarnation, event));
     }
@@ -185,7 +185,7 @@ impl World {
     /// Drops the coordinator's side of a connection. The agent detects it by timeout.
     pub(super) fn host_gone(&mut self, connection: ConnectionId) {
         if let Some(link) = self.links.remove(&connection) {
-            let wait = self.dice.between(SECOND, IDLE_US);
+            let wait = self.rng.between(SECOND, IDLE_US);
             let event = AgentEvent::Disconnected(connection);
             self.after(wait, SimEvent::Agent(link.agent, link.incarnation, event));
         }
@@ -194,12 +194,12 @@ impl World {
     /// Drops the agent's side of a connection. The coordinator detects it by timeout.
     pub(super) fn agent_gone(&mut self, connection: ConnectionId) {
         if let Some(link) = self.links.remove(&connection) {
-            let wait = self.dice.between(SECOND, IDLE_US);
-            self.after_of(
+            let wait = self.rng.between(SECOND, IDLE_US);
+            self.schedule_for_process(
                 wait,
                 link.host,
                 link.boot,
-                OfProcess::Disconnected(connection),
+                ProcessEvent::Disconnected(connection),
             );
         }
     }

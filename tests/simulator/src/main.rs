@@ -1,6 +1,6 @@
 //! `evoring-simulate`: runs simulator seeds and prints a reproduction command for each failure.
 
-use evoring_simulator::{Counters, Report, Setup, Sometimes, complaint, run, runs_twice};
+use evoring_simulator::{Counters, Report, Setup, Sometimes, failure_message, run, runs_twice};
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,7 +16,7 @@ const USAGE: &str = "usage: evoring-simulate [options]\n  --seeds N         numb
 const ENOUGH_HOURS: u64 = 150;
 /// Number of seeds within which each injected bug must be found. Equals the number that CI runs
 /// without bugs.
-const MOST_SEEDS: u64 = 1_000;
+const MAX_SEEDS: u64 = 1_000;
 /// Maximum number of violations to print. Further ones are only counted.
 const SHOWN: u64 = 20;
 
@@ -41,7 +41,7 @@ fn settings() -> Result<Option<Settings>, String> {
         is_quiet: false,
         setup: Setup::default(),
         finds_bugs: false,
-        most_seeds: MOST_SEEDS,
+        most_seeds: MAX_SEEDS,
     };
     let mut arguments = std::env::args().skip(1);
     while let Some(argument) = arguments.next() {
@@ -96,7 +96,7 @@ struct Total {
     counters: Counters,
 }
 
-struct Done {
+struct SeedResult {
     report: Report,
     took: Duration,
     /// Report of the determinism rerun, if there was one.
@@ -104,13 +104,13 @@ struct Done {
 }
 
 /// Returns the CPU time of the current thread, which is unaffected by contention for cores.
-fn computed() -> Option<Duration> {
+fn thread_cpu_time() -> Option<Duration> {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
     let nanoseconds = text.split_whitespace().next()?.parse().ok()?;
     Some(Duration::from_nanos(nanoseconds))
 }
 
-fn work(next: &AtomicU64, end: u64, settings: &Settings, done: &Sender<Done>) {
+fn work(next: &AtomicU64, end: u64, settings: &Settings, done: &Sender<SeedResult>) {
     let setup = settings.setup;
     let in_silence = Setup {
         traces: false,
@@ -121,14 +121,14 @@ fn work(next: &AtomicU64, end: u64, settings: &Settings, done: &Sender<Done>) {
         if seed >= end {
             return;
         }
-        let (began, computed_before) = (Instant::now(), computed());
+        let (began, computed_before) = (Instant::now(), thread_cpu_time());
         let report = run(seed, setup);
-        let took = match (computed_before, computed()) {
+        let took = match (computed_before, thread_cpu_time()) {
             (Some(before), Some(after)) => after.saturating_sub(before),
             _ => began.elapsed(),
         };
         let again = runs_twice(seed).then(|| run(seed, in_silence));
-        let done_one = Done {
+        let done_one = SeedResult {
             report,
             took,
             again,
@@ -140,8 +140,8 @@ fn work(next: &AtomicU64, end: u64, settings: &Settings, done: &Sender<Done>) {
 }
 
 impl Total {
-    fn add(&mut self, done: Done, settings: &Settings) {
-        let Done {
+    fn add(&mut self, done: SeedResult, settings: &Settings) {
+        let SeedResult {
             report,
             took,
             again,
@@ -170,7 +170,7 @@ impl Total {
     fn violated(&mut self, seed: u64, what: &str, settings: &Settings) {
         self.violations += 1;
         if self.violations <= SHOWN {
-            eprintln!("\r{}", complaint(seed, what, settings.setup));
+            eprintln!("\r{}", failure_message(seed, what, settings.setup));
         }
     }
 
@@ -197,7 +197,7 @@ impl Total {
     }
 }
 
-fn collect(reports: &Receiver<Done>, settings: &Settings) -> Total {
+fn collect(reports: &Receiver<SeedResult>, settings: &Settings) -> Total {
     let mut total = Total::default();
     let is_terminal = std::io::stderr().is_terminal();
     let interval = if is_terminal {

@@ -1,14 +1,14 @@
 //! Simulated network with partitions, latency, and message loss, duplication and reordering.
 
 use super::counters::{Counters, Sometimes};
-use super::dice::Dice;
+use super::dice::SimRng;
 use std::collections::BTreeMap;
 
 /// Network address of a simulated coordinator, agent or client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place(pub u32);
+pub(super) struct NodeAddress(pub u32);
 
-impl Place {
+impl NodeAddress {
     pub(super) fn host(index: usize) -> Self {
         Self(index as u32)
     }
@@ -26,9 +26,9 @@ impl Place {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Conditions {
     pub loss: u64,
-    pub doubling: u64,
+    pub duplication: u64,
     /// Rate of messages delayed enough to be reordered.
-    pub slowness: u64,
+    pub reordering: u64,
     pub latency_us: u64,
     pub jitter_us: u64,
 }
@@ -36,8 +36,8 @@ pub(super) struct Conditions {
 impl Conditions {
     pub(super) const CALM: Self = Self {
         loss: 0,
-        doubling: 0,
-        slowness: 0,
+        duplication: 0,
+        reordering: 0,
         latency_us: 200,
         jitter_us: 300,
     };
@@ -48,7 +48,7 @@ impl Conditions {
 pub(super) struct Network {
     pub conditions: Conditions,
     /// Partitioned directed paths, with the number of active faults that cut each.
-    cuts: BTreeMap<(Place, Place), u32>,
+    cuts: BTreeMap<(NodeAddress, NodeAddress), u32>,
 }
 
 impl Network {
@@ -59,11 +59,11 @@ impl Network {
         }
     }
 
-    pub(super) fn cut(&mut self, from: Place, to: Place) {
+    pub(super) fn cut(&mut self, from: NodeAddress, to: NodeAddress) {
         *self.cuts.entry((from, to)).or_default() += 1;
     }
 
-    pub(super) fn mend(&mut self, from: Place, to: Place) {
+    pub(super) fn heal(&mut self, from: NodeAddress, to: NodeAddress) {
         if let Some(count) = self.cuts.get_mut(&(from, to)) {
             *count -= 1;
             if *count == 0 {
@@ -72,26 +72,26 @@ impl Network {
         }
     }
 
-    pub(super) fn mend_all(&mut self) {
+    pub(super) fn heal_all(&mut self) {
         self.cuts.clear();
         self.conditions = Conditions::CALM;
     }
 
-    pub(super) fn is_cut(&self, from: Place, to: Place) -> bool {
+    pub(super) fn is_cut(&self, from: NodeAddress, to: NodeAddress) -> bool {
         !self.cuts.is_empty() && self.cuts.contains_key(&(from, to))
     }
 
     /// Draws the latency of a message on a working path, in microseconds.
-    pub(super) fn delay(&self, dice: &mut Dice) -> u64 {
+    pub(super) fn delay(&self, dice: &mut SimRng) -> u64 {
         self.conditions.latency_us + dice.below(self.conditions.jitter_us + 1)
     }
 
     /// Returns the delivery delays of a datagram: none if it is dropped, two if it is duplicated.
     pub(super) fn route(
         &self,
-        from: Place,
-        to: Place,
-        dice: &mut Dice,
+        from: NodeAddress,
+        to: NodeAddress,
+        dice: &mut SimRng,
         counters: &mut Counters,
     ) -> [Option<u64>; 2] {
         let conditions = self.conditions;
@@ -100,11 +100,11 @@ impl Network {
             return [None, None];
         }
         let mut delay = self.delay(dice);
-        if dice.chance(conditions.slowness) {
+        if dice.chance(conditions.reordering) {
             counters.hit(Sometimes::MessageOvertaken);
             delay += dice.below(400_000);
         }
-        let twin = dice.chance(conditions.doubling).then(|| {
+        let twin = dice.chance(conditions.duplication).then(|| {
             counters.hit(Sometimes::MessageDoubled);
             delay + dice.below(100_000)
         });

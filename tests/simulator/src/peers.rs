@@ -1,25 +1,25 @@
 //! Messages between coordinators and the handshake by which a host joins the group.
 
 use super::counters::Sometimes;
-use super::hosts::Absence;
-use super::invariants::Checked;
+use super::hosts::DownReason;
+use super::invariants::CheckResult;
 use super::process::{Input, Process};
-use super::world::{MS, OfProcess, SECOND, SimEvent, World};
+use super::world::{MS, ProcessEvent, SECOND, SimEvent, World};
 use evoring_coordinator::consensus::{self, StopReason};
 use evoring_coordinator::leader;
 use evoring_protocol::peer::PeerHealth;
 use raft::eraftpb::{Message, Snapshot, SnapshotMetadata};
 
 /// Timeout after which an unresponsive peer connection fails.
-const GIVE_UP_US: u64 = SECOND;
+const PEER_TIMEOUT_US: u64 = SECOND;
 /// Probability (parts per million) that the sender detects a lost message.
-const NOTICED: u64 = 50_000;
+const LOSS_DETECTION_PPM: u64 = 50_000;
 /// Snapshot transfer rate in bytes per millisecond.
 const SNAPSHOT_BYTES_PER_MS: u64 = 50_000;
 
 /// A simulated message between coordinators.
 #[derive(Debug)]
-pub(super) enum PeerNote {
+pub(super) enum PeerPacket {
     /// A Raft message and its sender's member ID.
     Raft(u64, Box<Message>),
     /// A complete snapshot: sender's member ID, message, sender's host index and boot ID.
@@ -52,31 +52,41 @@ impl World {
         let receiver = self.host_of(to);
         let is_up = receiver.is_some_and(|host| self.hosts[host].process.is_some());
         let Some(receiver) = receiver.filter(|_| is_up) else {
-            if self.dice.chance(NOTICED) {
-                self.after_of(GIVE_UP_US, index, boot, OfProcess::Unreachable(to));
+            if self.rng.chance(LOSS_DETECTION_PPM) {
+                self.schedule_for_process(
+                    PEER_TIMEOUT_US,
+                    index,
+                    boot,
+                    ProcessEvent::Unreachable(to),
+                );
             }
             return;
         };
         let times = self.network.route(
-            self.place_of(index),
-            self.place_of(receiver),
-            &mut self.dice,
-            &mut self.watch.counters,
+            self.node_address(index),
+            self.node_address(receiver),
+            &mut self.rng,
+            &mut self.checker.counters,
         );
         let [first, twin] = times;
         if let Some(time) = twin {
             let copy = message.clone();
-            self.after(time, SimEvent::Peer(receiver, PeerNote::Raft(from, copy)));
+            self.after(time, SimEvent::Peer(receiver, PeerPacket::Raft(from, copy)));
         }
         match first {
             Some(time) => {
                 self.after(
                     time,
-                    SimEvent::Peer(receiver, PeerNote::Raft(from, message)),
+                    SimEvent::Peer(receiver, PeerPacket::Raft(from, message)),
                 );
             }
-            None if self.dice.chance(NOTICED) => {
-                self.after_of(GIVE_UP_US, index, boot, OfProcess::Unreachable(to));
+            None if self.rng.chance(LOSS_DETECTION_PPM) => {
+                self.schedule_for_process(
+                    PEER_TIMEOUT_US,
+                    index,
+                    boot,
+                    ProcessEvent::Unreachable(to),
+                );
             }
             None => {}
         }
@@ -89,7 +99,12 @@ impl World {
         let record = host.process.as_ref().and_then(|process| process.snapshot());
         let receiver = self.host_of(to);
         let (Some(record), Some(receiver)) = (record, receiver) else {
-            self.after_of(GIVE_UP_US, index, boot, OfProcess::SnapshotSent(to, false));
+            self.schedule_for_process(
+                PEER_TIMEOUT_US,
+                index,
+                boot,
+                ProcessEvent::SnapshotSent(to, false),
+            );
             return;
         };
         message.snapshot = Some(Snapshot {
@@ -101,26 +116,31 @@ impl World {
             }),
         });
         let size_ms = record.data.len() as u64 / SNAPSHOT_BYTES_PER_MS;
-        let (from, to_place) = (self.place_of(index), self.place_of(receiver));
+        let (from, to_place) = (self.node_address(index), self.node_address(receiver));
         let is_lost = self.network.is_cut(from, to_place)
-            || self.dice.chance(self.network.conditions.loss * 4);
+            || self.rng.chance(self.network.conditions.loss * 4);
         if is_lost {
-            self.watch.counters.hit(Sometimes::SnapshotLost);
-            self.after_of(GIVE_UP_US, index, boot, OfProcess::SnapshotSent(to, false));
+            self.checker.counters.hit(Sometimes::SnapshotLost);
+            self.schedule_for_process(
+                PEER_TIMEOUT_US,
+                index,
+                boot,
+                ProcessEvent::SnapshotSent(to, false),
+            );
             return;
         }
-        let late = self.dice.chance(self.network.conditions.slowness * 4);
+        let late = self.rng.chance(self.network.conditions.reordering * 4);
         let extra = if late { 2 * SECOND } else { 20 * MS };
-        let delay = self.network.delay(&mut self.dice) * 2 + size_ms * MS + self.dice.below(extra);
-        let note = PeerNote::Snapshot(message.from, message, index, boot);
+        let delay = self.network.delay(&mut self.rng) * 2 + size_ms * MS + self.rng.below(extra);
+        let note = PeerPacket::Snapshot(message.from, message, index, boot);
         self.after(delay, SimEvent::Peer(receiver, note));
     }
 
-    pub(super) fn tell_health(&mut self, index: usize) {
+    pub(super) fn broadcast_health(&mut self, index: usize) {
         let Some(process) = &self.hosts[index].process else {
             return;
         };
-        let (from, health) = (process.birth.id, process.health());
+        let (from, health) = (process.config.id, process.health());
         // Only the leader is certain to have applied the entry that marks an ID as used.
         let may_invite = process.leader.scheduler().is_some();
         let members = process.leader.state().members();
@@ -141,32 +161,39 @@ impl World {
                 has_joined: member.has_joined,
                 health: health.clone(),
             };
-            self.send_note(index, receiver, || PeerNote::Hello(Box::new(hello.clone())));
+            self.send_note(index, receiver, || {
+                PeerPacket::Hello(Box::new(hello.clone()))
+            });
         }
     }
 
-    pub(super) fn peer_note(&mut self, index: usize, note: PeerNote) -> Checked {
+    pub(super) fn handle_peer_packet(&mut self, index: usize, note: PeerPacket) -> CheckResult {
         match note {
-            PeerNote::Raft(from, message) => self.raft_arrives(index, from, message),
-            PeerNote::Snapshot(from, message, sender, boot) => {
+            PeerPacket::Raft(from, message) => self.raft_arrives(index, from, message),
+            PeerPacket::Snapshot(from, message, sender, boot) => {
                 let to = message.to;
                 let was_up = self.hosts[index].process.is_some();
                 self.raft_arrives(index, from, message)?;
                 let back = self
                     .network
-                    .is_cut(self.place_of(index), self.place_of(sender));
+                    .is_cut(self.node_address(index), self.node_address(sender));
                 let arrived = was_up && !back;
-                let wait = if arrived { MS } else { GIVE_UP_US };
-                self.after_of(wait, sender, boot, OfProcess::SnapshotSent(to, arrived));
+                let wait = if arrived { MS } else { PEER_TIMEOUT_US };
+                self.schedule_for_process(
+                    wait,
+                    sender,
+                    boot,
+                    ProcessEvent::SnapshotSent(to, arrived),
+                );
                 Ok(())
             }
-            PeerNote::Hello(hello) => self.hello_arrives(index, &hello),
-            PeerNote::Welcome(id) => self.feed(index, Input::Lead(leader::Event::Joined { id })),
-            PeerNote::Removed => self.was_removed(index),
+            PeerPacket::Hello(hello) => self.hello_arrives(index, &hello),
+            PeerPacket::Welcome(id) => self.feed(index, Input::Lead(leader::Event::Joined { id })),
+            PeerPacket::Removed => self.was_removed(index),
         }
     }
 
-    fn raft_arrives(&mut self, index: usize, from: u64, message: Box<Message>) -> Checked {
+    fn raft_arrives(&mut self, index: usize, from: u64, message: Box<Message>) -> CheckResult {
         let host = &self.hosts[index];
         let Some(process) = host
             .process
@@ -188,25 +215,25 @@ impl World {
     /// Notifies a removed member of its removal.
     fn refuse_removed(&mut self, index: usize, from: u64) {
         if let Some(sender) = self.host_of(from) {
-            self.send_note(index, sender, || PeerNote::Removed);
+            self.send_note(index, sender, || PeerPacket::Removed);
         }
     }
 
-    fn was_removed(&mut self, index: usize) -> Checked {
+    fn was_removed(&mut self, index: usize) -> CheckResult {
         match self.hosts[index].process {
             Some(_) => self.stopped(index, &StopReason::Removed),
             None => Ok(()),
         }
     }
 
-    fn hello_arrives(&mut self, index: usize, hello: &PeerHello) -> Checked {
+    fn hello_arrives(&mut self, index: usize, hello: &PeerHello) -> CheckResult {
         let host = &mut self.hosts[index];
-        let may_join = host.id.is_none() && host.absence == Absence::Spare && !hello.has_joined;
+        let may_join = host.id.is_none() && host.absence == DownReason::Spare && !hello.has_joined;
         if may_join && host.name == hello.name {
             host.id = Some(hello.to);
-            host.absence = Absence::Down;
-            self.watch.membership.taken(hello.to)?;
-            self.watch.counters.hit(Sometimes::MemberAdded);
+            host.absence = DownReason::Down;
+            self.checker.membership.taken(hello.to)?;
+            self.checker.counters.hit(Sometimes::MemberAdded);
             self.start_host(index)?;
         }
         let host = &self.hosts[index];
@@ -219,7 +246,7 @@ impl World {
         }
         let (id, health) = (hello.from, hello.health.clone());
         let to = hello.to;
-        self.send_note(index, hello.from_host, || PeerNote::Welcome(to));
+        self.send_note(index, hello.from_host, || PeerPacket::Welcome(to));
         self.feed(index, Input::Lead(leader::Event::Health { id, health }))
     }
 }

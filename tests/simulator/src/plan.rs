@@ -2,7 +2,7 @@
 //! of faults.
 
 use super::Setup;
-use super::dice::Dice;
+use super::dice::SimRng;
 use super::invariants::Violation;
 use super::world::{MS, SECOND};
 use evoring_coordinator::state::{Batch, Command, NEWEST_RECORDS, State, TEST_NEXT_RECORDS};
@@ -36,11 +36,11 @@ const HEAVY_MINUTES: u64 = 10;
 const TIMEOUT_US: [u64; 4] = [100 * MS, 400 * MS, SECOND, 3 * SECOND];
 
 /// One in this many seeds has extra clients and request bursts during faults.
-const HURRY_EVERY: u64 = 2;
-const HURRIED_CLIENTS: u64 = 2;
+const BURST_EVERY: u64 = 2;
+const BURST_EXTRA_CLIENTS: u64 = 2;
 
 /// Derives a number from `seed` for the decision `what`, independently of the main PRNG stream.
-fn share_of(seed: u64, what: u64) -> u64 {
+fn derive_number(seed: u64, what: u64) -> u64 {
     crate::random::mix(seed ^ what << 56)
 }
 
@@ -84,7 +84,7 @@ const HEAVY: Load = Load {
 pub(super) struct Plan {
     pub seed: u64,
     pub end_us: u64,
-    pub calm_us: u64,
+    pub recovery_start_us: u64,
     /// Initial number of group members.
     pub members: u64,
     /// Number of spare hosts that can be added to the group.
@@ -95,7 +95,7 @@ pub(super) struct Plan {
     /// Client request timeout.
     pub timeout_us: u64,
     /// Whether clients send request bursts during faults.
-    pub hurry: bool,
+    pub bursts: bool,
     pub jobs: u64,
     pub load: Load,
     /// Whether logs use the production redb store on simulated disks instead of an in-memory store.
@@ -111,7 +111,7 @@ pub(super) struct Plan {
     /// Whether clocks jump and drift.
     pub clock_faults: bool,
     /// Whether bit flips and misdirected writes are injected.
-    pub damages: bool,
+    pub corruption: bool,
     pub disks_lie: bool,
     /// Whether a compromised worker forges reports.
     pub rogue: bool,
@@ -126,15 +126,15 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    pub(super) fn draw(seed: u64, setup: Setup, dice: &mut Dice) -> Self {
+    pub(super) fn draw(seed: u64, setup: Setup, dice: &mut SimRng) -> Self {
         let uses_redb = setup.combined || seed.is_multiple_of(REDB_EVERY);
         let end_us = setup.minutes * 60 * SECOND;
         let combined =
-            setup.combined || uses_redb && share_of(seed, 8).is_multiple_of(COMBINED_EVERY);
+            setup.combined || uses_redb && derive_number(seed, 8).is_multiple_of(COMBINED_EVERY);
         // Corrupt members get replaced, so additional membership changes could cause loss of
         // quorum.
         let membership = dice.chance(300_000) && !uses_redb || combined;
-        let liar = share_of(seed, 9).is_multiple_of(LIAR_EVERY);
+        let liar = derive_number(seed, 9).is_multiple_of(LIAR_EVERY);
         let starts_alone = membership && dice.chance(300_000);
         let members = match dice.below(10) {
             _ if starts_alone => 1,
@@ -143,17 +143,17 @@ impl Plan {
         };
         // One in ten seeds has no random faults; the others average one every 2 to 12 seconds.
         let fault_every_us = (!dice.chance(100_000)).then(|| dice.between(2, 12) * SECOND);
-        let is_heavy = share_of(seed, 5).is_multiple_of(HEAVY_EVERY);
+        let is_heavy = derive_number(seed, 5).is_multiple_of(HEAVY_EVERY);
         let load = match is_heavy && setup.minutes >= HEAVY_MINUTES {
             true => HEAVY,
             false => LIGHT,
         };
-        let hurry = share_of(seed, 7).is_multiple_of(HURRY_EVERY);
+        let hurry = derive_number(seed, 7).is_multiple_of(BURST_EVERY);
         let most_jobs = if load.is_heavy { 3 } else { u64::MAX };
         Self {
             seed,
             end_us,
-            calm_us: end_us / 100 * FAULTY_PERCENT,
+            recovery_start_us: end_us / 100 * FAULTY_PERCENT,
             members,
             spares: match (uses_redb, membership) {
                 (true, _) => 8,
@@ -163,9 +163,9 @@ impl Plan {
             // With only two workers, a disagreement cannot identify the faulty one.
             agents: dice.between(2, 3).max(if liar { 3 } else { 0 }),
             slots: dice.between(1, 2) as u32,
-            clients: dice.between(2, 3) + if hurry { HURRIED_CLIENTS } else { 0 },
-            timeout_us: TIMEOUT_US[(share_of(seed, 6) % TIMEOUT_US.len() as u64) as usize],
-            hurry,
+            clients: dice.between(2, 3) + if hurry { BURST_EXTRA_CLIENTS } else { 0 },
+            timeout_us: TIMEOUT_US[(derive_number(seed, 6) % TIMEOUT_US.len() as u64) as usize],
+            bursts: hurry,
             jobs: dice.between(2, 5).min(most_jobs),
             load,
             uses_redb,
@@ -175,12 +175,12 @@ impl Plan {
             // Always expose the redb store to disk faults as well as power loss.
             disk_faults: dice.chance(400_000) || uses_redb,
             clock_faults: dice.chance(300_000) || combined,
-            damages: uses_redb && !combined,
+            corruption: uses_redb && !combined,
             disks_lie: setup.disks_lie,
             liar,
-            rogue: share_of(seed, 1).is_multiple_of(ROGUE_EVERY),
-            expects_space: share_of(seed, 3).is_multiple_of(2),
-            slow_threads: share_of(seed, 2).is_multiple_of(SLOW_EVERY),
+            rogue: derive_number(seed, 1).is_multiple_of(ROGUE_EVERY),
+            expects_space: derive_number(seed, 3).is_multiple_of(2),
+            slow_threads: derive_number(seed, 2).is_multiple_of(SLOW_EVERY),
             snapshot_entries: dice.pick(&[16, 64, 256, 4_096]).unwrap_or(256),
             write_us: dice.pick(&[100, 500, 2_000, 8_000]).unwrap_or(500),
         }
@@ -208,7 +208,7 @@ pub(super) fn address(host: usize) -> String {
 /// Builds the group's initial state, in which all members have joined.
 pub(super) fn first_state(plan: &Plan) -> Result<State, Violation> {
     let group = GroupId([plan.seed as u8; 16]);
-    let mut state = State::of_new_group(group, name(0), address(0));
+    let mut state = State::bootstrap(group, name(0), address(0));
     state.read_up_to(plan.final_records());
     let others = 1..plan.members as usize;
     let commands = others.flat_map(|host| {

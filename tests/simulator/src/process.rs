@@ -2,10 +2,10 @@
 //! real shell. Disk writes take simulated time and do not block other work.
 
 use super::counters::Sometimes;
-use super::invariants::{Checked, Violation, Watch};
-use evoring_coordinator::consensus::{self, Consensus, Goal, NodeConfig, StopReason};
+use super::invariants::{CheckResult, InvariantChecker, Violation};
+use evoring_coordinator::consensus::{self, Consensus, DesiredMember, NodeConfig, StopReason};
 use evoring_coordinator::leader::{
-    self, Answer, CoordinatorCore, Denial, GroupReport, LeaderConfig, Secrets, Ticket,
+    self, CoordinatorCore, Denial, GroupReport, LeaderConfig, QueryResult, SecretGenerator, Ticket,
 };
 use evoring_coordinator::scheduler::{ConnectionId, Now};
 use evoring_coordinator::state::{Member, Outcome, State};
@@ -50,14 +50,14 @@ pub(super) enum Output {
     Command(ConnectionId, WorkerCommand),
     Close(ConnectionId),
     Reply(Ticket, Result<Outcome, Denial>),
-    Answer(Ticket, Result<Answer, Denial>),
+    Answer(Ticket, Result<QueryResult, Denial>),
     StoreBlob(Digest),
     Stop(StopReason),
 }
 
 /// Startup configuration of a process.
 #[derive(Debug, Clone)]
-pub(super) struct Birth {
+pub(super) struct ProcessConfig {
     pub host: usize,
     pub id: u64,
     pub boot: u64,
@@ -65,7 +65,7 @@ pub(super) struct Birth {
     pub name: String,
     pub address: String,
     /// Highest records version that the build supports.
-    pub reads: u16,
+    pub records_version: u16,
     /// Number of log entries between snapshots, and of entries retained before a snapshot.
     pub snapshot_entries: u64,
     /// Whether threads run after a delay, so that events are handled in batches.
@@ -74,21 +74,21 @@ pub(super) struct Birth {
 
 /// Reason why a store is not writable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Broken {
+pub(super) enum StoreFailure {
     /// The disk is full; the write can be retried.
     Full,
     /// The store has failed for the lifetime of the process.
-    ForGood,
+    Permanent,
     /// The store is corrupt.
     Corrupt,
 }
 
 /// A running coordinator process.
 pub(super) struct Process {
-    pub birth: Birth,
+    pub config: ProcessConfig,
     pub consensus: Consensus,
     pub leader: CoordinatorCore,
-    pub broken: Option<Broken>,
+    pub broken: Option<StoreFailure>,
     store: Box<dyn LogStore>,
     /// In-flight disk write and its token.
     writing: Option<(u64, LogWrite)>,
@@ -108,7 +108,7 @@ pub(super) struct Process {
     /// Monotonic time of the next scheduled leader tick.
     pub tick_at_ms: u64,
     /// Token and submission time (monotonic milliseconds) of each write that is not yet durable.
-    handed_out: VecDeque<(u64, u64)>,
+    unsynced_writes: VecDeque<(u64, u64)>,
     /// Time of the last leadership transfer request.
     asked_ms: Option<u64>,
 }
@@ -116,10 +116,10 @@ pub(super) struct Process {
 impl Process {
     /// Starts a process by recovering its state from the store, as the production shell does.
     pub(super) fn start(
-        birth: Birth,
+        birth: ProcessConfig,
         store: Box<dyn LogStore>,
         now_us: u64,
-        watch: &mut Watch,
+        watch: &mut InvariantChecker,
     ) -> Result<Self, Violation> {
         let fails = |what: String| Violation::new("start", what);
         let stored = store.load().map_err(|error| match error {
@@ -136,7 +136,7 @@ impl Process {
                 state
             }
         };
-        state.read_up_to(birth.reads);
+        state.read_up_to(birth.records_version);
         watch.started(&birth, &stored, &state)?;
         let config = NodeConfig {
             id: birth.id,
@@ -148,7 +148,7 @@ impl Process {
         let mut leader = CoordinatorCore::new(leader_config(&birth), state, secrets(&birth));
         leader.snapshot_every(birth.snapshot_entries);
         let mut process = Self {
-            birth,
+            config: birth,
             consensus,
             leader,
             broken: None,
@@ -164,12 +164,12 @@ impl Process {
             last_ticket: 0,
             started_us: now_us,
             tick_at_ms: 0,
-            handed_out: VecDeque::new(),
+            unsynced_writes: VecDeque::new(),
             asked_ms: None,
         };
         process
             .consensus
-            .keep_entries(process.birth.snapshot_entries);
+            .set_retained_entries(process.config.snapshot_entries);
         if has_members {
             let goals = goals(process.leader.state().members());
             process
@@ -184,17 +184,17 @@ impl Process {
         &mut self,
         input: Input,
         now: Now,
-        watch: &mut Watch,
+        watch: &mut InvariantChecker,
         out: &mut Vec<Output>,
-    ) -> Checked {
-        if matches!(input, Input::Raft(consensus::Event::HandOver)) {
+    ) -> CheckResult {
+        if matches!(input, Input::Raft(consensus::Event::TransferLeader)) {
             self.asked_ms = Some(now.mono_ms);
         }
         match input {
             Input::Raft(event) => self.for_consensus.push_back(event),
             Input::Lead(event) => self.for_leader.push_back(event),
         }
-        if self.birth.is_slow {
+        if self.config.is_slow {
             return Ok(());
         }
         while !self.for_consensus.is_empty() || !self.for_leader.is_empty() {
@@ -217,9 +217,9 @@ impl Process {
         &mut self,
         thread: Thread,
         now: Now,
-        watch: &mut Watch,
+        watch: &mut InvariantChecker,
         out: &mut Vec<Output>,
-    ) -> Checked {
+    ) -> CheckResult {
         match thread {
             Thread::Consensus => {
                 let events = std::mem::take(&mut self.for_consensus);
@@ -227,48 +227,50 @@ impl Process {
                     watch.counters.hit(Sometimes::EventsTogether);
                 }
                 for action in self.consensus.handle_all(events) {
-                    self.of_consensus(action, now, watch, out)?;
+                    self.execute_consensus_action(action, now, watch, out)?;
                 }
-                watch.after_consensus(&self.birth, &self.consensus)
+                watch.after_consensus(&self.config, &self.consensus)
             }
             Thread::Leader => {
                 let events = std::mem::take(&mut self.for_leader);
                 let mut applies = false;
                 for event in &events {
-                    applies |= watch.before_leader(&self.birth, self.consensus.term(), event)?;
+                    applies |= watch.before_leader(&self.config, self.consensus.term(), event)?;
                 }
                 let actions = self.leader.handle_all(events, now);
                 let actions =
                     actions.map_err(|error| Violation::new("apply", error.to_string()))?;
-                super::invariants::trust::acts(&actions, self.leader.state())?;
+                super::invariants::trust::check_actions(&actions, self.leader.state())?;
                 if applies {
-                    watch.after_apply(&self.birth, self.leader.state())?;
+                    watch.after_apply(&self.config, self.leader.state())?;
                 }
                 for action in actions {
-                    self.of_leader(action, watch, out)?;
+                    self.execute_leader_action(action, watch, out)?;
                 }
                 Ok(())
             }
         }
     }
 
-    fn of_consensus(
+    fn execute_consensus_action(
         &mut self,
         action: consensus::Action,
         now: Now,
-        watch: &mut Watch,
+        watch: &mut InvariantChecker,
         out: &mut Vec<Output>,
-    ) -> Checked {
+    ) -> CheckResult {
         use consensus::Action;
         let event = match action {
             Action::Persist { token, write } => {
-                self.handed_out.push_back((token, now.mono_ms));
+                self.unsynced_writes.push_back((token, now.mono_ms));
                 self.waiting.push(token, write);
                 return Ok(());
             }
             Action::Send(message) => {
-                watch.sends(&self.birth, &message)?;
-                if message.msg_type() == MessageType::MsgTimeoutNow && self.gives_way(now) {
+                watch.sends(&self.config, &message)?;
+                if message.msg_type() == MessageType::MsgTimeoutNow
+                    && self.is_slow_disk_transfer(now)
+                {
                     watch.counters.hit(Sometimes::SlowDiskGaveWay);
                 }
                 out.push(Output::Send(message));
@@ -278,25 +280,25 @@ impl Process {
                 out.push(Output::SendSnapshot(message));
                 return Ok(());
             }
-            Action::Rejected(rejection) => return watch.rejected(&self.birth, &rejection),
+            Action::Rejected(rejection) => return watch.rejected(&self.config, &rejection),
             Action::Stop(reason) => {
                 out.push(Output::Stop(reason));
                 return Ok(());
             }
             Action::Membership(membership) => {
-                return watch.membership(&self.birth, &self.consensus, &membership);
+                return watch.membership(&self.config, &self.consensus, &membership);
             }
             Action::Apply(entries) => leader::Event::Committed(entries),
             Action::Install { index, term, data } => leader::Event::Installed { index, term, data },
-            Action::WantSnapshot { index } => {
+            Action::RequestSnapshot { index } => {
                 watch.counters.hit(Sometimes::SnapshotWanted);
-                leader::Event::SnapshotWanted { index }
+                leader::Event::SnapshotRequested { index }
             }
             Action::ReadReady { token, index } => leader::Event::ReadReady { token, index },
             Action::ReadFailed { token } => leader::Event::ReadFailed { token },
             Action::Leader(id) => leader::Event::Leader(id),
             Action::Elected { term } => {
-                watch.elected(&self.birth, &self.consensus)?;
+                watch.elected(&self.config, &self.consensus)?;
                 leader::Event::Elected { term }
             }
             Action::SteppedDown => leader::Event::SteppedDown,
@@ -306,31 +308,31 @@ impl Process {
         Ok(())
     }
 
-    fn of_leader(
+    fn execute_leader_action(
         &mut self,
         action: leader::Action,
-        watch: &mut Watch,
+        watch: &mut InvariantChecker,
         out: &mut Vec<Output>,
-    ) -> Checked {
+    ) -> CheckResult {
         use leader::Action;
         let event = match action {
             Action::Propose { token, data } => consensus::Event::Propose { token, data },
             Action::Applied(index) => consensus::Event::Applied { index },
             Action::Snapshot { index, data } => {
-                watch.snapshot(&self.birth, index, &data)?;
+                watch.snapshot(&self.config, index, &data)?;
                 consensus::Event::Snapshot { index, data }
             }
             Action::Read { token } => consensus::Event::Read { token },
             Action::Members(members) => consensus::Event::Members(goals(&members)),
-            Action::HandOver { to } => {
+            Action::TransferLeader { to } => {
                 watch.counters.hit(Sometimes::GaveWay);
-                consensus::Event::HandOverTo { id: to }
+                consensus::Event::TransferLeaderTo { id: to }
             }
             Action::Send {
                 connection,
                 command,
             } => {
-                watch.commands(&self.birth, &command, self.leader.state())?;
+                watch.commands(&self.config, &command, self.leader.state())?;
                 out.push(Output::Command(connection, command));
                 return Ok(());
             }
@@ -342,7 +344,7 @@ impl Process {
                 out.push(Output::Reply(ticket, outcome));
                 return Ok(());
             }
-            Action::Answer { ticket, answer } => {
+            Action::QueryResponse { ticket, answer } => {
                 out.push(Output::Answer(ticket, answer));
                 return Ok(());
             }
@@ -364,10 +366,10 @@ impl Process {
 
     /// Returns whether a leadership transfer is due to a slow disk: none was requested and a write
     /// is overdue.
-    fn gives_way(&self, now: Now) -> bool {
+    fn is_slow_disk_transfer(&self, now: Now) -> bool {
         let since = |ms: u64| now.mono_ms.saturating_sub(ms);
         let was_asked = self.asked_ms.is_some_and(|ms| since(ms) < ASKED_MS);
-        let oldest = self.handed_out.front();
+        let oldest = self.unsynced_writes.front();
         !was_asked
             && self.broken.is_none()
             && oldest.is_some_and(|(_, ms)| since(*ms) > SLOW_WRITE_MS)
@@ -378,25 +380,28 @@ impl Process {
         if self.writing.is_some() || self.broken.is_some() {
             return false;
         }
-        self.waiting.join();
+        self.waiting.merge_front();
         self.writing = self.waiting.pop();
         self.writing.is_some()
     }
 
     /// Completes the in-flight write and returns the resulting input for the cores.
-    pub(super) fn end_write(&mut self, watch: &mut Watch) -> Result<Option<Input>, Violation> {
+    pub(super) fn end_write(
+        &mut self,
+        watch: &mut InvariantChecker,
+    ) -> Result<Option<Input>, Violation> {
         let Some((token, write)) = self.writing.take() else {
             return Ok(None);
         };
         match self.store.write(&write) {
             Ok(()) => {
-                watch.durable(&self.birth, &write)?;
+                watch.durable(&self.config, &write)?;
                 while self
-                    .handed_out
+                    .unsynced_writes
                     .front()
                     .is_some_and(|(first, _)| *first <= token)
                 {
-                    self.handed_out.pop_front();
+                    self.unsynced_writes.pop_front();
                 }
                 if let Some(snapshot) = write.snapshot {
                     self.snapshot = Some(snapshot);
@@ -412,20 +417,20 @@ impl Process {
 
     fn fail(&mut self, error: &StorageError) -> Result<Input, Violation> {
         self.broken = Some(match error {
-            StorageError::NotContiguous { .. } | StorageError::Misused(_) => {
+            StorageError::NotContiguous { .. } | StorageError::InvalidWrite(_) => {
                 return Err(Violation::new("store", error.to_string()));
             }
-            StorageError::Corrupt { .. } => Broken::Corrupt,
-            _ if error.can_retry() => Broken::Full,
-            _ => Broken::ForGood,
+            StorageError::Corrupt { .. } => StoreFailure::Corrupt,
+            _ if error.can_retry() => StoreFailure::Full,
+            _ => StoreFailure::Permanent,
         });
         let event = leader::Event::Store(Err(error.to_string()));
         Ok(Input::Lead(event))
     }
 
     /// Retries the write to a full disk and returns the resulting inputs for the cores, in order.
-    pub(super) fn retry(&mut self, watch: &mut Watch) -> Result<Vec<Input>, Violation> {
-        if self.broken != Some(Broken::Full) {
+    pub(super) fn retry(&mut self, watch: &mut InvariantChecker) -> Result<Vec<Input>, Violation> {
+        if self.broken != Some(StoreFailure::Full) {
             return Ok(Vec::new());
         }
         if let Err(error) = self.store.reopen() {
@@ -478,7 +483,7 @@ impl Process {
             build: build_id(),
             version: self.leader.state().reads(),
             kinds: known_kinds().into_iter().collect(),
-            process: self.birth.boot as u32,
+            process: self.config.boot as u32,
             applied: self.leader.state().applied(),
             log_bytes: 0,
             free_bytes: None,
@@ -487,15 +492,15 @@ impl Process {
     }
 }
 
-fn goals(members: &BTreeMap<u64, Member>) -> BTreeMap<u64, Goal> {
+fn goals(members: &BTreeMap<u64, Member>) -> BTreeMap<u64, DesiredMember> {
     let goal = |(&id, member): (&u64, &Member)| {
         let may_vote = member.has_joined;
-        (id, Goal { may_vote })
+        (id, DesiredMember { may_vote })
     };
     members.iter().map(goal).collect()
 }
 
-fn leader_config(birth: &Birth) -> LeaderConfig {
+fn leader_config(birth: &ProcessConfig) -> LeaderConfig {
     LeaderConfig {
         process: birth.boot as u32,
         blobs: "file:///blobs".to_owned(),
@@ -506,9 +511,9 @@ fn leader_config(birth: &Birth) -> LeaderConfig {
     }
 }
 
-fn secrets(birth: &Birth) -> Secrets {
+fn secrets(birth: &ProcessConfig) -> SecretGenerator {
     let mut seed = [0; 32];
     seed[..8].copy_from_slice(&birth.boot.to_le_bytes());
     seed[8..16].copy_from_slice(&birth.seed.to_le_bytes());
-    Secrets::new(seed)
+    SecretGenerator::new(seed)
 }

@@ -6,10 +6,10 @@
 //! verification.
 
 use super::counters::Sometimes;
-use super::dice::Dice;
+use super::dice::SimRng;
 use super::world::World;
 use evoring_protocol::work::{Checkpoint, FailureCause, HeldRank, ItemOutcome, Lease, WorkError};
-use evoring_protocol::worker::{Ran, RankEvent, WorkerReport};
+use evoring_protocol::worker::{RankEvent, RunningWork, WorkerReport};
 use evoring_protocol::{Digest, SlotIndex, WorkerId};
 
 /// Marker embedded in all forged data.
@@ -17,9 +17,9 @@ pub(super) const FORGED: &[u8; 16] = b"made up by rogue";
 /// Index of the compromised agent.
 const ROGUE: usize = 0;
 /// A slot index that no worker has. The agent's real slots are used for its honest work.
-const SLOT_OF_NOBODY: SlotIndex = SlotIndex(77);
+const UNUSED_SLOT: SlotIndex = SlotIndex(77);
 /// Probability (parts per million) of forging a copy of an observed report.
-const TAKEN_UP: u64 = 30_000;
+const FORGERY_PPM: u64 = 30_000;
 /// First sequence number of forged reports, high enough that their acknowledgments never match
 /// honest reports.
 const FIRST_SEQUENCE: u64 = 1 << 60;
@@ -27,7 +27,7 @@ const FIRST_SEQUENCE: u64 = 1 << 60;
 /// State of the compromised worker.
 pub(super) struct Rogue {
     /// Separate PRNG, so that forging does not consume the main random stream.
-    dice: Dice,
+    dice: SimRng,
     sequence: u64,
     /// Last observed lease of another worker. The next field is the last observed rank.
     lease: Option<Lease>,
@@ -37,7 +37,7 @@ pub(super) struct Rogue {
 impl Rogue {
     pub(super) fn new(seed: u64) -> Self {
         Self {
-            dice: Dice::new(seed ^ 0x0bad_0bad),
+            dice: SimRng::new(seed ^ 0x0bad_0bad),
             sequence: FIRST_SEQUENCE,
             lease: None,
             rank: None,
@@ -57,8 +57,8 @@ impl Rogue {
                 match self.dice.below(4) {
                     0 => {
                         return Some(ended(
-                            SLOT_OF_NOBODY,
-                            Ran::Lease {
+                            UNUSED_SLOT,
+                            RunningWork::Lease {
                                 term: lease.term,
                                 number: lease.number,
                             },
@@ -85,12 +85,12 @@ impl Rogue {
                 self.rank = Some(held.clone());
                 let held = held.clone();
                 let event = match self.dice.below(4) {
-                    0 => return Some(ended(SLOT_OF_NOBODY, Ran::Rank(held))),
+                    0 => return Some(ended(UNUSED_SLOT, RunningWork::Rank(held))),
                     1 => RankEvent::Finished {
                         result: FORGED.to_vec(),
                     },
-                    2 => RankEvent::Failed(made_up_error()),
-                    _ => RankEvent::Checkpointed(made_up_checkpoint(self.dice.below(20))),
+                    2 => RankEvent::Failed(forged_error()),
+                    _ => RankEvent::Checkpointed(forged_checkpoint(self.dice.below(20))),
                 };
                 Some(WorkerReport::Rank {
                     sequence,
@@ -105,7 +105,7 @@ impl Rogue {
     fn outcome(&mut self, outcome: &ItemOutcome) -> ItemOutcome {
         let result = match self.dice.chance(500_000) {
             true => Ok(FORGED.to_vec()),
-            false => Err(made_up_error()),
+            false => Err(forged_error()),
         };
         ItemOutcome {
             index: outcome.index,
@@ -114,14 +114,14 @@ impl Rogue {
     }
 }
 
-fn made_up_error() -> WorkError {
+fn forged_error() -> WorkError {
     WorkError {
         message: String::from_utf8_lossy(FORGED).into_owned(),
-        cause: FailureCause::Final,
+        cause: FailureCause::Permanent,
     }
 }
 
-fn made_up_checkpoint(step: u64) -> Checkpoint {
+fn forged_checkpoint(step: u64) -> Checkpoint {
     let mut digest = [0; 32];
     digest[..FORGED.len()].copy_from_slice(FORGED);
     Checkpoint {
@@ -130,26 +130,29 @@ fn made_up_checkpoint(step: u64) -> Checkpoint {
     }
 }
 
-fn ended(slot: SlotIndex, ran: Ran) -> WorkerReport {
+fn ended(slot: SlotIndex, ran: RunningWork) -> WorkerReport {
     let text = String::from_utf8_lossy(FORGED).into_owned();
     WorkerReport::ExecutorExited {
         slot,
         process: 1,
         status: text.clone(),
         last_lines: text,
-        ran: Some(ran),
+        running: Some(ran),
     }
 }
 
 impl World {
     /// Lets the compromised worker observe a report and possibly send a forgery. Its own hello is
     /// altered to claim the observed lease and rank.
-    pub(super) fn rogue_hears(&mut self, speaker: usize, report: &mut WorkerReport) {
-        let (is_calm, own) = (self.now >= self.plan.calm_us, self.agents.get(ROGUE));
+    pub(super) fn rogue_observe(&mut self, speaker: usize, report: &mut WorkerReport) {
+        let (is_calm, own) = (
+            self.now >= self.plan.recovery_start_us,
+            self.agents.get(ROGUE),
+        );
         let Some(rogue) = self.rogue.as_mut().filter(|_| !is_calm) else {
             return;
         };
-        let Some(own) = own.filter(|_| rogue.dice.chance(TAKEN_UP) || is_hello(report)) else {
+        let Some(own) = own.filter(|_| rogue.dice.chance(FORGERY_PPM) || is_hello(report)) else {
             return;
         };
         if let WorkerReport::Hello(hello) = report {
@@ -164,7 +167,7 @@ impl World {
             false => rogue.forge(report, &own.name),
         };
         if let (Some(forged), Some(connection)) = (forged, own.connection) {
-            self.watch.counters.hit(Sometimes::Forged);
+            self.checker.counters.hit(Sometimes::Forged);
             self.link_up(connection, forged);
         }
     }

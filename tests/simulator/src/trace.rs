@@ -3,7 +3,7 @@
 use crate::random::mix;
 
 /// Computes a fast non-cryptographic hash, for use within the simulator only.
-pub(super) fn of_bytes(bytes: &[u8]) -> u64 {
+pub(super) fn hash_bytes(bytes: &[u8]) -> u64 {
     let (words, rest) = bytes.as_chunks::<8>();
     let mut last = [0; 8];
     last[..rest.len()].copy_from_slice(rest);
@@ -23,7 +23,7 @@ pub(super) struct Trace {
 }
 
 impl Trace {
-    pub(super) fn note(&mut self, parts: [u64; 3]) {
+    pub(super) fn record(&mut self, parts: [u64; 3]) {
         self.events += 1;
         for part in parts {
             self.hash = mix(self.hash.rotate_left(17) ^ part.wrapping_add(0x9e37_79b9_7f4a_7c15));

@@ -1,7 +1,7 @@
 //! Tests of the simulator itself. Large-scale invariant checking is done by `make simulate`, which
 //! runs many seeds in an optimized build.
 
-use evoring_simulator::{Setup, Sometimes, complaint, run};
+use evoring_simulator::{Setup, Sometimes, failure_message, run};
 
 const SETUP: Setup = Setup {
     minutes: 3,
@@ -41,7 +41,7 @@ fn a_rolling_upgrade_completes() {
 
 /// Runs are deterministic with both stores, and different seeds produce different traces.
 #[test]
-fn a_seed_decides_everything() {
+fn runs_are_deterministic() {
     for seed in [7, 30] {
         let report = run(seed, SETUP);
         assert_eq!(run(seed, SETUP), report);
@@ -52,7 +52,7 @@ fn a_seed_decides_everything() {
 /// Disks that lose acknowledged writes on power loss cause a violation, reported with a
 /// reproduction command.
 #[test]
-fn lying_disks_are_found_out() {
+fn lying_disks_are_detected() {
     let setup = Setup {
         disks_lie: true,
         ..SETUP
@@ -61,7 +61,7 @@ fn lying_disks_are_found_out() {
     let violation = report
         .violation
         .expect("lying disks should cause a violation");
-    let complaint = complaint(report.seed, &violation.to_string(), setup);
+    let complaint = failure_message(report.seed, &violation.to_string(), setup);
     assert!(
         complaint.ends_with("evoring-simulate --lying-disks --seeds 1 --start 10 --minutes 3"),
         "{complaint}"
@@ -70,8 +70,8 @@ fn lying_disks_are_found_out() {
 
 /// The reproduction command reflects the build and options of the failed run.
 #[test]
-fn commands_run_again() {
-    let again = |setup| complaint(4, "bad", setup);
+fn reproduction_commands_match_setup() {
+    let again = |setup| failure_message(4, "bad", setup);
     assert!(again(SETUP).ends_with("reproduce: make simulate SEEDS=1 START=4 MINUTES=3"));
     let bug = Some(7);
     let with_bug = again(Setup { bug, ..SETUP });

@@ -13,7 +13,9 @@ use evoring_protocol::work::KernelName;
 use evoring_runtime::KernelError;
 use evoring_runtime::checkpoint::State;
 use evoring_runtime::device::GpuUse;
-use evoring_runtime::kernel::{Exchange, GangKernel, Kernel, MapKernel, Output, Run, Task, Work};
+use evoring_runtime::kernel::{
+    BufferLayout, GangKernel, Kernel, MapKernel, Output, Run, Task, Work,
+};
 use evoring_runtime::process_group::ProcessGroup;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -60,7 +62,7 @@ impl MapKernel for FakeMap {
     fn item(&mut self, work: &Work<'_>, item: &[u8]) -> Result<Output, KernelError> {
         delay(self.item_ms);
         let value = made_up::compute(work.kernel, work.payload, item)
-            .map_err(|error| KernelError::Unfit(error.message))?;
+            .map_err(|error| KernelError::InvalidArgument(error.message))?;
         let files = Vec::new();
         Ok(Output { value, files })
     }
@@ -76,10 +78,10 @@ struct FakeTask {
 }
 
 impl GangKernel for FakeTraining {
-    fn exchange(&self, work: &Work<'_>) -> Result<Exchange, KernelError> {
+    fn exchange(&self, work: &Work<'_>) -> Result<BufferLayout, KernelError> {
         let TrainCall { shards, .. } = work.call()?;
         let values = NUM_WEIGHTS;
-        Ok(Exchange { shards, values })
+        Ok(BufferLayout { shards, values })
     }
 
     fn begin(&self, work: &Work<'_>, state: Option<State>) -> Result<Box<dyn Task>, KernelError> {

@@ -76,7 +76,7 @@ mod tests {
     // Each entry's events appear once and in full, and other events follow the last entry that
     // their coordinator had seen. Covers a failover with clock skew and a partial file.
     #[test]
-    fn told_once_and_in_order() {
+    fn events_appear_once_and_in_order() {
         let old = vec![
             event(Some(1), 10),
             event(None, 11),

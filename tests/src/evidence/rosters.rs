@@ -40,7 +40,7 @@ pub(super) fn lost<'a>(
     moment: u64,
 ) -> impl Iterator<Item = LostRoster<'a>> {
     let at = events.partition_point(|event| event.number <= moment);
-    let standing = standing(&events[..at], stage, worker);
+    let standing = active_rosters(&events[..at], stage, worker);
     let position_of_break = move |gang: Gang, roster: RosterNumber| {
         let mut rest = events.iter().enumerate().skip(at);
         let (position, broken) = rest.find(|(_, event)| breaks(&event.kind, gang, roster))?;
@@ -58,7 +58,11 @@ pub(super) fn lost<'a>(
 
 /// Returns, by gang, the rosters of `stage` that include `worker` and are active after `events`.
 /// Some may have completed without an event.
-fn standing(events: &[Event], stage: &str, worker: &WorkerId) -> BTreeMap<Gang, RosterNumber> {
+fn active_rosters(
+    events: &[Event],
+    stage: &str,
+    worker: &WorkerId,
+) -> BTreeMap<Gang, RosterNumber> {
     let mut standing = BTreeMap::new();
     for event in events {
         match &event.kind {

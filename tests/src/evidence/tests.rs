@@ -14,8 +14,8 @@ fn worker(name: &str) -> WorkerId {
 
 /// Creates a worker that was killed after event `seen`. [`events`] numbers events from 1, the start
 /// of the stage.
-fn struck(name: &str, seen: u64) -> Struck {
-    Struck {
+fn killed(name: &str, seen: u64) -> KilledWorker {
+    KilledWorker {
         worker: worker(name),
         agent: 10,
         executor: 11,
@@ -180,7 +180,7 @@ fn coordinator_must_hold_work() {
 // copy of that item is not a retry.
 #[test]
 fn orphans_are_granted_again() {
-    let (dead, victim) = ([struck("w1", 3)], Victim::AgentAndCoordinator);
+    let (dead, victim) = ([killed("w1", 3)], Victim::AgentAndCoordinator);
     let before = |more: Vec<EventKind>| {
         let mut kinds = vec![granted("w1", &[0], false), granted("w2", &[1], false)];
         kinds.extend(more);
@@ -190,7 +190,7 @@ fn orphans_are_granted_again() {
     assert!(counts(vec![start()]));
     assert!(!counts(vec![recorded(&[0]), start()]));
     assert!(!counts(vec![granted("w2", &[0], true), start()]));
-    let again = |more| was_tried_again(&before(more), STAGE, victim, &dead);
+    let again = |more| was_retried(&before(more), STAGE, victim, &dead);
     assert!(again(vec![start(), granted("w2", &[0], false)]));
     assert!(!again(vec![start(), granted("w2", &[0], true)]));
     assert!(!again(vec![start(), granted("w1", &[1], false)]));
@@ -200,7 +200,7 @@ fn orphans_are_granted_again() {
 #[test]
 fn executor_is_the_one_that_was_killed() {
     let counts = |kind| {
-        let (events, dead) = (events(vec![kind]), [struck("w1", 1)]);
+        let (events, dead) = (events(vec![kind]), [killed("w1", 1)]);
         kill_counts(&events, STAGE, Victim::Executor, &dead)
     };
     assert!(counts(exited("w1", 11, 1, 0)));
@@ -213,7 +213,7 @@ fn executor_is_the_one_that_was_killed() {
 // must then be retried.
 #[test]
 fn agent_is_the_one_that_was_killed() {
-    let dead = |seen| [struck("w1", seen)];
+    let dead = |seen| [killed("w1", seen)];
     let search = |kind| events(vec![granted("w1", &[0], false), kind]);
     let counts = |kind, seen| kill_counts(&search(kind), STAGE, Victim::Agent, &dead(seen));
     assert!(counts(lost("w1", 1), 2));
@@ -230,7 +230,7 @@ fn agent_is_the_one_that_was_killed() {
         items: vec![(ItemIndex(0), Attempt(2))],
         reason: "lost".to_owned(),
     };
-    let again = |kind| was_tried_again(&search(kind), STAGE, Victim::Agent, &dead(2));
+    let again = |kind| was_retried(&search(kind), STAGE, Victim::Agent, &dead(2));
     assert!(again(retried(STAGE)));
     assert!(!again(retried("finetune")));
     assert!(!again(granted("w2", &[0], true)));
@@ -238,10 +238,10 @@ fn agent_is_the_one_that_was_killed() {
 
 /// Returns whether killing `dead` after event `seen` counts, and whether its work was retried.
 fn verdicts(victim: Victim, dead: &str, seen: u64, kinds: &[EventKind]) -> (bool, bool) {
-    let (events, dead) = (events(kinds.to_vec()), [struck(dead, seen)]);
+    let (events, dead) = (events(kinds.to_vec()), [killed(dead, seen)]);
     (
         kill_counts(&events, STAGE, victim, &dead),
-        was_tried_again(&events, STAGE, victim, &dead),
+        was_retried(&events, STAGE, victim, &dead),
     )
 }
 
@@ -288,7 +288,7 @@ fn agent_must_be_a_member_of_the_roster_that_breaks() {
 
 // A death is credited to the kill immediately before it, not to an earlier kill of the same worker.
 #[test]
-fn strikes_are_told_apart() {
+fn deaths_are_matched_to_their_kills() {
     let kinds = vec![
         committed(1, &["w1", "w2"]),
         lost("w2", 0),
@@ -299,14 +299,14 @@ fn strikes_are_told_apart() {
         committed(3, &["w1", "w2"]),
     ];
     let events = events(kinds);
-    let counts = |dead: [Struck; 2]| kill_counts(&events, STAGE, Victim::Agent, &dead);
-    assert!(!counts([struck("w1", 2), struck("w2", 5)]));
-    assert!(counts([struck("w2", 2), struck("w1", 5)]));
+    let counts = |dead: [KilledWorker; 2]| kill_counts(&events, STAGE, Victim::Agent, &dead);
+    assert!(!counts([killed("w1", 2), killed("w2", 5)]));
+    assert!(counts([killed("w2", 2), killed("w1", 5)]));
 }
 
 // A roster that ends because the gang scales up does not count as losing a member.
 #[test]
-fn growth_is_no_loss() {
+fn scaling_up_is_not_a_loss() {
     let grown = [
         committed(1, &["w1"]),
         lost("w1", 0),
@@ -392,7 +392,7 @@ fn leadership_is_lost_to_another_process() {
 // Granting an item after its result was recorded is detected.
 #[test]
 #[should_panic(expected = "granted again after its result")]
-fn repetition_is_found() {
+fn repeated_grant_is_detected() {
     let grant = || granted("w1", &[0], false);
     assert_nothing_recorded_is_repeated(&events(vec![grant(), recorded(&[0]), grant()]));
 }

@@ -33,7 +33,7 @@ pub fn cluster_file(data: &[u8]) {
 /// Parses the input as `report.json` and checks that the files it lists, which get replaced, are
 /// inside the results directory.
 pub fn report_file(data: &[u8]) {
-    let folder = super::folder();
+    let folder = super::scratch_dir();
     let path = folder.path().join("report.json");
     std::fs::write(&path, data).expect("failed to write the input file");
     for name in report::files_of(&path).unwrap_or_default() {
@@ -94,7 +94,7 @@ pub fn pictures_of_results(data: &[u8]) {
         for table in &report.tables {
             assert!(Table::from(table).render(false).ends_with('\n'));
         }
-        for picture in &report.pictures {
+        for picture in &report.figures {
             if let Ok(svg) = picture::draw(picture) {
                 let is_whole = svg.trim_end().ends_with("</svg>");
                 assert!(is_whole, "SVG of {} is truncated", picture.name);

@@ -12,12 +12,12 @@ use std::time::{Duration, Instant};
 
 /// Wall-clock time limit per input. Slower inputs are retried, so that a busy machine is not
 /// mistaken for a slow decoder.
-const MOST_TIME: Duration = Duration::from_secs(1);
+const TIME_LIMIT: Duration = Duration::from_secs(1);
 /// Maximum number of runs of an input that exceeds the time limit.
 const TRIES: usize = 3;
 
 /// Measures the memory usage of the process.
-pub trait Meter {
+pub trait MemoryMeter {
     /// Resets the peak and returns the number of bytes currently allocated.
     fn begin(&self) -> usize;
     /// Returns the peak number of bytes allocated since the last reset.
@@ -82,7 +82,7 @@ pub fn run(
     corpus: &Corpus,
     plan: Plan,
     last: &File,
-    meter: &impl Meter,
+    meter: &impl MemoryMeter,
 ) -> io::Result<Option<Finding>> {
     for (name, input) in corpus {
         if let Some(what) = attempt(target, input, last, meter)? {
@@ -113,7 +113,7 @@ pub fn attempt(
     target: &Target,
     input: &[u8],
     last: &File,
-    meter: &impl Meter,
+    meter: &impl MemoryMeter,
 ) -> io::Result<Option<Fault>> {
     last.set_len(input.len() as u64)?;
     last.write_all_at(input, 0)?;
@@ -131,7 +131,7 @@ pub fn attempt(
         if peak > most {
             return Ok(Some(Fault::Memory { peak, most }));
         }
-        if least_time <= MOST_TIME {
+        if least_time <= TIME_LIMIT {
             return Ok(None);
         }
     }

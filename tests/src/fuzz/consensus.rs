@@ -1,7 +1,7 @@
 //! Fuzz target for Raft messages that a node receives from other coordinators.
 
-use evoring_coordinator::consensus::{Action, Consensus, Event, NodeConfig, first_write};
-use evoring_coordinator::storage::Stored;
+use evoring_coordinator::consensus::{Action, Consensus, Event, NodeConfig, bootstrap_write};
+use evoring_coordinator::storage::StoredLog;
 use prost::Message as _;
 use raft::eraftpb::Message;
 use std::collections::VecDeque;
@@ -65,11 +65,11 @@ struct Node {
 
 impl Node {
     fn new() -> Self {
-        let mut write = first_write(NODE, Vec::new());
+        let mut write = bootstrap_write(NODE, Vec::new());
         if let Some(snapshot) = &mut write.snapshot {
             snapshot.membership.voters = vec![1, 2, 3];
         }
-        let stored = Stored {
+        let stored = StoredLog {
             hard_state: write.hard_state,
             snapshot: write.snapshot,
             entries: Vec::new(),
@@ -160,7 +160,7 @@ impl Node {
                 index: self.last_applied,
                 data: Vec::new(),
             }),
-            Step::HandOver => self.feed(Event::HandOver),
+            Step::HandOver => self.feed(Event::TransferLeader),
             Step::Unreachable => self.feed(Event::Unreachable { id: 2 }),
         }
     }
@@ -196,8 +196,8 @@ mod tests {
     /// The seeds reach the important Raft states: appended entries, a membership change, leadership
     /// and snapshot installation.
     #[test]
-    fn seeds_lead_somewhere() {
-        let seeds = seeds::of("raft_message");
+    fn seeds_reach_key_raft_states() {
+        let seeds = seeds::for_target("raft_message");
         let after = |name: &str| {
             let (_, bytes) = seeds.iter().find(|(seed, _)| *seed == name).unwrap();
             after(bytes)

@@ -10,10 +10,10 @@ use evoring_protocol::peer::PeerMessage;
 const BYTES: usize = 1 << 20;
 
 /// A stress input: target name, description of the repeated element, and bytes.
-pub type Crowd = (&'static str, &'static str, Vec<u8>);
+pub type StressInput = (&'static str, &'static str, Vec<u8>);
 
 /// Returns all stress inputs.
-pub fn all() -> Vec<Crowd> {
+pub fn all() -> Vec<StressInput> {
     let mut crowds = messages();
     crowds.extend(job_files());
     crowds.extend(files());
@@ -33,7 +33,7 @@ fn list(before: &[u8], element: &[u8], after: &[u8]) -> Vec<u8> {
 }
 
 /// Returns stress inputs for wire messages. Variant tags are pinned in `protocol/tests/golden.rs`.
-fn messages() -> Vec<Crowd> {
+fn messages() -> Vec<StressInput> {
     // Job, demand, no items, worker "w", slot, term, number, expiry; the MAC.
     let lease = [&[1, 1, 0, 1, b'w', 0, 1, 1, 1][..], &[0xaa; 32]].concat();
     // Build, worker "w", incarnation, process, host, slots, class, no metrics.
@@ -137,7 +137,7 @@ fn messages() -> Vec<Crowd> {
 
 /// Returns an empty snapshot sent as the maximum number of empty chunks.
 fn empty_pieces() -> Vec<u8> {
-    let mut stream = super::seeds::of("snapshot_pieces")
+    let mut stream = super::seeds::for_target("snapshot_pieces")
         .into_iter()
         .find_map(|(name, bytes)| (name == "empty").then_some(bytes))
         .expect("seed `empty` should exist");
@@ -148,7 +148,7 @@ fn empty_pieces() -> Vec<u8> {
     stream
 }
 
-fn job_files() -> Vec<Crowd> {
+fn job_files() -> Vec<StressInput> {
     let numbered =
         |line: fn(usize) -> String, count: usize| (0..count).map(line).collect::<String>();
     // Inputs up to and beyond the token limit of job files.
@@ -180,7 +180,7 @@ fn job_files() -> Vec<Crowd> {
     texts.into_iter().map(crowd).collect()
 }
 
-fn files() -> Vec<Crowd> {
+fn files() -> Vec<StressInput> {
     let many = |part: &str| part.repeat(BYTES / part.len());
     let tensors: Vec<String> = (0..18_000)
         .map(|n| format!(r#""{n:x}":{{"dtype":"F32","shape":[0],"data_offsets":[0,0]}}"#))

@@ -2,9 +2,9 @@
 //! the driver runs inside the replicated state.
 
 use evoring_jobs::calls::{
-    self, EVALUATE_CLASSIFY, EvaluateResult, Score, Scored, TrainCall, TrainResult,
+    self, ClassifierEvaluation, EVALUATE_CLASSIFY, EvaluateResult, Score, TrainCall, TrainResult,
 };
-use evoring_jobs::data::{DataFacts, Part};
+use evoring_jobs::data::{DatasetMetadata, Part};
 use evoring_jobs::driver::{Call, Demand, Driver, DriverAction, DriverEvent};
 use evoring_jobs::job_file;
 use evoring_jobs::kind::JobDriver;
@@ -67,7 +67,7 @@ pub fn driver(data: &[u8]) {
     for _ in 0..MOST_ANSWERS {
         // As in production, step a copy, so that an error ends the job without leaving partial
         // state.
-        let mut next = again(&driver);
+        let mut next = round_trip(&driver);
         let Ok(actions) = next.on(&event) else {
             return;
         };
@@ -83,20 +83,20 @@ pub fn driver(data: &[u8]) {
             return;
         }
         let (demand, what) = open.remove(0);
-        event = answer(demand, &what, &mut source);
+        event = respond(demand, &what, &mut source);
     }
     panic!("job did not complete after {MOST_ANSWERS} responses");
 }
 
 /// Round-trips the driver through its encoding in the replicated state.
-fn again(driver: &JobDriver) -> JobDriver {
+fn round_trip(driver: &JobDriver) -> JobDriver {
     let again: JobDriver =
         calls::decode(&calls::encode(driver)).expect("encoded driver should decode");
     assert_eq!(&again, driver);
     again
 }
 
-fn answer(demand: DemandId, what: &Demand, source: &mut Source<'_>) -> DriverEvent {
+fn respond(demand: DemandId, what: &Demand, source: &mut Source<'_>) -> DriverEvent {
     let kind = source.byte();
     let demand = match kind {
         255 => DemandId(demand.0.wrapping_add(1)),
@@ -104,7 +104,7 @@ fn answer(demand: DemandId, what: &Demand, source: &mut Source<'_>) -> DriverEve
     };
     if kind == 254 {
         let message = String::from_utf8_lossy(&source.bytes()).into_owned();
-        let cause = FailureCause::Final;
+        let cause = FailureCause::Permanent;
         let error = WorkError { message, cause };
         return DriverEvent::DemandFailed { demand, error };
     }
@@ -147,14 +147,14 @@ fn trained(call: &Call, source: &mut Source<'_>) -> Vec<u8> {
         steps: source.byte().into(),
         final_loss: f64::from(source.byte()) - 100.0,
         data,
-        found: call.left_out.map(|_| DataFacts {
+        found: call.left_out.map(|_| DatasetMetadata {
             classes: call.data.num_classes,
             channels: call.data.shape[0],
             images: 100 * u32::from(source.byte()),
             digest: data,
             class_names: data,
         }),
-        scored: call.is_scored.then_some(Scored {
+        scored: call.is_scored.then_some(ClassifierEvaluation {
             validation: score,
             test: score,
             history: data,

@@ -35,34 +35,34 @@ pub fn call(data: &[u8]) {
     };
     match kind % 11 {
         0 => {
-            if let Some(call) = round::<TrainCall>(bytes) {
+            if let Some(call) = round_trip::<TrainCall>(bytes) {
                 let layers = call.network.layers();
                 layers.inspect(|layers| network(layers, call.chromosome.as_ref()));
             }
         }
-        1 => drop(round::<TrainResult>(bytes)),
+        1 => drop(round_trip::<TrainResult>(bytes)),
         2 => {
-            if let Some(call) = round::<RankCall>(bytes) {
+            if let Some(call) = round_trip::<RankCall>(bytes) {
                 network(&call.network, None);
             }
         }
-        3 => drop(round::<RankItem>(bytes)),
+        3 => drop(round_trip::<RankItem>(bytes)),
         4 => {
-            if let Some(call) = round::<PruneEvaluateCall>(bytes) {
+            if let Some(call) = round_trip::<PruneEvaluateCall>(bytes) {
                 network(&call.network, None);
             }
         }
-        5 => drop(round::<Score>(bytes)),
+        5 => drop(round_trip::<Score>(bytes)),
         6 => {
-            if let Some(call) = round::<EvaluateCall>(bytes) {
+            if let Some(call) = round_trip::<EvaluateCall>(bytes) {
                 network(&call.network, None);
             }
         }
-        7 => drop(round::<EvaluateItem>(bytes)),
-        8 => drop(round::<EvaluateResult>(bytes)),
-        9 => drop(round::<Vec<u16>>(bytes)),
+        7 => drop(round_trip::<EvaluateItem>(bytes)),
+        8 => drop(round_trip::<EvaluateResult>(bytes)),
+        9 => drop(round_trip::<Vec<u16>>(bytes)),
         _ => {
-            if let Some(chromosome) = round::<Chromosome>(bytes) {
+            if let Some(chromosome) = round_trip::<Chromosome>(bytes) {
                 assert!(chromosome.is_canonical());
                 let digits = chromosome.to_string();
                 assert_eq!(Chromosome::parse(&digits), Some(chromosome));
@@ -72,7 +72,7 @@ pub fn call(data: &[u8]) {
 }
 
 /// Decodes a value and, on success, checks that it round-trips.
-fn round<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+fn round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     let value: T = calls::decode(bytes).ok()?;
     let encoded = calls::encode(&value);
     let again: T = calls::decode(&encoded).expect("re-encoded value should decode");

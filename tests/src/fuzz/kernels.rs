@@ -1,11 +1,11 @@
 //! Fuzz targets for files that kernels read: datasets in every format, weights and checkpoints.
 
-use super::folder;
+use super::scratch_dir;
 use super::zip::zip;
 use evoring_jobs::data::{DataSource, DataSpec};
 use evoring_jobs::network::{Layer, NetworkSpec};
 use evoring_runtime::checkpoint::State;
-use evoring_torch::data::{self, Images, Pixels, Side};
+use evoring_torch::data::{self, Images, Pixels, Split};
 use evoring_torch::nn::weights::Weights;
 use std::fs;
 use std::path::Path;
@@ -36,7 +36,7 @@ fn read(source: DataSource, shape: [u32; 3]) {
         train_images: None,
         digest: None,
     };
-    let Ok(images) = data::read(&spec, Side::Train) else {
+    let Ok(images) = data::read(&spec, Split::Train) else {
         return;
     };
     let values = data::image_values(&spec);
@@ -60,7 +60,7 @@ fn check_pixels(images: &Images, values: usize) {
 
 /// Reads the input as a NumPy `.npz` archive.
 pub fn npz(data: &[u8]) {
-    let folder = folder();
+    let folder = scratch_dir();
     let path = folder.path().join("data.npz");
     write(&path, data);
     read(DataSource::Npz(text(&path)), SHAPE);
@@ -88,7 +88,7 @@ pub fn idx(data: &[u8]) {
     };
     let length = usize::from(u16::from_le_bytes([*low, *high])).min(files.len());
     let end = if is_compressed % 2 == 1 { ".gz" } else { "" };
-    let folder = folder();
+    let folder = scratch_dir();
     for (name, bytes) in [
         ("train-images-idx3-ubyte", &files[..length]),
         ("train-labels-idx1-ubyte", &files[length..]),
@@ -100,7 +100,7 @@ pub fn idx(data: &[u8]) {
 
 /// Reads the input as an image file in a dataset with one directory per class.
 pub fn picture(data: &[u8]) {
-    let folder = folder();
+    let folder = scratch_dir();
     for class in ["a", "b"] {
         let class = folder.path().join(class);
         fs::create_dir(&class).expect("failed to create the class directory");
@@ -131,7 +131,7 @@ pub fn network() -> NetworkSpec {
 
 /// Loads the input as a weights file and checks that it round-trips.
 pub fn weights(data: &[u8]) {
-    let folder = folder();
+    let folder = scratch_dir();
     let path = folder.path().join("weights.safetensors");
     write(&path, data);
     let Ok(weights) = Weights::load(&path, &network()) else {
@@ -145,7 +145,7 @@ pub fn weights(data: &[u8]) {
 
 /// Loads the input as a training checkpoint and checks that it round-trips.
 pub fn checkpoint(data: &[u8]) {
-    let folder = folder();
+    let folder = scratch_dir();
     let path = folder.path().join("checkpoint");
     write(&path, data);
     let Ok(state) = State::load(&path, STEP) else {

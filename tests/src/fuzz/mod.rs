@@ -39,7 +39,7 @@ pub use texts::{identity, text};
 
 /// Creates a temporary directory for one input. Uses tmpfs, because creating and removing it on
 /// disk takes longer than any decoder.
-fn folder() -> tempfile::TempDir {
+fn scratch_dir() -> tempfile::TempDir {
     tempfile::tempdir_in("/dev/shm").expect("failed to create a temporary directory in /dev/shm")
 }
 

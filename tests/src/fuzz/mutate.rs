@@ -34,11 +34,11 @@ impl Random {
 }
 
 /// Maximum size of a mutated input in bytes.
-pub const MOST_BYTES: usize = 64 << 10;
+pub const MAX_INPUT_BYTES: usize = 64 << 10;
 /// Maximum number of mutations applied to one input.
-const MOST_MUTATIONS: usize = 5;
+const MAX_MUTATIONS: usize = 5;
 /// Boundary values that tend to trigger arithmetic bugs.
-const NUMBERS: [u64; 12] = [
+const BOUNDARY_VALUES: [u64; 12] = [
     0,
     1,
     0x7f,
@@ -53,7 +53,7 @@ const NUMBERS: [u64; 12] = [
     u64::MAX,
 ];
 /// Dictionary for text formats: boundary values and syntax tokens.
-const WORDS: [&str; 28] = [
+const DICTIONARY: [&str; 28] = [
     "0",
     "-1",
     "1e308",
@@ -90,9 +90,9 @@ pub fn mutated(corpus: &[Vec<u8>], random: &mut Random) -> Vec<u8> {
         return Vec::new();
     }
     let mut bytes = random.pick(corpus).clone();
-    for _ in 0..=random.below(MOST_MUTATIONS) {
+    for _ in 0..=random.below(MAX_MUTATIONS) {
         mutate(&mut bytes, corpus, random);
-        bytes.truncate(MOST_BYTES);
+        bytes.truncate(MAX_INPUT_BYTES);
     }
     bytes
 }
@@ -124,10 +124,15 @@ fn mutate(bytes: &mut Vec<u8>, corpus: &[Vec<u8>], random: &mut Random) {
             insert(bytes, at, 0, &more);
         }
         7 => number(bytes, at, random),
-        8 => insert(bytes, at, random.below(2), &varint(*random.pick(&NUMBERS))),
+        8 => insert(
+            bytes,
+            at,
+            random.below(2),
+            &varint(*random.pick(&BOUNDARY_VALUES)),
+        ),
         9 => splice(bytes, at, corpus, random),
         10 => repeat(bytes, at, length, random),
-        11 => insert(bytes, at, length, random.pick(&WORDS).as_bytes()),
+        11 => insert(bytes, at, length, random.pick(&DICTIONARY).as_bytes()),
         12 => digits(bytes, at, random),
         _ => {
             let other = random.below(bytes.len() + 1);
@@ -166,7 +171,7 @@ fn number(bytes: &mut [u8], at: usize, random: &mut Random) {
     let new = match random.below(3) {
         0 => old.wrapping_add(1),
         1 => old.wrapping_sub(1),
-        _ => *random.pick(&NUMBERS),
+        _ => *random.pick(&BOUNDARY_VALUES),
     };
     field.copy_from_slice(&new.to_le_bytes()[..width]);
     if is_big_endian {
@@ -188,7 +193,7 @@ fn repeat(bytes: &mut Vec<u8>, at: usize, length: usize, random: &mut Random) {
         return;
     }
     let times = match random.below(8) {
-        0 => MOST_BYTES / length,
+        0 => MAX_INPUT_BYTES / length,
         1 => 1_000 / length,
         _ => 1 + random.below(8),
     };
@@ -207,8 +212,8 @@ fn digits(bytes: &mut Vec<u8>, at: usize, random: &mut Random) {
         .take_while(|byte| byte.is_ascii_digit());
     let length = digits.count();
     let new = match random.below(2) {
-        0 => random.pick(&NUMBERS).to_string(),
-        _ => (*random.pick(&WORDS[..11])).to_owned(),
+        0 => random.pick(&BOUNDARY_VALUES).to_string(),
+        _ => (*random.pick(&DICTIONARY[..11])).to_owned(),
     };
     insert(bytes, from, length, new.as_bytes());
 }

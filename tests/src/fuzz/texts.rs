@@ -36,7 +36,7 @@ pub fn text(data: &[u8]) {
     if let Ok(JobRef::Number(number)) = text.parse() {
         assert_eq!(number.to_string().parse(), Ok(JobRef::Number(number)));
     }
-    if let Ok(PlotSource::Folder(folder)) = text.parse() {
+    if let Ok(PlotSource::Directory(folder)) = text.parse() {
         assert_eq!(folder.to_str(), Some(text));
     }
 }
@@ -50,7 +50,7 @@ pub fn identity(data: &[u8]) {
         let again = Identity::from_pem(texts.0, texts.1, texts.2)
             .expect("same PEM input should parse again");
         assert_eq!(again.peer(), identity.peer());
-        let folder = super::folder();
+        let folder = super::scratch_dir();
         identity
             .save(folder.path())
             .expect("failed to save the identity");

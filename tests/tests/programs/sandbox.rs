@@ -1,8 +1,8 @@
 //! Tests of the sandbox and resource limits for user programs.
 
-use super::{results, text, told};
+use super::{results, stdout_of, text};
 use evoring_tests::binaries;
-use evoring_tests::cluster::{Cluster, alone};
+use evoring_tests::cluster::{Cluster, exclusive};
 use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
@@ -32,7 +32,7 @@ fn evoring(scratch: &Path) -> Command {
 
 /// Runs a script for one item on a temporary cluster. Returns its result, or the command's standard
 /// error on failure.
-fn contained(scratch: &Path, options: &[&str], script: &str) -> Result<Value, String> {
+fn run_sandboxed(scratch: &Path, options: &[&str], script: &str) -> Result<Value, String> {
     let (out, empty) = (scratch.join("out"), scratch.join("empty"));
     std::fs::create_dir_all(&empty).expect("create a directory");
     let output = evoring(scratch)
@@ -58,7 +58,7 @@ fn programs_are_contained() {
     if !has_sandbox("programs_are_contained") {
         return;
     }
-    let _alone = alone();
+    let _alone = exclusive();
     let scratch = tempfile::TempDir::new().expect("create a temporary directory");
     let secret = scratch.path().join("cluster");
     let script = format!(
@@ -71,7 +71,7 @@ fn programs_are_contained() {
     );
     let run = |option: &str| {
         let options = [option];
-        let answer = contained(scratch.path(), &options, &script).expect("the script succeeds");
+        let answer = run_sandboxed(scratch.path(), &options, &script).expect("the script succeeds");
         serde_json::from_value::<Vec<u64>>(answer).expect("four numbers")
     };
     let user = rustix::process::getuid().as_raw();
@@ -113,13 +113,13 @@ fn programs_inherit_no_descriptors() {
     if !has_sandbox("programs_inherit_no_descriptors") {
         return;
     }
-    let _alone = alone();
+    let _alone = exclusive();
     let scratch = tempfile::TempDir::new().expect("create a temporary directory");
     let root = std::fs::File::open("/").expect("open the root directory");
     let open = rustix::io::fcntl_dupfd_cloexec(root, 50).expect("a descriptor");
     rustix::io::fcntl_setfd(&open, rustix::io::FdFlags::empty()).expect("clear close-on-exec");
     let script = "ls /proc/self/fd | grep .. | wc -l";
-    assert_eq!(contained(scratch.path(), &[], script), Ok(0.into()));
+    assert_eq!(run_sandboxed(scratch.path(), &[], script), Ok(0.into()));
 }
 
 /// The process limit contains a fork bomb, files in `/dev/shm` count toward the memory limit, and a
@@ -129,12 +129,12 @@ fn programs_are_bounded() {
     if !has_sandbox("programs_are_bounded") {
         return;
     }
-    let _alone = alone();
+    let _alone = exclusive();
     let scratch = tempfile::TempDir::new().expect("create a temporary directory");
     // No more processes can be spawned at this point, so count with shell builtins.
     let forks =
         "(for i in $(seq 100); do sleep 5 & done) 2>/dev/null; set -- /proc/[0-9]*; echo $#";
-    let answer = contained(scratch.path(), &[], forks).expect("the script succeeds");
+    let answer = run_sandboxed(scratch.path(), &[], forks).expect("the script succeeds");
     let processes = answer.as_u64().expect("a number");
     assert!((30..=42).contains(&processes), "{processes} processes");
     let files = "head -c 400000000 /dev/zero > /dev/shm/it; sleep 60";
@@ -145,7 +145,7 @@ fn programs_are_bounded() {
         ),
         ("9 GB", "300 MB of memory, the limit set by EVORING_MEMORY"),
     ] {
-        let error = contained(scratch.path(), &["--memory", asked], files)
+        let error = run_sandboxed(scratch.path(), &["--memory", asked], files)
             .expect_err("the script should exceed the memory limit");
         assert!(error.contains(expected), "{error}");
     }
@@ -158,7 +158,7 @@ fn trainings_are_bounded() {
     if !has_sandbox("trainings_are_bounded") {
         return;
     }
-    let _alone = alone();
+    let _alone = exclusive();
     let scratch = tempfile::TempDir::new().expect("create a temporary directory");
     let for_all = std::os::unix::fs::PermissionsExt::from_mode(0o777);
     std::fs::set_permissions(scratch.path(), for_all).expect("make the directory world-writable");
@@ -194,8 +194,8 @@ fn trainings_are_bounded() {
 
 /// A program that fills the worker's disk is terminated before the disk is completely full.
 #[test]
-fn a_disk_is_not_one_programs() {
-    let _alone = alone();
+fn a_program_cannot_fill_the_disk() {
+    let _alone = exclusive();
     let cluster = match Cluster::start_on_small_disk("w1", 1, 1, 64 << 20) {
         Ok(cluster) => cluster,
         Err(reason) => {
@@ -218,7 +218,7 @@ fn a_disk_is_not_one_programs() {
 /// An invalid limit makes the worker exit with the configuration error code, which prevents
 /// restarts.
 #[test]
-fn a_wrong_limit_ends_the_worker() {
+fn an_invalid_limit_stops_the_worker() {
     let mut worker = Command::new(binaries::binary("evoring-worker"));
     let output = worker
         .env("EVORING_MEMORY", "much")
@@ -233,8 +233,8 @@ fn a_wrong_limit_ends_the_worker() {
 
 /// Without `bwrap`, jobs fail under `EVORING_SANDBOX=required` and log a warning under `auto`.
 #[test]
-fn a_missing_sandbox_is_told() {
-    let _alone = alone();
+fn a_missing_sandbox_is_reported() {
+    let _alone = exclusive();
     for (rule, status, expected) in [
         ("required", "failed", "in a sandbox only"),
         ("auto", "finished", "without a sandbox"),
@@ -256,14 +256,14 @@ fn run_one_item(cluster: &Cluster, script: &str) -> (Value, String) {
     ));
     let has_ended = |view: &Value| view["status"] == "finished" || view["status"] == "failed";
     let ended = cluster.wait_for("the job to complete", || cluster.job(job).filter(has_ended));
-    (ended, told(&cluster.run(&["logs", "latest"])))
+    (ended, stdout_of(&cluster.run(&["logs", "latest"])))
 }
 
 /// Consecutive jobs on one slot do not share a working directory, even with the same program, since
 /// their owners may differ.
 #[test]
-fn jobs_share_no_folder() {
-    let _alone = alone();
+fn jobs_do_not_share_a_directory() {
+    let _alone = exclusive();
     let cluster = Cluster::start(1);
     for _ in 0..2 {
         let (ended, log) = run_one_item(&cluster, "test ! -e left && touch left && echo 1");

@@ -1,7 +1,7 @@
 //! Tests of result verification (`verify`) with real programs.
 
-use super::{results, text, told};
-use evoring_tests::cluster::{Cluster, alone};
+use super::{results, stdout_of, text};
+use evoring_tests::cluster::{Cluster, exclusive};
 use serde_json::Value;
 
 /// Runs `map` over `items` items, verifying the fraction `part`. Returns the results and standard
@@ -12,7 +12,7 @@ fn map(cluster: &Cluster, items: u32, part: &str, script: &str) -> (Vec<Value>, 
     let items = ["map", "--array", &format!("1-{items}"), "--verify", part];
     let places = ["--workdir", text(&empty), "--out", text(&out)];
     let ran = cluster.run(&[&items[..], &places, &["--", "sh", "-c", script]].concat());
-    told(&ran);
+    stdout_of(&ran);
     (results(&out), String::from_utf8_lossy(&ran.stderr).into())
 }
 
@@ -29,8 +29,8 @@ fn wrong_on_w1(cluster: &Cluster, wrong: &str, right: &str) -> String {
 
 /// No result from a faulty worker remains in a map's output, even though only a sample is verified.
 #[test]
-fn wrong_answers_are_computed_again() {
-    let _alone = alone();
+fn wrong_results_are_recomputed() {
+    let _alone = exclusive();
     let cluster = Cluster::start(3);
     let (lines, log) = map(
         &cluster,
@@ -45,8 +45,8 @@ fn wrong_answers_are_computed_again() {
 
 /// Large results, which are stored as blobs, compare equal across correct workers.
 #[test]
-fn long_answers_are_equal() {
-    let _alone = alone();
+fn large_results_compare_equal() {
+    let _alone = exclusive();
     let cluster = Cluster::start(3);
     let (lines, log) = map(&cluster, 300, "1", r#"printf '"%0900d"\n' {}"#);
     assert!(lines.len() == 300 && !log.contains("differ"), "{log}");
@@ -55,8 +55,8 @@ fn long_answers_are_equal() {
 /// A faulty worker's too-good value neither wins a search nor remains in its results, and the
 /// search can be replayed. Covers generational and asynchronous searches.
 #[test]
-fn wrong_values_leave_a_search() {
-    let _alone = alone();
+fn wrong_values_are_removed_from_a_search() {
+    let _alone = exclusive();
     let cluster = Cluster::start(3);
     for asynchronous in [false, true] {
         let script = wrong_on_w1(&cluster, "echo -1", "echo 1");
@@ -67,19 +67,19 @@ fn wrong_values_leave_a_search() {
         let job = cluster.submit(&job);
         let ended = cluster.wait_for_end(job);
         let out = cluster.scratch().join(job.to_string());
-        told(&cluster.run(&["fetch", "latest", text(&out)]));
-        let log = told(&cluster.run(&["logs", "latest"]));
+        stdout_of(&cluster.run(&["fetch", "latest", text(&out)]));
+        let log = stdout_of(&cluster.run(&["logs", "latest"]));
         assert!(log.contains("are retracted"), "{log}");
         assert!(results(&out).iter().all(|line| line["value"] == 1), "{log}");
         assert_eq!(ended["metrics"]["best"], 1.0, "{ended}");
-        told(&cluster.run(&["replay", "latest", "--verify"]));
+        stdout_of(&cluster.run(&["replay", "latest", "--verify"]));
     }
 }
 
 /// Using `verify` with only one or two workers warns that wrong results may have been accepted.
 #[test]
 fn too_few_workers_give_a_warning() {
-    let _alone = alone();
+    let _alone = exclusive();
     for (workers, warning) in [(1, "were not verified"), (2, "a third worker is needed")] {
         let (_, said) = map(&Cluster::start(workers), 20, "1", "pwd");
         assert_eq!(said.matches(warning).count(), 1, "{said}");

@@ -1,7 +1,7 @@
 //! The part in which the executor binaries differ.
 
 use evoring_runtime::kernel::Tables;
-use evoring_runtime::process_group::{Lost, ProcessGroup};
+use evoring_runtime::process_group::{ProcessGroup, ProcessGroupError};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -31,5 +31,5 @@ pub trait GpuAllReduce {
         ranks: u32,
         values: usize,
         stop: &Arc<AtomicBool>,
-    ) -> Result<Box<dyn ProcessGroup>, Lost>;
+    ) -> Result<Box<dyn ProcessGroup>, ProcessGroupError>;
 }

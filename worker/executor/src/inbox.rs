@@ -37,7 +37,7 @@ pub fn open(socket: UnixStream) -> anyhow::Result<Receiver<Task>> {
 
 fn read(socket: UnixStream, sender: &SyncSender<Task>) {
     let mut reader = BufReader::new(socket);
-    let mut stops = Stops::default();
+    let mut stops = StopFlags::default();
     loop {
         match read_frame::<ExecutorCommand>(&mut reader) {
             Ok(Some(ExecutorCommand::Stop { task })) => stops.stop(task),
@@ -71,11 +71,11 @@ fn read(socket: UnixStream, sender: &SyncSender<Task>) {
 
 /// Stop flags of the tasks that may still be running or queued.
 #[derive(Default)]
-struct Stops {
+struct StopFlags {
     flags: VecDeque<(u64, Arc<AtomicBool>)>,
 }
 
-impl Stops {
+impl StopFlags {
     fn add(&mut self, task: u64) -> Arc<AtomicBool> {
         // Keep the queued tasks plus the running one; older tasks have completed.
         self.flags.truncate(WAITING_TASKS + 1);

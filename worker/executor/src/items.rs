@@ -9,14 +9,14 @@ use evoring_protocol::work::{FailureCause, ItemOutcome, WorkError};
 use evoring_protocol::{ItemIndex, JobId};
 use evoring_runtime::KernelError;
 use evoring_runtime::kernel::{Batch, BatchKernel, MapKernels, Output, Work};
-use evoring_worker::text::bounded;
+use evoring_worker::text::truncate_error;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A task consisting of map items that run sequentially.
 #[derive(Debug, Clone, Copy)]
-pub struct Piece<'a> {
+pub struct ItemsTask<'a> {
     /// Task ID assigned by the agent.
     pub task: u64,
     /// ID of the job that the items belong to.
@@ -30,16 +30,16 @@ pub struct Piece<'a> {
 /// Runs the items and reports their outcomes. If a kernel panics, fails the current item and
 /// returns the panic message.
 pub fn run(
-    piece: Piece<'_>,
+    piece: ItemsTask<'_>,
     kernels: &mut MapKernels,
     scratch: &Path,
     outbox: &Outbox,
     stop: &AtomicBool,
 ) -> Result<(), String> {
-    let Piece {
+    let ItemsTask {
         task, work, items, ..
     } = piece;
-    kernels.rest(Some(work.kernel));
+    kernels.release_except(Some(work.kernel));
     if let Some(kernel) = kernels.batch(work.kernel) {
         return run_batch(piece, kernel, scratch, outbox, stop);
     }
@@ -49,7 +49,7 @@ pub fn run(
             break;
         }
         // The agent collects output files asynchronously, so each item needs its own directory.
-        let folder = folder_of(&work, *index);
+        let folder = item_dir(&work, *index);
         let of_item = Work {
             scratch: &folder,
             ..work
@@ -81,7 +81,7 @@ pub fn run(
         }
     }
     // Clean up before reporting completion, so that the agent finds only the reported files.
-    let folders = items.iter().map(|(index, _)| folder_of(&work, *index));
+    let folders = items.iter().map(|(index, _)| item_dir(&work, *index));
     clean(scratch, folders, &kept);
     outbox.report(ExecutorReport::ItemsDone { task });
     Ok(())
@@ -89,16 +89,16 @@ pub fn run(
 
 /// Runs all items in a single call to a batch kernel.
 fn run_batch(
-    piece: Piece<'_>,
+    piece: ItemsTask<'_>,
     kernel: &mut dyn BatchKernel,
     scratch: &Path,
     outbox: &Outbox,
     stop: &AtomicBool,
 ) -> Result<(), String> {
-    let Piece {
+    let ItemsTask {
         task, work, items, ..
     } = piece;
-    let mut batch = OpenBatch {
+    let mut batch = RunningBatch {
         piece,
         outbox,
         stop,
@@ -119,7 +119,7 @@ fn run_batch(
     };
     if let Some(error) = error {
         for index in std::mem::take(&mut batch.open) {
-            let result = Err(bounded(error.clone()));
+            let result = Err(truncate_error(error.clone()));
             outbox.outcome(task, ItemOutcome { index, result });
         }
     }
@@ -130,8 +130,8 @@ fn run_batch(
 }
 
 /// A running batch, tracking the items that have no outcome yet.
-struct OpenBatch<'a> {
-    piece: Piece<'a>,
+struct RunningBatch<'a> {
+    piece: ItemsTask<'a>,
     outbox: &'a Outbox,
     stop: &'a AtomicBool,
     open: BTreeSet<ItemIndex>,
@@ -139,8 +139,8 @@ struct OpenBatch<'a> {
     kept: Vec<PathBuf>,
 }
 
-impl Batch for OpenBatch<'_> {
-    fn answer(&mut self, results: Vec<(ItemIndex, Vec<u8>)>, files: Vec<PathBuf>) {
+impl Batch for RunningBatch<'_> {
+    fn complete(&mut self, results: Vec<(ItemIndex, Vec<u8>)>, files: Vec<PathBuf>) {
         let task = self.piece.task;
         results.iter().for_each(|(index, _)| {
             self.open.remove(index);
@@ -162,7 +162,7 @@ impl Batch for OpenBatch<'_> {
 
     fn fail(&mut self, index: ItemIndex, error: KernelError) {
         self.open.remove(&index);
-        let result = Err(bounded(WorkError::from(&error)));
+        let result = Err(truncate_error(WorkError::from(&error)));
         let task = self.piece.task;
         self.outbox.outcome(task, ItemOutcome { index, result });
     }
@@ -178,7 +178,7 @@ impl Batch for OpenBatch<'_> {
 }
 
 /// Returns the output directory of one item.
-fn folder_of(work: &Work<'_>, index: ItemIndex) -> PathBuf {
+fn item_dir(work: &Work<'_>, index: ItemIndex) -> PathBuf {
     let mut folder = work.scratch.as_os_str().to_owned();
     folder.push(format!("-{index}"));
     folder.into()
@@ -186,7 +186,7 @@ fn folder_of(work: &Work<'_>, index: ItemIndex) -> PathBuf {
 
 /// Reports the outcome of an item and transfers ownership of its output files to the agent.
 fn report(
-    piece: Piece<'_>,
+    piece: ItemsTask<'_>,
     index: ItemIndex,
     output: Result<Output, WorkError>,
     outbox: &Outbox,
@@ -202,13 +202,13 @@ fn report(
                 files,
             });
         }
-        output => output.map(|output| output.value).map_err(bounded),
+        output => output.map(|output| output.value).map_err(truncate_error),
     };
     outbox.outcome(task, ItemOutcome { index, result });
 }
 
 /// Checks the output against the limits on result size and file count.
-fn check(piece: Piece<'_>, index: ItemIndex, output: Output) -> Result<Output, WorkError> {
+fn check(piece: ItemsTask<'_>, index: ItemIndex, output: Output) -> Result<Output, WorkError> {
     let (bytes, files) = (output.value.len(), output.files.len());
     if bytes <= RESULT_BYTES && files <= INPUTS {
         return Ok(output);
@@ -218,7 +218,7 @@ fn check(piece: Piece<'_>, index: ItemIndex, output: Output) -> Result<Output, W
             "{}: item {index}: result too large: {bytes} bytes and {files} files (limits: {RESULT_BYTES} bytes, {INPUTS} files)",
             piece.work.kernel
         ),
-        cause: FailureCause::Final,
+        cause: FailureCause::Permanent,
     })
 }
 
@@ -262,7 +262,7 @@ mod tests {
         let (outbox, writer) = outbox::open(own).unwrap();
         let folder = scratch.path().join("task-1");
         let items = [1u8, 2].map(|value| (ItemIndex(value.into()), vec![value]));
-        let piece = |items| Piece {
+        let piece = |items| ItemsTask {
             task: 1,
             job: JobId(1),
             work: Work {

@@ -24,7 +24,7 @@ use evoring_protocol::executor::{ExecutorCommand, ExecutorReport};
 use evoring_protocol::work::Assignment;
 use evoring_protocol::{DemandId, JobId};
 use evoring_runtime::kernel::{MapKernels, Work};
-use evoring_runtime::step_loop::Kept;
+use evoring_runtime::step_loop::RetainedState;
 use inbox::Task;
 use outbox::Outbox;
 use rustix::process::{Signal, getpid, kill_process, set_parent_process_death_signal};
@@ -37,9 +37,9 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
 /// Idle time after which cached kernel state is released.
-const REST_AFTER: Duration = Duration::from_secs(2);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time for which an interrupted rank's state is retained for the gang's next roster.
-const KEPT: Duration = Duration::from_secs(60);
+const RANK_STATE_TTL: Duration = Duration::from_secs(60);
 /// Exit code after a kernel panic.
 const EXIT_PANIC: u8 = 70;
 
@@ -60,8 +60,8 @@ pub fn serve(backend: Backend) -> ExitCode {
     let arguments = Arguments::parse();
     let slot = arguments.slot;
     match run(arguments, backend) {
-        Ok(End::Dismissed) => ExitCode::SUCCESS,
-        Ok(End::Panicked) => ExitCode::from(EXIT_PANIC),
+        Ok(ExitReason::Disconnected) => ExitCode::SUCCESS,
+        Ok(ExitReason::Panicked) => ExitCode::from(EXIT_PANIC),
         Err(error) => {
             eprintln!("executor (slot {slot}): {error:#}");
             ExitCode::FAILURE
@@ -70,16 +70,16 @@ pub fn serve(backend: Backend) -> ExitCode {
 }
 
 /// Reason for the executor's exit.
-enum End {
+enum ExitReason {
     /// The agent closed the socket.
-    Dismissed,
+    Disconnected,
     /// A kernel panicked, so libtorch's state may be corrupt.
     Panicked,
 }
 
-fn run(arguments: Arguments, backend: Backend) -> anyhow::Result<End> {
+fn run(arguments: Arguments, backend: Backend) -> anyhow::Result<ExitReason> {
     let (socket, lifeline) = inherited::take()?;
-    hold_lifeline(lifeline)?;
+    watch_lifeline(lifeline)?;
     // Fallback in case the lifeline thread is never scheduled. The signal fires when the parent
     // *thread* exits: the agent spawns executors from its main thread, and any other parent must
     // keep its spawning thread alive.
@@ -114,12 +114,12 @@ fn run(arguments: Arguments, backend: Backend) -> anyhow::Result<End> {
         last_job: None,
     };
     let end = loop {
-        match tasks.recv_timeout(REST_AFTER) {
+        match tasks.recv_timeout(IDLE_TIMEOUT) {
             Ok(task) if executor.run(&task) => {}
-            Ok(_) => break End::Panicked,
-            Err(RecvTimeoutError::Timeout) => executor.rest(),
+            Ok(_) => break ExitReason::Panicked,
+            Err(RecvTimeoutError::Timeout) => executor.release_idle_state(),
             // The agent closed the socket.
-            Err(RecvTimeoutError::Disconnected) => break End::Dismissed,
+            Err(RecvTimeoutError::Disconnected) => break ExitReason::Disconnected,
         }
     };
     drop(executor);
@@ -129,7 +129,7 @@ fn run(arguments: Arguments, backend: Backend) -> anyhow::Result<End> {
 }
 
 /// Spawns a thread that kills this process as soon as the agent exits.
-fn hold_lifeline(lifeline: OwnedFd) -> anyhow::Result<()> {
+fn watch_lifeline(lifeline: OwnedFd) -> anyhow::Result<()> {
     let wait = move || {
         let mut pipe = std::fs::File::from(lifeline);
         loop {
@@ -158,16 +158,17 @@ struct Executor {
     maps: MapKernels,
     outbox: Outbox,
     /// Job, demand, training state and time of interruption of the last interrupted rank.
-    kept: Option<(JobId, DemandId, Kept, Instant)>,
+    kept: Option<(JobId, DemandId, RetainedState, Instant)>,
     /// ID of the job whose items ran most recently.
     last_job: Option<JobId>,
 }
 
 impl Executor {
     /// Releases cached kernel state, and retained rank state that has expired.
-    fn rest(&mut self) {
-        self.maps.rest(None);
-        self.kept.take_if(|(.., since)| since.elapsed() >= KEPT);
+    fn release_idle_state(&mut self) {
+        self.maps.release_except(None);
+        self.kept
+            .take_if(|(.., since)| since.elapsed() >= RANK_STATE_TTL);
     }
 
     /// Runs one task and reports its completion. Returns `false` if a kernel panicked.
@@ -188,7 +189,7 @@ impl Executor {
                 inputs,
                 items,
             } => {
-                let piece = items::Piece {
+                let piece = items::ItemsTask {
                     task: *number,
                     work: work(assignment, inputs, &folder),
                     job: assignment.job,
@@ -198,7 +199,7 @@ impl Executor {
                 // Never reuse a user program's process or directory across jobs: the next job may
                 // have a different owner.
                 if self.last_job.replace(assignment.job) != Some(assignment.job) {
-                    maps.rest(None);
+                    maps.release_except(None);
                 }
                 items::run(piece, maps, scratch, outbox, &task.stop)
             }
@@ -220,17 +221,18 @@ impl Executor {
                     hosts,
                     links,
                 };
-                let piece = rank::Piece {
+                let piece = rank::RankTask {
                     task: *number,
                     work: work(assignment, inputs, &folder),
                     assignment,
                     member,
                     resume: resume.as_ref(),
                 };
-                maps.rest(None);
+                maps.release_except(None);
                 let gang = (assignment.job, assignment.demand);
-                let of_gang =
-                    |(job, demand, ..): &(JobId, DemandId, Kept, Instant)| (*job, *demand) == gang;
+                let of_gang = |(job, demand, ..): &(JobId, DemandId, RetainedState, Instant)| {
+                    (*job, *demand) == gang
+                };
                 let mut own = kept.take().filter(of_gang).map(|(_, _, kept, _)| kept);
                 let outcome = rank::run(piece, *backend, scratch, outbox, &mut own, &task.stop);
                 *kept = own.map(|own| (gang.0, gang.1, own, Instant::now()));

@@ -3,7 +3,7 @@
 
 use anyhow::Context as _;
 use evoring_protocol::codec::write_frame;
-use evoring_protocol::executor::{ALIVE_EVERY, ExecutorReport};
+use evoring_protocol::executor::{EXECUTOR_HEARTBEAT_INTERVAL, ExecutorReport};
 use evoring_protocol::limits::{EXECUTOR_FRAME_BYTES, LEASE_ITEMS, TEXT_BYTES};
 use evoring_protocol::work::ItemOutcome;
 use std::os::unix::net::UnixStream;
@@ -57,7 +57,7 @@ pub fn open(socket: UnixStream) -> anyhow::Result<(Outbox, JoinHandle<()>)> {
 
 fn write(mut socket: UnixStream, receiver: &Receiver<Entry>) {
     loop {
-        let reports = match receiver.recv_timeout(ALIVE_EVERY) {
+        let reports = match receiver.recv_timeout(EXECUTOR_HEARTBEAT_INTERVAL) {
             Ok(entry) => gather(entry, receiver),
             Err(RecvTimeoutError::Timeout) => vec![ExecutorReport::Alive],
             Err(RecvTimeoutError::Disconnected) => return,

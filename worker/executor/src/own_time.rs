@@ -1,7 +1,7 @@
 //! Measures a rank's compute time per step. Communication time is excluded, since it is mostly
 //! spent waiting for other ranks.
 
-use evoring_runtime::process_group::{Lost, Place, ProcessGroup};
+use evoring_runtime::process_group::{ProcessGroup, ProcessGroupError, RankTopology};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +15,7 @@ pub struct TimedGang {
 
 /// Timer for the compute time of a rank's shards.
 #[derive(Debug)]
-pub struct OwnTime {
+pub struct ComputeTimer {
     exchanged_ns: Arc<AtomicU64>,
     shards: u32,
     /// Timestamp, total communication time (ns) and completed steps at the previous measurement.
@@ -24,9 +24,9 @@ pub struct OwnTime {
 
 impl TimedGang {
     /// Wraps `gang` and returns it together with the rank's compute timer.
-    pub fn new(gang: Box<dyn ProcessGroup>) -> (Self, OwnTime) {
+    pub fn new(gang: Box<dyn ProcessGroup>) -> (Self, ComputeTimer) {
         let exchanged_ns = Arc::new(AtomicU64::new(0));
-        let own_time = OwnTime {
+        let own_time = ComputeTimer {
             exchanged_ns: exchanged_ns.clone(),
             shards: gang.shards().len() as u32,
             last: None,
@@ -35,10 +35,10 @@ impl TimedGang {
     }
 }
 
-impl OwnTime {
+impl ComputeTimer {
     /// Returns the mean compute time per shard and step (ms) and the share of communication time
     /// (percent) since the last call. `done` is the number of completed steps.
-    pub fn of_steps(&mut self, done: u64) -> Option<(f64, f64)> {
+    pub fn measure(&mut self, done: u64) -> Option<(f64, f64)> {
         let (now, exchanged_ns) = (Instant::now(), self.exchanged_ns.load(Ordering::Relaxed));
         let (since, before_ns, step) = self.last.replace((now, exchanged_ns, done))?;
         let parts = done.checked_sub(step)? * u64::from(self.shards);
@@ -51,15 +51,15 @@ impl OwnTime {
 }
 
 /// Guard that adds the duration of a collective operation to a counter when dropped.
-struct Exchange<'a>(&'a AtomicU64, Instant);
+struct CommunicationTimer<'a>(&'a AtomicU64, Instant);
 
-impl<'a> Exchange<'a> {
+impl<'a> CommunicationTimer<'a> {
     fn begin(exchanged_ns: &'a AtomicU64) -> Self {
         Self(exchanged_ns, Instant::now())
     }
 }
 
-impl Drop for Exchange<'_> {
+impl Drop for CommunicationTimer<'_> {
     fn drop(&mut self) {
         let spent_ns = self.1.elapsed().as_nanos() as u64;
         self.0.fetch_add(spent_ns, Ordering::Relaxed);
@@ -71,7 +71,7 @@ impl ProcessGroup for TimedGang {
         self.gang.rank()
     }
 
-    fn place(&self) -> Place {
+    fn place(&self) -> RankTopology {
         self.gang.place()
     }
 
@@ -87,18 +87,18 @@ impl ProcessGroup for TimedGang {
         self.gang.shard_buffer(shard)
     }
 
-    fn all_reduce(&mut self) -> Result<&[f32], Lost> {
-        let _exchange = Exchange::begin(&self.exchanged_ns);
+    fn all_reduce(&mut self) -> Result<&[f32], ProcessGroupError> {
+        let _exchange = CommunicationTimer::begin(&self.exchanged_ns);
         self.gang.all_reduce()
     }
 
-    fn gather(&mut self, own: &[Vec<f32>]) -> Result<Vec<Vec<f32>>, Lost> {
-        let _exchange = Exchange::begin(&self.exchanged_ns);
+    fn gather(&mut self, own: &[Vec<f32>]) -> Result<Vec<Vec<f32>>, ProcessGroupError> {
+        let _exchange = CommunicationTimer::begin(&self.exchanged_ns);
         self.gang.gather(own)
     }
 
-    fn broadcast(&mut self, from: u32, values: &mut [f32]) -> Result<(), Lost> {
-        let _exchange = Exchange::begin(&self.exchanged_ns);
+    fn broadcast(&mut self, from: u32, values: &mut [f32]) -> Result<(), ProcessGroupError> {
+        let _exchange = CommunicationTimer::begin(&self.exchanged_ns);
         self.gang.broadcast(from, values)
     }
 }

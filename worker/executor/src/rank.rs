@@ -2,7 +2,7 @@
 
 use crate::backend::Backend;
 use crate::outbox::Outbox;
-use crate::own_time::{OwnTime, TimedGang};
+use crate::own_time::{ComputeTimer, TimedGang};
 use crate::panic;
 use crate::scratch::clean;
 use evoring_protocol::Step;
@@ -10,16 +10,18 @@ use evoring_protocol::executor::ExecutorReport;
 use evoring_protocol::limits::{INPUTS, PROGRESS_VALUES, RESULT_BYTES};
 use evoring_protocol::tree::shards_of;
 use evoring_protocol::work::{
-    Assignment, EXCHANGING, FailureCause, GangHost, Progress, SHARD_MS, WorkError,
+    Assignment, COMMUNICATION_PERCENT, FailureCause, GangHost, Progress, SHARD_MS, WorkError,
 };
 use evoring_runtime::KernelError;
-use evoring_runtime::kernel::{Exchange, Output, Work, gang_kernel};
-use evoring_runtime::process_group::{Lost, Place, ProcessGroup, SingleProcess};
-use evoring_runtime::step_loop::{self, Kept, Observer};
-use evoring_worker::collective::hosts::{GangHosts, Hosts};
-use evoring_worker::collective::shm::{Settings, Shm};
+use evoring_runtime::kernel::{BufferLayout, Output, Work, gang_kernel};
+use evoring_runtime::process_group::{
+    ProcessGroup, ProcessGroupError, RankTopology, SingleProcess,
+};
+use evoring_runtime::step_loop::{self, Observer, RetainedState};
+use evoring_worker::collective::hosts::{GangHosts, MultiHostCollective};
+use evoring_worker::collective::shm::{Settings, ShmCollective};
 use evoring_worker::collective::{Collective, CollectiveError};
-use evoring_worker::text::bounded;
+use evoring_worker::text::truncate_error;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -27,12 +29,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// Minimum interval between progress reports; 5 Hz is enough for display.
-const PROGRESS_TIME: Duration = Duration::from_millis(200);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Disk space to leave free for other writers, in bytes.
 const SPARE_BYTES: u64 = 1 << 20;
 /// Polling interval while waiting for free disk space.
-const LOOK: Duration = Duration::from_millis(500);
+const DISK_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// One member of a roster.
 #[derive(Debug, Clone, Copy)]
@@ -51,7 +53,7 @@ pub struct Member<'a> {
 
 /// A task that runs one rank of a gang.
 #[derive(Debug, Clone, Copy)]
-pub struct Piece<'a> {
+pub struct RankTask<'a> {
     /// Task ID assigned by the agent.
     pub task: u64,
     /// Assignment that identifies the job, demand and stage.
@@ -67,14 +69,14 @@ pub struct Piece<'a> {
 /// Runs the rank and reports its result. Returns the panic message if the kernel panics. `kept`
 /// holds training state retained from an earlier roster of the same gang.
 pub fn run(
-    piece: Piece<'_>,
+    piece: RankTask<'_>,
     backend: Backend,
     scratch: &Path,
     outbox: &Outbox,
-    kept: &mut Option<Kept>,
+    kept: &mut Option<RetainedState>,
     stop: &Arc<AtomicBool>,
 ) -> Result<(), String> {
-    let Piece {
+    let RankTask {
         task,
         member,
         assignment,
@@ -114,7 +116,7 @@ pub fn run(
                 "job {}: {}: rank {} of {}",
                 assignment.job, assignment.stage, member.rank, member.world_size
             );
-            let error = bounded(WorkError {
+            let error = truncate_error(WorkError {
                 message: format!("{place}: {}", error.message),
                 cause: error.cause,
             });
@@ -129,13 +131,13 @@ pub fn run(
 }
 
 fn train(
-    piece: Piece<'_>,
+    piece: RankTask<'_>,
     backend: Backend,
-    kept: &mut Option<Kept>,
+    kept: &mut Option<RetainedState>,
     reporter: &mut Reporter<'_>,
 ) -> Result<Output, WorkError> {
     let fail = |error: KernelError| WorkError::from(&error);
-    let Piece { work, member, .. } = piece;
+    let RankTask { work, member, .. } = piece;
     let kernel = gang_kernel(backend.kernels, work.kernel).map_err(fail)?;
     let exchange = kernel.exchange(&work).map_err(fail)?;
     reporter.outbox.report(ExecutorReport::Log {
@@ -151,10 +153,10 @@ fn train(
         reporter.log(format!("rank {} uses NCCL for all-reduce", member.rank));
     }
     let (mut gang, own_time) = TimedGang::new(gang);
-    reporter.own_time = (member.world_size > 1).then_some(own_time);
+    reporter.compute_timer = (member.world_size > 1).then_some(own_time);
     let resume = piece.resume.map(|(step, path)| (step.0, path.as_path()));
     let output = step_loop::run(kernel, &work, resume, kept, &mut gang, reporter).map_err(fail)?;
-    reporter.last();
+    reporter.flush_progress();
     let (bytes, files) = (output.value.len(), output.files.len());
     if bytes > RESULT_BYTES || files > INPUTS {
         let message = format!(
@@ -162,7 +164,7 @@ fn train(
         );
         return Err(WorkError {
             message,
-            cause: FailureCause::Final,
+            cause: FailureCause::Permanent,
         });
     }
     // All ranks wrote the same bytes; one copy is enough.
@@ -174,8 +176,8 @@ fn train(
     Ok(Output { files, ..output })
 }
 
-fn starting(piece: Piece<'_>) -> String {
-    let Piece {
+fn starting(piece: RankTask<'_>) -> String {
+    let RankTask {
         member,
         assignment,
         resume,
@@ -191,7 +193,7 @@ fn starting(piece: Piece<'_>) -> String {
 /// Joins the gang using the backend that fits its layout: single process, shared memory or
 /// multi-host.
 fn gang(
-    Exchange { shards, values }: Exchange,
+    BufferLayout { shards, values }: BufferLayout,
     member: Member<'_>,
     stop: &Arc<AtomicBool>,
 ) -> Result<Box<dyn ProcessGroup>, WorkError> {
@@ -211,7 +213,7 @@ fn gang(
     };
     let place = place(member);
     if member.hosts.is_empty() {
-        let collective = Shm::join(&settings).map_err(failed)?;
+        let collective = ShmCollective::join(&settings).map_err(failed)?;
         return Ok(Box::new(RankGang {
             collective,
             shards,
@@ -222,7 +224,7 @@ fn gang(
         ranks: member.hosts.iter().map(|host| host.ranks).collect(),
         links: member.links.to_owned(),
     };
-    let collective = Hosts::join(&settings, &hosts).map_err(failed)?;
+    let collective = MultiHostCollective::join(&settings, &hosts).map_err(failed)?;
     Ok(Box::new(RankGang {
         collective,
         shards,
@@ -231,12 +233,12 @@ fn gang(
 }
 
 /// Returns the position of this rank within the hosts of its gang.
-fn place(member: Member<'_>) -> Place {
+fn place(member: Member<'_>) -> RankTopology {
     let mut start = 0;
     for (host, of_host) in (0u32..).zip(member.hosts) {
         if member.rank < start + of_host.ranks {
             let address = |host: usize| member.hosts.get(host).map(|host| host.address.ip());
-            return Place {
+            return RankTopology {
                 host,
                 hosts: member.hosts.len() as u32,
                 local_rank: member.rank - start,
@@ -247,10 +249,10 @@ fn place(member: Member<'_>) -> Place {
         }
         start += of_host.ranks;
     }
-    Place {
+    RankTopology {
         local_rank: member.rank,
         local_ranks: member.world_size,
-        ..Place::default()
+        ..RankTopology::default()
     }
 }
 
@@ -259,12 +261,12 @@ fn cause_of(error: &CollectiveError) -> FailureCause {
     if error.can_retry() {
         FailureCause::Lost
     } else {
-        FailureCause::Final
+        FailureCause::Permanent
     }
 }
 
-fn lost(error: CollectiveError) -> Lost {
-    Lost {
+fn lost(error: CollectiveError) -> ProcessGroupError {
+    ProcessGroupError {
         cause: cause_of(&error),
         message: error.to_string(),
     }
@@ -274,11 +276,11 @@ fn lost(error: CollectiveError) -> Lost {
 struct RankGang<C> {
     collective: C,
     shards: u32,
-    place: Place,
+    place: RankTopology,
 }
 
 impl<C: Collective> ProcessGroup for RankGang<C> {
-    fn place(&self) -> Place {
+    fn place(&self) -> RankTopology {
         self.place
     }
 
@@ -298,11 +300,11 @@ impl<C: Collective> ProcessGroup for RankGang<C> {
         self.collective.shard_buffer(shard)
     }
 
-    fn all_reduce(&mut self) -> Result<&[f32], Lost> {
+    fn all_reduce(&mut self) -> Result<&[f32], ProcessGroupError> {
         self.collective.all_reduce().map_err(lost)
     }
 
-    fn gather(&mut self, own: &[Vec<f32>]) -> Result<Vec<Vec<f32>>, Lost> {
+    fn gather(&mut self, own: &[Vec<f32>]) -> Result<Vec<Vec<f32>>, ProcessGroupError> {
         let (ranks, shards) = (self.collective.world_size(), self.shards);
         let of_rank = |rank| shards_of(rank, ranks, shards);
         let most = (0..ranks).map(|rank| of_rank(rank).len()).max();
@@ -347,7 +349,7 @@ impl<C: Collective> ProcessGroup for RankGang<C> {
         Ok(gathered)
     }
 
-    fn broadcast(&mut self, from: u32, values: &mut [f32]) -> Result<(), Lost> {
+    fn broadcast(&mut self, from: u32, values: &mut [f32]) -> Result<(), ProcessGroupError> {
         self.collective.broadcast(from, values).map_err(lost)
     }
 }
@@ -358,12 +360,12 @@ struct Reporter<'a> {
     outbox: &'a Outbox,
     stop: &'a Arc<AtomicBool>,
     /// Time of the last progress report.
-    told: Option<Instant>,
+    last_report: Option<Instant>,
     /// Unreported progress: the latest step, with the sum and sample count of each metric since the
     /// last report.
-    open: Option<(Progress, Vec<u32>)>,
+    pending: Option<(Progress, Vec<u32>)>,
     /// Compute timer; set only if the gang has more than one rank.
-    own_time: Option<OwnTime>,
+    compute_timer: Option<ComputeTimer>,
     /// Output files whose ownership has passed to the agent.
     files: Vec<PathBuf>,
 }
@@ -374,32 +376,34 @@ impl<'a> Reporter<'a> {
             task,
             outbox,
             stop,
-            told: None,
-            open: None,
-            own_time: None,
+            last_report: None,
+            pending: None,
+            compute_timer: None,
             files: Vec::new(),
         }
     }
 
     /// Reports pending progress, with the mean of each metric.
-    fn last(&mut self) {
-        if let Some((mut progress, counts)) = self.open.take() {
+    fn flush_progress(&mut self) {
+        if let Some((mut progress, counts)) = self.pending.take() {
             for ((_, value), count) in progress.values.iter_mut().zip(counts) {
                 *value /= f64::from(count);
             }
-            let own_time = self.own_time.as_mut();
+            let own_time = self.compute_timer.as_mut();
             if let Some((shard_ms, exchanged)) =
-                own_time.and_then(|time| time.of_steps(progress.done))
+                own_time.and_then(|time| time.measure(progress.done))
                 && progress.values.len() + 1 < PROGRESS_VALUES
             {
                 progress.values.push((SHARD_MS.to_owned(), shard_ms));
-                progress.values.push((EXCHANGING.to_owned(), exchanged));
+                progress
+                    .values
+                    .push((COMMUNICATION_PERCENT.to_owned(), exchanged));
             }
             self.outbox.report(ExecutorReport::Progress {
                 task: self.task,
                 progress,
             });
-            self.told = Some(Instant::now());
+            self.last_report = Some(Instant::now());
         }
     }
 }
@@ -407,7 +411,7 @@ impl<'a> Reporter<'a> {
 impl Observer for Reporter<'_> {
     fn progress(&mut self, progress: Progress) {
         let is_last = progress.done >= progress.total;
-        let (open, counts) = self.open.get_or_insert_default();
+        let (open, counts) = self.pending.get_or_insert_default();
         (open.done, open.total) = (progress.done, progress.total);
         // A step may report only some of the metrics.
         for (name, value) in progress.values {
@@ -422,8 +426,12 @@ impl Observer for Reporter<'_> {
                 }
             }
         }
-        if is_last || self.told.is_none_or(|told| told.elapsed() >= PROGRESS_TIME) {
-            self.last();
+        if is_last
+            || self
+                .last_report
+                .is_none_or(|told| told.elapsed() >= PROGRESS_INTERVAL)
+        {
+            self.flush_progress();
         }
     }
 
@@ -447,7 +455,7 @@ impl Observer for Reporter<'_> {
                 let task = self.task;
                 self.outbox.report(ExecutorReport::Log { task, line });
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(DISK_POLL_INTERVAL);
         }
         true
     }
@@ -489,7 +497,7 @@ mod tests {
                     hosts: &[],
                     links: "",
                 };
-                let exchange = Exchange {
+                let exchange = BufferLayout {
                     shards: 8,
                     values: 3,
                 };
@@ -515,12 +523,15 @@ mod tests {
 
     /// A mismatch between ranks is a permanent failure, whereas a lost rank is retryable.
     #[test]
-    fn a_refused_sum_is_final() {
+    fn mismatched_all_reduce_is_final() {
         let gone = CollectiveError::Aborted {
             reason: "rank 0 is gone".to_owned(),
         };
         let refused = CollectiveError::Refused("another length".to_owned());
-        for (error, expected) in [(gone, FailureCause::Lost), (refused, FailureCause::Final)] {
+        for (error, expected) in [
+            (gone, FailureCause::Lost),
+            (refused, FailureCause::Permanent),
+        ] {
             let error = WorkError::from(&KernelError::lost(3, lost(error)));
             assert_eq!(error.cause, expected, "{error}");
         }

@@ -13,24 +13,26 @@ mod executor;
 mod reports;
 
 use super::outbox::Outbox;
-use super::work::{Abilities, Action, Event, Profile, Running, SlotCounts, Work};
+use super::work::{Action, Capabilities, Event, Profile, RunningTask, SlotCounts, Work};
 use evoring_protocol::SlotIndex;
 #[cfg(evoring_injected_bugs)]
 use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
 use evoring_protocol::limits::{HELLO_ITEMS, HELLO_LEASES, HELLO_RANKS, WORKER_REPORT_BYTES};
 use evoring_protocol::version::build_id;
 use evoring_protocol::work::{Assignment, FailureCause, HeldRank, Lease, WorkError};
-use evoring_protocol::worker::{EXPLAINED_MS, Hello, RankEvent, WorkerCommand, WorkerReport};
+use evoring_protocol::worker::{
+    Hello, ROOT_CAUSE_GRACE_MS, RankEvent, WorkerCommand, WorkerReport,
+};
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 /// Delay of the extra heartbeat after a rank is stopped. The coordinator waits for it before
 /// starting the gang's next roster.
-const EXPLAINED: Duration = Duration::from_millis(EXPLAINED_MS + 10);
+const STOP_HEARTBEAT_DELAY: Duration = Duration::from_millis(ROOT_CAUSE_GRACE_MS + 10);
 /// Time that an executor gets to stop a task before it is killed.
 const STOP_GRACE: Duration = Duration::from_secs(2);
 /// Maximum number of queued tasks per slot.
-const QUEUED_WORK: usize = 8;
+const MAX_QUEUED_WORK: usize = 8;
 /// Byte budget for leases in a hello, leaving room for its other fields.
 const HELLO_LEASE_BYTES: usize = WORKER_REPORT_BYTES / 2;
 /// Upper bounds on a lease's encoded size: the fixed part, and each item.
@@ -45,7 +47,7 @@ struct Slot {
     is_ready: bool,
     /// Time at which the slot's executor reported a panic. It is about to exit.
     dying_since: Option<Duration>,
-    running: Option<Running>,
+    running: Option<RunningTask>,
     queue: VecDeque<Work>,
     deaths: VecDeque<Duration>,
 }
@@ -54,7 +56,7 @@ struct Slot {
 #[derive(Debug)]
 pub struct Core {
     profile: Profile,
-    abilities: Abilities,
+    capabilities: Capabilities,
     slots: Vec<Slot>,
     outbox: Outbox,
     /// Ranks whose result files are being uploaded to the blob store.
@@ -62,7 +64,7 @@ pub struct Core {
     next_task: u64,
     /// Number of the newest session.
     session: u64,
-    is_welcome: bool,
+    has_session: bool,
     heartbeat: Duration,
     next_heartbeat: Duration,
     actions: Vec<Action>,
@@ -79,13 +81,13 @@ impl Core {
         Self {
             actions: (0..profile.slots).map(start).collect(),
             profile,
-            abilities: None,
+            capabilities: None,
             slots,
             outbox: Outbox::default(),
             storing: Vec::new(),
             next_task: 1,
             session: 0,
-            is_welcome: false,
+            has_session: false,
             heartbeat: Duration::from_secs(1),
             next_heartbeat: Duration::ZERO,
         }
@@ -93,12 +95,12 @@ impl Core {
 
     /// Returns whether an executor has become ready, which the agent needs for its hello.
     pub fn can_connect(&self) -> bool {
-        self.abilities.is_some()
+        self.capabilities.is_some()
     }
 
     /// Returns whether the coordinator has accepted the current session.
-    pub fn is_welcome(&self) -> bool {
-        self.is_welcome
+    pub fn has_session(&self) -> bool {
+        self.has_session
     }
 
     /// Counts the slots that are ready, running items and running ranks.
@@ -128,21 +130,21 @@ impl Core {
     pub fn handle(&mut self, event: Event, now: Duration) -> Vec<Action> {
         match event {
             Event::Connected { session } => {
-                (self.session, self.is_welcome) = (session, false);
-                self.introduce();
+                (self.session, self.has_session) = (session, false);
+                self.send_hello();
             }
-            Event::Disconnected => self.is_welcome = false,
-            Event::Unreached { address } if self.is_welcome => {
-                self.send(WorkerReport::Unreached { address });
+            Event::Disconnected => self.has_session = false,
+            Event::PeerUnreachable { address } if self.has_session => {
+                self.send(WorkerReport::PeerUnreachable { address });
             }
-            Event::Unreached { .. } => {}
+            Event::PeerUnreachable { .. } => {}
             Event::Command(command) => self.command(command, now),
             Event::ExecutorStarted { slot, process } => {
                 if let Some(slot) = self.slots.get_mut(slot.0 as usize) {
                     slot.process = process;
                 }
             }
-            Event::Report { slot, report } => self.report(slot, report, now),
+            Event::Report { slot, report } => self.on_executor_report(slot, report, now),
             Event::ExecutorExited {
                 slot,
                 process,
@@ -165,16 +167,16 @@ impl Core {
                 slot,
                 process,
                 command,
-            } => self.prepared(slot, process, command),
-            Event::NotPrepared { task, error } => self.not_prepared(task, error),
-            Event::Stored { purpose, outcome } => self.stored(purpose, outcome),
+            } => self.on_prepared(slot, process, command),
+            Event::PrepareFailed { task, error } => self.on_prepare_failed(task, error),
+            Event::Stored { purpose, outcome } => self.on_stored(purpose, outcome),
             Event::Tick => self.tick(now),
         }
         std::mem::take(&mut self.actions)
     }
 
-    fn introduce(&mut self) {
-        let Some((numerics, kernels)) = self.abilities.clone() else {
+    fn send_hello(&mut self) {
+        let Some((numerics, kernels)) = self.capabilities.clone() else {
             return;
         };
         let leases = self.held_leases();
@@ -195,7 +197,7 @@ impl Core {
     }
 
     /// Iterates over the work of all slots, with each slot's running work before its queue.
-    fn works(&self) -> impl Iterator<Item = &Work> {
+    fn all_work(&self) -> impl Iterator<Item = &Work> {
         self.slots.iter().flat_map(|slot| {
             slot.running
                 .iter()
@@ -208,7 +210,7 @@ impl Core {
     /// unacknowledged results, up to the size limit. Items of omitted leases are reassigned, but
     /// their results are still delivered.
     fn held_leases(&mut self) -> Vec<Lease> {
-        let running = self.works().filter_map(|work| match work {
+        let running = self.all_work().filter_map(|work| match work {
             Work::Items { lease, .. } => Some(lease),
             Work::Rank { .. } => None,
         });
@@ -238,7 +240,7 @@ impl Core {
     /// Returns the ranks to list in a hello: running, queued, or with an unacknowledged result, up
     /// to the limit.
     fn held_ranks(&self) -> Vec<HeldRank> {
-        let running = self.works().filter_map(|work| match work {
+        let running = self.all_work().filter_map(|work| match work {
             Work::Rank { held, .. } => Some(held),
             Work::Items { .. } => None,
         });
@@ -271,8 +273,8 @@ impl Core {
                 ..
             } => {
                 self.heartbeat = Duration::from_millis(heartbeat_ms.clamp(10, 60_000));
-                self.actions.push(Action::UseBlobs(blobs));
-                self.welcomed(&leases_to_keep, &ranks_to_keep, now);
+                self.actions.push(Action::SetBlobStore(blobs));
+                self.on_welcome(&leases_to_keep, &ranks_to_keep, now);
             }
             WorkerCommand::Refuse(error) if error.code.can_retry() => {
                 self.actions.push(Action::Log(format!(
@@ -320,7 +322,7 @@ impl Core {
             WorkerCommand::StopRank { held: stopped } => {
                 // Send a heartbeat early: the gang's next roster waits for any failure report about
                 // this one.
-                self.next_heartbeat = self.next_heartbeat.min(now + EXPLAINED);
+                self.next_heartbeat = self.next_heartbeat.min(now + STOP_HEARTBEAT_DELAY);
                 self.stop_where(
                     now,
                     |work| matches!(work, Work::Rank { held, .. } if *held == stopped),
@@ -333,26 +335,26 @@ impl Core {
             WorkerCommand::NotLeader { .. } => {}
             WorkerCommand::Acknowledge { sequence } => {
                 self.outbox.acknowledge(sequence);
-                self.send_due();
+                self.flush_outbox();
             }
         }
     }
 
     /// Handles the coordinator's welcome: resends buffered reports and stops work that is no longer
     /// needed.
-    fn welcomed(
+    fn on_welcome(
         &mut self,
         leases_to_keep: &[(evoring_protocol::Term, u64)],
         ranks_to_keep: &[HeldRank],
         now: Duration,
     ) {
-        self.is_welcome = true;
-        if let Some(address) = self.profile.listens {
-            self.send(WorkerReport::Listens { address });
+        self.has_session = true;
+        if let Some(address) = self.profile.link_address {
+            self.send(WorkerReport::LinkAddress { address });
         }
         self.next_heartbeat = now;
         self.outbox.rewind();
-        self.send_due();
+        self.flush_outbox();
         self.stop_where(now, |work| match work {
             Work::Items { lease, .. } => !leases_to_keep.contains(&(lease.term, lease.number)),
             Work::Rank { held, .. } => !ranks_to_keep.contains(held),
@@ -392,7 +394,7 @@ impl Core {
     }
 
     fn enqueue(&mut self, index: SlotIndex, work: Work) {
-        let is_known = self.works().any(|known| match (known, &work) {
+        let is_known = self.all_work().any(|known| match (known, &work) {
             (Work::Items { lease: a, .. }, Work::Items { lease: b, .. }) => {
                 (a.term, a.number) == (b.term, b.number)
             }
@@ -400,7 +402,7 @@ impl Core {
             _ => false,
         });
         match self.slots.get_mut(index.0 as usize) {
-            Some(slot) if !is_known && slot.queue.len() < QUEUED_WORK => {
+            Some(slot) if !is_known && slot.queue.len() < MAX_QUEUED_WORK => {
                 slot.queue.push_back(work);
                 self.start_next(index);
             }
@@ -434,12 +436,12 @@ impl Core {
         };
         let task = self.next_task;
         self.next_task += 1;
-        slot.running = Some(Running {
+        slot.running = Some(RunningTask {
             task,
             work: work.clone(),
             is_delivered: false,
             has_panicked: false,
-            has_told_panic: false,
+            has_reported_panic: false,
             stopping_since: None,
         });
         let process = slot.process;
@@ -507,7 +509,7 @@ impl Core {
                 });
             }
         }
-        if self.is_welcome && now >= self.next_heartbeat {
+        if self.has_session && now >= self.next_heartbeat {
             self.next_heartbeat = now + self.heartbeat;
             self.heartbeat_now();
         }

@@ -15,11 +15,11 @@ pub fn missing_library(last_lines: &str) -> Option<&str> {
 }
 
 /// Message suffix for a library directory that exists but that this user cannot access.
-pub const CLOSED: &str = "contains libtorch but is not accessible to this user";
+pub const INACCESSIBLE_SUFFIX: &str = "contains libtorch but is not accessible to this user";
 
 /// Extracts the libtorch search directories (the rpath) from the bytes of an executable.
 #[cfg(any(feature = "shell", test))]
-pub fn library_folders(program: &[u8]) -> Vec<PathBuf> {
+pub fn library_dirs(program: &[u8]) -> Vec<PathBuf> {
     const PART: &[u8] = b"libtorch/lib";
     let mut places = (0..program.len()).filter(|at| program[*at..].starts_with(PART));
     let found = places.find_map(|at| {
@@ -40,7 +40,9 @@ pub fn describe_exit(status: &str, last_lines: &str) -> String {
         let is_libtorch = ["libtorch", "libc10", "libgomp"]
             .iter()
             .any(|name| library.contains(name));
-        let closed = last_lines.lines().find(|line| line.ends_with(CLOSED));
+        let closed = last_lines
+            .lines()
+            .find(|line| line.ends_with(INACCESSIBLE_SUFFIX));
         let what_to_do = match (closed, is_libtorch) {
             (Some(closed), _) => closed,
             (None, true) => {
@@ -59,7 +61,7 @@ pub fn describe_exit(status: &str, last_lines: &str) -> String {
 }
 
 /// Returns the restart delay after the `deaths`-th death within a minute: 0, 0.5, 1, 2 s and so on.
-pub fn restart_wait(deaths: usize) -> Duration {
+pub fn restart_backoff(deaths: usize) -> Duration {
     match deaths {
         0 | 1 => Duration::ZERO,
         more => Duration::from_millis(500) * 2u32.pow((more - 2).min(6) as u32),
@@ -88,12 +90,15 @@ mod tests {
             missing_library("panic: cannot open shared object file"),
             None
         );
-        let closed = format!("{line}\n/opt/x {CLOSED}");
+        let closed = format!("{line}\n/opt/x {INACCESSIBLE_SUFFIX}");
         let text = describe_exit("exit status: 127", &closed);
-        assert!(text.ends_with(&format!("/opt/x {CLOSED}")), "{text}");
+        assert!(
+            text.ends_with(&format!("/opt/x {INACCESSIBLE_SUFFIX}")),
+            "{text}"
+        );
         let program = b"\x7fELF\0libtorch/lib\0/a/.libtorch/lib:/opt/x/lib\0rest";
         let folders = ["/a/.libtorch/lib", "/opt/x/lib"].map(PathBuf::from);
-        assert_eq!(library_folders(program), folders);
+        assert_eq!(library_dirs(program), folders);
         let abort = "memory allocation of 8 bytes failed\nnote: run with `RUST_BACKTRACE=1`";
         assert!(describe_exit("signal: 6 (SIGABRT)", abort).ends_with("8 bytes failed"));
         assert_eq!(
@@ -106,7 +111,7 @@ mod tests {
     #[test]
     fn waits_grow() {
         let waits: Vec<u64> = [1, 2, 3, 4, 100]
-            .map(|deaths| restart_wait(deaths).as_millis() as u64)
+            .map(|deaths| restart_backoff(deaths).as_millis() as u64)
             .to_vec();
         assert_eq!(waits, [0, 500, 1000, 2000, 32_000]);
     }

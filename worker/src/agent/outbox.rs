@@ -39,7 +39,7 @@ impl Default for Outbox {
 
 impl Outbox {
     /// Adds the report that `make` builds from the next sequence number.
-    pub fn keep(&mut self, make: impl FnOnce(u64) -> WorkerReport) {
+    pub fn push(&mut self, make: impl FnOnce(u64) -> WorkerReport) {
         self.reports.insert(self.next, make(self.next));
         self.next += 1;
     }
@@ -83,7 +83,7 @@ impl Outbox {
 }
 
 /// Splits outcomes into batches that each fit in one report.
-pub fn in_reports(outcomes: Vec<ItemOutcome>) -> Vec<Vec<ItemOutcome>> {
+pub fn split_into_reports(outcomes: Vec<ItemOutcome>) -> Vec<Vec<ItemOutcome>> {
     let mut parts: Vec<Vec<ItemOutcome>> = Vec::new();
     let mut filled = usize::MAX;
     for outcome in outcomes {
@@ -147,7 +147,7 @@ mod tests {
     fn the_window_moves_with_acknowledgements() {
         let mut outbox = Outbox::default();
         let window = WINDOW as u64;
-        (0..window + 2).for_each(|_| outbox.keep(log));
+        (0..window + 2).for_each(|_| outbox.push(log));
         assert_eq!(due(&mut outbox), (1..=window).collect::<Vec<u64>>());
         outbox.acknowledge(5);
         assert_eq!(due(&mut outbox), [window + 1]);
@@ -171,7 +171,7 @@ mod tests {
                 result: Err(error.clone()),
             })
             .collect();
-        let parts = in_reports(all.clone());
+        let parts = split_into_reports(all.clone());
         assert_eq!(parts.concat(), all);
         let bytes = |part: &Vec<ItemOutcome>| {
             part.iter()
@@ -187,7 +187,7 @@ mod tests {
                 .iter()
                 .all(|part| !part.is_empty() && bytes(part) < WORKER_REPORT_BYTES / 2)
         );
-        assert!(in_reports(Vec::new()).is_empty());
+        assert!(split_into_reports(Vec::new()).is_empty());
     }
 
     /// No report exceeds the coordinator's limit on outcomes, however small the outcomes are.
@@ -198,7 +198,7 @@ mod tests {
             result: Ok(Vec::new()),
         };
         let all: Vec<ItemOutcome> = (0..3 * LEASE_ITEMS as u32).map(outcome).collect();
-        let parts = in_reports(all.clone());
+        let parts = split_into_reports(all.clone());
         assert_eq!(parts.concat(), all);
         for outcomes in parts {
             assert!((1..=LEASE_ITEMS).contains(&outcomes.len()));

@@ -5,7 +5,7 @@ use evoring_protocol::numerics::NumericsClass;
 use evoring_protocol::work::{
     Assignment, GangHost, HeldRank, KernelName, Lease, Roster, WorkError,
 };
-use evoring_protocol::worker::{Ran, WorkerCommand, WorkerReport};
+use evoring_protocol::worker::{RunningWork, WorkerCommand, WorkerReport};
 use evoring_protocol::{ItemIndex, JobId, SlotIndex, Step};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -41,13 +41,13 @@ pub enum Work {
 
 impl Work {
     /// Returns the identifier by which the coordinator knows this work.
-    pub fn ran(&self) -> Ran {
+    pub fn id(&self) -> RunningWork {
         match self {
-            Self::Items { lease, .. } => Ran::Lease {
+            Self::Items { lease, .. } => RunningWork::Lease {
                 term: lease.term,
                 number: lease.number,
             },
-            Self::Rank { held, .. } => Ran::Rank(held.clone()),
+            Self::Rank { held, .. } => RunningWork::Rank(held.clone()),
         }
     }
 
@@ -62,7 +62,7 @@ impl Work {
 
 /// A slot's current task, which is either fetching inputs or running on the executor.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Running {
+pub struct RunningTask {
     /// ID of the task.
     pub task: u64,
     /// Work that the task performs.
@@ -72,7 +72,7 @@ pub struct Running {
     /// Whether the executor reported a panic. The error follows in its next report.
     pub has_panicked: bool,
     /// Whether the executor also reported the error of that panic.
-    pub has_told_panic: bool,
+    pub has_reported_panic: bool,
     /// Time at which the executor was asked to stop the task.
     pub stopping_since: Option<Duration>,
 }
@@ -99,7 +99,7 @@ pub enum Event {
     /// The connection to the coordinator was lost.
     Disconnected,
     /// Another agent, needed for a multi-host gang, is unreachable.
-    Unreached {
+    PeerUnreachable {
         /// Link address of the unreachable agent.
         address: SocketAddr,
     },
@@ -145,7 +145,7 @@ pub enum Event {
         command: Box<ExecutorCommand>,
     },
     /// An input of a task could not be fetched.
-    NotPrepared {
+    PrepareFailed {
         /// ID of the task.
         task: u64,
         /// Error from fetching the input.
@@ -154,7 +154,7 @@ pub enum Event {
     /// An upload to the blob store completed or failed.
     Stored {
         /// Checkpoint or result that the files belong to.
-        purpose: Purpose,
+        purpose: UploadPurpose,
         /// Digest of the first file, or the upload error.
         outcome: Result<Option<evoring_protocol::Digest>, WorkError>,
     },
@@ -164,7 +164,7 @@ pub enum Event {
 
 /// The checkpoint or result that uploaded files belong to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Purpose {
+pub enum UploadPurpose {
     /// A rank's checkpoint at the given step.
     Checkpoint(HeldRank, Step),
     /// Files referenced by a rank's result.
@@ -184,7 +184,7 @@ pub enum Action {
         report: WorkerReport,
     },
     /// Switches to the blob store at this URL.
-    UseBlobs(String),
+    SetBlobStore(String),
     /// Starts a slot's executor after a delay.
     Start {
         /// Slot of the executor.
@@ -192,7 +192,7 @@ pub enum Action {
         /// Delay before starting.
         wait: Duration,
     },
-    /// Fetches a task's inputs, then replies with [`Event::Prepared`] or [`Event::NotPrepared`].
+    /// Fetches a task's inputs, then replies with [`Event::Prepared`] or [`Event::PrepareFailed`].
     Run {
         /// Slot that runs the task.
         slot: SlotIndex,
@@ -227,7 +227,7 @@ pub enum Action {
     /// Moves files to the blob store, then replies with [`Event::Stored`].
     Store {
         /// Checkpoint or result that the files belong to.
-        purpose: Purpose,
+        purpose: UploadPurpose,
         /// Paths of the files to upload.
         files: Vec<PathBuf>,
     },
@@ -275,8 +275,8 @@ pub struct Profile {
     /// Address of the metrics endpoint.
     pub metrics: Option<std::net::SocketAddr>,
     /// Address at which other agents link to this one for multi-host gangs.
-    pub listens: Option<std::net::SocketAddr>,
+    pub link_address: Option<std::net::SocketAddr>,
 }
 
 /// Numerics class and kernels of the executors, once one is ready.
-pub type Abilities = Option<(NumericsClass, Vec<KernelName>)>;
+pub type Capabilities = Option<(NumericsClass, Vec<KernelName>)>;

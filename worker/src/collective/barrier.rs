@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 const SPINS: u32 = 200;
 /// Maximum sleep between checks of the stop and abort flags. Wake-ups are immediate; this bounds
 /// the reaction to a stop, or to an abort that races with going to sleep.
-const SLICE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// One rank's handle to the barrier.
 #[derive(Debug, Clone)]
@@ -53,7 +53,7 @@ impl Barrier {
         let (arrived, round) = (self.header.word(WORD_ARRIVED), self.header.word(WORD_ROUND));
         let current = round.load(Ordering::Acquire);
         // Check before arriving, too: a stopped rank must not complete the round for the others.
-        self.look()?;
+        self.check_aborted()?;
         if arrived.fetch_add(1, Ordering::AcqRel) + 1 == self.world_size {
             arrived.store(0, Ordering::Relaxed);
             round.store(current.wrapping_add(1), Ordering::Release);
@@ -74,7 +74,7 @@ impl Barrier {
         let begin = Instant::now();
         let slice = futex::Timespec {
             tv_sec: 0,
-            tv_nsec: SLICE.subsec_nanos().into(),
+            tv_nsec: POLL_INTERVAL.subsec_nanos().into(),
         };
         loop {
             // Check the round first: a rank may exit right after passing the barrier, which must
@@ -82,7 +82,7 @@ impl Barrier {
             if round.load(Ordering::Acquire) != current {
                 return Ok(());
             }
-            self.look()?;
+            self.check_aborted()?;
             if begin.elapsed() >= self.timeout {
                 let what = "the other ranks to reach a barrier".to_owned();
                 return Err(CollectiveError::TimedOut {
@@ -98,7 +98,7 @@ impl Barrier {
     }
 
     /// Returns an error if this rank was asked to stop or another rank disconnected.
-    pub fn look(&self) -> Result<(), CollectiveError> {
+    pub fn check_aborted(&self) -> Result<(), CollectiveError> {
         let reason = match self.header.word(WORD_ABORT).load(Ordering::Acquire) {
             _ if self.stop.load(Ordering::Acquire) => "stop requested".to_owned(),
             0 => return Ok(()),

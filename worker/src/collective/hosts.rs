@@ -9,7 +9,7 @@
 
 use super::barrier::Barrier;
 use super::mapping::{as_bytes, as_bytes_mut};
-use super::shm::{Settings, Shm};
+use super::shm::{Settings, ShmCollective};
 use super::{Collective, CollectiveError, meeting};
 use evoring_protocol::tree::{blocks_of, shards_of};
 use std::io::{ErrorKind, Read, Write};
@@ -19,16 +19,16 @@ use std::os::unix::net::{SocketAddr, UnixStream};
 use std::time::{Duration, Instant};
 
 /// Socket timeout, after which the stop flag is checked.
-const SLICE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Size of a rank's link request to its agent: the gang's ID, the local host index and the remote
 /// host index.
-pub const LINK_HEADER: usize = 40;
+pub const LINK_HEADER_BYTES: usize = 40;
 /// Reply byte from the agent: the link is established.
 pub const LINKED: u8 = 1;
 /// Reply byte from the agent: linking failed, and the reason follows.
 pub const NOT_LINKED: u8 = 0;
 /// Maximum length of a link failure reason, in characters.
-pub const REASON: usize = 500;
+pub const MAX_REASON_CHARS: usize = 500;
 
 /// Topology of a multi-host gang.
 #[derive(Debug, Clone)]
@@ -41,8 +41,8 @@ pub struct GangHosts {
 
 /// One rank's handle to a multi-host gang.
 #[derive(Debug)]
-pub struct Hosts {
-    local: Shm,
+pub struct MultiHostCollective {
+    local: ShmCollective,
     rank: u32,
     world_size: u32,
     shards: u32,
@@ -54,18 +54,18 @@ pub struct Hosts {
     blocks: Vec<Vec<Range<u32>>>,
     /// Links to the other hosts' first ranks. Empty unless this is its host's first rank.
     links: Vec<(usize, UnixStream)>,
-    wait: Wait,
+    wait: LinkIo,
 }
 
 /// Applies the timeout and abort checks to socket I/O.
 #[derive(Debug)]
-struct Wait {
+struct LinkIo {
     barrier: Barrier,
     timeout: Duration,
 }
 
-impl Wait {
-    /// Repeats `step`, a socket read or write that returns at least every [`SLICE`], until `length`
+impl LinkIo {
+    /// Repeats `step`, a socket read or write that returns at least every [`POLL_INTERVAL`], until `length`
     /// bytes have been exchanged with `host`.
     fn transfer(
         &self,
@@ -85,7 +85,7 @@ impl Wait {
                 Err(error)
                     if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) =>
                 {
-                    self.barrier.look()?;
+                    self.barrier.check_aborted()?;
                     if since.elapsed() >= self.timeout {
                         let (what, waited) = (format!("host {host}"), since.elapsed());
                         return Err(CollectiveError::TimedOut { what, waited });
@@ -111,7 +111,7 @@ impl Wait {
     }
 }
 
-impl Hosts {
+impl MultiHostCollective {
     /// Joins a gang. The first rank of each host blocks until it is linked to all other hosts.
     pub fn join(settings: &Settings, hosts: &GangHosts) -> Result<Self, CollectiveError> {
         let (rank, world_size, shards) = (settings.rank, settings.world_size, settings.shards);
@@ -132,16 +132,16 @@ impl Hosts {
             let shards_of = |rank| shards_of(rank, world_size, shards);
             blocks_of(shards_of(ranks.start).start..shards_of(ranks.end - 1).end)
         };
-        let local = Shm::join(&Settings {
+        let local = ShmCollective::join(&Settings {
             rank: rank - ranks[host].start,
             world_size: ranks[host].len() as u32,
             first_rank: ranks[host].start,
-            secret: meeting::of_host(&settings.secret, host as u32),
+            secret: meeting::host_secret(&settings.secret, host as u32),
             ..settings.clone()
         })?;
-        let wait = Wait {
-            barrier: local.barrier_of(),
-            timeout: settings.join_time,
+        let wait = LinkIo {
+            barrier: local.barrier_handle(),
+            timeout: settings.join_timeout,
         };
         let mut gang = Self {
             rank,
@@ -179,8 +179,8 @@ impl Hosts {
         let link = |host: usize| {
             let stream = UnixStream::connect_addr(&address).map_err(CollectiveError::io(what))?;
             stream
-                .set_read_timeout(Some(SLICE))
-                .and_then(|()| stream.set_write_timeout(Some(SLICE)))
+                .set_read_timeout(Some(POLL_INTERVAL))
+                .and_then(|()| stream.set_write_timeout(Some(POLL_INTERVAL)))
                 .map_err(CollectiveError::io(what))?;
             let mut header = meeting::link_name(secret).0.to_vec();
             header.extend((self.host as u32).to_le_bytes());
@@ -191,7 +191,9 @@ impl Hosts {
             if answer != [LINKED] {
                 let mut reason = Vec::new();
                 // A truncated reason is good enough.
-                let _ = (&stream).take(4 * REASON as u64).read_to_end(&mut reason);
+                let _ = (&stream)
+                    .take(4 * MAX_REASON_CHARS as u64)
+                    .read_to_end(&mut reason);
                 let reason = format!("host {host}: {}", String::from_utf8_lossy(&reason));
                 return Err(CollectiveError::Aborted { reason });
             }
@@ -203,7 +205,7 @@ impl Hosts {
     /// Sends `own` to all other hosts while receiving their values into `others`, indexed by host.
     fn exchange(
         links: &[(usize, UnixStream)],
-        wait: &Wait,
+        wait: &LinkIo,
         operation: u64,
         own: &[&[f32]],
         others: &mut [Vec<&mut [f32]>],
@@ -247,11 +249,11 @@ impl Hosts {
 }
 
 /// Packs an operation and its length into a tag that must match on all hosts.
-fn word(operation: u8, length: usize) -> u64 {
+fn operation_tag(operation: u8, length: usize) -> u64 {
     (u64::from(operation) << 56) | (length as u64 & ((1 << 56) - 1))
 }
 
-impl Collective for Hosts {
+impl Collective for MultiHostCollective {
     fn rank(&self) -> u32 {
         self.rank
     }
@@ -275,7 +277,7 @@ impl Collective for Hosts {
     }
 
     fn all_reduce(&mut self) -> Result<&[f32], CollectiveError> {
-        self.local.sum_blocks(&self.blocks[self.host])?;
+        self.local.reduce_local_blocks(&self.blocks[self.host])?;
         let all: Vec<Range<u32>> = self.blocks.concat();
         if self.is_first() {
             let starts: Vec<u32> = all.iter().map(|block| block.start).collect();
@@ -288,11 +290,11 @@ impl Collective for Hosts {
                 .collect();
             let own = std::mem::take(&mut by_host[self.host]);
             let own: Vec<&[f32]> = own.iter().map(|buffer| &**buffer).collect();
-            let word = word(1, length);
+            let word = operation_tag(1, length);
             let exchanged = Self::exchange(&self.links, &self.wait, word, &own, &mut by_host);
             exchanged.map_err(|error| self.local.fail(error))?;
         }
-        self.local.sum_of_blocks(&all)
+        self.local.reduce_all_blocks(&all)
     }
 
     fn all_gather(&mut self, own: &[f32], all: &mut [f32]) -> Result<(), CollectiveError> {
@@ -315,7 +317,7 @@ impl Collective for Hosts {
         let part = parts.remove(0);
         self.local.all_gather(own, part)?;
         if self.is_first() {
-            let word = word(2, length);
+            let word = operation_tag(2, length);
             let exchanged = Self::exchange(&self.links, &self.wait, word, &[part], &mut by_host);
             exchanged.map_err(|error| self.local.fail(error))?;
         }
@@ -335,7 +337,7 @@ impl Collective for Hosts {
                 .broadcast(root - self.ranks[from].start, values)?;
         }
         if self.is_first() {
-            let word = word(3, values.len());
+            let word = operation_tag(3, values.len());
             let mut by_host: Vec<Vec<&mut [f32]>> = self.ranks.iter().map(|_| Vec::new()).collect();
             let exchanged = if from == self.host {
                 Self::exchange(&self.links, &self.wait, word, &[values], &mut by_host)

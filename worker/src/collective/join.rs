@@ -15,21 +15,21 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// Poll timeout, after which the stop flag is checked.
-const SLICE: Timespec = Timespec {
+const POLL_INTERVAL: Timespec = Timespec {
     tv_sec: 0,
     tv_nsec: 50_000_000,
 };
 /// Delay between attempts to bind or connect to the rendezvous socket.
-const RETRY: Duration = Duration::from_millis(10);
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// Timeout for a new connection to send its hello.
-const HELLO_TIME: Duration = Duration::from_secs(5);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of unauthenticated connections allowed in addition to the expected members.
-const STRANGERS: usize = 64;
+const MAX_PENDING_CONNECTIONS: usize = 64;
 
 /// A gang's shared memory and this rank's connections. The first rank is connected to all others,
 /// and every other rank only to the first.
 #[derive(Debug)]
-pub struct Joined {
+pub struct GangMemory {
     /// The memfd that backs the shared memory.
     pub file: OwnedFd,
     /// Mapped header of the shared memory.
@@ -39,20 +39,20 @@ pub struct Joined {
 }
 
 /// Tracks the join timeout and the stop flag.
-struct Waiting<'a> {
+struct JoinDeadline<'a> {
     settings: &'a Settings,
     begin: Instant,
 }
 
-impl Waiting<'_> {
-    fn look(&self, what: &str) -> Result<(), CollectiveError> {
+impl JoinDeadline<'_> {
+    fn check(&self, what: &str) -> Result<(), CollectiveError> {
         if self.settings.stop.load(Ordering::Acquire) {
             return Err(CollectiveError::Aborted {
                 reason: "stop requested".to_owned(),
             });
         }
         let waited = self.begin.elapsed();
-        if waited >= self.settings.join_time {
+        if waited >= self.settings.join_timeout {
             return Err(CollectiveError::TimedOut {
                 what: what.to_owned(),
                 waited,
@@ -63,8 +63,8 @@ impl Waiting<'_> {
 }
 
 /// Joins the gang of `settings`.
-pub fn join(settings: &Settings, layout: &Layout) -> Result<Joined, CollectiveError> {
-    let waiting = Waiting {
+pub fn join(settings: &Settings, layout: &Layout) -> Result<GangMemory, CollectiveError> {
+    let waiting = JoinDeadline {
         settings,
         begin: Instant::now(),
     };
@@ -77,7 +77,7 @@ pub fn join(settings: &Settings, layout: &Layout) -> Result<Joined, CollectiveEr
     } else {
         Vec::new()
     };
-    Ok(Joined {
+    Ok(GangMemory {
         file,
         header,
         connections,
@@ -113,26 +113,26 @@ fn header_words(layout: &Layout) -> [(usize, u32); 5] {
 
 /// Accepts connections until all members have joined.
 fn admit_members(
-    waiting: &Waiting<'_>,
+    waiting: &JoinDeadline<'_>,
     file: &OwnedFd,
 ) -> Result<Vec<(u32, UnixStream)>, CollectiveError> {
     let listener = listen(waiting)?;
     let mut listener = MemberListener {
         listener,
-        strangers: Vec::new(),
+        pending: Vec::new(),
         members: Vec::new(),
     };
     let others = waiting.settings.world_size as usize - 1;
     while listener.members.len() < others {
         let present: Vec<u32> = listener.members.iter().map(|(rank, _)| *rank).collect();
-        waiting.look(&format!(
+        waiting.check(&format!(
             "{} other ranks; ranks {present:?} have joined",
             others
         ))?;
         listener.wait()?;
-        listener.accept(others + STRANGERS)?;
-        listener.greet(waiting.settings, file);
-        if let Some(rank) = listener.gone() {
+        listener.accept(others + MAX_PENDING_CONNECTIONS)?;
+        listener.authenticate(waiting.settings, file);
+        if let Some(rank) = listener.disconnected_rank() {
             return Err(CollectiveError::Aborted {
                 reason: format!("rank {rank} disconnected"),
             });
@@ -142,7 +142,7 @@ fn admit_members(
     Ok(listener.members)
 }
 
-fn listen(waiting: &Waiting<'_>) -> Result<UnixListener, CollectiveError> {
+fn listen(waiting: &JoinDeadline<'_>) -> Result<UnixListener, CollectiveError> {
     let address = meeting::address(&waiting.settings.secret)?;
     let what = "bind the gang's rendezvous socket";
     loop {
@@ -155,23 +155,23 @@ fn listen(waiting: &Waiting<'_>) -> Result<UnixListener, CollectiveError> {
             }
             // An earlier process of this rank may still be exiting.
             Err(error) if error.kind() == ErrorKind::AddrInUse => {
-                waiting.look("the gang's rendezvous socket to be free")?
+                waiting.check("the gang's rendezvous socket to be free")?
             }
             Err(error) => return Err(CollectiveError::io(what)(error)),
         }
-        std::thread::sleep(RETRY);
+        std::thread::sleep(RETRY_DELAY);
     }
 }
 
 /// The first rank's listening socket, with its pending and admitted connections.
 struct MemberListener {
     listener: UnixListener,
-    strangers: Vec<Stranger>,
+    pending: Vec<PendingConnection>,
     members: Vec<(u32, UnixStream)>,
 }
 
 /// A connection that has not authenticated yet.
-struct Stranger {
+struct PendingConnection {
     stream: UnixStream,
     since: Instant,
     hello: [u8; HELLO_BYTES],
@@ -179,13 +179,13 @@ struct Stranger {
 }
 
 impl MemberListener {
-    /// Waits for activity on any socket, for at most [`SLICE`].
+    /// Waits for activity on any socket, for at most [`POLL_INTERVAL`].
     fn wait(&self) -> Result<(), CollectiveError> {
-        let strangers = self.strangers.iter().map(|stranger| &stranger.stream);
+        let strangers = self.pending.iter().map(|stranger| &stranger.stream);
         let streams = strangers.chain(self.members.iter().map(|(_, stream)| stream));
         let mut files = vec![PollFd::new(&self.listener, PollFlags::IN)];
         files.extend(streams.map(|stream| PollFd::new(stream, PollFlags::IN)));
-        match poll(&mut files, Some(&SLICE)) {
+        match poll(&mut files, Some(&POLL_INTERVAL)) {
             Ok(_) | Err(Errno::INTR) => Ok(()),
             Err(error) => Err(CollectiveError::io("wait for the gang's members")(error)),
         }
@@ -193,14 +193,14 @@ impl MemberListener {
 
     fn accept(&mut self, most: usize) -> Result<(), CollectiveError> {
         let what = "accept a connection from a rank";
-        while self.strangers.len() < most {
+        while self.pending.len() < most {
             match self.listener.accept() {
                 Ok((stream, _)) => {
                     stream
                         .set_nonblocking(true)
                         .map_err(CollectiveError::io(what))?;
                     let since = Instant::now();
-                    self.strangers.push(Stranger {
+                    self.pending.push(PendingConnection {
                         stream,
                         since,
                         hello: [0; HELLO_BYTES],
@@ -221,10 +221,12 @@ impl MemberListener {
 
     /// Reads hellos, admits authenticated ranks that have not joined yet, and closes invalid or
     /// timed-out connections.
-    fn greet(&mut self, settings: &Settings, file: &OwnedFd) {
-        for mut stranger in std::mem::take(&mut self.strangers) {
+    fn authenticate(&mut self, settings: &Settings, file: &OwnedFd) {
+        for mut stranger in std::mem::take(&mut self.pending) {
             match stranger.read() {
-                Ok(false) if stranger.since.elapsed() < HELLO_TIME => self.strangers.push(stranger),
+                Ok(false) if stranger.since.elapsed() < HELLO_TIMEOUT => {
+                    self.pending.push(stranger)
+                }
                 Ok(true) => {
                     let rank = meeting::read_hello(&settings.secret, &stranger.hello);
                     let is_missing = |rank: &u32| {
@@ -232,7 +234,7 @@ impl MemberListener {
                             && self.members.iter().all(|(here, _)| here != rank)
                     };
                     if let Some(rank) = rank.filter(is_missing)
-                        && meeting::send_answer(&stranger.stream, &settings.secret, file.as_fd())
+                        && meeting::send_reply(&stranger.stream, &settings.secret, file.as_fd())
                             .is_ok()
                     {
                         self.members.push((rank, stranger.stream));
@@ -244,7 +246,7 @@ impl MemberListener {
     }
 
     /// Returns the rank of an admitted member that has disconnected, if any.
-    fn gone(&self) -> Option<u32> {
+    fn disconnected_rank(&self) -> Option<u32> {
         let is_gone = |(_, stream): &&(u32, UnixStream)| {
             let mut files = [PollFd::new(stream, PollFlags::IN)];
             poll(
@@ -261,7 +263,7 @@ impl MemberListener {
     }
 }
 
-impl Stranger {
+impl PendingConnection {
     /// Reads the available bytes and returns whether the hello is complete.
     fn read(&mut self) -> std::io::Result<bool> {
         while self.filled < HELLO_BYTES {
@@ -277,7 +279,10 @@ impl Stranger {
     }
 }
 
-fn join_first_rank(waiting: &Waiting<'_>, layout: &Layout) -> Result<Joined, CollectiveError> {
+fn join_first_rank(
+    waiting: &JoinDeadline<'_>,
+    layout: &Layout,
+) -> Result<GangMemory, CollectiveError> {
     let (secret, rank) = (&waiting.settings.secret, waiting.settings.rank);
     let mut stream = connect(waiting)?;
     stream
@@ -285,14 +290,14 @@ fn join_first_rank(waiting: &Waiting<'_>, layout: &Layout) -> Result<Joined, Col
         .map_err(CollectiveError::io("send a hello to the gang's first rank"))?;
     let file = receive(waiting, &stream)?;
     let header = check(&file, layout)?;
-    Ok(Joined {
+    Ok(GangMemory {
         file,
         header,
         connections: vec![(0, stream)],
     })
 }
 
-fn connect(waiting: &Waiting<'_>) -> Result<UnixStream, CollectiveError> {
+fn connect(waiting: &JoinDeadline<'_>) -> Result<UnixStream, CollectiveError> {
     let address = meeting::address(&waiting.settings.secret)?;
     loop {
         match UnixStream::connect_addr(&address) {
@@ -306,7 +311,7 @@ fn connect(waiting: &Waiting<'_>) -> Result<UnixStream, CollectiveError> {
                         | ErrorKind::WouldBlock
                 ) =>
             {
-                waiting.look("the gang's first rank")?;
+                waiting.check("the gang's first rank")?;
             }
             Err(error) => {
                 return Err(CollectiveError::io("connect to the gang's first rank")(
@@ -314,23 +319,23 @@ fn connect(waiting: &Waiting<'_>) -> Result<UnixStream, CollectiveError> {
                 ));
             }
         }
-        std::thread::sleep(RETRY);
+        std::thread::sleep(RETRY_DELAY);
     }
 }
 
 /// Receives the memfd and verifies that its sender knows the secret.
-fn receive(waiting: &Waiting<'_>, stream: &UnixStream) -> Result<OwnedFd, CollectiveError> {
+fn receive(waiting: &JoinDeadline<'_>, stream: &UnixStream) -> Result<OwnedFd, CollectiveError> {
     let what = "receive the gang's shared memory";
     let (mut proof, mut filled, mut file) = ([0; PROOF_BYTES], 0, None);
     while filled < PROOF_BYTES {
-        waiting.look("the first rank's reply")?;
+        waiting.check("the first rank's reply")?;
         let mut files = [PollFd::new(stream, PollFlags::IN)];
-        match poll(&mut files, Some(&SLICE)) {
+        match poll(&mut files, Some(&POLL_INTERVAL)) {
             Ok(0) | Err(Errno::INTR) => continue,
             Ok(_) => {}
             Err(error) => return Err(CollectiveError::io(what)(error)),
         }
-        let received = meeting::receive_answer(stream, &mut proof[filled..])
+        let received = meeting::receive_reply(stream, &mut proof[filled..])
             .map_err(CollectiveError::io(what))?;
         let Some((count, sent)) = received else {
             let reason = "rank 0 disconnected or rejected this rank".to_owned();
@@ -339,7 +344,7 @@ fn receive(waiting: &Waiting<'_>, stream: &UnixStream) -> Result<OwnedFd, Collec
         filled += count;
         file = file.or(sent);
     }
-    if !meeting::is_equal(&proof, &meeting::answer(&waiting.settings.secret)) {
+    if !meeting::constant_time_eq(&proof, &meeting::first_rank_proof(&waiting.settings.secret)) {
         return Err(CollectiveError::Refused(
             "the process at the gang's rendezvous socket failed to authenticate".to_owned(),
         ));

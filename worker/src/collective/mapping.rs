@@ -1,7 +1,7 @@
 //! The shared memory mapping; the only unsafe code in the collectives.
 //!
 //! The memfd is mapped in two parts: the header, as atomic words shared between threads
-//! ([`Header`]), and the floats, which within a process only the owner of [`Area`] accesses. The
+//! ([`Header`]), and the floats, which within a process only the owner of [`DataArea`] accesses. The
 //! barrier synchronizes access between processes; see [`super::shm`] for the rules.
 #![expect(unsafe_code, reason = "shared memory is accessed through raw pointers")]
 
@@ -49,12 +49,12 @@ impl Header {
 
 /// The mapped data area: the shard buffers and the result area.
 #[derive(Debug)]
-pub struct Area {
+pub struct DataArea {
     map: MmapRaw,
     layout: Layout,
 }
 
-impl Area {
+impl DataArea {
     /// Maps the data area of a file that has `layout.bytes()` bytes and is sealed against
     /// shrinking.
     pub fn map(file: impl AsFd, layout: &Layout) -> Result<Self, CollectiveError> {

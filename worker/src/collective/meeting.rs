@@ -20,7 +20,7 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixStream};
 
 /// Magic bytes that identify this protocol and its version.
-const GREETING: [u8; 4] = *b"EVS1";
+const HELLO_MAGIC: [u8; 4] = *b"EVS1";
 /// Size of a rank's hello, its only message: magic bytes, rank and proof.
 pub const HELLO_BYTES: usize = 4 + 4 + PROOF_BYTES;
 /// Size of an authentication proof, in bytes.
@@ -42,7 +42,7 @@ pub fn link_name(secret: &Secret) -> Digest {
 }
 
 /// Derives the secret for the ranks on one host of a multi-host gang.
-pub fn of_host(secret: &Secret, host: u32) -> Secret {
+pub fn host_secret(secret: &Secret, host: u32) -> Secret {
     derive(b"host", secret, host).0
 }
 
@@ -61,7 +61,7 @@ fn derive(purpose: &[u8], secret: &Secret, rank: u32) -> Digest {
 /// Builds the hello of `rank`.
 pub fn hello(secret: &Secret, rank: u32) -> [u8; HELLO_BYTES] {
     let mut bytes = [0; HELLO_BYTES];
-    bytes[..4].copy_from_slice(&GREETING);
+    bytes[..4].copy_from_slice(&HELLO_MAGIC);
     bytes[4..8].copy_from_slice(&rank.to_le_bytes());
     bytes[8..].copy_from_slice(&derive(b"member", secret, rank).0);
     bytes
@@ -71,16 +71,16 @@ pub fn hello(secret: &Secret, rank: u32) -> [u8; HELLO_BYTES] {
 pub fn read_hello(secret: &Secret, bytes: &[u8; HELLO_BYTES]) -> Option<u32> {
     let [_, _, _, _, a, b, c, d, ..] = *bytes;
     let rank = u32::from_le_bytes([a, b, c, d]);
-    is_equal(&hello(secret, rank), bytes).then_some(rank)
+    constant_time_eq(&hello(secret, rank), bytes).then_some(rank)
 }
 
 /// Returns the proof that the first rank sends with the memfd.
-pub fn answer(secret: &Secret) -> [u8; PROOF_BYTES] {
+pub fn first_rank_proof(secret: &Secret) -> [u8; PROOF_BYTES] {
     derive(b"first", secret, 0).0
 }
 
 /// Compares two byte strings in constant time.
-pub fn is_equal(a: &[u8], b: &[u8]) -> bool {
+pub fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len()
         && a.iter()
             .zip(b)
@@ -89,11 +89,7 @@ pub fn is_equal(a: &[u8], b: &[u8]) -> bool {
 }
 
 /// Sends the first rank's proof together with the memfd.
-pub fn send_answer(
-    stream: &UnixStream,
-    secret: &Secret,
-    file: BorrowedFd<'_>,
-) -> Result<(), Errno> {
+pub fn send_reply(stream: &UnixStream, secret: &Secret, file: BorrowedFd<'_>) -> Result<(), Errno> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     let files = [file];
@@ -101,7 +97,7 @@ pub fn send_answer(
     // A new connection's buffer always has room for these few bytes.
     let sent = sendmsg(
         stream,
-        &[IoSlice::new(&answer(secret))],
+        &[IoSlice::new(&first_rank_proof(secret))],
         &mut control,
         SendFlags::NOSIGNAL,
     )?;
@@ -114,7 +110,7 @@ pub fn send_answer(
 
 /// Receives the available bytes of the first rank's proof, and the memfd if attached. Returns
 /// `None` at end of stream.
-pub fn receive_answer(
+pub fn receive_reply(
     stream: impl AsFd,
     bytes: &mut [u8],
 ) -> Result<Option<(usize, Option<OwnedFd>)>, Errno> {

@@ -17,10 +17,10 @@
 //! `barrier` has a second barrier, and `barrier` compares no tags.
 
 use super::barrier::{Barrier, abort};
-use super::join::{Joined, join};
+use super::join::{GangMemory, join};
 use super::layout::{Layout, WORD_OPERATIONS};
-use super::mapping::{Area, Header};
-use super::watch::Watch;
+use super::mapping::{DataArea, Header};
+use super::watch::PeerMonitor;
 use super::{Collective, CollectiveError};
 use evoring_protocol::tree::shards_of;
 use std::ops::Range;
@@ -29,7 +29,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// Default timeout for all ranks to join. A restarted executor needs about a second.
-const JOIN_TIME: Duration = Duration::from_secs(600);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(600);
 /// Default timeout for an operation. Ranks load data and compute at different speeds, and dead
 /// ranks are detected immediately, so this only catches a hung rank.
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -52,7 +52,7 @@ pub struct Settings {
     /// Flag that aborts every wait when set.
     pub stop: Arc<AtomicBool>,
     /// Timeout for all ranks to join.
-    pub join_time: Duration,
+    pub join_timeout: Duration,
     /// Timeout for waiting on other ranks within an operation.
     pub timeout: Duration,
 }
@@ -69,7 +69,7 @@ impl Settings {
             length,
             secret,
             stop,
-            join_time: JOIN_TIME,
+            join_timeout: JOIN_TIMEOUT,
             timeout: TIMEOUT,
         }
     }
@@ -77,22 +77,22 @@ impl Settings {
 
 /// One rank's handle to a single-host gang.
 #[derive(Debug)]
-pub struct Shm {
+pub struct ShmCollective {
     rank: u32,
     layout: Layout,
     header: Arc<Header>,
-    area: Area,
+    area: DataArea,
     barrier: Barrier,
     has_failed: bool,
     /// Dropping this signals to the other ranks that this one has left.
-    _watch: Watch,
+    _watch: PeerMonitor,
 }
 
 /// Kinds of collective operations, as encoded in operation tags.
 #[derive(Debug, Clone, Copy)]
 enum Operation {
-    Sum = 1,
-    Gather = 2,
+    AllReduce = 1,
+    AllGather = 2,
     Broadcast = 3,
     Barrier = 4,
 }
@@ -100,7 +100,7 @@ enum Operation {
 impl Operation {
     /// Packs the operation and its arguments into a nonzero tag. It detects accidental mismatches,
     /// not malicious ones.
-    fn word(self, length: usize, root: u32) -> u32 {
+    fn tag(self, length: usize, root: u32) -> u32 {
         let arguments = (length as u64)
             .wrapping_mul(31)
             .wrapping_add(u64::from(root));
@@ -108,7 +108,7 @@ impl Operation {
     }
 }
 
-impl Shm {
+impl ShmCollective {
     /// Joins a gang. The first rank blocks until all others have joined.
     pub fn join(settings: &Settings) -> Result<Self, CollectiveError> {
         let layout = Layout::new(settings.world_size, settings.shards, settings.length)?;
@@ -118,20 +118,20 @@ impl Shm {
                 "invalid rank {rank} for world size {world_size}"
             )));
         }
-        let Joined {
+        let GangMemory {
             file,
             header,
             connections,
         } = join(settings, &layout)?;
         let header = Arc::new(header);
-        let area = Area::map(&file, &layout)?;
+        let area = DataArea::map(&file, &layout)?;
         let barrier = Barrier::new(
             header.clone(),
             (settings.first_rank, world_size),
             settings.timeout,
             settings.stop.clone(),
         );
-        let watch = Watch::begin(header.clone(), connections)?;
+        let watch = PeerMonitor::start(header.clone(), connections)?;
         Ok(Self {
             rank,
             layout,
@@ -144,7 +144,7 @@ impl Shm {
     }
 
     /// Starts an operation: waits for all ranks and checks that they entered the same one.
-    fn meet(&mut self, operation: u32) -> Result<(), CollectiveError> {
+    fn begin_operation(&mut self, operation: u32) -> Result<(), CollectiveError> {
         self.enter(operation)?;
         let others = (0..self.layout.world_size)
             .map(|rank| (rank, self.operation(rank).load(Ordering::Relaxed)));
@@ -190,8 +190,11 @@ impl Shm {
 
     /// Waits for all ranks to write their shards, then reduces each block into the buffer of its
     /// first shard.
-    pub(super) fn sum_blocks(&mut self, blocks: &[Range<u32>]) -> Result<(), CollectiveError> {
-        self.meet(Operation::Sum.word(self.layout.length, 0))?;
+    pub(super) fn reduce_local_blocks(
+        &mut self,
+        blocks: &[Range<u32>],
+    ) -> Result<(), CollectiveError> {
+        self.begin_operation(Operation::AllReduce.tag(self.layout.length, 0))?;
         let slice = self.layout.slice(self.rank);
         for block in blocks {
             self.area.sum_in_place(block.clone(), slice.clone());
@@ -201,7 +204,7 @@ impl Shm {
 
     /// Reduces all blocks into the result, once the first rank has filled in those of the other
     /// hosts.
-    pub(super) fn sum_of_blocks(
+    pub(super) fn reduce_all_blocks(
         &mut self,
         blocks: &[Range<u32>],
     ) -> Result<&[f32], CollectiveError> {
@@ -212,18 +215,18 @@ impl Shm {
     }
 
     /// Returns the buffers of `shards`. Only the first rank may call this, between
-    /// [`Shm::sum_blocks`] and [`Shm::sum_of_blocks`].
+    /// [`ShmCollective::reduce_local_blocks`] and [`ShmCollective::reduce_all_blocks`].
     pub(super) fn buffers(&mut self, shards: &[u32]) -> Vec<&mut [f32]> {
         self.area.shards_mut(shards)
     }
 
     /// Returns a handle to this rank's barrier, for checking its stop and abort flags.
-    pub(super) fn barrier_of(&self) -> Barrier {
+    pub(super) fn barrier_handle(&self) -> Barrier {
         self.barrier.clone()
     }
 }
 
-impl Collective for Shm {
+impl Collective for ShmCollective {
     fn rank(&self) -> u32 {
         self.rank
     }
@@ -247,7 +250,7 @@ impl Collective for Shm {
     }
 
     fn all_reduce(&mut self) -> Result<&[f32], CollectiveError> {
-        self.meet(Operation::Sum.word(self.layout.length, 0))?;
+        self.begin_operation(Operation::AllReduce.tag(self.layout.length, 0))?;
         let shards = 0..self.layout.shards;
         let single: Vec<Range<u32>> = shards.map(|shard| shard..shard + 1).collect();
         self.area.sum(&single, self.layout.slice(self.rank));
@@ -264,7 +267,7 @@ impl Collective for Shm {
             );
             return Err(self.fail(CollectiveError::Refused(message)));
         }
-        self.meet(Operation::Gather.word(length, 0))?;
+        self.begin_operation(Operation::AllGather.tag(length, 0))?;
         let piece = self.layout.result_floats() / ranks;
         for start in (0..length).step_by(piece) {
             let count = piece.min(length - start);
@@ -292,7 +295,7 @@ impl Collective for Shm {
             );
             return Err(self.fail(CollectiveError::Refused(message)));
         }
-        self.meet(Operation::Broadcast.word(values.len(), root))?;
+        self.begin_operation(Operation::Broadcast.tag(values.len(), root))?;
         for piece in values.chunks_mut(self.layout.result_floats()) {
             let place = 0..piece.len();
             if self.rank == root {
@@ -312,6 +315,6 @@ impl Collective for Shm {
     }
 
     fn barrier(&mut self) -> Result<(), CollectiveError> {
-        self.enter(Operation::Barrier.word(0, 0))
+        self.enter(Operation::Barrier.tag(0, 0))
     }
 }

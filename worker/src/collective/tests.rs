@@ -2,7 +2,7 @@
 //! processes, including killed ones, are tested with the real executor in `tests/executor.rs`.
 
 use super::layout::Layout;
-use super::shm::{Settings, Shm};
+use super::shm::{Settings, ShmCollective};
 use super::{Collective, CollectiveError, hosts, meeting};
 use evoring_protocol::tree::tree_sum;
 use std::io::{Read as _, Write as _};
@@ -29,7 +29,7 @@ fn settings(rank: u32, world_size: u32, shards: u32, length: usize, secret: [u8;
     Settings {
         rank,
         world_size,
-        join_time: Duration::from_secs(10),
+        join_timeout: Duration::from_secs(10),
         timeout,
         ..Settings::new(shards, length, secret)
     }
@@ -40,11 +40,12 @@ fn gang<T: Send>(
     world_size: u32,
     shards: u32,
     length: usize,
-    member: impl Fn(Shm) -> T + Sync,
+    member: impl Fn(ShmCollective) -> T + Sync,
 ) -> Vec<T> {
     let secret = secret();
-    let run =
-        |rank| member(Shm::join(&settings(rank, world_size, shards, length, secret)).unwrap());
+    let run = |rank| {
+        member(ShmCollective::join(&settings(rank, world_size, shards, length, secret)).unwrap())
+    };
     thread::scope(|scope| {
         let run = &run;
         let threads: Vec<_> = (0..world_size)
@@ -78,7 +79,7 @@ fn expected(round: u32, shards: u32, length: usize) -> Vec<f32> {
     sum
 }
 
-fn write_shards(member: &mut Shm, round: u32) {
+fn write_shards(member: &mut ShmCollective, round: u32) {
     for shard in member.shards() {
         for (element, out) in member.shard_buffer(shard).iter_mut().enumerate() {
             *out = value(round, shard, element);
@@ -93,7 +94,7 @@ fn bits(values: &[f32]) -> Vec<u32> {
 /// COLLECTIVE-1: all-reduce is bit-identical to the single-process tree sum for every number of
 /// ranks and shards, over back-to-back rounds.
 #[test]
-fn sums_have_the_bits_of_one_process() {
+fn all_reduce_is_bit_identical_to_one_process() {
     for shards in [1, 2, 4, 8] {
         for world_size in (1..=4).filter(|world_size| *world_size <= shards) {
             let length = [1, 17, 1000, 4099][(shards + world_size) as usize % 4];
@@ -199,7 +200,7 @@ fn a_vanished_member_aborts_all_others() {
 
 /// A rank can exit right after its last operation without failing it for the others.
 #[test]
-fn leaving_after_the_last_operation_harms_nobody() {
+fn rank_may_exit_after_last_operation() {
     for round in 0..100 {
         let sums = gang(4, 4, 33, |mut member| {
             write_shards(&mut member, round);
@@ -211,11 +212,11 @@ fn leaving_after_the_last_operation_harms_nobody() {
 
 /// The stop flag interrupts both a barrier wait and a wait for ranks to join.
 #[test]
-fn a_stop_ends_every_wait() {
+fn stop_interrupts_every_wait() {
     let secret = secret();
     let alone = settings(0, 2, 2, 10, secret);
     let stop = alone.stop.clone();
-    let waiting = thread::spawn(move || Shm::join(&alone).unwrap_err());
+    let waiting = thread::spawn(move || ShmCollective::join(&alone).unwrap_err());
     stop.store(true, Ordering::Release);
     assert!(matches!(
         waiting.join().unwrap(),
@@ -226,11 +227,11 @@ fn a_stop_ends_every_wait() {
     let stop = first.stop.clone();
     let (joined, is_joined) = channel();
     let waiting = thread::spawn(move || {
-        let mut member = Shm::join(&first).unwrap();
+        let mut member = ShmCollective::join(&first).unwrap();
         joined.send(()).unwrap();
         member.barrier().unwrap_err()
     });
-    let mut member = Shm::join(&second).unwrap();
+    let mut member = ShmCollective::join(&second).unwrap();
     is_joined.recv().unwrap();
     stop.store(true, Ordering::Release);
     assert!(
@@ -245,11 +246,11 @@ fn a_stop_ends_every_wait() {
 
 /// Joining and barriers time out if live ranks never arrive.
 #[test]
-fn waiting_ends() {
+fn waits_time_out() {
     let timeout = Duration::from_millis(100);
     let secret = secret();
-    let error = Shm::join(&Settings {
-        join_time: timeout,
+    let error = ShmCollective::join(&Settings {
+        join_timeout: timeout,
         ..settings(0, 2, 2, 1, secret)
     })
     .unwrap_err();
@@ -257,8 +258,8 @@ fn waiting_ends() {
         matches!(&error, CollectiveError::TimedOut { waited, .. } if *waited >= timeout),
         "{error}"
     );
-    let error = Shm::join(&Settings {
-        join_time: timeout,
+    let error = ShmCollective::join(&Settings {
+        join_timeout: timeout,
         ..settings(1, 2, 2, 1, secret)
     })
     .unwrap_err();
@@ -267,13 +268,13 @@ fn waiting_ends() {
         "{error}"
     );
     let first = thread::spawn(move || {
-        Shm::join(&Settings {
+        ShmCollective::join(&Settings {
             timeout,
             ..settings(0, 2, 2, 1, secret)
         })
         .unwrap()
     });
-    let _late = Shm::join(&settings(1, 2, 2, 1, secret)).unwrap();
+    let _late = ShmCollective::join(&settings(1, 2, 2, 1, secret)).unwrap();
     let error = first.join().unwrap().barrier().unwrap_err();
     assert!(
         matches!(&error, CollectiveError::TimedOut { .. }),
@@ -284,14 +285,14 @@ fn waiting_ends() {
 /// A client without the secret is disconnected without receiving data, cannot block the rendezvous,
 /// and cannot impersonate a rank.
 #[test]
-fn a_stranger_gets_nothing() {
+fn unauthenticated_client_is_rejected() {
     let (secret, wrong) = (secret(), secret());
     assert_ne!(
         meeting::address(&secret).unwrap().as_abstract_name(),
         meeting::address(&wrong).unwrap().as_abstract_name()
     );
     let first = thread::spawn(move || {
-        Shm::join(&settings(0, 2, 2, 10, secret)).map(|mut member| member.barrier())
+        ShmCollective::join(&settings(0, 2, 2, 10, secret)).map(|mut member| member.barrier())
     });
     let connect = || loop {
         match UnixStream::connect_addr(&meeting::address(&secret).unwrap()) {
@@ -316,7 +317,7 @@ fn a_stranger_gets_nothing() {
         stranger.read_to_end(&mut rest).unwrap();
         assert!(rest.is_empty());
     }
-    let mut second = Shm::join(&settings(1, 2, 2, 10, secret)).unwrap();
+    let mut second = ShmCollective::join(&settings(1, 2, 2, 10, secret)).unwrap();
     second.barrier().unwrap();
     first.join().unwrap().unwrap().unwrap();
 }
@@ -327,10 +328,11 @@ fn a_false_first_rank_is_refused() {
     let secret = secret();
     let listener =
         std::os::unix::net::UnixListener::bind_addr(&meeting::address(&secret).unwrap()).unwrap();
-    let member = thread::spawn(move || Shm::join(&settings(1, 2, 2, 10, secret)).unwrap_err());
+    let member =
+        thread::spawn(move || ShmCollective::join(&settings(1, 2, 2, 10, secret)).unwrap_err());
     let (stream, _) = listener.accept().unwrap();
     let file = rustix::fs::memfd_create("evoring-test", rustix::fs::MemfdFlags::CLOEXEC).unwrap();
-    meeting::send_answer(&stream, &[0; 32], std::os::fd::AsFd::as_fd(&file)).unwrap();
+    meeting::send_reply(&stream, &[0; 32], std::os::fd::AsFd::as_fd(&file)).unwrap();
     let error = member.join().unwrap();
     assert!(matches!(&error, CollectiveError::Refused(_)), "{error}");
 }
@@ -341,9 +343,9 @@ fn a_false_first_rank_is_refused() {
 fn disagreement_is_refused() {
     let secret = secret();
     let first = thread::spawn(move || {
-        Shm::join(&settings(0, 2, 2, 100, secret)).and_then(|mut member| member.barrier())
+        ShmCollective::join(&settings(0, 2, 2, 100, secret)).and_then(|mut member| member.barrier())
     });
-    let error = Shm::join(&settings(1, 2, 2, 101, secret)).unwrap_err();
+    let error = ShmCollective::join(&settings(1, 2, 2, 101, secret)).unwrap_err();
     assert!(matches!(&error, CollectiveError::Refused(_)), "{error}");
     assert!(matches!(
         first.join().unwrap().unwrap_err(),
@@ -368,7 +370,8 @@ fn disagreement_is_refused() {
         (1, 1, usize::MAX),
         (1, 1 << 31, 1 << 40),
     ] {
-        let error = Shm::join(&settings(0, world_size, shards, length, secret)).unwrap_err();
+        let error =
+            ShmCollective::join(&settings(0, world_size, shards, length, secret)).unwrap_err();
         assert!(matches!(&error, CollectiveError::Refused(_)), "{error}");
     }
 }
@@ -381,7 +384,7 @@ fn links(name: &str) -> thread::JoinHandle<()> {
         let mut waiting: std::collections::BTreeMap<Vec<u8>, UnixStream> = Default::default();
         loop {
             let (mut stream, _) = listener.accept().unwrap();
-            let mut header = [0; hosts::LINK_HEADER];
+            let mut header = [0; hosts::LINK_HEADER_BYTES];
             if stream.read_exact(&mut header).is_err() {
                 return;
             }
@@ -411,7 +414,7 @@ fn links(name: &str) -> thread::JoinHandle<()> {
 /// one host. All-gather and broadcast work across hosts, and a rank's exit is noticed on other
 /// hosts.
 #[test]
-fn hosts_give_the_bits_of_one() {
+fn multi_host_matches_single_host() {
     let name = format!("evoring-test-links-{}", std::process::id());
     let agent = links(&name);
     let length = 4099;
@@ -430,7 +433,7 @@ fn hosts_give_the_bits_of_one() {
         };
         let member = |rank: u32| {
             let settings = settings(rank, world_size, shards, length, secret);
-            let mut member = hosts::Hosts::join(&settings, &gang).unwrap();
+            let mut member = hosts::MultiHostCollective::join(&settings, &gang).unwrap();
             for round in 0..5 {
                 for shard in member.shards() {
                     let buffer = member.shard_buffer(shard).iter_mut().enumerate();

@@ -14,15 +14,15 @@ use std::thread::JoinHandle;
 /// A background thread that waits for a rank to disconnect and then aborts the gang through the
 /// shared header.
 #[derive(Debug)]
-pub struct Watch {
+pub struct PeerMonitor {
     connections: Arc<Vec<(u32, UnixStream)>>,
     is_over: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Watch {
+impl PeerMonitor {
     /// Starts watching `connections`. No thread is spawned if there are none.
-    pub fn begin(
+    pub fn start(
         header: Arc<Header>,
         connections: Vec<(u32, UnixStream)>,
     ) -> Result<Self, CollectiveError> {
@@ -35,7 +35,7 @@ impl Watch {
         if !connections.is_empty() {
             let thread = std::thread::Builder::new().name("gang-watch".to_owned());
             let run = move || {
-                if let Some(gone) = wait_for_end(&connections)
+                if let Some(gone) = wait_for_disconnect(&connections)
                     && !is_over.load(Ordering::Acquire)
                 {
                     abort(&header, gone);
@@ -51,7 +51,7 @@ impl Watch {
     }
 }
 
-impl Drop for Watch {
+impl Drop for PeerMonitor {
     fn drop(&mut self) {
         self.is_over.store(true, Ordering::Release);
         for (_, stream) in self.connections.iter() {
@@ -65,7 +65,7 @@ impl Drop for Watch {
 }
 
 /// Blocks until a connection closes and returns its rank.
-fn wait_for_end(connections: &[(u32, UnixStream)]) -> Option<u32> {
+fn wait_for_disconnect(connections: &[(u32, UnixStream)]) -> Option<u32> {
     loop {
         let mut files: Vec<PollFd<'_>> = connections
             .iter()

@@ -5,7 +5,7 @@ use evoring_jobs::made_up::{KERNELS, compute, falsified, trained};
 use evoring_protocol::numerics::NumericsClass;
 use evoring_protocol::version::build_id;
 use evoring_protocol::work::{Assignment, HeldRank, ItemOutcome, Lease, WorkError};
-use evoring_protocol::worker::{Hello, Ran, RankEvent, WorkerReport};
+use evoring_protocol::worker::{Hello, RankEvent, RunningWork, WorkerReport};
 use evoring_protocol::{ItemIndex, Rank, SlotIndex, WorkerId};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -21,13 +21,13 @@ pub(crate) struct Spec {
     pub item_ms: u64,
     pub training_ms: u64,
     /// Name of a kernel that the worker does not support.
-    pub lacks: &'static str,
+    pub missing_kernel: &'static str,
     /// Error with which every item fails, if set.
     pub item_error: Option<WorkError>,
     /// Result returned for every item, if set.
     pub item_result: Option<Vec<u8>>,
     /// Whether the worker returns wrong item results.
-    pub lies: bool,
+    pub corrupts_results: bool,
     /// Whether ranks other than 0 return a different result.
     pub disagrees: bool,
     /// Port on which the worker accepts links from other agents, or 0 for none.
@@ -42,10 +42,10 @@ impl Default for Spec {
             slots: 1,
             item_ms: 10,
             training_ms: 2_000,
-            lacks: "",
+            missing_kernel: "",
             item_error: None,
             item_result: None,
-            lies: false,
+            corrupts_results: false,
             disagrees: false,
             port: 0,
         }
@@ -68,13 +68,13 @@ pub(super) enum Task {
 
 impl Task {
     /// Identifies the task as an agent does when it reports an executor exit.
-    pub(super) fn ran(&self) -> Ran {
+    pub(super) fn ran(&self) -> RunningWork {
         match self {
-            Self::Items { lease, .. } => Ran::Lease {
+            Self::Items { lease, .. } => RunningWork::Lease {
                 term: lease.term,
                 number: lease.number,
             },
-            Self::Rank { held, .. } => Ran::Rank(held.clone()),
+            Self::Rank { held, .. } => RunningWork::Rank(held.clone()),
         }
     }
 }
@@ -102,13 +102,13 @@ pub(crate) struct SimWorker {
 }
 
 /// Builds the report for an executor that was killed.
-pub(crate) fn exited(slot: u32, ran: Option<Ran>) -> WorkerReport {
+pub(crate) fn exited(slot: u32, ran: Option<RunningWork>) -> WorkerReport {
     WorkerReport::ExecutorExited {
         slot: SlotIndex(slot),
         process: 100,
         status: "signal 9".to_owned(),
         last_lines: String::new(),
-        ran,
+        running: ran,
     }
 }
 
@@ -182,7 +182,7 @@ impl SimWorker {
             kernels: KERNELS
                 .into_iter()
                 .chain([evoring_jobs::kinds::program::TRAIN])
-                .filter(|kernel| kernel.to_string() != self.spec.lacks)
+                .filter(|kernel| kernel.to_string() != self.spec.missing_kernel)
                 .collect(),
             metrics: None,
             leases: running.chain(waiting).collect(),
@@ -208,7 +208,7 @@ impl SimWorker {
                 let result = match &spec.item_error {
                     Some(error) => Err(error.clone()),
                     None => compute(&assignment.kernel, &assignment.payload, &item).map(|result| {
-                        match spec.lies {
+                        match spec.corrupts_results {
                             true => falsified(&assignment.kernel, result),
                             false => spec.item_result.clone().unwrap_or(result),
                         }

@@ -5,7 +5,7 @@ use crate::scheduler::reasons::Shortage;
 use crate::scheduler::shares::FairShares;
 use crate::scheduler::table::WorkerTable;
 use crate::state::GangState;
-use evoring_protocol::numerics::{GpuNeed, NumericsClass};
+use evoring_protocol::numerics::{GpuRequirement, NumericsClass};
 use evoring_protocol::work::{KernelName, Member};
 use evoring_protocol::{JobId, SlotIndex, WorkerId};
 use std::cmp::Reverse;
@@ -169,14 +169,16 @@ pub fn max_ranks(shares: &FairShares, job: JobId, gang: &GangState, held: u32) -
 pub fn find_shortage(
     workers: &WorkerTable,
     class: Option<&NumericsClass>,
-    gpu: Option<GpuNeed>,
+    gpu: Option<GpuRequirement>,
     kernel: Option<&KernelName>,
     needed: u32,
 ) -> Option<Shortage> {
     let mut hosts: BTreeMap<(&str, &NumericsClass), (u32, bool)> = BTreeMap::new();
     for (_, worker) in workers.connected() {
-        if class.map_or_else(|| worker.numerics.has(gpu), |it| *it == worker.numerics)
-            && kernel.is_none_or(|kernel| worker.kernels.contains(kernel))
+        if class.map_or_else(
+            || worker.numerics.satisfies(gpu),
+            |it| *it == worker.numerics,
+        ) && kernel.is_none_or(|kernel| worker.kernels.contains(kernel))
         {
             let host = hosts.entry((&worker.host, &worker.numerics));
             let (slots, is_linked) = host.or_insert((0, true));

@@ -171,7 +171,10 @@ impl GangQueue {
         key: DemandKey,
     ) -> Option<&'a NumericsClass> {
         let (gang, need) = (cx.gang(key)?, cx.gpu_need(key.0));
-        let mut classes = workers.classes().filter(|class| class.has(need)).peekable();
+        let mut classes = workers
+            .classes()
+            .filter(|class| class.satisfies(need))
+            .peekable();
         // With a single class, assign it while the gang is still queued, so that the gang does not
         // wait for a commit once slots are free.
         if workers.classes().count() == 1

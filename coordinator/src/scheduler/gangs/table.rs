@@ -374,7 +374,7 @@ impl GangTable {
         };
         let step = Step(gang.steps_done());
         if step > cx.state.reached(job, demand) {
-            cx.propose(Command::GangReached { job, demand, step });
+            cx.propose(Command::GangProgress { job, demand, step });
         }
         gang.end(is_cause_unknown)
     }

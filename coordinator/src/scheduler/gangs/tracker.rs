@@ -1,7 +1,7 @@
 //! Lifecycle, failure history and progress of one gang.
 
 use evoring_protocol::work::{HeldRank, Member, Progress, Roster, SHARD_MS};
-use evoring_protocol::worker::EXPLAINED_MS;
+use evoring_protocol::worker::ROOT_CAUSE_GRACE_MS;
 use evoring_protocol::{Rank, RosterNumber, WorkerId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -166,7 +166,7 @@ impl GangTracker {
             GangStatus::Ending {
                 cause_unknown: true,
                 not_before_ms,
-            } => (not_before_ms, now_ms + EXPLAINED_MS),
+            } => (not_before_ms, now_ms + ROOT_CAUSE_GRACE_MS),
             GangStatus::Ending { not_before_ms, .. } => (not_before_ms, 0),
             _ => (0, 0),
         };

@@ -306,7 +306,7 @@ impl MapScheduler {
         };
         let outcomes: Vec<ItemReport> = outcomes.into_iter().filter_map(record).collect();
         self.queue.renew_or_finish(workers, id, cx.now.mono_ms);
-        Ok((!outcomes.is_empty()).then_some(Command::Record {
+        Ok((!outcomes.is_empty()).then_some(Command::RecordItems {
             job: lease.job,
             demand: lease.demand,
             outcomes,

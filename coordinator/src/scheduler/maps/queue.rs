@@ -438,7 +438,7 @@ impl MapQueue {
             });
         }
         if !outcomes.is_empty() {
-            cx.propose(Command::Record {
+            cx.propose(Command::RecordItems {
                 job: lease.job,
                 demand: lease.demand,
                 outcomes,

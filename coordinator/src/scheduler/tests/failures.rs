@@ -5,7 +5,7 @@ use crate::leader::sim::exited;
 use crate::scheduler::SlotState;
 use crate::scheduler::maps::ActiveLease;
 use evoring_protocol::work::{HeldRank, ItemOutcome, Progress, SHARD_MS};
-use evoring_protocol::worker::{Ran, RankEvent, WorkerReport};
+use evoring_protocol::worker::{RankEvent, RunningWork, WorkerReport};
 use evoring_protocol::{Rank, SlotIndex, Term, limits};
 
 /// Returns the scheduler's only lease.
@@ -55,7 +55,7 @@ fn in_search(spec: Spec) -> (Sim, JobId) {
 // executor that ran nothing or ran stale work.
 #[test]
 fn an_exit_costs_what_ran() {
-    let long_ago = Some(Ran::Lease {
+    let long_ago = Some(RunningWork::Lease {
         term: Term(0),
         number: 7,
     });
@@ -70,10 +70,10 @@ fn an_exit_costs_what_ran() {
             workers.any(|(_, worker)| matches!(worker.slots[0].state, SlotState::Promised(..)))
         };
         sim.until("a promise", 5_000, is_promised);
-        sim.say("w0", exited(0, ran.clone()));
+        sim.send_report("w0", exited(0, ran.clone()));
         sim.until("search", 60_000, |sim| sim.is_in(job, "search"));
         sim.advance(5);
-        sim.say("w0", exited(0, ran));
+        sim.send_report("w0", exited(0, ran));
         finish(&mut sim, job);
         assert_eq!(sim.view(job).retries, 0);
         assert_eq!(rosters(&sim, "train").len(), 1);
@@ -93,7 +93,7 @@ fn a_restarting_member_is_stopped() {
     let job = sim.submit(JOB);
     sim.until("train", 10_000, |sim| sim.is_in(job, "train"));
     let ran = sim.running("w1", 0);
-    sim.say("w1", exited(0, ran));
+    sim.send_report("w1", exited(0, ran));
     sim.until("a new roster", 3_000, |sim| {
         rosters(sim, "train").len() == 2
     });
@@ -116,7 +116,7 @@ fn a_gang_grows_where_it_did_not_fail() {
     let checkpoints = |sim: &Sim| sim.count(|kind| matches!(kind, EventKind::Checkpointed { .. }));
     sim.until("a checkpoint", 10_000, |sim| checkpoints(sim) == 1);
     let error = failing("no space left on the device", FailureCause::Failed);
-    sim.say("w1", failed(held, error));
+    sim.send_report("w1", failed(held, error));
     let count = |sim: &Sim| rosters(sim, "train").len();
     sim.until("a roster of one", 3_000, |sim| count(sim) == 2);
     sim.until("the next checkpoint", 10_000, |sim| {
@@ -272,7 +272,7 @@ fn a_busy_slot_stays_busy() {
         sim.running("w0", 0).is_some() && sim.running("w0", 0) != first
     });
     sim.reconnect("w0");
-    let Some(Ran::Lease { term, number }) = sim.running("w0", 0) else {
+    let Some(RunningWork::Lease { term, number }) = sim.running("w0", 0) else {
         panic!()
     };
     let state = |sim: &Sim| {
@@ -427,7 +427,7 @@ fn too_many_outcomes() {
         outcomes: vec![outcome; lease.items.len() + 1],
         lease,
     };
-    sim.say("w0", report);
+    sim.send_report("w0", report);
     assert!(!sim.workers[&name("w0")].is_connected());
     let refused = |kind: &EventKind| matches!(kind, EventKind::WorkerLost { reason, .. } if reason.contains("at most"));
     assert_eq!(sim.count(refused), 1);
@@ -442,8 +442,8 @@ fn a_lost_peer_does_not_mask_the_root_cause() {
         let (mut sim, job, held) = in_training("2..2");
         sim.rank_fails("w0", peer_is_gone());
         sim.advance(late_ms);
-        let error = failing("a file is broken", FailureCause::Final);
-        sim.say("w1", failed(held, error));
+        let error = failing("a file is broken", FailureCause::Permanent);
+        sim.send_report("w1", failed(held, error));
         sim.until("the end", 1_000, |sim| sim.ended(job));
         let error = sim.view(job).error.unwrap();
         assert!(error.contains("rank 1: a file is broken"), "{error}");
@@ -496,8 +496,8 @@ fn a_late_reason_counts() {
         sim.until("a new roster", GRACE_MS + 2_000, |sim| {
             rosters(sim, "train").len() == 2
         });
-        let error = failing("a file is broken", FailureCause::Final);
-        sim.say("w1", failed(held, error));
+        let error = failing("a file is broken", FailureCause::Permanent);
+        sim.send_report("w1", failed(held, error));
         sim.until("the end", 1_000, |sim| sim.ended(job));
         assert!(
             sim.view(job)
@@ -632,13 +632,13 @@ fn non_members_cannot_fail_a_gang() {
             roster: RosterNumber(roster),
             ..held.clone()
         };
-        let event = RankEvent::Failed(failing("forged", FailureCause::Final));
+        let event = RankEvent::Failed(failing("forged", FailureCause::Permanent));
         let report = WorkerReport::Rank {
             sequence: u64::from(roster) + 1,
             held,
             event,
         };
-        sim.say("w2", report);
+        sim.send_report("w2", report);
     }
     finish(&mut sim, job);
     assert_eq!(rosters(&sim, "train").len(), 1);
@@ -665,7 +665,7 @@ fn an_unreached_host_is_tried_again() {
         let has_begun = |sim: &Sim| rosters(sim, "train").len() == attempt;
         sim.until("an attempt", 1_500, has_begun);
         let since_ms = sim.now.mono_ms;
-        sim.say("w0", WorkerReport::Unreached { address });
+        sim.send_report("w0", WorkerReport::PeerUnreachable { address });
         sim.rank_fails("w0", peer_is_gone());
         sim.advance(wait_ms - 2_000);
         assert!(has_begun(&sim), "attempt {attempt}");
@@ -697,7 +697,7 @@ fn a_slow_rank_is_named() {
                 total: 100,
                 values: vec![("loss".to_owned(), 0.5), (SHARD_MS.to_owned(), shard_ms)],
             };
-            sim.say(worker, WorkerReport::Progress { held, progress });
+            sim.send_report(worker, WorkerReport::Progress { held, progress });
         }
         let mut reasons = sim.explain(job).into_iter();
         reasons.find_map(|reason| match reason {

@@ -4,7 +4,7 @@ use super::{JOB, Sim, Spec, finish, rosters, with_ranks};
 use crate::scheduler::Reason;
 use crate::state::{Command, OwnerCommand};
 use evoring_jobs::calls::encode;
-use evoring_jobs::kinds::program::{Calls, Telling};
+use evoring_jobs::kinds::program::{CallRequest, Calls};
 use evoring_protocol::RequestKey;
 use evoring_protocol::client::JobStatus;
 use evoring_protocol::event::{EventKind, RosterEnd};
@@ -360,14 +360,14 @@ fn memory_limit_is_per_owner() {
     let text = format!("name = 'x'\nkind = 'map.calls'\n[program]\ncommand = {command:?}\n");
     let job = sim.submit_for(ALICE, &text);
     let refused = (1..600).find_map(|number| {
-        let message = encode(&Telling {
+        let message = encode(&CallRequest {
             number,
             read: 0,
             calls: Calls::Lines(Digest::of(b"calls"), 100),
             cancelled: Vec::new(),
             is_last: false,
         });
-        sim.write(Command::Tell { job, message }).err()
+        sim.write(Command::SendToJob { job, message }).err()
     });
     let message = refused.unwrap().message;
     assert!(message.contains("alice use 500 MB"), "{message}");

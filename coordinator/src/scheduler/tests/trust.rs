@@ -5,7 +5,7 @@ use super::{JOB, Sim, Spec, finish, name};
 use crate::scheduler::{Exclusion, Reason};
 use crate::state::{AccessCommand, Command};
 use evoring_jobs::calls::encode;
-use evoring_jobs::kinds::program::{Answer, AnswerKind, Text};
+use evoring_jobs::kinds::program::{ProgramResult, ProgramResultKind, Text};
 use evoring_protocol::event::EventKind;
 use evoring_protocol::work::{FailureCause, WorkError};
 
@@ -27,7 +27,7 @@ fn a_faulty_worker_is_detected() {
         }
         if lies {
             let spec = Spec {
-                lies,
+                corrupts_results: lies,
                 ..Spec::default()
             };
             sim.worker("w3", spec);
@@ -78,7 +78,7 @@ fn a_hundredth_is_enough() {
     let mut sim = Sim::new();
     for number in 0..4 {
         let spec = Spec {
-            lies: number == 0,
+            corrupts_results: number == 0,
             ..Spec::default()
         };
         sim.worker(&format!("w{number}"), spec);
@@ -155,7 +155,7 @@ fn programs_exclude_workers_per_job() {
                 let (message, cause) = ("no numpy".to_owned(), FailureCause::Failed);
                 spec.item_error = Some(WorkError { message, cause });
             }
-            Exclusion::Wrong => spec.lies = true,
+            Exclusion::Wrong => spec.corrupts_results = true,
             Exclusion::Slow(_) => spec.item_ms = 450,
         });
         let share = u8::from(cause == Exclusion::Wrong);
@@ -186,7 +186,7 @@ fn programs_exclude_workers_per_job() {
 // Method: the worker reports every item as failed; 1% of the items are verified.
 #[test]
 fn a_programs_wrong_answers_are_retracted() {
-    let mut sim = with_odd_worker(|spec| spec.lies = true);
+    let mut sim = with_odd_worker(|spec| spec.corrupts_results = true);
     let job = sim.submit(&format!("verify = 0.01\n{}", many(3_000)));
     sim.until("its end", 200_000, |sim| sim.ended(job));
     let view = sim.view(job);
@@ -212,7 +212,7 @@ fn an_asynchronous_search_forgets_wrong_values() {
     sim.worker(
         "liar",
         Spec {
-            lies: true,
+            corrupts_results: true,
             ..Spec::default()
         },
     );
@@ -270,7 +270,7 @@ fn a_late_third_worker_decides() {
     sim.worker(
         "odd",
         Spec {
-            lies: true,
+            corrupts_results: true,
             ..Spec::default()
         },
     );
@@ -290,7 +290,7 @@ fn a_late_third_worker_decides() {
 // item.
 #[test]
 fn no_preemption_on_an_excluded_worker() {
-    let mut sim = with_odd_worker(|spec| spec.lies = true);
+    let mut sim = with_odd_worker(|spec| spec.corrupts_results = true);
     quota(&mut sim, "bob", 4);
     sim.submit_for(Some("bob"), &format!("verify = 1\n{}", many(5_000)));
     sim.advance(3_000);
@@ -324,9 +324,9 @@ fn failing_trainings_harm_no_worker() {
 
 /// Returns a worker on which every program prints `text`.
 fn answering(text: &str) -> Spec {
-    let answer = Answer {
-        kind: AnswerKind::Value,
-        text: Text::Here(text.into()),
+    let answer = ProgramResult {
+        kind: ProgramResultKind::Value,
+        text: Text::Inline(text.into()),
         files: None,
         intermediate: Vec::new(),
     };
@@ -352,7 +352,7 @@ fn results_cannot_be_injected() {
     let stored = sim.blobs.values().map(|it| String::from_utf8_lossy(it));
     let stored: String = stored.collect();
     assert!(
-        stored.contains(Answer::MALFORMED) && !stored.contains("\"item\":77"),
+        stored.contains(ProgramResult::MALFORMED) && !stored.contains("\"item\":77"),
         "{stored}"
     );
 }

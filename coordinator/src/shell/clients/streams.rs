@@ -1,8 +1,8 @@
 //! Client requests with streaming responses.
 
-use super::{FOLLOW_INTERVAL, Request, Stop};
-use crate::leader::{Answer, Question};
-use evoring_protocol::client::{ClientReply, EventsPlace};
+use super::{FOLLOW_INTERVAL, Request, RequestError};
+use crate::leader::{Query, QueryResult};
+use evoring_protocol::client::{ClientReply, EventCursor};
 use evoring_protocol::event::{Event, EventKind};
 use evoring_protocol::{Digest, ErrorCode, JobId, RemoteError, Role, limits};
 use futures::StreamExt as _;
@@ -21,12 +21,12 @@ fn without_digest(mut event: Event) -> Event {
 }
 
 impl Request {
-    pub(super) async fn follow(&mut self, job: JobId) -> Result<(), Stop> {
+    pub(super) async fn follow(&mut self, job: JobId) -> Result<(), RequestError> {
         let mut interval = tokio::time::interval(FOLLOW_INTERVAL);
         let mut last = None;
         loop {
             interval.tick().await;
-            let ClientReply::Job(view) = self.ask(Question::Job(job)).await? else {
+            let ClientReply::Job(view) = self.query(Query::Job(job)).await? else {
                 continue;
             };
             if last.as_ref() != Some(&view) {
@@ -40,16 +40,21 @@ impl Request {
     }
 
     /// Streams a job's responses to the client as they are committed.
-    pub(super) async fn listen(&mut self, job: JobId, mut after: u64) -> Result<(), Stop> {
+    pub(super) async fn subscribe(
+        &mut self,
+        job: JobId,
+        mut after: u64,
+    ) -> Result<(), RequestError> {
         let mut applied = self.clients.inbox.applied();
         // Each query marks the client as present, so stop querying once it has disconnected.
         while !self.connection.is_closed() {
             applied.mark_unchanged();
-            let question = Question::Answers { job, after };
-            let Answer::Answers(Some((first, answers))) = self.clients.inbox.ask(question).await?
+            let question = Query::JobResponses { job, after };
+            let QueryResult::JobResponses(Some((first, answers))) =
+                self.clients.inbox.query(question).await?
             else {
                 // The job has ended; send its final state.
-                let reply = self.ask(Question::Job(job)).await?;
+                let reply = self.query(Query::Job(job)).await?;
                 return Ok(self.send(&reply).await?);
             };
             if answers.is_empty() {
@@ -59,7 +64,11 @@ impl Request {
                 continue;
             }
             after = first + answers.len() as u64 - 1;
-            self.send(&ClientReply::Answers { first, answers }).await?;
+            self.send(&ClientReply::JobResponses {
+                first,
+                responses: answers,
+            })
+            .await?;
         }
         Ok(())
     }
@@ -68,8 +77,8 @@ impl Request {
         &mut self,
         from: u64,
         follow: bool,
-        of: Option<EventsPlace>,
-    ) -> Result<(), Stop> {
+        of: Option<EventCursor>,
+    ) -> Result<(), RequestError> {
         let mut last = self.clients.events.last();
         let mut status = self.clients.status.clone();
         let name = self.clients.name.clone();
@@ -80,7 +89,7 @@ impl Request {
             _ => from,
         };
         // Only the leader serves events; each coordinator has its own event file.
-        self.ask(Question::Leadership).await?;
+        self.query(Query::Leadership).await?;
         loop {
             let newest = *last.borrow_and_update();
             while next <= newest {
@@ -105,20 +114,20 @@ impl Request {
                 changed = last.changed() => if changed.is_err() {
                     return Ok(());
                 },
-                _ = status.wait_for(|status| !status.leads) => {
-                    return Err(Stop::Elsewhere(None));
+                _ = status.wait_for(|status| !status.is_leader) => {
+                    return Err(RequestError::Redirect(None));
                 }
             }
         }
     }
 
-    pub(super) async fn logs(&mut self, job: JobId, follow: bool) -> Result<(), Stop> {
+    pub(super) async fn logs(&mut self, job: JobId, follow: bool) -> Result<(), RequestError> {
         let mut changed = self.clients.logs.changed();
         let mut next = 0;
         loop {
             // Query the status before reading, so that all lines logged before the job ended are
             // sent.
-            let ClientReply::Job(view) = self.ask(Question::Job(job)).await? else {
+            let ClientReply::Job(view) = self.query(Query::Job(job)).await? else {
                 return Ok(());
             };
             changed.mark_unchanged();
@@ -138,17 +147,17 @@ impl Request {
         }
     }
 
-    pub(super) async fn blob(&mut self, digest: Digest) -> Result<(), Stop> {
+    pub(super) async fn blob(&mut self, digest: Digest) -> Result<(), RequestError> {
         // Other coordinators read from the local store, whether or not this one is the leader.
         let is_copied = self.role() == Role::Coordinator;
         let pending = match is_copied {
-            true => Answer::PendingBlob(None),
+            true => QueryResult::PendingBlob(None),
             false => {
-                let question = Question::PendingBlob(digest);
-                self.clients.inbox.ask(question).await?
+                let question = Query::PendingBlob(digest);
+                self.clients.inbox.query(question).await?
             }
         };
-        if let Answer::PendingBlob(Some(bytes)) = pending {
+        if let QueryResult::PendingBlob(Some(bytes)) = pending {
             self.send(&ClientReply::BlobStart {
                 bytes: bytes.len() as u64,
             })

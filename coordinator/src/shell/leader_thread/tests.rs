@@ -2,8 +2,8 @@
 
 use super::super::raft_inbox::input_channel;
 use super::*;
-use crate::consensus::Committed;
-use crate::leader::{LeaderConfig, Secrets};
+use crate::consensus::CommittedEntry;
+use crate::leader::{LeaderConfig, SecretGenerator};
 use crate::state::{Batch, Command, OLDEST_RECORDS, State};
 use evoring_protocol::JobId;
 use evoring_protocol::peer::GroupId;
@@ -27,13 +27,13 @@ impl Bench {
     fn elected() -> Self {
         let folder = tempfile::tempdir().unwrap();
         let others = tokio::runtime::Runtime::new().unwrap();
-        let state = State::of_new_group(GroupId([1; 16]), "a".into(), "a:1".into());
-        let config = LeaderConfig::of_test("a", "a:1");
+        let state = State::bootstrap(GroupId([1; 16]), "a".into(), "a:1".into());
+        let config = LeaderConfig::for_test("a", "a:1");
         let (sender, messages) = mpsc::channel(INBOX);
         let inbox = Inbox::new(sender);
         let (raft, inputs) = input_channel();
         let parts = LeaderThread {
-            leader: CoordinatorCore::new(config, state, Secrets::new([1; 32])),
+            leader: CoordinatorCore::new(config, state, SecretGenerator::new([1; 32])),
             messages,
             raft,
             events: EventFile::open(folder.path()).unwrap(),
@@ -59,7 +59,7 @@ impl Bench {
             time_ms: 0,
             commands: vec![Command::SetLeaseKey { key: [2; 32] }],
         };
-        let entry = Committed {
+        let entry = CommittedEntry {
             index: 2,
             term: 1,
             proposal: None,
@@ -77,7 +77,7 @@ impl Bench {
     }
 
     fn first(&self, event: Event) {
-        assert!(self.inbox.try_first(event).unwrap().is_none());
+        assert!(self.inbox.try_send_priority(event).unwrap().is_none());
     }
 
     /// Queues a client request to set a label.
@@ -90,7 +90,7 @@ impl Bench {
             request: evoring_protocol::RequestKey(u128::from(number).to_le_bytes()),
         };
         let message = Message::Write { command, reply };
-        assert!(self.inbox.offer(message));
+        assert!(self.inbox.try_send(message));
         outcome
     }
 
@@ -108,7 +108,7 @@ impl Bench {
 
 /// Queued client writes are batched into one log entry and so share one sync.
 #[test]
-fn what_waits_shares_an_entry() {
+fn queued_writes_share_an_entry() {
     let mut bench = Bench::elected();
     bench.proposed();
     let _outcomes: Vec<_> = (0..100).map(|number| bench.label(number)).collect();
@@ -119,7 +119,7 @@ fn what_waits_shares_an_entry() {
 /// Consensus events overtake a full queue of client writes: after a step-down, none is proposed and
 /// all fail.
 #[test]
-fn decisions_of_the_group_come_first() {
+fn consensus_events_have_priority() {
     let mut bench = Bench::elected();
     bench.proposed();
     let outcomes: Vec<_> = (0..INBOX as u64)
@@ -130,7 +130,7 @@ fn decisions_of_the_group_come_first() {
         .event_loop
         .parts
         .runtime
-        .spawn(async move { waits.send(Message::HandOver).await });
+        .spawn(async move { waits.send(Message::TransferLeader).await });
     bench.first(Event::SteppedDown);
     while bench.turn() && !bench.event_loop.parts.messages.is_empty() {}
     assert!(bench.event_loop.parts.leader.scheduler().is_none());
@@ -143,11 +143,11 @@ fn decisions_of_the_group_come_first() {
 
 /// Messages queued before a stop are handled, and later ones are not.
 #[test]
-fn ends_after_what_came_before() {
+fn stop_handles_earlier_messages() {
     let mut bench = Bench::elected();
     bench.proposed();
     let _before = bench.label(1);
-    assert!(bench.inbox.offer(Message::Stop));
+    assert!(bench.inbox.try_send(Message::Stop));
     let _after = bench.label(2);
     assert!(!bench.turn());
     assert_eq!(bench.proposed(), [1]);

@@ -3,8 +3,8 @@
 use super::super::inbox::{Inbox, Message, NodeStatus};
 use super::super::member_file::Membership;
 use super::super::raft_inbox::RaftSender;
-use super::Complaints;
-use crate::consensus::{Assembly, decode_message};
+use super::WarningLimiter;
+use crate::consensus::{SnapshotAssembler, decode_message};
 use crate::leader;
 use evoring_protocol::peer::{PeerHello, PeerMessage, PeerRefusal, PeerReply};
 use evoring_protocol::transport::{Connection, Receiver, Sender, TransportError};
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 /// Time limit for a peer to open its first stream and send the first message.
-const FIRST_WORD: Duration = Duration::from_secs(5);
+const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time that a rejected peer gets to read the reason before the connection is closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -28,7 +28,7 @@ pub(in super::super) struct PeerServer {
 
 /// Accepts the peer's first stream, unless `first` is given, and reads its first message. Returns
 /// `None` on timeout or if the stream is empty.
-pub(in super::super) async fn first_word(
+pub(in super::super) async fn first_message(
     connection: &Connection,
     first: Option<(Sender, Receiver)>,
 ) -> Result<Option<(Sender, Receiver, PeerMessage)>, TransportError> {
@@ -40,7 +40,7 @@ pub(in super::super) async fn first_word(
         let message = receiver.receive().await?;
         Ok(message.map(|message| (sender, receiver, message)))
     };
-    let word = tokio::time::timeout(FIRST_WORD, word).await;
+    let word = tokio::time::timeout(FIRST_MESSAGE_TIMEOUT, word).await;
     word.unwrap_or(Ok(None))
 }
 
@@ -53,7 +53,7 @@ pub(in super::super) async fn serve(
 ) {
     let served = async {
         let Some((mut sender, receiver, PeerMessage::Hello(hello) | PeerMessage::Join(hello))) =
-            first_word(&connection, first).await?
+            first_message(&connection, first).await?
         else {
             connection.close("expected a hello as the first message");
             return Ok(());
@@ -79,7 +79,7 @@ pub(in super::super) async fn serve(
                 connection.close(&why);
                 Ok(())
             }
-            outcome = server.listen(from, receiver) => outcome,
+            outcome = server.receive_messages(from, receiver) => outcome,
             outcome = server.snapshots(from, &connection) => outcome,
         }
     };
@@ -153,8 +153,12 @@ impl PeerServer {
     }
 
     /// Receives Raft and health messages from the connection's first stream.
-    async fn listen(&self, from: u64, mut receiver: Receiver) -> Result<(), TransportError> {
-        let mut complaints = Complaints::default();
+    async fn receive_messages(
+        &self,
+        from: u64,
+        mut receiver: Receiver,
+    ) -> Result<(), TransportError> {
+        let mut complaints = WarningLimiter::default();
         while let Some(message) = receiver.receive::<PeerMessage>().await? {
             let taken = match message {
                 PeerMessage::Raft(messages) => {
@@ -166,7 +170,7 @@ impl PeerServer {
                     let event = leader::Event::Health { id: from, health };
                     // Health reports are periodic, so drop this one rather than delay Raft messages
                     // behind a full inbox.
-                    self.inbox.offer(Message::Event(event));
+                    self.inbox.try_send(Message::Event(event));
                     Ok(())
                 }
                 PeerMessage::Hello(_) | PeerMessage::Join(_) => Err("duplicate hello".to_owned()),
@@ -175,7 +179,7 @@ impl PeerServer {
                 }
             };
             if let Err(problem) = taken
-                && let Some(unsaid) = complaints.may_complain(from, Instant::now())
+                && let Some(unsaid) = complaints.try_warn(from, Instant::now())
             {
                 tracing::warn!(
                     from,
@@ -203,7 +207,7 @@ impl PeerServer {
         loop {
             let (mut sender, mut receiver) = connection.accept().await?;
             let reply = match self.snapshot(from, &mut receiver).await? {
-                Ok(()) => PeerReply::SnapshotTaken,
+                Ok(()) => PeerReply::SnapshotReceived,
                 Err(message) => {
                     tracing::warn!(from, message, "snapshot rejected");
                     let refusal = PeerRefusal::NotReady;
@@ -228,7 +232,7 @@ impl PeerServer {
         else {
             return Ok(Err("a snapshot stream must begin with a header".to_owned()));
         };
-        let mut assembly = match Assembly::begin(&message, bytes, digest) {
+        let mut assembly = match SnapshotAssembler::begin(&message, bytes, digest) {
             Ok(assembly) => assembly,
             Err(error) => return Ok(Err(error.to_string())),
         };
@@ -274,7 +278,7 @@ mod tests {
         };
         let status = NodeStatus {
             is_elected: true,
-            leads: true,
+            is_leader: true,
             members: BTreeMap::from([(1, member("c1")), (2, member("c2"))]),
             next_member: 5,
             nodes: nodes.iter().copied().collect::<BTreeSet<u64>>(),
@@ -306,7 +310,7 @@ mod tests {
     /// A removed member is rejected once it has left the Raft configuration, and an unknown member
     /// is accepted.
     #[test]
-    fn who_is_let_in() {
+    fn hello_is_validated() {
         let server_of_group = server(&[1, 2, 4]);
         let other_group = PeerHello {
             group: GroupId([2; 16]),
@@ -333,7 +337,7 @@ mod tests {
     /// Malformed or oversized messages, and snapshots outside their stream, are rejected with a
     /// reason.
     #[test]
-    fn what_is_handed_on() {
+    fn invalid_messages_are_rejected() {
         let server = server(&[1, 2]);
         let with_snapshot = eraftpb::Message {
             snapshot: Some(eraftpb::Snapshot {

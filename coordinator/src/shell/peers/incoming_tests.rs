@@ -65,7 +65,7 @@ impl TestServer {
         }
     }
 
-    fn know(&self, members: &[(u64, &str)]) {
+    fn set_members(&self, members: &[(u64, &str)]) {
         self.status.send_replace(Arc::new(status(members)));
     }
 
@@ -105,7 +105,7 @@ impl TestServer {
     }
 
     /// Returns the next message forwarded to the Raft thread, with its sender.
-    fn handed_on(&self) -> Option<(u64, eraftpb::Message)> {
+    fn forwarded(&self) -> Option<(u64, eraftpb::Message)> {
         let peer = |input| match input {
             Input::Peer { from, message, .. } => Some((from, *message)),
             _ => None,
@@ -125,7 +125,7 @@ fn status(members: &[(u64, &str)]) -> NodeStatus {
     };
     let members: BTreeMap<u64, Member> = members.iter().map(member).collect();
     NodeStatus {
-        leads: false,
+        is_leader: false,
         is_elected: false,
         next_member: members.keys().max().map_or(1, |id| id + 1),
         nodes: members.keys().copied().collect::<BTreeSet<u64>>(),
@@ -194,7 +194,7 @@ async fn a_snapshot_arrives_whole() {
     let (raft, sent) = input_channel();
     let (inbox, _events) = mpsc::channel(16);
     let (_standing, seen) = watch::channel(Arc::default());
-    let mut links = Links::new(Common {
+    let mut links = Links::new(LinkContext {
         connector: server.connector("c2"),
         group: GROUP,
         id: 2,
@@ -227,7 +227,7 @@ async fn a_snapshot_arrives_whole() {
         }
     });
     assert_eq!(told.await.unwrap(), (1, true));
-    let (from, message) = server.handed_on().unwrap();
+    let (from, message) = server.forwarded().unwrap();
     let mut expected = announced();
     expected.snapshot.as_mut().unwrap().data = state;
     assert_eq!(from, 2);
@@ -240,7 +240,7 @@ async fn a_snapshot_arrives_whole() {
 /// A snapshot that does not match its header is rejected with a reason and not forwarded, and the
 /// connection still accepts the next one. An oversized snapshot is rejected immediately.
 #[tokio::test(flavor = "multi_thread")]
-async fn other_snapshots_than_announced_are_refused() {
+async fn invalid_snapshots_are_rejected() {
     let server = TestServer::open();
     let (connection, reply) = server.greeted("c2", 2).await;
     assert_eq!(reply, PeerReply::Welcome);
@@ -301,24 +301,24 @@ async fn other_snapshots_than_announced_are_refused() {
             }
             other => panic!("{what}: {other:?}"),
         }
-        assert_eq!(server.handed_on(), None, "{what}");
+        assert_eq!(server.forwarded(), None, "{what}");
     }
     let good = answer(&connection, &with(start(bytes, digest), all())).await;
-    assert_eq!(good, PeerReply::SnapshotTaken);
-    let (_, message) = server.handed_on().unwrap();
+    assert_eq!(good, PeerReply::SnapshotReceived);
+    let (_, message) = server.forwarded().unwrap();
     assert!(message.snapshot.unwrap().data == state);
 }
 
 /// `PEER-1`: a peer accepted under an unknown ID is disconnected once that ID turns out to have
 /// another name or to be removed. The real member stays connected.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_name_counts_as_soon_as_it_is_known() {
+async fn names_are_rechecked_on_membership_change() {
     let server = TestServer::open();
     let (member, _) = server.greeted("c2", 2).await;
     let (liar, reply) = server.greeted("c9", 2).await;
     assert_eq!(reply, PeerReply::Welcome, "member 2 is not known yet");
     let (third, _) = server.greeted("c3", 3).await;
-    server.know(&[(1, "c1"), (2, "c2")]);
+    server.set_members(&[(1, "c1"), (2, "c2")]);
     let closed = tokio::time::timeout(TIMEOUT, liar.closed()).await;
     let why = closed.expect("close timed out").to_string();
     assert!(
@@ -331,7 +331,7 @@ async fn a_name_counts_as_soon_as_it_is_known() {
         "{refused:?}"
     );
     assert!(!third.is_closed(), "member 3 may still be added");
-    server.know(&[(1, "c1"), (2, "c2"), (4, "c4")]);
+    server.set_members(&[(1, "c1"), (2, "c2"), (4, "c4")]);
     let closed = tokio::time::timeout(TIMEOUT, third.closed()).await;
     let why = closed.expect("close timed out").to_string();
     assert!(why.contains("member 3 was removed"), "{why}");
@@ -341,12 +341,15 @@ async fn a_name_counts_as_soon_as_it_is_known() {
         pieces(&state),
     ]
     .concat();
-    assert_eq!(answer(&member, &messages).await, PeerReply::SnapshotTaken);
+    assert_eq!(
+        answer(&member, &messages).await,
+        PeerReply::SnapshotReceived
+    );
 }
 
 /// A peer connection that opens no stream is closed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn silent_coordinators_are_let_go() {
+async fn idle_connection_is_closed() {
     let server = TestServer::open();
     let address = server.address.parse().unwrap();
     let connector = server.connector("c2");

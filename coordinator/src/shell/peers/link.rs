@@ -3,8 +3,8 @@
 use super::super::inbox::Message;
 use super::super::raft_inbox::Input;
 use super::super::spans;
-use super::Common;
-use super::queue::{Outgoing, Queue, Waiting, queue};
+use super::LinkContext;
+use super::queue::{Outgoing, Queue, QueueReceiver, queue};
 use crate::consensus;
 use crate::leader;
 use evoring_protocol::Digest;
@@ -19,14 +19,14 @@ use tokio::task::AbortHandle;
 use tracing::Instrument as _;
 
 /// Timeout for one connection attempt.
-const CONNECT: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for the peer's reply to a hello.
-const ANSWER: Duration = Duration::from_secs(2);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum delay of the exponential backoff between connection attempts.
-const LONGEST_PAUSE: Duration = Duration::from_millis(500);
-const FIRST_PAUSE: Duration = Duration::from_millis(20);
+const MAX_BACKOFF: Duration = Duration::from_millis(500);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(20);
 /// Interval between health reports to the peer.
-const HEALTH: Duration = Duration::from_millis(500);
+const HEALTH_INTERVAL: Duration = Duration::from_millis(500);
 /// Size in bytes at which a frame of batched Raft messages is full.
 const FRAME_BYTES: usize = 1 << 20;
 /// Time limit for sending a snapshot, after which the transfer counts as failed.
@@ -40,7 +40,7 @@ pub(super) struct Link {
     address: String,
     has_joined: bool,
     /// Address that the peer advertised, if it differs from `address`.
-    heard: watch::Sender<Option<String>>,
+    advertised: watch::Sender<Option<String>>,
     task: AbortHandle,
 }
 
@@ -52,7 +52,7 @@ impl Drop for Link {
 
 impl Link {
     pub(super) fn start(
-        common: Common,
+        common: LinkContext,
         to: u64,
         name: String,
         address: String,
@@ -70,10 +70,10 @@ impl Link {
             has_joined,
             outgoing,
             health,
-            heard: heard_by_task,
-            tries_heard: false,
-            told: None,
-            untold: None,
+            advertised: heard_by_task,
+            try_advertised: false,
+            reported: None,
+            pending_report: None,
         };
         let span = spans::peer_link(task.to, &name);
         Self {
@@ -81,7 +81,7 @@ impl Link {
             name,
             address,
             has_joined,
-            heard,
+            advertised: heard,
             task: runtime.spawn(task.run().instrument(span)).abort_handle(),
         }
     }
@@ -91,10 +91,10 @@ impl Link {
     }
 
     /// Records the address that a peer advertised, if its certificate `name` matches this link.
-    pub(super) fn heard(&self, name: &str, address: String) {
+    pub(super) fn advertised(&self, name: &str, address: String) {
         if self.name == name {
             let heard = (address != self.address).then_some(address);
-            self.heard.send_if_modified(|known| {
+            self.advertised.send_if_modified(|known| {
                 let is_new = *known != heard;
                 *known = heard;
                 is_new
@@ -108,23 +108,23 @@ impl Link {
 }
 
 struct Task {
-    common: Common,
+    common: LinkContext,
     to: u64,
     name: String,
     address: String,
     has_joined: bool,
-    outgoing: Waiting,
+    outgoing: QueueReceiver,
     health: watch::Receiver<Option<PeerHealth>>,
     /// Address that the peer advertised, if it differs from `address`.
-    heard: watch::Receiver<Option<String>>,
+    advertised: watch::Receiver<Option<String>>,
     /// Whether the next attempt uses the advertised address (`PEER-3`).
-    tries_heard: bool,
+    try_advertised: bool,
     /// Last connectivity status reported to the leader thread: a problem, or `Some(None)` for
     /// connected. `None` if this link has not reported yet, though a link that it replaced may
     /// have.
-    told: Option<Option<String>>,
+    reported: Option<Option<String>>,
     /// Connectivity status still to be delivered because the leader thread's inbox was full.
-    untold: Option<Option<String>>,
+    pending_report: Option<Option<String>>,
 }
 
 /// Reason that a connection attempt failed.
@@ -136,7 +136,7 @@ enum Failure {
 
 impl Failure {
     /// Creates the failure for a peer that is unreachable at every resolved address of `place`.
-    fn nowhere(place: &str, failures: &[TransportError]) -> Self {
+    fn unreachable(place: &str, failures: &[TransportError]) -> Self {
         let failures: Vec<String> = failures.iter().map(ToString::to_string).collect();
         Self::Other(match failures.as_slice() {
             [] => format!("cannot resolve address {place}"),
@@ -153,13 +153,13 @@ impl From<TransportError> for Failure {
 
 impl Task {
     async fn run(mut self) {
-        let mut pause = FIRST_PAUSE;
+        let mut pause = INITIAL_BACKOFF;
         loop {
-            let place = self.place();
+            let place = self.next_address();
             match self.connect(&place).await {
                 Ok((connection, sender)) => {
-                    pause = FIRST_PAUSE;
-                    self.told(None);
+                    pause = INITIAL_BACKOFF;
+                    self.reported(None);
                     if place != self.address {
                         let (name, known) = (&self.name, &self.address);
                         tracing::warn!(
@@ -169,7 +169,7 @@ impl Task {
                             "peer is not at its registered address; update it with `evoring cluster add {name} {place}`"
                         );
                     }
-                    let error = self.talk(&connection, sender).await;
+                    let error = self.send_loop(&connection, sender).await;
                     tracing::info!(to = self.to, address = place, %error, "peer connection lost");
                     self.lost();
                 }
@@ -184,10 +184,10 @@ impl Task {
                     };
                     // If both addresses fail, report the registered one, which the operator
                     // configured.
-                    if place == self.address || self.told.is_none() {
-                        self.told(Some(problem));
+                    if place == self.address || self.reported.is_none() {
+                        self.reported(Some(problem));
                     }
-                    self.tries_heard = !self.tries_heard;
+                    self.try_advertised = !self.try_advertised;
                 }
             }
             // Drop queued messages: they would be stale by the time the peer is back.
@@ -196,16 +196,16 @@ impl Task {
             }
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
-                Ok(()) = self.heard.changed() => self.tries_heard = true,
+                Ok(()) = self.advertised.changed() => self.try_advertised = true,
             }
-            pause = (pause * 2).min(LONGEST_PAUSE);
+            pause = (pause * 2).min(MAX_BACKOFF);
         }
     }
 
     /// Returns the address for the next connection attempt.
-    fn place(&mut self) -> String {
-        let heard = self.heard.borrow_and_update().clone();
-        let heard = heard.filter(|_| self.tries_heard);
+    fn next_address(&mut self) -> String {
+        let heard = self.advertised.borrow_and_update().clone();
+        let heard = heard.filter(|_| self.try_advertised);
         heard.unwrap_or_else(|| self.address.clone())
     }
 
@@ -228,25 +228,25 @@ impl Task {
     }
 
     /// Logs a change in connectivity and reports it to the leader thread for status output.
-    fn told(&mut self, problem: Option<String>) {
-        if self.told.as_ref() != Some(&problem) {
+    fn reported(&mut self, problem: Option<String>) {
+        if self.reported.as_ref() != Some(&problem) {
             if let Some(problem) = &problem {
                 tracing::warn!(to = self.to, address = %self.address, problem, "cannot connect to coordinator");
             }
-            self.told = Some(problem.clone());
-            self.untold = Some(problem);
+            self.reported = Some(problem.clone());
+            self.pending_report = Some(problem);
         }
-        self.tell();
+        self.flush_report();
     }
 
     /// Delivers the pending connectivity report if the inbox has capacity. Never waits, so that
     /// Raft messages are not delayed.
-    fn tell(&mut self) {
-        if let Some(problem) = &self.untold {
+    fn flush_report(&mut self) {
+        if let Some(problem) = &self.pending_report {
             let (id, problem) = (self.to, problem.clone());
             let event = leader::Event::Contact { id, problem };
-            if self.common.inbox.offer(Message::Event(event)) {
-                self.untold = None;
+            if self.common.inbox.try_send(Message::Event(event)) {
+                self.pending_report = None;
             }
         }
     }
@@ -255,7 +255,7 @@ impl Task {
     async fn connect(&self, place: &str) -> Result<(Connection, Sender), Failure> {
         // Only the leader may assign IDs. A lagging coordinator may not know that the member has
         // already joined, and could give its ID to a process that lost its disk (`GROUP-1`).
-        if !self.has_joined && !self.common.status.borrow().leads {
+        if !self.has_joined && !self.common.status.borrow().is_leader {
             let message = "waiting for the leader to admit this member";
             return Err(Failure::Other(message.to_owned()));
         }
@@ -263,9 +263,9 @@ impl Task {
         let addresses = look_up(place).await.map_err(failed)?;
         let connector = &self.common.connector;
         let connection = connector
-            .connect_first(CONNECT, &addresses, Role::Coordinator)
+            .connect_first(CONNECT_TIMEOUT, &addresses, Role::Coordinator)
             .await
-            .map_err(|failures| Failure::nowhere(place, &failures))?;
+            .map_err(|failures| Failure::unreachable(place, &failures))?;
         if connection.peer().name != self.name {
             let got = connection.peer().name.clone();
             connection.close("unexpected coordinator name");
@@ -286,7 +286,7 @@ impl Task {
             false => PeerMessage::Join(hello),
         };
         sender.send(&first).await?;
-        let reply = tokio::time::timeout(ANSWER, receiver.receive::<PeerReply>()).await;
+        let reply = tokio::time::timeout(HELLO_TIMEOUT, receiver.receive::<PeerReply>()).await;
         match reply {
             Ok(Ok(Some(PeerReply::Welcome))) => {}
             Ok(Ok(Some(PeerReply::Refused { refusal, message }))) => {
@@ -306,16 +306,16 @@ impl Task {
     }
 
     /// Sends queued messages and health reports until the connection is lost.
-    async fn talk(&mut self, connection: &Connection, sender: Sender) -> TransportError {
+    async fn send_loop(&mut self, connection: &Connection, sender: Sender) -> TransportError {
         let (frames, writer) = sender.into_queue::<PeerMessage>(4);
-        let mut health = tokio::time::interval(HEALTH);
+        let mut health = tokio::time::interval(HEALTH_INTERVAL);
         loop {
             let frame = tokio::select! {
                 biased;
                 error = connection.closed() => return error,
                 () = frames.closed() => break,
                 _ = health.tick() => {
-                    self.tell();
+                    self.flush_report();
                     let health = self.health.borrow().clone();
                     match health {
                         Some(health) => PeerMessage::Health(health),
@@ -393,17 +393,17 @@ async fn send_snapshot(
     let opened = connection.open().await.map_err(|error| error.to_string())?;
     let (mut sender, mut receiver) = opened;
     // A peer that rejects the snapshot stops reading, so prefer its reply to the send error.
-    let sent = send_pieces(&mut sender, message, &state).await;
+    let sent = send_chunks(&mut sender, message, &state).await;
     sender.finish();
     match (receiver.receive::<PeerReply>().await, sent) {
-        (Ok(Some(PeerReply::SnapshotTaken)), _) => Ok(()),
+        (Ok(Some(PeerReply::SnapshotReceived)), _) => Ok(()),
         (Ok(Some(PeerReply::Refused { message, .. })), _) => Err(message),
         (_, Err(error)) | (Err(error), Ok(())) => Err(error.to_string()),
         (Ok(other), Ok(())) => Err(format!("unexpected reply to a snapshot: {other:?}")),
     }
 }
 
-async fn send_pieces(
+async fn send_chunks(
     sender: &mut Sender,
     message: Vec<u8>,
     state: &[u8],

@@ -13,8 +13,8 @@ mod incoming;
 mod link;
 mod queue;
 
-pub(super) use complaints::Complaints;
-pub(super) use incoming::{PeerServer, first_word, serve};
+pub(super) use complaints::WarningLimiter;
+pub(super) use incoming::{PeerServer, first_message, serve};
 pub(super) use queue::Outgoing;
 
 use super::inbox::{Inbox, NodeStatus};
@@ -31,7 +31,7 @@ use tokio::sync::watch;
 
 /// State shared by all peer links.
 #[derive(Debug, Clone)]
-pub(super) struct Common {
+pub(super) struct LinkContext {
     pub connector: Connector,
     pub group: GroupId,
     pub id: u64,
@@ -47,7 +47,7 @@ pub(super) struct Common {
 /// Outbound links to all other members.
 #[derive(Debug)]
 pub(super) struct Links {
-    common: Common,
+    common: LinkContext,
     links: BTreeMap<u64, Link>,
     /// Certificate name and address that each peer last advertised in its hello.
     hints: BTreeMap<u64, (String, String)>,
@@ -55,7 +55,7 @@ pub(super) struct Links {
 }
 
 impl Links {
-    pub(super) fn new(common: Common) -> Self {
+    pub(super) fn new(common: LinkContext) -> Self {
         Self {
             common,
             links: BTreeMap::new(),
@@ -84,7 +84,7 @@ impl Links {
         }
         let link = self.links.get(&id);
         if let Some(link) = link {
-            link.heard(&name, address.clone());
+            link.advertised(&name, address.clone());
         }
         if link.is_some() || self.hints.len() < HINTS || self.hints.contains_key(&id) {
             self.hints.insert(id, (name, address));
@@ -113,7 +113,7 @@ impl Links {
     pub(super) fn retain(&mut self, is_wanted: impl Fn(u64) -> bool) {
         let unwanted = self.links.keys().copied().filter(|id| !is_wanted(*id));
         for id in unwanted.collect::<Vec<_>>() {
-            self.end(id);
+            self.close(id);
         }
         self.hints.retain(|&id, _| is_wanted(id));
     }
@@ -125,7 +125,7 @@ impl Links {
 
     /// Closes a link and reports any queued snapshot as failed, because Raft pauses replication to
     /// a peer until it knows the snapshot's outcome.
-    fn end(&mut self, id: u64) {
+    fn close(&mut self, id: u64) {
         if self.links.remove(&id).is_some() {
             let event = consensus::Event::SnapshotSent {
                 to: id,
@@ -136,7 +136,7 @@ impl Links {
     }
 
     fn start(&mut self, id: u64, name: String, address: String, has_joined: bool) {
-        self.end(id);
+        self.close(id);
         let hint = self.hints.get(&id).cloned();
         let link = Link::start(
             self.common.clone(),
@@ -147,7 +147,7 @@ impl Links {
             self.health.subscribe(),
         );
         if let Some((name, address)) = hint {
-            link.heard(&name, address);
+            link.advertised(&name, address);
         }
         self.links.insert(id, link);
     }

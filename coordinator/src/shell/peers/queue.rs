@@ -19,10 +19,10 @@ pub(in super::super) enum Outgoing {
 }
 
 /// Maximum number of queued messages per peer. Further ones are dropped, which Raft tolerates.
-const MESSAGES: usize = 1_024;
+const MAX_MESSAGES: usize = 1_024;
 /// Maximum bytes queued per peer. Raft pipelines up to 256 messages of 1 MiB, and resends dropped
 /// ones once a slow follower catches up.
-const BYTES: usize = 32 << 20;
+const MAX_BYTES: usize = 32 << 20;
 
 /// Sending half of a peer's queue.
 #[derive(Debug)]
@@ -32,19 +32,19 @@ pub(super) struct Queue {
 }
 
 /// Receiving half of a peer's queue.
-pub(super) struct Waiting {
+pub(super) struct QueueReceiver {
     receiver: mpsc::Receiver<Outgoing>,
     waiting_bytes: Arc<AtomicUsize>,
 }
 
-pub(super) fn queue() -> (Queue, Waiting) {
-    let (sender, receiver) = mpsc::channel(MESSAGES);
+pub(super) fn queue() -> (Queue, QueueReceiver) {
+    let (sender, receiver) = mpsc::channel(MAX_MESSAGES);
     let waiting_bytes = Arc::<AtomicUsize>::default();
     let queue = Queue {
         sender,
         waiting_bytes: Arc::clone(&waiting_bytes),
     };
-    let waiting = Waiting {
+    let waiting = QueueReceiver {
         receiver,
         waiting_bytes,
     };
@@ -65,7 +65,7 @@ impl Queue {
     pub(super) fn send(&self, outgoing: Outgoing) -> bool {
         let bytes = counted_bytes(&outgoing);
         let before = self.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let has_room = bytes == 0 || before == 0 || before + bytes <= BYTES;
+        let has_room = bytes == 0 || before == 0 || before + bytes <= MAX_BYTES;
         let is_sent = has_room && self.sender.try_send(outgoing).is_ok();
         if !is_sent {
             self.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
@@ -74,7 +74,7 @@ impl Queue {
     }
 }
 
-impl Waiting {
+impl QueueReceiver {
     /// Waits for the next message; returns `None` once the sender is dropped. Cancel-safe.
     pub(super) async fn recv(&mut self) -> Option<Outgoing> {
         let outgoing = self.receiver.recv().await?;
@@ -108,13 +108,13 @@ mod tests {
     fn bytes_and_messages_are_bounded() {
         let (queue, mut waiting) = queue();
         assert!(
-            queue.send(raft(BYTES + 1)),
+            queue.send(raft(MAX_BYTES + 1)),
             "an empty queue accepts any size"
         );
         assert!(!queue.send(raft(1)));
         assert!(waiting.try_recv().is_some());
         let large = (0..).take_while(|_| queue.send(raft(1 << 20))).count();
-        assert_eq!(large, BYTES >> 20);
+        assert_eq!(large, MAX_BYTES >> 20);
         let (message, state) = (Vec::new(), vec![1; 9]);
         assert!(queue.send(Outgoing::Snapshot { message, state }));
         assert!(!queue.send(raft(1)));
@@ -122,6 +122,6 @@ mod tests {
         assert!(queue.send(raft(1 << 20)));
         while waiting.try_recv().is_some() {}
         let small = (0..).take_while(|_| queue.send(raft(1))).count();
-        assert_eq!(small, MESSAGES);
+        assert_eq!(small, MAX_MESSAGES);
     }
 }

@@ -28,7 +28,7 @@ impl Bench {
         let (status, seen) = watch::channel(Arc::default());
         let (raft, inputs) = input_channel();
         let (inbox, _) = mpsc::channel(1);
-        let links = Links::new(Common {
+        let links = Links::new(LinkContext {
             connector: Connector::new(&identity).unwrap(),
             group: GroupId([1; 16]),
             id: 1,
@@ -88,7 +88,7 @@ async fn greeted(listener: &mut Listener) -> (Connection, PeerHello) {
 /// `PEER-3`: a member that moved is found at its advertised address, even if another coordinator
 /// has taken the old one. A hint from a certificate with another name is ignored.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_is_found_where_it_says() {
+async fn advertised_address_is_used() {
     let mut bench = Bench::new();
     let (mut member, new_place) = bench.listener("c2");
     let (mut other, old_place) = bench.listener("c3");
@@ -113,7 +113,7 @@ async fn a_member_is_found_where_it_says() {
 /// `PEER-3`: a member whose registered address is changed to a wrong one is still found at its
 /// advertised address.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wrong_address_loses_nobody() {
+async fn wrong_address_falls_back_to_hint() {
     let mut bench = Bench::new();
     let (mut member, place) = bench.listener("c2");
     bench.set_member(2, "c2", &place);
@@ -126,7 +126,7 @@ async fn a_wrong_address_loses_nobody() {
 
 /// The registered address is tried first, and the link reconnects when that address changes.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_place_that_the_group_knows_comes_first() {
+async fn registered_address_comes_first() {
     let mut bench = Bench::new();
     let (mut known, place) = bench.listener("c2");
     let (mut newer, newer_place) = bench.listener("c2");
@@ -156,7 +156,7 @@ async fn hints_are_bounded() {
 /// A queued snapshot is reported as failed when its link is replaced or closed, because Raft pauses
 /// replication until it knows the outcome.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_waiting_snapshot_is_told_to_be_lost() {
+async fn queued_snapshot_is_reported_as_failed() {
     let mut bench = Bench::new();
     let lost = |bench: &Bench| {
         let inputs = bench.inputs.try_iter();

@@ -1,10 +1,10 @@
 //! Tests of the Raft thread's input queue and its reports to the leader thread.
 
 use super::super::log_writer::LogParts;
-use super::super::peers::Common;
-use super::super::raft_inbox::{PEER_BYTES, PEER_MESSAGES, QUEUE, input_channel};
+use super::super::peers::LinkContext;
+use super::super::raft_inbox::{MAX_PEER_BYTES, MAX_PEER_MESSAGES, QUEUE, input_channel};
 use super::*;
-use crate::consensus::{NodeConfig, first_write};
+use crate::consensus::{NodeConfig, bootstrap_write};
 use crate::storage::{LogStore as _, MemoryStore};
 use evoring_protocol::ClusterId;
 use evoring_protocol::peer::GroupId;
@@ -35,21 +35,21 @@ fn waiting(inputs: &Receiver<Input>) -> (usize, usize) {
 fn messages_of_coordinators_are_bounded() {
     let (sender, inputs) = input_channel();
     for _ in 0..2 {
-        for _ in 0..2 * PEER_MESSAGES {
+        for _ in 0..2 * MAX_PEER_MESSAGES {
             sender.peer(2, eraftpb::Message::default(), 1);
         }
         sender.peer(2, snapshot(), 1);
-        assert_eq!(waiting(&inputs), (PEER_MESSAGES, PEER_MESSAGES));
-        (0..PEER_MESSAGES).for_each(|_| sender.taken(1));
+        assert_eq!(waiting(&inputs), (MAX_PEER_MESSAGES, MAX_PEER_MESSAGES));
+        (0..MAX_PEER_MESSAGES).for_each(|_| sender.release(1));
     }
     let large = 8 << 20;
     for _ in 0..100 {
         sender.peer(2, eraftpb::Message::default(), large);
     }
-    sender.peer(2, snapshot(), 2 * PEER_BYTES);
+    sender.peer(2, snapshot(), 2 * MAX_PEER_BYTES);
     sender.peer(2, eraftpb::Message::default(), 1);
-    let fitting = PEER_BYTES / large;
-    let expected = (fitting + 1, PEER_BYTES + 2 * PEER_BYTES);
+    let fitting = MAX_PEER_BYTES / large;
+    let expected = (fitting + 1, MAX_PEER_BYTES + 2 * MAX_PEER_BYTES);
     assert_eq!(waiting(&inputs), expected);
     assert_eq!(sender.waiting.messages.load(Ordering::Relaxed), fitting + 1);
     // Local inputs always fit, regardless of peer traffic.
@@ -59,7 +59,7 @@ fn messages_of_coordinators_are_bounded() {
 /// Returns the event loop of a single-member group and its input receiver.
 fn event_loop() -> (EventLoop, Receiver<Input>) {
     let mut store = MemoryStore::new();
-    store.write(&first_write(1, Vec::new())).unwrap();
+    store.write(&bootstrap_write(1, Vec::new())).unwrap();
     let config = NodeConfig {
         id: 1,
         boot: 1,
@@ -81,7 +81,7 @@ fn event_loop() -> (EventLoop, Receiver<Input>) {
     let now = SystemTime::now();
     let authority = Authority::create(ClusterId(*b"made-up!"), now).unwrap();
     let identity = authority.issue(Role::Coordinator, "c1", now).unwrap();
-    let links = Links::new(Common {
+    let links = Links::new(LinkContext {
         connector: Connector::new(&identity).unwrap(),
         group: GroupId([1; 16]),
         id: 1,
@@ -107,7 +107,7 @@ fn event_loop() -> (EventLoop, Receiver<Input>) {
 /// Changes of leader and membership reach the leader thread immediately, not with the next periodic
 /// report, because it uses them to decide which members have left.
 #[tokio::test(flavor = "multi_thread")]
-async fn changes_are_told_at_once() {
+async fn changes_are_reported_immediately() {
     fn last_report(event_loop: &EventLoop) -> Option<&GroupReport> {
         fn report(event: &leader::Event) -> Option<&GroupReport> {
             match event {
@@ -115,7 +115,7 @@ async fn changes_are_told_at_once() {
                 _ => None,
             }
         }
-        event_loop.told.iter().rev().find_map(report)
+        event_loop.outbox.iter().rev().find_map(report)
     }
     let (mut event_loop, inputs) = event_loop();
     event_loop.feed(Event::Campaign).unwrap();
@@ -124,7 +124,7 @@ async fn changes_are_told_at_once() {
         while !condition(event_loop) {
             assert!(began.elapsed() < Duration::from_secs(20));
             if let Ok(input) = inputs.recv_timeout(TICK) {
-                assert!(event_loop.take_all(input, &inputs).unwrap());
+                assert!(event_loop.handle_batch(input, &inputs).unwrap());
             }
             // Acknowledge entries as applied, in place of the leader thread.
             let index = event_loop.parts.consensus.committed();
@@ -144,7 +144,7 @@ async fn changes_are_told_at_once() {
         has_joined: false,
     };
     let members = BTreeMap::from([(1, member("c1")), (2, member("c2"))]);
-    event_loop.take(Input::Members(members)).unwrap();
+    event_loop.handle_input(Input::Members(members)).unwrap();
     let knows_both = |event_loop: &EventLoop| {
         let report = last_report(event_loop);
         report.is_some_and(|report| report.nodes() == BTreeSet::from([1, 2]))

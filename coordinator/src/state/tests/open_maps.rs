@@ -40,7 +40,7 @@ fn results(log: &Log, items: &[u32]) -> Vec<Command> {
         let point: Point = decode(item).unwrap();
         encode(&call.function.value(&point).unwrap())
     };
-    let report = |&item: &u32| Command::Record {
+    let report = |&item: &u32| Command::RecordItems {
         job: JOB_1,
         demand: MAP,
         outcomes: vec![ItemReport {
@@ -55,7 +55,7 @@ fn results(log: &Log, items: &[u32]) -> Vec<Command> {
 // Each result is delivered to the driver exactly once, within its entry, and replaced by a new
 // item. The map ends with the search, and every intermediate state survives a snapshot round trip.
 #[test]
-fn results_are_heard_once() {
+fn results_are_delivered_once() {
     let mut log = begun();
     assert_eq!(map(&log).unwrap().items.len(), 8);
     let mut rounds = 0;
@@ -66,7 +66,7 @@ fn results_are_heard_once() {
         let commands = results(&log, &twice);
         let applied = log.apply(commands);
         let waiting = applied.effects.iter().map(|effect| match effect {
-            Effect::ItemsWait { items, .. } => items.len(),
+            Effect::ItemsPending { items, .. } => items.len(),
             _ => 0,
         });
         let added = waiting.sum::<usize>();

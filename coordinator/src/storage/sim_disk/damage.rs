@@ -4,7 +4,7 @@ use super::{Contents, SECTOR_BYTES, Sector, SimDisk, SplitMix, ZEROS};
 
 /// Location of a flipped bit.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Flip {
+pub struct BitFlip {
     /// Name of the file.
     pub name: String,
     /// Byte offset within the file.
@@ -16,7 +16,7 @@ pub struct Flip {
 impl SimDisk {
     /// Flips a bit, chosen by `seed`, in a durable nonzero sector without pending writes. Returns
     /// `None` if there is no such sector.
-    pub fn flip_bit(&self, seed: u64) -> Option<Flip> {
+    pub fn flip_bit(&self, seed: u64) -> Option<BitFlip> {
         let mut random = SplitMix(seed);
         let mut flip = {
             let state = self.state();
@@ -27,7 +27,7 @@ impl SimDisk {
                 .flat_map(|(name, file)| file.live_sectors().map(move |sector| (name, sector)))
                 .collect();
             let (name, sector) = sectors.get(random.below(sectors.len() as u64) as usize)?;
-            Flip {
+            BitFlip {
                 name: (*name).clone(),
                 offset: sector * SECTOR_BYTES as u64,
                 bit: random.below(8) as u32,
@@ -68,7 +68,7 @@ impl SimDisk {
     }
 
     /// Flips the given bit. Does nothing if the file is missing or the offset is past its end.
-    pub fn flip(&self, flip: &Flip) {
+    pub fn flip(&self, flip: &BitFlip) {
         let mut state = self.state();
         let Some(file) = state.names.get(&flip.name).copied() else {
             return;

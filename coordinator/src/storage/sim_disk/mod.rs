@@ -11,9 +11,9 @@
 
 mod damage;
 
-pub use damage::Flip;
+pub use damage::BitFlip;
 
-use super::disk::{Disk, DiskFile, OpenAs};
+use super::disk::{Disk, DiskFile, OpenMode};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
@@ -86,12 +86,12 @@ impl SimDisk {
     }
 
     /// Simulates a process exit: invalidates open files but loses no data.
-    pub fn end_process(&self) {
+    pub fn exit_process(&self) {
         self.state().end_process();
     }
 
     /// Makes all pending changes durable, as kernel writeback eventually does.
-    pub fn settle(&self) {
+    pub fn write_back(&self) {
         let mut state = self.state();
         state.settle_names();
         for file in state.files.values_mut() {
@@ -123,12 +123,12 @@ impl fmt::Debug for SimDisk {
 }
 
 impl Disk for SimDisk {
-    fn open(&self, name: &str, open_as: OpenAs) -> io::Result<Box<dyn DiskFile>> {
+    fn open(&self, name: &str, open_as: OpenMode) -> io::Result<Box<dyn DiskFile>> {
         let mut state = self.state();
         let known = state.names.get(name).copied();
         let file = match known {
             Some(file) => file,
-            None if open_as == OpenAs::Present => return Err(io::ErrorKind::NotFound.into()),
+            None if open_as == OpenMode::Existing => return Err(io::ErrorKind::NotFound.into()),
             None => state.make(name)?,
         };
         state.last_opening += 1;
@@ -139,7 +139,7 @@ impl Disk for SimDisk {
             opening: state.last_opening,
         };
         drop(state);
-        if known.is_some() && open_as == OpenAs::Emptied {
+        if known.is_some() && open_as == OpenMode::Truncate {
             opened.set_len(0)?;
         }
         Ok(Box::new(opened))
@@ -164,10 +164,10 @@ impl Disk for SimDisk {
     }
 
     fn copy(&self, from: &str, to: &str) -> io::Result<()> {
-        let source = self.open(from, OpenAs::Present)?;
+        let source = self.open(from, OpenMode::Existing)?;
         let mut bytes = vec![0; source.len()? as usize];
         source.read_at(0, &mut bytes)?;
-        self.open(to, OpenAs::Emptied)?.write_at(0, &bytes)
+        self.open(to, OpenMode::Truncate)?.write_at(0, &bytes)
     }
 
     fn sync_names(&self) -> io::Result<()> {
@@ -429,7 +429,7 @@ impl State {
 
 /// The last durable contents of a modified sector.
 #[derive(Clone)]
-struct Durable {
+struct DurableSector {
     bytes: Box<Sector>,
     /// Whether a sync of the modified sector failed. Later syncs do not retry it.
     is_forgotten: bool,
@@ -443,7 +443,7 @@ struct Contents {
     bytes: Vec<u8>,
     durable_len: u64,
     /// Sectors modified since the last sync, with their durable contents.
-    unsynced: BTreeMap<u64, Durable>,
+    unsynced: BTreeMap<u64, DurableSector>,
     /// Process ID and handle ID of the lock holder.
     locked_by: Option<(u64, u64)>,
 }
@@ -461,7 +461,7 @@ impl Contents {
                 if let Some(bytes) = bytes.get(begin..begin + SECTOR_BYTES) {
                     old.copy_from_slice(bytes);
                 }
-                Durable {
+                DurableSector {
                     bytes: old,
                     is_forgotten: false,
                 }
@@ -551,7 +551,7 @@ mod tests {
     use super::*;
 
     pub(super) fn open(disk: &SimDisk, name: &str) -> Box<dyn DiskFile> {
-        disk.open(name, OpenAs::PresentOrNew).unwrap()
+        disk.open(name, OpenMode::Create).unwrap()
     }
 
     pub(super) fn bytes(disk: &SimDisk, name: &str) -> Vec<u8> {
@@ -702,7 +702,7 @@ mod tests {
         assert!(!second.try_lock().unwrap());
         drop(first);
         assert!(second.try_lock().unwrap());
-        disk.end_process();
+        disk.exit_process();
         assert!(open(&disk, "a").try_lock().unwrap());
     }
 }

@@ -38,7 +38,7 @@ pub struct Reader<'a> {
     lines: Lines,
     /// The first errors with their line numbers; further errors are only counted.
     messages: RefCell<Vec<(usize, String, Option<UnknownKey>)>>,
-    left_off: Cell<usize>,
+    omitted: Cell<usize>,
     /// Every key that the job kind looked up.
     fields: RefCell<Vec<ValidKey>>,
     /// Keys read so far that name files.
@@ -53,7 +53,7 @@ impl<'a> Reader<'a> {
             file,
             lines,
             messages: RefCell::default(),
-            left_off: Cell::default(),
+            omitted: Cell::default(),
             fields: RefCell::default(),
             inputs: RefCell::default(),
             trust,
@@ -72,7 +72,7 @@ impl<'a> Reader<'a> {
             path: String::new(),
             table: Some(table),
             line: 1,
-            asked: Vec::new(),
+            known_keys: Vec::new(),
         }
     }
 
@@ -88,7 +88,7 @@ impl<'a> Reader<'a> {
         if messages.len() < MAX_MESSAGES {
             messages.push((line, message, unknown));
         } else {
-            self.left_off.set(self.left_off.get() + 1);
+            self.omitted.set(self.omitted.get() + 1);
         }
     }
 
@@ -147,8 +147,8 @@ impl<'a> Reader<'a> {
                 format!("{}:{line}: {message}{hint}", self.file)
             })
             .collect();
-        if self.left_off.get() > 0 {
-            lines.push(format!("{}: and {} more", self.file, self.left_off.get()));
+        if self.omitted.get() > 0 {
+            lines.push(format!("{}: and {} more", self.file, self.omitted.get()));
         }
         let fields = valid.iter().filter(|key| !key.is_table);
         let paths = fields.map(|key| join(&key.section, key.name));
@@ -183,7 +183,7 @@ pub struct Section<'r> {
     table: Option<&'r dyn TableLike>,
     /// Line on which the table starts.
     pub line: usize,
-    asked: Vec<&'static str>,
+    known_keys: Vec<&'static str>,
 }
 
 impl<'r> Section<'r> {
@@ -196,7 +196,7 @@ impl<'r> Section<'r> {
             path,
             table: None,
             line: self.line,
-            asked: Vec::new(),
+            known_keys: Vec::new(),
         };
         if let Some(field) = self.find(name) {
             section.line = field.line;
@@ -221,7 +221,7 @@ impl<'r> Section<'r> {
             path,
             table: Some(table),
             line,
-            asked: Vec::new(),
+            known_keys: Vec::new(),
         }
     }
 
@@ -233,7 +233,7 @@ impl<'r> Section<'r> {
 
     /// Registers `name` as a valid key of this table.
     fn accept(&mut self, name: &'static str, is_table: bool) {
-        self.asked.push(name);
+        self.known_keys.push(name);
         let section = self.path.clone();
         let key = ValidKey {
             section,
@@ -257,7 +257,7 @@ impl<'r> Section<'r> {
     }
 
     /// Reports a field of the wrong type or value.
-    pub fn wrong(&self, name: &str, field: Field<'_>, expected: &str) {
+    pub fn invalid(&self, name: &str, field: Field<'_>, expected: &str) {
         let message = format!(
             "{}: expected {expected}, got {}",
             self.path_of(name),
@@ -287,7 +287,7 @@ impl<'r> Section<'r> {
             Some(value) if range.contains(&value) => value,
             _ => {
                 let (low, high) = (range.start(), range.end());
-                self.wrong(name, field, &format!("an integer from {low} to {high}"));
+                self.invalid(name, field, &format!("an integer from {low} to {high}"));
                 default
             }
         }
@@ -303,7 +303,7 @@ impl<'r> Section<'r> {
     }
 
     /// Like [`Section::count`], but returns `None` if the field is absent.
-    pub fn count_if_given(
+    pub fn optional_count(
         &mut self,
         name: &'static str,
         range: RangeInclusive<u32>,
@@ -316,7 +316,7 @@ impl<'r> Section<'r> {
     /// Like [`Section::count`], but reports an error if the field is absent.
     pub fn required(&mut self, name: &'static str, range: RangeInclusive<u32>) -> Option<u32> {
         let expected = format!("an integer from {} to {}", range.start(), range.end());
-        let count = self.count_if_given(name, range);
+        let count = self.optional_count(name, range);
         if count.is_none() {
             self.missing(name, &expected, "nothing");
         }
@@ -332,7 +332,7 @@ impl<'r> Section<'r> {
             Some(value) if range.contains(&value) => value,
             _ => {
                 let (low, high) = (range.start(), range.end());
-                self.wrong(name, field, &format!("a number from {low} to {high}"));
+                self.invalid(name, field, &format!("a number from {low} to {high}"));
                 default
             }
         }
@@ -361,7 +361,7 @@ impl<'r> Section<'r> {
             return [low, high];
         }
         let (low, high) = (range.start(), range.end());
-        self.wrong(
+        self.invalid(
             name,
             field,
             &format!("[low, high] with {low} ≤ low ≤ high ≤ {high}"),
@@ -390,7 +390,7 @@ impl<'r> Section<'r> {
         values.filter(is_valid).unwrap_or_else(|| {
             let (low, high) = (range.start(), range.end());
             let expected = format!("[…] with 1 to {most} ascending numbers from {low} to {high}");
-            self.wrong(name, field, &expected);
+            self.invalid(name, field, &expected);
             vec![default]
         })
     }
@@ -401,7 +401,7 @@ impl<'r> Section<'r> {
             return default;
         };
         field.value.as_bool().unwrap_or_else(|| {
-            self.wrong(name, field, "true or false");
+            self.invalid(name, field, "true or false");
             default
         })
     }
@@ -413,7 +413,7 @@ impl<'r> Section<'r> {
         };
         let text = field.value.as_str().filter(is_valid);
         if text.is_none() {
-            self.wrong(name, field, &format!("a string of 1 to {limit} characters"));
+            self.invalid(name, field, &format!("a string of 1 to {limit} characters"));
         }
         text
     }
@@ -436,7 +436,7 @@ impl<'r> Section<'r> {
         };
         let text = field.value.as_str().filter(is_valid).map(str::to_owned);
         if text.is_none() {
-            self.wrong(name, field, expected);
+            self.invalid(name, field, expected);
         }
         text
     }
@@ -487,7 +487,10 @@ impl<'r> Section<'r> {
     /// Reports every unknown key of this table.
     pub fn finish(self) {
         let Some(table) = self.table else { return };
-        for (name, item) in table.iter().filter(|(name, _)| !self.asked.contains(name)) {
+        for (name, item) in table
+            .iter()
+            .filter(|(name, _)| !self.known_keys.contains(name))
+        {
             let span = table
                 .key(name)
                 .and_then(|key| key.span())
@@ -503,7 +506,7 @@ impl<'r> Section<'r> {
             } else {
                 format!("[{}]", self.path)
             };
-            let known = self.asked.join(", ");
+            let known = self.known_keys.join(", ");
             let name = self.path_of(&shorten(name));
             self.reader.record(
                 line,

@@ -2,7 +2,7 @@
 
 use crate::KernelError;
 use crate::kernel::{Batch, Work};
-use evoring_jobs::kinds::program::{Answer, AnswerKind, TEXT_BYTES, Text};
+use evoring_jobs::kinds::program::{ProgramResult, ProgramResultKind, TEXT_BYTES, Text};
 use evoring_jobs_api::payload::encode;
 use evoring_protocol::{Digest, ItemIndex};
 use std::path::PathBuf;
@@ -11,9 +11,9 @@ use std::path::PathBuf;
 const LONG_BYTES: usize = 8 << 20;
 
 /// A buffered result.
-struct Open {
+struct PendingResult {
     index: ItemIndex,
-    kind: AnswerKind,
+    kind: ProgramResultKind,
     /// Inline text, or offset and length in the buffer of long results.
     text: Result<Vec<u8>, (u64, u64)>,
     files: Option<Digest>,
@@ -22,21 +22,21 @@ struct Open {
 
 /// Results not yet reported.
 #[derive(Default)]
-pub(super) struct Answers {
-    open: Vec<Open>,
+pub(super) struct ResultBuffer {
+    open: Vec<PendingResult>,
     long: Vec<u8>,
     /// Output files to upload as blobs.
     files: Vec<PathBuf>,
     written: u32,
 }
 
-impl Answers {
+impl ResultBuffer {
     /// Buffers a result with its output archive `file` and the `intermediate` values reported
     /// before it.
     pub(super) fn add(
         &mut self,
         index: ItemIndex,
-        kind: AnswerKind,
+        kind: ProgramResultKind,
         text: &[u8],
         file: Option<(PathBuf, Digest)>,
         intermediate: Vec<f32>,
@@ -54,7 +54,7 @@ impl Answers {
             self.files.push(path);
             digest
         });
-        self.open.push(Open {
+        self.open.push(PendingResult {
             index,
             kind,
             text,
@@ -69,7 +69,7 @@ impl Answers {
     }
 
     /// Reports all buffered results to `batch`.
-    pub(super) fn tell(
+    pub(super) fn flush(
         &mut self,
         work: &Work<'_>,
         batch: &mut dyn Batch,
@@ -87,10 +87,10 @@ impl Answers {
         }
         let results = std::mem::take(&mut self.open).into_iter().map(|open| {
             let text = match open.text {
-                Ok(text) => Text::Here(text),
+                Ok(text) => Text::Inline(text),
                 Err((at, bytes)) => Text::Stored { digest, at, bytes },
             };
-            let answer = Answer {
+            let answer = ProgramResult {
                 kind: open.kind,
                 text,
                 files: open.files,
@@ -98,7 +98,7 @@ impl Answers {
             };
             (open.index, encode(&answer))
         });
-        batch.answer(results.collect(), std::mem::take(&mut self.files));
+        batch.complete(results.collect(), std::mem::take(&mut self.files));
         Ok(())
     }
 }

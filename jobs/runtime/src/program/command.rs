@@ -1,7 +1,7 @@
 //! Builds a program's command: arguments, working directory, and an environment without the
 //! worker's secrets.
 
-use super::folder::Folder;
+use super::folder::ProgramDir;
 use super::memory::MemoryLimit;
 use super::process::Process;
 use super::sandbox::contain;
@@ -13,7 +13,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 /// Environment variables inherited from the worker, in addition to `LC_*`.
-const KEPT_VARIABLES: [&str; 16] = [
+const INHERITED_VARIABLES: [&str; 16] = [
     "PATH",
     "HOME",
     "USER",
@@ -45,7 +45,7 @@ const ARGUMENT_BYTES: usize = 100 << 10;
 /// Builds the command that runs `program` in `folder`, for `item` if given.
 pub(super) fn command(
     program: &Program,
-    folder: &Folder,
+    folder: &ProgramDir,
     item: Option<&[u8]>,
 ) -> Result<Command, KernelError> {
     let is_named = || program.command.iter().any(|word| word.contains("{}"));
@@ -65,8 +65,11 @@ pub(super) fn command(
         None => argument.clone(),
     };
     let mut words = program.command.iter().map(filled);
-    let mut command = Command::new(place_of(program, words.next().unwrap_or_default()));
-    let is_kept = |name: &str| KEPT_VARIABLES.contains(&name) || name.starts_with("LC_");
+    let mut command = Command::new(resolve_executable(
+        program,
+        words.next().unwrap_or_default(),
+    ));
+    let is_kept = |name: &str| INHERITED_VARIABLES.contains(&name) || name.starts_with("LC_");
     let kept = std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_kept));
     command
         .args(words)
@@ -84,7 +87,7 @@ pub(super) fn command(
 }
 
 /// Resolves a program name against `PATH` up front, avoiding one failed `exec` per directory.
-fn place_of(program: &Program, name: String) -> PathBuf {
+fn resolve_executable(program: &Program, name: String) -> PathBuf {
     let own = program.environment.iter().find(|(name, _)| name == "PATH");
     let path = own
         .map(|(_, path)| path.into())
@@ -103,7 +106,7 @@ fn place_of(program: &Program, name: String) -> PathBuf {
 /// may briefly outlive the executor.
 pub(super) fn launch(
     program: &Program,
-    folder: &Folder,
+    folder: &ProgramDir,
     memory: Option<&Arc<MemoryLimit>>,
     mut command: Command,
     is_brief: bool,

@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 const HARMLESS_BYTES: u64 = 16 << 20;
 
 /// A program's private directory, emptied before the next program uses it.
-pub(super) struct Folder {
+pub(super) struct ProgramDir {
     root: PathBuf,
 }
 
-impl Folder {
+impl ProgramDir {
     /// Creates the directory at `root` and unpacks the tar archive `contents` into it.
     pub(super) fn new(root: &Path, contents: Option<&Path>) -> Result<Self, KernelError> {
         // The path is passed to programs, which have a different working directory.
@@ -41,8 +41,8 @@ impl Folder {
     }
 
     /// Recursively changes the owner to `user`, as whom the program runs.
-    pub(super) fn give_to(&self, user: u32) -> Result<(), KernelError> {
-        give(&self.root, user).map_err(KernelError::io(&self.root))
+    pub(super) fn chown(&self, user: u32) -> Result<(), KernelError> {
+        chown_recursive(&self.root, user).map_err(KernelError::io(&self.root))
     }
 
     /// Returns the working directory, which holds the user's files.
@@ -134,7 +134,7 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for ProgramDir {
     fn drop(&mut self) {
         // Leftovers are removed when the executor next starts.
         let _ = remove(&self.root);
@@ -155,13 +155,13 @@ fn bytes_in(folder: &Path) -> u64 {
 }
 
 /// Recursively changes the owner to `user`, skipping entries that the user already owns.
-fn give(path: &Path, user: u32) -> std::io::Result<()> {
+fn chown_recursive(path: &Path, user: u32) -> std::io::Result<()> {
     let facts = fs::symlink_metadata(path)?;
     if facts.is_dir() {
         for entry in fs::read_dir(path)? {
             let entry = entry?;
             if entry.metadata()?.uid() != user {
-                give(&entry.path(), user)?;
+                chown_recursive(&entry.path(), user)?;
             }
         }
     }

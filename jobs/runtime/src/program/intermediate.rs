@@ -1,6 +1,6 @@
 //! Intermediate values of an item, and the early-stopping check.
 
-use evoring_jobs::kinds::program::{INTERMEDIATE_VALUES, Watch};
+use evoring_jobs::kinds::program::{INTERMEDIATE_VALUES, StopRule};
 
 /// Intermediate values that an item has reported so far.
 #[derive(Debug, Default)]
@@ -15,19 +15,19 @@ pub(super) struct Intermediate {
 
 impl Intermediate {
     /// Records a value and returns whether to stop the item early. NaN counts as the worst value.
-    pub(super) fn add(&mut self, value: f64, watch: &Watch) -> bool {
+    pub(super) fn add(&mut self, value: f64, watch: &StopRule) -> bool {
         self.last = value;
-        let worst = if watch.is_max { f32::MIN } else { f32::MAX };
+        let worst = if watch.maximize { f32::MIN } else { f32::MAX };
         let value = match value.is_nan() {
             true => worst,
             false => (value as f32).clamp(f32::MIN, f32::MAX),
         };
-        let is_better = |new: f32, old: f32| if watch.is_max { new > old } else { new < old };
+        let is_better = |new: f32, old: f32| if watch.maximize { new > old } else { new < old };
         let best = self.best.filter(|best| !is_better(value, *best));
         let best = *self.best.insert(best.unwrap_or(value));
         let limit = watch.limits.get(self.count);
         self.count += 1;
-        if watch.is_told && self.values.len() < INTERMEDIATE_VALUES {
+        if watch.report_values && self.values.len() < INTERMEDIATE_VALUES {
             self.values.push(value);
         }
         limit.is_some_and(|limit| is_better(*limit, best))
@@ -52,9 +52,9 @@ mod tests {
     #[test]
     fn compared_with_limits() {
         let ended = |is_max: bool, limits: &[f32], values: &[f64]| {
-            let watch = Watch {
-                is_max,
-                is_told: false,
+            let watch = StopRule {
+                maximize: is_max,
+                report_values: false,
                 limits: limits.to_vec(),
             };
             let mut said = Intermediate::default();

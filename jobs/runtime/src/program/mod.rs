@@ -28,10 +28,10 @@ use crate::kernel::{Batch, BatchKernel, Kernel, Run, Work};
 use evoring_jobs::kinds::program::{self, Item, RunCall, Start};
 use evoring_jobs_api::payload::{decode, encode};
 use evoring_protocol::{Digest, ItemIndex};
-use folder::Folder;
+use folder::ProgramDir;
 use memory::MemoryLimit;
 use process::Process;
-use run::{BatchRun, Given};
+use run::{BatchRun, InputItem};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -53,12 +53,12 @@ fn notices(memory: Option<&MemoryLimit>) -> impl Iterator<Item = String> {
 /// State cached between batches.
 struct Programs {
     /// The current program instance, keyed by its arguments and working-directory digest.
-    site: Option<(Vec<u8>, Site)>,
+    site: Option<(Vec<u8>, ProgramInstance)>,
 }
 
 /// A program's directory, its persistent process if any, and its item file.
-struct Site {
-    folder: Folder,
+struct ProgramInstance {
+    folder: ProgramDir,
     memory: Option<Arc<MemoryLimit>>,
     process: Option<Process>,
     /// Time of the last memory and disk usage check.
@@ -116,7 +116,7 @@ impl BatchKernel for Programs {
         if self.site.as_ref().is_none_or(|(known, _)| *known != key) {
             // Stop the previous program before its directory is emptied.
             self.site = None;
-            let site = Site::new(work, &call)?;
+            let site = ProgramInstance::new(work, &call)?;
             notices(site.memory.as_deref()).for_each(|notice| batch.log(notice));
             self.site = Some((key, site));
         }
@@ -130,30 +130,31 @@ impl BatchKernel for Programs {
             Item::Watched { text, watch } => Ok((text, Some(watch))),
             Item::Line(number) => {
                 let line = lines.as_ref().and_then(|(_, lines)| lines.get(number));
-                let missing = || KernelError::Unfit(format!("item file has no line {number}"));
+                let missing =
+                    || KernelError::InvalidArgument(format!("item file has no line {number}"));
                 let line = line.map(|line| (line.to_vec(), None));
                 line.ok_or_else(missing)
             }
         };
         let given = items.iter().map(|(index, item)| {
             let index = *index;
-            read(item).map(|(text, watch)| Given { index, text, watch })
+            read(item).map(|(text, watch)| InputItem { index, text, watch })
         });
-        let given = given.collect::<Result<Vec<Given>, KernelError>>();
+        let given = given.collect::<Result<Vec<InputItem>, KernelError>>();
         site.lines = lines;
         let mut run = BatchRun::new(work, &call.program, site, batch);
         match call.program.start {
             Start::Each => run.start_each(&given?),
-            Start::Once | Start::Ahead => run.converse(&given?),
+            Start::Once | Start::Pipelined => run.run_persistent(&given?),
         }
     }
 
-    fn rest(&mut self) {
+    fn release(&mut self) {
         self.site = None;
     }
 }
 
-impl Site {
+impl ProgramInstance {
     fn new(work: &Work<'_>, call: &RunCall) -> Result<Self, KernelError> {
         let folder = match call.has_folder {
             true => Some(work.input(0)?.0),
@@ -161,7 +162,7 @@ impl Site {
         };
         Ok(Self {
             // A sibling of the scratch directories, which are emptied after each task.
-            folder: Folder::new(&work.scratch.with_file_name("program"), folder)?,
+            folder: ProgramDir::new(&work.scratch.with_file_name("program"), folder)?,
             memory: MemoryLimit::of(&call.program, 1),
             process: None,
             measured: Instant::now(),
@@ -192,7 +193,7 @@ impl Site {
     }
 }
 
-impl Drop for Site {
+impl Drop for ProgramInstance {
     fn drop(&mut self) {
         // Kill the process before its directory is removed.
         drop(self.process.take().map(Process::end));

@@ -26,15 +26,15 @@ pub(super) const OUTPUT_BYTES: usize = 64 << 20;
 /// Size of one pipe read, in bytes.
 const CHUNK: usize = 64 << 10;
 /// Number of trailing stderr lines kept for error messages.
-const KEPT_LINES: usize = 20;
+const STDERR_TAIL_LINES: usize = 20;
 /// Maximum length of a stderr line, in bytes.
 const LINE_BYTES: usize = 500;
 /// Maximum number of stderr lines buffered for the job log.
-const SAID_LINES: usize = 1_000;
+const MAX_LOG_LINES: usize = 1_000;
 /// Grace period between SIGTERM and SIGKILL; shorter than the two seconds that the agent waits.
 const GRACE: Duration = Duration::from_secs(1);
 /// Maximum number of passes when killing orphaned descendants.
-const ORPHANS: usize = 100;
+const MAX_ORPHAN_PASSES: usize = 100;
 
 /// A running program.
 pub(super) struct Process {
@@ -56,7 +56,7 @@ pub(super) struct Process {
     /// Incomplete last line of stderr.
     line: Vec<u8>,
     /// Stderr lines not yet forwarded to the job log; further lines are only counted.
-    said: Vec<String>,
+    log_lines: Vec<String>,
     unsaid: u64,
     /// Whether the process was reaped, after which its PID may be reused.
     is_over: bool,
@@ -66,13 +66,13 @@ pub(super) struct Process {
 
 /// Outcome of polling a process.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Waited {
+pub(super) enum PollOutcome {
     /// The process is still running, or has output left to read.
-    Goes,
+    Running,
     /// The process exited and its output has been read.
-    Ended,
+    Exited,
     /// Unconsumed output exceeds [`OUTPUT_BYTES`].
-    TooMuch,
+    OutputOverflow,
 }
 
 impl Process {
@@ -136,7 +136,7 @@ impl Process {
             seen: 0,
             lines: VecDeque::new(),
             line: Vec::new(),
-            said: Vec::new(),
+            log_lines: Vec::new(),
             unsaid: 0,
             is_over: false,
             memory,
@@ -222,7 +222,7 @@ impl Process {
     }
 
     /// Waits up to `limit` for I/O or process exit, then services the pipes.
-    pub(super) fn wait(&mut self, limit: Duration) -> io::Result<Waited> {
+    pub(super) fn wait(&mut self, limit: Duration) -> io::Result<PollOutcome> {
         // Discard consumed output.
         self.read.drain(..self.taken);
         self.seen -= std::mem::take(&mut self.taken);
@@ -242,7 +242,7 @@ impl Process {
         pipes.extend(input.map(|pipe| PollFd::new(pipe, PollFlags::OUT)));
         let timeout = limit.try_into().map_err(io::Error::other)?;
         match poll(&mut pipes, Some(&timeout)) {
-            Ok(0) | Err(Errno::INTR) => return Ok(Waited::Goes),
+            Ok(0) | Err(Errno::INTR) => return Ok(PollOutcome::Running),
             Ok(_) => {}
             Err(error) => return Err(error.into()),
         }
@@ -251,13 +251,13 @@ impl Process {
         self.read_output()?;
         self.read_errors()?;
         if self.read.len() > OUTPUT_BYTES {
-            return Ok(Waited::TooMuch);
+            return Ok(PollOutcome::OutputOverflow);
         }
         // After exit, drain the pipe instead of waiting for EOF: descendants may hold it open.
         let is_read = !has_ended || self.output.is_none() || !self.has_more()?;
         Ok(match has_ended && is_read {
-            true => Waited::Ended,
-            false => Waited::Goes,
+            true => PollOutcome::Exited,
+            false => PollOutcome::Running,
         })
     }
 
@@ -302,19 +302,19 @@ impl Process {
 
     fn end_line(&mut self) {
         let line = String::from_utf8_lossy(&std::mem::take(&mut self.line)).into_owned();
-        if self.lines.len() == KEPT_LINES {
+        if self.lines.len() == STDERR_TAIL_LINES {
             self.lines.pop_front();
         }
         self.lines.push_back(line.clone());
-        match self.said.len() < SAID_LINES {
-            true => self.said.push(line),
+        match self.log_lines.len() < MAX_LOG_LINES {
+            true => self.log_lines.push(line),
             false => self.unsaid += 1,
         }
     }
 
     /// Returns the stderr lines received since the previous call.
-    pub(super) fn take_said(&mut self) -> Vec<String> {
-        let mut said = std::mem::take(&mut self.said);
+    pub(super) fn take_stderr(&mut self) -> Vec<String> {
+        let mut said = std::mem::take(&mut self.log_lines);
         let unsaid = std::mem::take(&mut self.unsaid);
         if unsaid > 0 {
             said.push(format!("… {unsaid} more lines omitted"));
@@ -335,7 +335,7 @@ impl Process {
         let began = Instant::now();
         while began.elapsed() < GRACE {
             match self.wait(GRACE.saturating_sub(began.elapsed())) {
-                Ok(Waited::Goes) => drop(self.rest()),
+                Ok(PollOutcome::Running) => drop(self.rest()),
                 _ => break,
             }
         }
@@ -343,9 +343,9 @@ impl Process {
     }
 
     /// Kills the process tree and returns the exit status with the last stderr lines.
-    pub(super) fn end(mut self) -> Ended {
+    pub(super) fn end(mut self) -> ExitReport {
         let status = self.kill();
-        Ended {
+        ExitReport {
             status,
             excess_memory: self.excess_memory(),
             last_lines: Vec::from(std::mem::take(&mut self.lines)).join("\n"),
@@ -361,7 +361,7 @@ impl Process {
         }
         let status = self.child.wait();
         self.is_over = true;
-        end_orphans();
+        kill_orphans();
         status
     }
 }
@@ -375,14 +375,14 @@ impl Drop for Process {
 }
 
 /// Exit status and diagnostics of a program.
-pub(super) struct Ended {
+pub(super) struct ExitReport {
     pub status: io::Result<ExitStatus>,
     pub last_lines: String,
     /// Error message if a process was OOM-killed at the memory limit.
     excess_memory: Option<String>,
 }
 
-impl Ended {
+impl ExitReport {
     /// Returns whether the program exited successfully within its memory limit.
     pub(super) fn is_success(&self) -> bool {
         self.excess_memory.is_none() && self.status.as_ref().is_ok_and(ExitStatus::success)
@@ -429,10 +429,10 @@ fn read_some(pipe: &mut Option<impl Read>, to: &mut Vec<u8>) -> io::Result<bool>
 
 /// Kills descendants that left their process group and were reparented to this process, which
 /// [`Process::start`] makes a subreaper. The executor has no other children.
-fn end_orphans() {
+fn kill_orphans() {
     let own = getpid().as_raw_nonzero();
     let path = format!("/proc/self/task/{own}/children");
-    for _ in 0..ORPHANS {
+    for _ in 0..MAX_ORPHAN_PASSES {
         let children = std::fs::read_to_string(&path).unwrap_or_default();
         let children = children.split_whitespace();
         let mut orphans = children.filter_map(|pid| Pid::from_raw(pid.parse().ok()?));

@@ -1,34 +1,34 @@
 //! Runs one batch of items through a program.
 
-use super::Site;
-use super::answers::Answers;
+use super::ProgramInstance;
+use super::answers::ResultBuffer;
 use super::command::{command, launch};
 use super::intermediate::{Intermediate, intermediate_value};
-use super::process::{OUTPUT_BYTES, Process, Waited};
+use super::process::{OUTPUT_BYTES, PollOutcome, Process};
 use crate::KernelError;
 use crate::kernel::{Batch, Work};
-use evoring_jobs::kinds::program::{AnswerKind, CALL_MARKS, Program, Start, Watch};
+use evoring_jobs::kinds::program::{CALL_MARKS, Program, ProgramResultKind, Start, StopRule};
 use evoring_protocol::{Digest, ItemIndex};
 use serde_json::Value;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// Interval between timeout and cancellation checks.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval between the more expensive memory and disk usage checks.
-const MEASURE: Duration = Duration::from_millis(500);
-/// Maximum number of pipelined items with [`Start::Ahead`].
+const USAGE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum number of pipelined items with [`Start::Pipelined`].
 const AHEAD: usize = 1_024;
 const AHEAD_BYTES: usize = 64 << 10;
 /// Maximum bytes of a line quoted in an error message.
 const SHOWN: usize = 200;
 
 /// An input item for a program.
-pub(super) struct Given {
+pub(super) struct InputItem {
     pub index: ItemIndex,
     pub text: Vec<u8>,
     /// Early-stopping rule, if the program may report intermediate values.
-    pub watch: Option<Watch>,
+    pub watch: Option<StopRule>,
 }
 
 /// Reason for killing a program.
@@ -43,7 +43,7 @@ enum Halt {
 
 /// A parsed output line of a persistent program.
 enum Line {
-    Answer(AnswerKind, Vec<u8>),
+    Answer(ProgramResultKind, Vec<u8>),
     Intermediate(f64),
     /// Starts the call's timeout clock.
     Begins,
@@ -56,18 +56,18 @@ enum Line {
 pub(super) struct BatchRun<'a, 'w> {
     work: &'a Work<'w>,
     program: &'a Program,
-    site: &'a mut Site,
+    site: &'a mut ProgramInstance,
     batch: &'a mut dyn Batch,
-    answers: Answers,
+    answers: ResultBuffer,
     /// Intermediate values of the current item.
-    said: Intermediate,
+    intermediate: Intermediate,
 }
 
 impl<'a, 'w> BatchRun<'a, 'w> {
     pub(super) fn new(
         work: &'a Work<'w>,
         program: &'a Program,
-        site: &'a mut Site,
+        site: &'a mut ProgramInstance,
         batch: &'a mut dyn Batch,
     ) -> Self {
         Self {
@@ -75,15 +75,15 @@ impl<'a, 'w> BatchRun<'a, 'w> {
             program,
             site,
             batch,
-            answers: Answers::default(),
-            said: Intermediate::default(),
+            answers: ResultBuffer::default(),
+            intermediate: Intermediate::default(),
         }
     }
 
     /// Runs a new process for each item.
-    pub(super) fn start_each(&mut self, items: &[Given]) -> Result<(), KernelError> {
+    pub(super) fn start_each(&mut self, items: &[InputItem]) -> Result<(), KernelError> {
         for item in items {
-            let Given { index, text, .. } = item;
+            let InputItem { index, text, .. } = item;
             if let Err(error) = self.site.folder.clear() {
                 self.batch.fail(*index, error);
                 continue;
@@ -99,7 +99,7 @@ impl<'a, 'w> BatchRun<'a, 'w> {
             process.add_line(text);
             process.close_input();
             let mut output = Vec::new();
-            let halt = self.attend(&mut process, item, &mut output)?;
+            let halt = self.wait_for_exit(&mut process, item, &mut output)?;
             output.append(&mut process.rest());
             let ended = process.end();
             self.site.note_time(began.elapsed());
@@ -109,7 +109,7 @@ impl<'a, 'w> BatchRun<'a, 'w> {
                     let name = self.work.file(&format!("files-{index}.tar"))?;
                     match self.site.folder.pack(&name) {
                         Ok(files) => {
-                            let (kind, text) = answer_of(&output);
+                            let (kind, text) = parse_output(&output);
                             self.answer(*index, kind, &text, files);
                         }
                         Err(error) => self.batch.fail(*index, error),
@@ -118,17 +118,17 @@ impl<'a, 'w> BatchRun<'a, 'w> {
                 halt => self.failed(*index, halt, &ended.describe()),
             }
             // Flush now, since the next item may take long.
-            self.tell()?;
+            self.flush()?;
         }
         Ok(())
     }
 
     /// Waits for a per-item process to exit. With early stopping, lines other than intermediate
     /// values are moved to `output`; otherwise all output stays buffered in `process`.
-    fn attend(
+    fn wait_for_exit(
         &mut self,
         process: &mut Process,
-        item: &Given,
+        item: &InputItem,
         output: &mut Vec<u8>,
     ) -> Result<Option<Halt>, KernelError> {
         let since = Some(Instant::now());
@@ -139,16 +139,20 @@ impl<'a, 'w> BatchRun<'a, 'w> {
                 && let Some(line) = process.line()
             {
                 match intermediate_value(&line) {
-                    Some(value) if self.said.add(value, watch) => return Ok(Some(Halt::Early)),
+                    Some(value) if self.intermediate.add(value, watch) => {
+                        return Ok(Some(Halt::Early));
+                    }
                     Some(_) => {}
                     None => output.extend(line.into_iter().chain(*b"\n")),
                 }
             }
             match waited {
-                Waited::Ended => return Ok(None),
-                Waited::TooMuch => return Ok(Some(too_much())),
-                Waited::Goes if output.len() > OUTPUT_BYTES => return Ok(Some(too_much())),
-                Waited::Goes => {}
+                PollOutcome::Exited => return Ok(None),
+                PollOutcome::OutputOverflow => return Ok(Some(output_overflow())),
+                PollOutcome::Running if output.len() > OUTPUT_BYTES => {
+                    return Ok(Some(output_overflow()));
+                }
+                PollOutcome::Running => {}
             }
             if let Some(halt) = self.halt(process, since) {
                 return Ok(Some(halt));
@@ -157,16 +161,16 @@ impl<'a, 'w> BatchRun<'a, 'w> {
     }
 
     /// Feeds the items to a persistent process, one per line.
-    pub(super) fn converse(&mut self, items: &[Given]) -> Result<(), KernelError> {
+    pub(super) fn run_persistent(&mut self, items: &[InputItem]) -> Result<(), KernelError> {
         let ahead = match self.program.start {
-            Start::Ahead => AHEAD,
+            Start::Pipelined => AHEAD,
             Start::Each | Start::Once => 1,
         };
         let (mut written, mut answered, mut is_new) = (0, 0, false);
         // Start time of the oldest unfinished item; `None` while its timeout is suspended.
         let mut since = Some(Instant::now());
         while answered < items.len() {
-            let Given { index, watch, .. } = &items[answered];
+            let InputItem { index, watch, .. } = &items[answered];
             let mut process = match self.site.process.take() {
                 Some(process) => process,
                 None => match self.start(None) {
@@ -188,7 +192,7 @@ impl<'a, 'w> BatchRun<'a, 'w> {
             {
                 if written == answered {
                     // The Python server signals when startup and imports are complete.
-                    let says_when = is_new && self.program.start == Start::Ahead;
+                    let says_when = is_new && self.program.start == Start::Pipelined;
                     since = (!says_when).then(Instant::now);
                     is_new = false;
                 }
@@ -203,13 +207,13 @@ impl<'a, 'w> BatchRun<'a, 'w> {
                         answered += 1;
                         since = Some(Instant::now());
                         if self.answers.is_full() {
-                            self.tell()?;
+                            self.flush()?;
                         }
                         None
                     }
                     Line::Intermediate(value) => {
                         let watch = watch.as_ref();
-                        let is_bad = watch.is_some_and(|watch| self.said.add(value, watch));
+                        let is_bad = watch.is_some_and(|watch| self.intermediate.add(value, watch));
                         is_bad.then_some(Halt::Early)
                     }
                     Line::Begins => {
@@ -224,11 +228,13 @@ impl<'a, 'w> BatchRun<'a, 'w> {
                 },
                 None => {
                     // Flush before blocking, since the next result may take long.
-                    self.tell()?;
+                    self.flush()?;
                     match self.wait(&mut process, since)? {
-                        Waited::Ended if !process.has_line() => Some(Halt::Failed(String::new())),
-                        Waited::TooMuch => Some(too_much()),
-                        Waited::Ended | Waited::Goes => self.halt(&process, since),
+                        PollOutcome::Exited if !process.has_line() => {
+                            Some(Halt::Failed(String::new()))
+                        }
+                        PollOutcome::OutputOverflow => Some(output_overflow()),
+                        PollOutcome::Exited | PollOutcome::Running => self.halt(&process, since),
                     }
                 }
             };
@@ -245,12 +251,12 @@ impl<'a, 'w> BatchRun<'a, 'w> {
                 }
             }
         }
-        self.tell()
+        self.flush()
     }
 
     /// Spawns the program for one item, or as a persistent process if `item` is `None`.
     fn start(&self, item: Option<&[u8]>) -> Result<Process, KernelError> {
-        let Site { folder, memory, .. } = &*self.site;
+        let ProgramInstance { folder, memory, .. } = &*self.site;
         let command = command(self.program, folder, item)?;
         let is_brief = item.is_some() && self.site.is_brief();
         launch(self.program, folder, memory.as_ref(), command, is_brief)
@@ -262,13 +268,13 @@ impl<'a, 'w> BatchRun<'a, 'w> {
             let text = String::from_utf8_lossy(&line[..line.len().min(SHOWN)]).into_owned();
             format!("{text:?}")
         };
-        if self.program.start == Start::Ahead {
+        if self.program.start == Start::Pipelined {
             return match line.split_first() {
                 Some((mark, text)) if *mark == CALL_MARKS[0] => {
-                    Line::Answer(AnswerKind::Value, text.to_vec())
+                    Line::Answer(ProgramResultKind::Value, text.to_vec())
                 }
                 Some((mark, text)) if *mark == CALL_MARKS[1] => {
-                    Line::Answer(AnswerKind::Error, text.to_vec())
+                    Line::Answer(ProgramResultKind::Error, text.to_vec())
                 }
                 Some((mark, _)) if *mark == CALL_MARKS[2] => Line::Begins,
                 Some((mark, _)) if *mark == CALL_MARKS[3] => Line::Pauses,
@@ -297,11 +303,11 @@ impl<'a, 'w> BatchRun<'a, 'w> {
         &mut self,
         process: &mut Process,
         since: Option<Instant>,
-    ) -> Result<Waited, KernelError> {
+    ) -> Result<PollOutcome, KernelError> {
         let left = self.left(since);
-        let limit = left.map_or(LOOK, |left| left.min(LOOK));
+        let limit = left.map_or(POLL_INTERVAL, |left| left.min(POLL_INTERVAL));
         let waited = process.wait(limit);
-        for line in process.take_said() {
+        for line in process.take_stderr() {
             self.batch.log(line);
         }
         waited.map_err(|error| {
@@ -317,7 +323,7 @@ impl<'a, 'w> BatchRun<'a, 'w> {
         if self.left(since).is_some_and(|left| left.is_zero()) {
             return Some(Halt::Timeout);
         }
-        if self.site.measured.elapsed() < MEASURE {
+        if self.site.measured.elapsed() < USAGE_CHECK_INTERVAL {
             return None;
         }
         self.site.measured = Instant::now();
@@ -331,11 +337,11 @@ impl<'a, 'w> BatchRun<'a, 'w> {
     fn answer(
         &mut self,
         index: ItemIndex,
-        kind: AnswerKind,
+        kind: ProgramResultKind,
         text: &[u8],
         files: Option<(PathBuf, Digest)>,
     ) {
-        let intermediate = std::mem::take(&mut self.said).values;
+        let intermediate = std::mem::take(&mut self.intermediate).values;
         self.answers.add(index, kind, text, files, intermediate);
     }
 
@@ -345,29 +351,29 @@ impl<'a, 'w> BatchRun<'a, 'w> {
             Some(Halt::Timeout) => {
                 let seconds = self.program.timeout_ms.unwrap_or_default() as f64 / 1e3;
                 let text = json_text(&format!("over {seconds} s, killed"));
-                self.answer(index, AnswerKind::Timeout, &text, None);
+                self.answer(index, ProgramResultKind::Timeout, &text, None);
                 return;
             }
             Some(Halt::Early) => {
                 // Non-finite values serialize as `null`.
-                let text = serde_json::to_vec(&self.said.last).unwrap_or_default();
-                self.answer(index, AnswerKind::EndedEarly, &text, None);
+                let text = serde_json::to_vec(&self.intermediate.last).unwrap_or_default();
+                self.answer(index, ProgramResultKind::StoppedEarly, &text, None);
                 return;
             }
             Some(Halt::Failed(message)) if !message.is_empty() => message,
             _ => ended.to_owned(),
         };
         // Discard the intermediate values of the failed attempt.
-        self.said = Intermediate::default();
+        self.intermediate = Intermediate::default();
         self.batch.fail(index, KernelError::Program(message));
     }
 
-    fn tell(&mut self) -> Result<(), KernelError> {
-        self.answers.tell(self.work, self.batch)
+    fn flush(&mut self) -> Result<(), KernelError> {
+        self.answers.flush(self.work, self.batch)
     }
 }
 
-fn too_much() -> Halt {
+fn output_overflow() -> Halt {
     let most = OUTPUT_BYTES >> 20;
     Halt::Failed(format!(
         "the program wrote more than {most} MiB; put large results into files in $EVORING_OUTPUT"
@@ -376,11 +382,11 @@ fn too_much() -> Halt {
 
 /// Parses `{"value": …}` or `{"error": …}` into single-line JSON. The wrapper keeps log output from
 /// being mistaken for a result.
-fn marked(text: &[u8]) -> Option<(AnswerKind, Vec<u8>)> {
+fn marked(text: &[u8]) -> Option<(ProgramResultKind, Vec<u8>)> {
     let fields: serde_json::Map<String, Value> = serde_json::from_slice(text).ok()?;
     let kind = match fields.keys().collect::<Vec<_>>()[..] {
-        [name] if name == "value" => AnswerKind::Value,
-        [name] if name == "error" => AnswerKind::Error,
+        [name] if name == "value" => ProgramResultKind::Value,
+        [name] if name == "error" => ProgramResultKind::Error,
         _ => return None,
     };
     // Keep the raw text: its numbers may exceed the precision of `f64`.
@@ -399,7 +405,7 @@ fn on_one_line(json: &[u8]) -> Vec<u8> {
 }
 
 /// Parses the stdout of a per-item process: a `value` or `error` object, bare JSON, or plain text.
-fn answer_of(output: &[u8]) -> (AnswerKind, Vec<u8>) {
+fn parse_output(output: &[u8]) -> (ProgramResultKind, Vec<u8>) {
     let output = output.trim_ascii();
     if let Some(marked) = marked(output) {
         return marked;
@@ -409,7 +415,7 @@ fn answer_of(output: &[u8]) -> (AnswerKind, Vec<u8>) {
         Err(_) if output.is_empty() => b"null".to_vec(),
         Err(_) => json_text(&String::from_utf8_lossy(output)),
     };
-    (AnswerKind::Value, text)
+    (ProgramResultKind::Value, text)
 }
 
 fn json_text(text: &str) -> Vec<u8> {

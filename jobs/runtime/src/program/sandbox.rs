@@ -4,7 +4,7 @@
 //!
 //! [`RULE`] selects whether the sandbox is required. See `docs/security.md` for its limitations.
 
-use super::folder::Folder;
+use super::folder::ProgramDir;
 use crate::KernelError;
 use evoring_jobs::kinds::program::NO_NETWORK;
 use rustix::process::{Resource, getrlimit};
@@ -60,7 +60,7 @@ struct Tools {
 enum Sandbox {
     /// The sandbox is disabled.
     Off,
-    Works(Tools),
+    Available(Tools),
     /// Unavailable for the given reason; programs run unsandboxed.
     Missing(String),
     /// Required but unavailable for the given reason; programs are rejected.
@@ -70,14 +70,14 @@ enum Sandbox {
 fn sandbox() -> &'static Sandbox {
     static FOUND: OnceLock<Sandbox> = OnceLock::new();
     FOUND.get_or_init(|| match std::env::var(RULE).as_deref() {
-        Ok("auto") => try_out().map_or_else(Sandbox::Missing, Sandbox::Works),
-        Ok("required") => try_out().map_or_else(Sandbox::Refused, Sandbox::Works),
+        Ok("auto") => probe().map_or_else(Sandbox::Missing, Sandbox::Available),
+        Ok("required") => probe().map_or_else(Sandbox::Refused, Sandbox::Available),
         _ => Sandbox::Off,
     })
 }
 
 /// Probes whether the sandbox works on this machine.
-fn try_out() -> Result<Tools, String> {
+fn probe() -> Result<Tools, String> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let find = |name: &str| {
         let mut places = std::env::split_paths(&path).map(|folder| folder.join(name));
@@ -207,7 +207,7 @@ fn mount_folders(bwrap: &mut Command) {
 
 /// Whether programs run in a sandbox.
 pub(super) fn is_active() -> bool {
-    matches!(sandbox(), Sandbox::Works(_))
+    matches!(sandbox(), Sandbox::Available(_))
 }
 
 /// Returns a job-log warning if the sandbox is enabled but unavailable.
@@ -234,7 +234,7 @@ fn has_nobody() -> bool {
 ///
 /// # Errors
 /// Returns an error if a sandbox is required but unavailable.
-pub(super) fn contain(command: Command, folder: &Folder) -> Result<Command, KernelError> {
+pub(super) fn contain(command: Command, folder: &ProgramDir) -> Result<Command, KernelError> {
     let variables: Vec<(OsString, OsString)> = command
         .get_envs()
         .filter_map(|(name, value)| Some((name.to_owned(), value?.to_owned())))
@@ -243,7 +243,7 @@ pub(super) fn contain(command: Command, folder: &Folder) -> Result<Command, Kern
         .iter()
         .any(|(name, value)| [name, value] == NO_NETWORK);
     let tools = match sandbox() {
-        Sandbox::Works(tools) => tools,
+        Sandbox::Available(tools) => tools,
         Sandbox::Refused(reason) => {
             return Err(KernelError::Program(format!(
                 "this worker runs programs in a sandbox only, and has none: {reason}"
@@ -287,7 +287,7 @@ pub(super) fn contain(command: Command, folder: &Folder) -> Result<Command, Kern
     );
     contained.arg("--");
     if tools.is_nobody {
-        folder.give_to(NOBODY)?;
+        folder.chown(NOBODY)?;
     }
     contained.args(&tools.starter);
     let is_loaded = |(name, _): &(OsString, OsString)| {

@@ -1,20 +1,20 @@
 use super::*;
-use evoring_jobs::kinds::program::{Answer, AnswerKind, Program, Text, Watch};
+use evoring_jobs::kinds::program::{Program, ProgramResult, ProgramResultKind, StopRule, Text};
 use evoring_protocol::Digest;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// Recorded results, failures and logs of a batch.
 #[derive(Default)]
-struct Heard {
-    answers: Vec<(u32, AnswerKind, String, bool)>,
+struct RecordedBatch {
+    answers: Vec<(u32, ProgramResultKind, String, bool)>,
     failures: Vec<(u32, String)>,
     lines: Vec<String>,
     stops_after: Option<Instant>,
 }
 
-impl Batch for Heard {
-    fn answer(&mut self, results: Vec<(ItemIndex, Vec<u8>)>, files: Vec<PathBuf>) {
+impl Batch for RecordedBatch {
+    fn complete(&mut self, results: Vec<(ItemIndex, Vec<u8>)>, files: Vec<PathBuf>) {
         let files: Vec<(Digest, Vec<u8>)> = files
             .iter()
             .map(|path| std::fs::read(path).unwrap())
@@ -24,9 +24,9 @@ impl Batch for Heard {
         for (index, result) in results {
             // The result must fit the agent's limit, including its envelope.
             assert!(result.len() + 8 <= evoring_protocol::limits::RESULT_BYTES);
-            let answer: Answer = decode(&result).unwrap();
+            let answer: ProgramResult = decode(&result).unwrap();
             let text = match answer.text {
-                Text::Here(text) => text,
+                Text::Inline(text) => text,
                 Text::Stored { digest, at, bytes } => {
                     find(digest).1[at as usize..][..bytes as usize].to_vec()
                 }
@@ -60,7 +60,7 @@ impl Bench {
         }
     }
 
-    fn run(&mut self, program: Program, items: &[&str], heard: &mut Heard) {
+    fn run(&mut self, program: Program, items: &[&str], heard: &mut RecordedBatch) {
         self.run_watched(program, items, None, heard);
     }
 
@@ -68,8 +68,8 @@ impl Bench {
         &mut self,
         program: Program,
         items: &[&str],
-        watch: Option<&Watch>,
-        heard: &mut Heard,
+        watch: Option<&StopRule>,
+        heard: &mut RecordedBatch,
     ) {
         let call = encode(&RunCall {
             program,
@@ -110,8 +110,8 @@ fn shell(start: Start, script: &str) -> Program {
     }
 }
 
-fn run(program: Program, items: &[&str]) -> Heard {
-    let mut heard = Heard::default();
+fn run(program: Program, items: &[&str]) -> RecordedBatch {
+    let mut heard = RecordedBatch::default();
     Bench::new().run(program, items, &mut heard);
     heard
 }
@@ -133,7 +133,7 @@ fn one_process_for_each_item() {
     let heard = run(shell(Start::Each, script), &["1"]);
     assert_eq!(
         heard.answers,
-        [(0, AnswerKind::Value, "[1,2]".to_owned(), true)]
+        [(0, ProgramResultKind::Value, "[1,2]".to_owned(), true)]
     );
 }
 
@@ -143,7 +143,7 @@ fn one_process_for_all_items() {
     let long = format!("\"{}\"", "x".repeat(5_000));
     let script = "while read line; do echo \"{\\\"value\\\": [$$,$line]}\"; done";
     let mut bench = Bench::new();
-    let mut heard = Heard::default();
+    let mut heard = RecordedBatch::default();
     let program = shell(Start::Once, script);
     bench.run(program.clone(), &["1", &long, "3"], &mut heard);
     bench.run(program, &["4"], &mut heard);
@@ -167,7 +167,7 @@ fn failures_cost_one_item() {
     let heard = run(shell(Start::Once, script), &["1", "2", "3", "4", "5", "6"]);
     let answered: Vec<u32> = heard.answers.iter().map(|answer| answer.0).collect();
     assert_eq!(answered, [0, 3, 5]);
-    assert_eq!(heard.answers[1].1, AnswerKind::Error);
+    assert_eq!(heard.answers[1].1, ProgramResultKind::Error);
     let expected = [
         (1, "exit status: 3): broken pump"),
         (2, "got \"0.5\"; print everything else"),
@@ -202,7 +202,7 @@ fn nothing_outlives_its_time() {
     for start in [Start::Each, Start::Once] {
         for is_stopped in [false, true] {
             std::fs::write(&pids, "").unwrap();
-            let mut heard = Heard::default();
+            let mut heard = RecordedBatch::default();
             let mut program = shell(start, &script);
             match is_stopped {
                 true => heard.stops_after = Some(Instant::now() + Duration::from_millis(400)),
@@ -220,7 +220,7 @@ fn nothing_outlives_its_time() {
                     let (_, kind, text, _) = &heard.answers[0];
                     assert_eq!(
                         (*kind, &**text),
-                        (AnswerKind::Timeout, "\"over 0.4 s, killed\"")
+                        (ProgramResultKind::Timeout, "\"over 0.4 s, killed\"")
                     );
                 }
             }
@@ -270,9 +270,9 @@ fn limits_and_names() {
 /// otherwise the final value is returned.
 #[test]
 fn ends_early() {
-    let watch = Watch {
-        is_max: false,
-        is_told: true,
+    let watch = StopRule {
+        maximize: false,
+        report_values: true,
         limits: vec![9.0, 5.0],
     };
     let steps = |item: &str| {
@@ -283,29 +283,29 @@ fn ends_early() {
     let once = format!("while read -r x; do {}; done", steps("$x"));
     let each = steps("{}");
     for (start, script) in [(Start::Each, each), (Start::Once, once)] {
-        let mut heard = Heard::default();
+        let mut heard = RecordedBatch::default();
         let program = shell(start, &script);
         Bench::new().run_watched(program, &["3", "7", "4"], Some(&watch), &mut heard);
         assert_eq!(heard.failures, [], "{start:?}");
-        let answers: Vec<(AnswerKind, &str)> = heard
+        let answers: Vec<(ProgramResultKind, &str)> = heard
             .answers
             .iter()
             .map(|answer| (answer.1, &*answer.2))
             .collect();
         let expected = [
-            (AnswerKind::Value, "3"),
-            (AnswerKind::EndedEarly, "7.0"),
-            (AnswerKind::Value, "4"),
+            (ProgramResultKind::Value, "3"),
+            (ProgramResultKind::StoppedEarly, "7.0"),
+            (ProgramResultKind::Value, "4"),
         ];
         assert_eq!(answers, expected, "{start:?}");
     }
     // More intermediate values than are reported, followed by a maximum-length number.
     let line = "{\"intermediate\": NaN}";
     let script = format!("for n in $(seq 200); do echo '{line}'; done; echo 0.12345678901234567");
-    let mut heard = Heard::default();
-    let watch = Watch {
-        is_told: true,
-        ..Watch::default()
+    let mut heard = RecordedBatch::default();
+    let watch = StopRule {
+        report_values: true,
+        ..StopRule::default()
     };
     Bench::new().run_watched(
         shell(Start::Each, &script),
@@ -332,7 +332,7 @@ fn memory_is_measured_without_a_cgroup() {
         while !process.has_line() {
             assert_eq!(
                 process.wait(Duration::from_secs(1)).unwrap(),
-                process::Waited::Goes
+                process::PollOutcome::Running
             );
         }
         assert_eq!(process.excess_memory().is_some(), is_exceeded);
@@ -343,7 +343,7 @@ fn memory_is_measured_without_a_cgroup() {
 #[test]
 fn links_are_not_read() {
     let scratch = tempfile::tempdir().unwrap();
-    let folder = Folder::new(&scratch.path().join("program"), None).unwrap();
+    let folder = ProgramDir::new(&scratch.path().join("program"), None).unwrap();
     std::fs::write(folder.root().join("file"), "abc").unwrap();
     std::os::unix::fs::symlink("file", folder.root().join("link")).unwrap();
     assert_eq!(folder.read("file", 3).unwrap(), b"abc");

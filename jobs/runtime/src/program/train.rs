@@ -1,14 +1,14 @@
 //! Runs a user program on each rank of a gang, with the environment that `torchrun` provides.
 
 use super::command::{command, launch};
-use super::folder::Folder;
+use super::folder::ProgramDir;
 use super::memory::MemoryLimit;
-use super::process::{Process, Waited};
+use super::process::{PollOutcome, Process};
 use super::{notices, sandbox};
 use crate::KernelError;
 use crate::checkpoint::State;
 use crate::device::{GpuUse, slot_gpu};
-use crate::kernel::{Exchange, GangKernel, Kernel, Output, Run, Task, Work};
+use crate::kernel::{BufferLayout, GangKernel, Kernel, Output, Run, Task, Work};
 use crate::process_group::ProcessGroup;
 use evoring_jobs::kinds::program::{self, TrainCall, TrainResult};
 use evoring_protocol::Digest;
@@ -42,22 +42,22 @@ struct Train;
 /// One rank of a user training program.
 struct ProgramTask {
     call: TrainCall,
-    folder: Folder,
+    folder: ProgramDir,
     began: Instant,
     process: Option<Process>,
     /// Digest of rank 0's output archive, if any; set once all ranks have exited.
     files: Option<Option<Digest>>,
     packed: Option<PathBuf>,
     pack_as: PathBuf,
-    said: Vec<String>,
+    log_lines: Vec<String>,
     rounds: u64,
 }
 
 impl GangKernel for Train {
-    fn exchange(&self, work: &Work<'_>) -> Result<Exchange, KernelError> {
+    fn exchange(&self, work: &Work<'_>) -> Result<BufferLayout, KernelError> {
         let call: TrainCall = work.call()?;
-        Ok(Exchange {
-            shards: call.most_ranks.next_power_of_two(),
+        Ok(BufferLayout {
+            shards: call.max_ranks.next_power_of_two(),
             values: 1,
         })
     }
@@ -68,7 +68,7 @@ impl GangKernel for Train {
             true => Some(work.input(0)?.0),
             false => None,
         };
-        let folder = Folder::new(&work.file("program")?, contents)?;
+        let folder = ProgramDir::new(&work.file("program")?, contents)?;
         Ok(Box::new(ProgramTask {
             began: Instant::now(),
             folder,
@@ -77,7 +77,7 @@ impl GangKernel for Train {
             process: None,
             files: None,
             packed: None,
-            said: Vec::new(),
+            log_lines: Vec::new(),
             rounds: 0,
         }))
     }
@@ -153,7 +153,7 @@ impl ProgramTask {
         let different: BTreeSet<&String> = of_host.iter().collect();
         if different.len() < of_host.len() && !of_host[0].is_empty() {
             let message = "ranks share a GPU, which PyTorch and NCCL do not support: set `--gpu-slots` to at most the number of GPUs";
-            return Err(KernelError::Unfit(message.to_owned()));
+            return Err(KernelError::InvalidArgument(message.to_owned()));
         }
         match of_host.iter().any(String::is_empty) {
             // Without this, Accelerate runs independent single-process copies.
@@ -175,7 +175,7 @@ impl ProgramTask {
         let program = &self.call.program;
         let memory = MemoryLimit::of(program, ranks);
         let mut process = launch(program, &self.folder, memory.as_ref(), command, false)?;
-        self.said.extend(notices(memory.as_deref()));
+        self.log_lines.extend(notices(memory.as_deref()));
         process.close_input();
         self.process = Some(process);
         Ok(())
@@ -190,7 +190,7 @@ impl ProgramTask {
         if let Some(timeout) = timeout.filter(|timeout| self.began.elapsed() > *timeout) {
             let seconds = timeout.as_secs_f64();
             // Not retryable: another attempt would take as long.
-            return Err(KernelError::Unfit(format!(
+            return Err(KernelError::InvalidArgument(format!(
                 "rank {rank}: the program ran for more than {seconds} s, the job's `timeout`"
             )));
         }
@@ -201,7 +201,7 @@ impl ProgramTask {
     }
 
     /// Polls the program for one status interval and collects its output.
-    fn attend(&mut self, rank: u32) -> Result<(), KernelError> {
+    fn poll(&mut self, rank: u32) -> Result<(), KernelError> {
         self.check_limits(rank)?;
         let began = Instant::now();
         while let Some(process) = &mut self.process
@@ -212,11 +212,12 @@ impl ProgramTask {
             let waited = process
                 .wait(ROUND.saturating_sub(began.elapsed()))
                 .map_err(talking)?;
-            self.said.append(&mut process.take_said());
+            self.log_lines.append(&mut process.take_stderr());
             while let Some(line) = process.line() {
-                self.said.push(String::from_utf8_lossy(&line).into_owned());
+                self.log_lines
+                    .push(String::from_utf8_lossy(&line).into_owned());
             }
-            if waited == Waited::Goes {
+            if waited == PollOutcome::Running {
                 continue;
             }
             let ended = self.process.take().map(Process::end);
@@ -311,7 +312,7 @@ impl Task for ProgramTask {
         if number == 0 {
             self.start(gang)?;
         }
-        self.attend(gang.rank())?;
+        self.poll(gang.rank())?;
         self.rounds = number + 1;
         let lost = |lost| KernelError::lost(number, lost);
         let runs = f32::from(u8::from(self.process.is_some()));
@@ -347,8 +348,8 @@ impl Task for ProgramTask {
         Ok(Vec::new())
     }
 
-    fn said(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.said)
+    fn take_logs(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.log_lines)
     }
 
     fn finish(mut self: Box<Self>, _: &Work<'_>) -> Result<Output, KernelError> {

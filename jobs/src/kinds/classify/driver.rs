@@ -3,7 +3,7 @@
 use super::{job_file, report};
 use crate::calls::{TRAIN_CLASSIFY, TrainCall, TrainResult};
 use crate::command::{JobCommand, JobOption};
-use crate::data::DataFacts;
+use crate::data::DatasetMetadata;
 use crate::driver::{Driver, DriverAction, DriverError, DriverEvent};
 use crate::job_file::Section;
 use crate::kind::Kind;
@@ -83,10 +83,10 @@ impl Kind for ClassifyDriver {
 }
 
 /// Emits the artifacts needed to load a model: weights, class names and architecture.
-pub(in crate::kinds) fn list_network(
+pub(in crate::kinds) fn emit_model_artifacts(
     job: &TrainCall,
     trained: &TrainResult,
-    found: &DataFacts,
+    found: &DatasetMetadata,
     step: &mut Step<'_>,
 ) {
     step.artifact(job.network.file(), trained.weights);
@@ -114,8 +114,8 @@ impl Driver for ClassifyDriver {
                 let scored = trained.scored.as_ref().ok_or_else(nothing)?;
                 let found = trained.found.as_ref().ok_or_else(nothing)?;
                 let mut job = job.clone();
-                job.enter(found).map_err(error)?;
-                list_network(&job, &trained, found, step);
+                job.apply_metadata(found).map_err(error)?;
+                emit_model_artifacts(&job, &trained, found, step);
                 step.artifact("history.json", scored.history);
                 step.artifact("test_predictions.json", scored.predictions);
                 let metrics = report::metrics(&trained, scored);

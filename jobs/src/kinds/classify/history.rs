@@ -14,16 +14,16 @@ pub struct Epoch {
 
 /// Contents of `test_predictions.json`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-pub struct Answers {
+pub struct TestPredictions {
     /// Nonzero confusion matrix entries, as `[label, prediction, count]`.
     pub confusion: Vec<[u32; 3]>,
     /// Most confident errors, in descending order of confidence.
-    pub misclassified: Vec<Mistake>,
+    pub misclassified: Vec<Misclassification>,
 }
 
 /// A misclassified image.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Mistake {
+pub struct Misclassification {
     /// Path relative to the dataset directory, or the image index.
     pub image: String,
     /// Ground-truth class.

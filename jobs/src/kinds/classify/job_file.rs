@@ -1,9 +1,9 @@
 //! Sections of a job file of kind `train.classify`.
 
 use crate::calls::{Classifier, Recipe, TrainCall, Training};
-use crate::data::LeftOut;
+use crate::data::InferredSettings;
 use crate::job_file::data::{self, Data};
-use crate::job_file::network::{self, Expected};
+use crate::job_file::network::{self, InputRequirements};
 use crate::job_file::{Section, training};
 use crate::network::{Backbone, PRESET_NAMES};
 
@@ -50,7 +50,7 @@ pub(in crate::kinds) fn read(top: &mut Section<'_>) -> Option<(TrainCall, [u32; 
         network: network?,
         chromosome: None,
         data: spec,
-        left_out: Some(LeftOut {
+        left_out: Some(InferredSettings {
             batch_size: has_usual_batch,
             ..left_out
         }),
@@ -64,7 +64,10 @@ pub(in crate::kinds) fn read(top: &mut Section<'_>) -> Option<(TrainCall, [u32; 
 }
 
 /// Parses a preset, layer list or TorchScript model, with its input requirements.
-fn classifier(section: &mut Section<'_>, data: Option<&Data>) -> Option<(Classifier, Expected)> {
+fn classifier(
+    section: &mut Section<'_>,
+    data: Option<&Data>,
+) -> Option<(Classifier, InputRequirements)> {
     let name = section.find("name").and_then(|field| field.value.as_str());
     let is_preset = name.is_some_and(|name| PRESET_NAMES.contains(&name));
     if is_preset || section.find("layers").is_some() {
@@ -86,7 +89,7 @@ fn classifier(section: &mut Section<'_>, data: Option<&Data>) -> Option<(Classif
     let weights = network::weights(section, name, true);
     let known = data.and_then(|data| data.spec.source.known());
     let input = input?;
-    let images = Expected {
+    let images = InputRequirements {
         shape: input.unwrap_or(known.map_or([3, SIDE, SIDE], |known| known.shape)),
         has_usual_shape: input.is_none(),
         classes: None,
@@ -98,7 +101,7 @@ fn classifier(section: &mut Section<'_>, data: Option<&Data>) -> Option<(Classif
         .iter()
         .any(|other| section.find(other).is_some())
     {
-        section.wrong(
+        section.invalid(
             "script",
             field,
             "a script, or else name, weights and pretrained",

@@ -8,8 +8,8 @@ mod predict;
 mod report;
 
 pub use driver::ClassifyDriver;
-pub(super) use driver::list_network;
-pub use history::{Answers, Epoch, Mistake};
+pub(super) use driver::emit_model_artifacts;
+pub use history::{Epoch, Misclassification, TestPredictions};
 pub(super) use job_file::read as read_training;
 pub use predict::{PREDICT, PREDICT_SHARDS, PredictCall, PredictDriver, PredictResult, Prediction};
 pub use report::ReportFile;

@@ -114,7 +114,7 @@ impl Kind for PredictDriver {
         };
         Ok(Report {
             tables: vec![classes(&all), pictures(all)],
-            pictures: Vec::new(),
+            figures: Vec::new(),
         })
     }
 }

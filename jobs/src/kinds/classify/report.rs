@@ -1,12 +1,12 @@
 //! Artifacts and report of a classification job.
 
-use super::history::{Answers, Epoch};
-use crate::calls::{Classifier, Scored, TrainCall, TrainResult};
-use crate::data::{PIXEL_DEVIATION, PIXEL_MEAN};
+use super::history::{Epoch, TestPredictions};
+use crate::calls::{Classifier, ClassifierEvaluation, TrainCall, TrainResult};
+use crate::data::{PIXEL_MEAN, PIXEL_STD};
 use crate::evolution::Chromosome;
-use crate::network::{Backbone, IMAGENET_DEVIATION, IMAGENET_MEAN, model_file};
+use crate::network::{Backbone, IMAGENET_MEAN, IMAGENET_STD, model_file};
 use crate::report::{
-    Axis, Chart, Drawing, Files, Picture, Report, ReportError, ResultFile, Scale, Series, Style,
+    Axis, Chart, Drawing, Figure, Files, Report, ReportError, ResultFile, Scale, Series, Style,
     Table, json, read_json,
 };
 use serde::{Deserialize, Serialize};
@@ -63,13 +63,13 @@ pub(super) fn model(job: &TrainCall) -> Vec<u8> {
                 Backbone::MobileNetV2 => "mobilenet_v2",
             };
             // Grayscale input is replicated to three channels.
-            (name, [3, height, width], IMAGENET_MEAN, IMAGENET_DEVIATION)
+            (name, [3, height, width], IMAGENET_MEAN, IMAGENET_STD)
         }
         Classifier::Script(_) => (
             "script",
             [channels, height, width],
             [PIXEL_MEAN; 3],
-            [PIXEL_DEVIATION; 3],
+            [PIXEL_STD; 3],
         ),
     };
     json(&ModelFile {
@@ -84,7 +84,7 @@ pub(super) fn model(job: &TrainCall) -> Vec<u8> {
 }
 
 /// Returns the job's summary metrics.
-pub(super) fn metrics(trained: &TrainResult, scored: &Scored) -> Vec<(String, f64)> {
+pub(super) fn metrics(trained: &TrainResult, scored: &ClassifierEvaluation) -> Vec<(String, f64)> {
     [
         ("accuracy", 100.0 * scored.test.accuracy()),
         ("validation accuracy", 100.0 * scored.validation.accuracy()),
@@ -96,7 +96,7 @@ pub(super) fn metrics(trained: &TrainResult, scored: &Scored) -> Vec<(String, f6
 
 /// Reports per-class accuracy, the most confident errors and the validation curve.
 pub(super) fn report(title: &str, files: &dyn Files) -> Result<Report, ReportError> {
-    let Some(answers) = read_json::<Answers>(files, "test_predictions.json")? else {
+    let Some(answers) = read_json::<TestPredictions>(files, "test_predictions.json")? else {
         return Ok(Report::default());
     };
     let names = read_json::<Vec<String>>(files, "classes.json")?.unwrap_or_default();
@@ -110,10 +110,13 @@ pub(super) fn report(title: &str, files: &dyn Files) -> Result<Report, ReportErr
     }
     let history: Vec<Epoch> = read_json(files, "history.json")?.unwrap_or_default();
     let pictures = vec![accuracy(title, &history)];
-    Ok(Report { tables, pictures })
+    Ok(Report {
+        tables,
+        figures: pictures,
+    })
 }
 
-fn classes(answers: &Answers, name: &dyn Fn(u32) -> String) -> Table {
+fn classes(answers: &TestPredictions, name: &dyn Fn(u32) -> String) -> Table {
     /// Per-class image count, correct count and most frequent wrong prediction.
     #[derive(Default)]
     struct Class {
@@ -163,7 +166,7 @@ fn classes(answers: &Answers, name: &dyn Fn(u32) -> String) -> Table {
     }
 }
 
-fn mistakes(answers: &Answers, name: &dyn Fn(u32) -> String) -> Table {
+fn mistakes(answers: &TestPredictions, name: &dyn Fn(u32) -> String) -> Table {
     let rows = answers.misclassified.iter().map(|mistake| {
         vec![
             mistake.image.clone(),
@@ -184,17 +187,17 @@ fn mistakes(answers: &Answers, name: &dyn Fn(u32) -> String) -> Table {
     }
 }
 
-fn accuracy(title: &str, history: &[Epoch]) -> Picture {
+fn accuracy(title: &str, history: &[Epoch]) -> Figure {
     let epochs = (1u32..).zip(history);
     let points = epochs.map(|(epoch, each)| (f64::from(epoch), 100.0 * each.score.accuracy()));
-    Picture {
+    Figure {
         name: "accuracy",
         title: format!("{title}: accuracy"),
         subtitle: "on the validation set".to_owned(),
         drawing: Drawing::Chart(Chart {
             x: Axis {
                 title: "epoch",
-                scale: Scale::Whole,
+                scale: Scale::Integer,
             },
             y: Axis {
                 title: "accuracy (%)",

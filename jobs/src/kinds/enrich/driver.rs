@@ -1,11 +1,11 @@
 //! Job file parser, driver and report of `enrich.gce`.
 
-use super::job::{Example, Found, Scenes, Scores, TRAIN, TrainCall, TrainResult};
+use super::job::{Example, MethodScores, Scenes, Scores, TRAIN, TrainCall, TrainResult};
 use super::painting::paint;
 use crate::driver::{Driver, DriverAction, DriverError, DriverEvent};
 use crate::job_file::{Section, training};
 use crate::kind::Kind;
-use crate::report::{Drawing, Files, Picture, Report, ReportError, Table, read_json};
+use crate::report::{Drawing, Figure, Files, Report, ReportError, Table, read_json};
 use crate::step::{Gang, Sequence};
 use serde::{Deserialize, Serialize};
 
@@ -63,7 +63,7 @@ impl Kind for EnrichDriver {
         };
         Ok(Report {
             tables: vec![found(&scores), examples(&scores)],
-            pictures: vec![scenes_painted(&scores)],
+            figures: vec![scenes_painted(&scores)],
         })
     }
 }
@@ -125,7 +125,7 @@ fn found(scores: &Scores) -> Table {
         let legal = 100.0 * legal;
         note += &format!("{legal:.1} % of the proposed relations are valid\n");
     }
-    let row = |found: &Found| {
+    let row = |found: &MethodScores| {
         let cells = [
             found.name.clone(),
             percent(found.recall),
@@ -155,12 +155,12 @@ fn examples(scores: &Scores) -> Table {
     }
 }
 
-fn scenes_painted(scores: &Scores) -> Picture {
+fn scenes_painted(scores: &Scores) -> Figure {
     let pair = |(number, example): (usize, &Example)| {
         let titles = ["given", "enriched"].map(|title| format!("scene {number}, {title}"));
         paint(&example.scene, titles)
     };
-    Picture {
+    Figure {
         name: "scenes",
         title: "Test scenes before and after enrichment".to_owned(),
         subtitle: "the model proposes one object for each removed object".to_owned(),

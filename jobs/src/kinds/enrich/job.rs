@@ -70,12 +70,12 @@ pub struct TrainResult {
     /// Share of the proposed relations that the grammar allows.
     pub valid_relations: Option<f64>,
     /// Room classification accuracy on rendered test scenes; synthetic data only.
-    pub rooms: Option<Rooms>,
+    pub rooms: Option<RoomAccuracy>,
 }
 
 /// Room classification accuracy before and after enrichment.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct Rooms {
+pub struct RoomAccuracy {
     /// Accuracy with the input objects only.
     pub given: f64,
     /// Accuracy with one proposal added per removed object.
@@ -95,7 +95,7 @@ pub struct ModelFile {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Scores {
     /// Scores of each method.
-    pub methods: Vec<Found>,
+    pub methods: Vec<MethodScores>,
     /// Share of the proposed relations that the grammar allows, where there is one.
     pub valid_relations: Option<f64>,
     /// Sample scenes for qualitative inspection.
@@ -104,7 +104,7 @@ pub struct Scores {
 
 /// Test scores of one proposal method.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Found {
+pub struct MethodScores {
     /// Method name.
     pub name: String,
     /// Recall@3 averaged over scenes; `None` if the method proposes nothing.
@@ -117,14 +117,14 @@ pub struct Found {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Example {
     /// The masked scene, with one proposal per removed object.
-    pub scene: Enriched,
+    pub scene: EnrichedScene,
     /// Objects that were removed.
     pub removed: Vec<String>,
 }
 
 /// A scene with what was proposed for it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Enriched {
+pub struct EnrichedScene {
     /// Input objects.
     pub given: Vec<String>,
     /// Objects that were proposed, the likeliest first.
@@ -149,7 +149,7 @@ pub struct ProposeCall {
 pub struct ProposeResult {
     /// `proposals.json`: a list of [`Proposal`].
     pub proposals: Digest,
-    /// `scene.json`: an [`Enriched`] scene.
+    /// `scene.json`: an [`EnrichedScene`] scene.
     pub scene: Digest,
 }
 

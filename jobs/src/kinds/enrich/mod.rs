@@ -10,7 +10,7 @@ mod propose;
 
 pub use driver::EnrichDriver;
 pub use job::{
-    Enriched, Example, Found, ModelFile, PROPOSE, Proposal, ProposeCall, ProposeResult, Rooms,
-    Scenes, Scores, TRAIN, TrainCall, TrainResult, Vocabulary,
+    EnrichedScene, Example, MethodScores, ModelFile, PROPOSE, Proposal, ProposeCall, ProposeResult,
+    RoomAccuracy, Scenes, Scores, TRAIN, TrainCall, TrainResult, Vocabulary,
 };
 pub use propose::ProposeDriver;

@@ -1,6 +1,6 @@
 //! Scene layout: draws objects as labeled boxes positioned by their relations.
 
-use super::job::Enriched;
+use super::job::EnrichedScene;
 use crate::report::{NamedBox, Panel};
 
 /// Maximum box width and height, as fractions of the figure.
@@ -27,7 +27,7 @@ fn offset(predicate: &str) -> Option<[f64; 2]> {
 }
 
 /// Computes the box centers and box size.
-fn places(scene: &Enriched) -> (Vec<[f64; 2]>, [f64; 2]) {
+fn places(scene: &EnrichedScene) -> (Vec<[f64; 2]>, [f64; 2]) {
     let count = scene.given.len() + scene.proposed.len();
     let size = SIZE.map(|size| size * (FEW / count as f64).sqrt().min(1.0));
     // Start from a golden-ratio low-discrepancy sequence.
@@ -82,7 +82,7 @@ fn part(places: &mut [[f64; 2]], one: usize, other: usize, size: [f64; 2]) {
 }
 
 /// Draws the scene before and after enrichment.
-pub fn paint(scene: &Enriched, titles: [String; 2]) -> [Panel; 2] {
+pub fn paint(scene: &EnrichedScene, titles: [String; 2]) -> [Panel; 2] {
     let (places, size) = places(scene);
     let names = scene.given.iter().chain(&scene.proposed);
     let boxes = |(number, (name, centre)): (usize, (&String, &[f64; 2]))| NamedBox {
@@ -103,9 +103,9 @@ mod tests {
 
     /// Boxes follow their relations, stay in bounds, do not overlap and match between panels.
     #[test]
-    fn objects_stand_as_told() {
+    fn layout_follows_relations() {
         let name = |number: usize| format!("object {number}");
-        let scene = Enriched {
+        let scene = EnrichedScene {
             given: (0..7).map(name).collect(),
             proposed: (7..10).map(name).collect(),
             relations: vec![

@@ -1,12 +1,12 @@
 //! `enrich.propose`: predicts missing objects for a scene description.
 
-use super::job::{Enriched, PROPOSE, Proposal, ProposeCall, ProposeResult};
+use super::job::{EnrichedScene, PROPOSE, Proposal, ProposeCall, ProposeResult};
 use super::painting::paint;
 use crate::command::{JobCommand, JobOption};
 use crate::driver::{Driver, DriverAction, DriverError, DriverEvent};
 use crate::job_file::Section;
 use crate::kind::Kind;
-use crate::report::{Drawing, Files, Picture, Report, ReportError, Table, read_json};
+use crate::report::{Drawing, Figure, Files, Report, ReportError, Table, read_json};
 use crate::step::{Gang, Sequence};
 use serde::{Deserialize, Serialize};
 
@@ -107,7 +107,7 @@ impl Kind for ProposeDriver {
             note: "probability: that the object is one of three missing objects; evidence: the\ninput object that raises this probability most, and by how much\n"
                 .to_owned(),
         };
-        let picture = |scene: Enriched| Picture {
+        let picture = |scene: EnrichedScene| Figure {
             name: "scene",
             title: "Scene before and after enrichment".to_owned(),
             subtitle: "objects are placed according to their relations".to_owned(),
@@ -116,10 +116,10 @@ impl Kind for ProposeDriver {
                 ["proposed", "given"],
             ),
         };
-        let scene = read_json::<Enriched>(files, "scene.json")?;
+        let scene = read_json::<EnrichedScene>(files, "scene.json")?;
         Ok(Report {
             tables: vec![table],
-            pictures: scene.into_iter().map(picture).collect(),
+            figures: scene.into_iter().map(picture).collect(),
         })
     }
 }

@@ -1,6 +1,6 @@
 //! Driver of `attribution.maps`: trains a model if none is supplied, then computes the maps.
 
-use super::job::{EXPLAIN, EXPLAIN_SHARDS, ExplainCall, ExplainResult, Explained};
+use super::job::{AttributionCall, AttributionResult, EXPLAIN, EXPLAIN_SHARDS, ModelSource};
 use super::report;
 use crate::calls::{TRAIN_CLASSIFY, TrainCall, TrainResult};
 use crate::command::{JobCommand, JobOption};
@@ -51,8 +51,8 @@ const COMMAND: JobCommand = JobCommand {
 
 /// Driver of an `attribution.maps` job.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct ExplainDriver {
-    call: ExplainCall,
+pub struct AttributionDriver {
+    call: AttributionCall,
     /// Minimum and maximum world size for training.
     ranks: [u32; 2],
     /// Test accuracy in percent, once the job has trained a model.
@@ -60,7 +60,7 @@ pub struct ExplainDriver {
     gangs: Sequence,
 }
 
-impl Kind for ExplainDriver {
+impl Kind for AttributionDriver {
     const NAME: &'static str = "attribution.maps";
     const VERSION: u16 = 1;
     const COMMAND: Option<JobCommand> = Some(COMMAND);
@@ -76,10 +76,10 @@ impl Kind for ExplainDriver {
         let steps = section.count("steps", 40, 1..=10_000);
         section.finish();
         let (network, ranks) = match model {
-            Some(model) => (Explained::Folder(model?, file.trust()), None),
+            Some(model) => (ModelSource::Folder(model?, file.trust()), None),
             None => {
                 let (call, ranks) = classify::read_training(file)?;
-                (Explained::Trained(Box::new(call)), Some(ranks))
+                (ModelSource::Trained(Box::new(call)), Some(ranks))
             }
         };
         let image_folder = match image_folder {
@@ -87,7 +87,7 @@ impl Kind for ExplainDriver {
             None => None,
         };
         Some(Self {
-            call: ExplainCall {
+            call: AttributionCall {
                 network,
                 image_folder,
                 max_images,
@@ -109,9 +109,9 @@ impl Kind for ExplainDriver {
     }
 }
 
-impl ExplainDriver {
+impl AttributionDriver {
     /// Argument of the kernel.
-    pub fn call(&self) -> &ExplainCall {
+    pub fn call(&self) -> &AttributionCall {
         &self.call
     }
 }
@@ -126,20 +126,20 @@ fn trained(
     let nothing = || error("training: the result lacks dataset metadata or scores");
     let found = trained.found.as_ref().ok_or_else(nothing)?;
     let scored = trained.scored.as_ref().ok_or_else(nothing)?;
-    training.enter(found).map_err(error)?;
-    classify::list_network(training, &trained, found, step);
+    training.apply_metadata(found).map_err(error)?;
+    classify::emit_model_artifacts(training, &trained, found, step);
     step.finish_stage(TRAIN);
     Ok((trained.weights, 100.0 * scored.test.accuracy()))
 }
 
 /// Emits the attribution artifacts and returns the summary metrics.
 fn explained(
-    call: &ExplainCall,
+    call: &AttributionCall,
     accuracy: Option<f64>,
     answer: &[Vec<u8>],
     step: &mut Step<'_>,
 ) -> Result<Vec<(String, f64)>, DriverError> {
-    let explained: ExplainResult = only_result(MAPS, answer)?;
+    let explained: AttributionResult = only_result(MAPS, answer)?;
     step.artifact("maps.zip", explained.maps);
     step.artifact("overview.png", explained.overview);
     step.artifact("scores.json", explained.scores);
@@ -158,11 +158,11 @@ fn explained(
     Ok(metrics)
 }
 
-impl Driver for ExplainDriver {
+impl Driver for AttributionDriver {
     fn stages(&self) -> Vec<String> {
         let stages: &[&str] = match self.call.network {
-            Explained::Folder(..) => &[MAPS],
-            Explained::Trained(_) => &[TRAIN, MAPS],
+            ModelSource::Folder(..) => &[MAPS],
+            ModelSource::Trained(_) => &[TRAIN, MAPS],
         };
         stages.iter().map(|stage| (*stage).to_owned()).collect()
     }
@@ -172,7 +172,7 @@ impl Driver for ExplainDriver {
         let ranks = self.ranks[0]..=self.ranks[1];
         self.gangs.on(event, |answer, step| {
             let weights = match (&mut call.network, answer) {
-                (Explained::Trained(training), None) => {
+                (ModelSource::Trained(training), None) => {
                     let training = Gang {
                         stage: TRAIN,
                         title: "training the network",
@@ -183,13 +183,13 @@ impl Driver for ExplainDriver {
                     step.gang(training, Vec::new());
                     return Ok(None);
                 }
-                (Explained::Trained(training), Some(answer)) if accuracy.is_none() => {
+                (ModelSource::Trained(training), Some(answer)) if accuracy.is_none() => {
                     let (weights, share) = trained(training, answer, step)?;
                     *accuracy = Some(share);
                     vec![weights]
                 }
                 (_, Some(answer)) => return Ok(Some(explained(call, *accuracy, answer, step)?)),
-                (Explained::Folder(..), None) => Vec::new(),
+                (ModelSource::Folder(..), None) => Vec::new(),
             };
             let maps = Gang {
                 stage: MAPS,
@@ -227,7 +227,7 @@ mod tests {
 
     /// Completes the attribution gang and returns the artifact names and metrics.
     fn ended(driver: &mut JobDriver, demand: DemandId) -> (Vec<String>, Vec<(String, f64)>) {
-        let result = encode(&ExplainResult {
+        let result = encode(&AttributionResult {
             maps: Digest([1; 32]),
             overview: Digest([2; 32]),
             scores: Digest([3; 32]),

@@ -6,7 +6,7 @@ use evoring_protocol::Digest;
 use evoring_protocol::work::KernelName;
 use serde::{Deserialize, Serialize};
 
-/// Makes and compares attribution maps (gang): [`ExplainCall`], [`ExplainResult`].
+/// Makes and compares attribution maps (gang): [`AttributionCall`], [`AttributionResult`].
 pub const EXPLAIN: KernelName = KernelName::new("attribution.maps/1");
 /// Micro-batches per step. Fixes the reduction order.
 pub const EXPLAIN_SHARDS: u32 = 4;
@@ -14,7 +14,7 @@ pub const EXPLAIN_SHARDS: u32 = 4;
 /// Source of the model to attribute.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Explained {
+pub enum ModelSource {
     /// Results directory of a `train.classify` job, and the submitter's privileges, which limit
     /// what it may reference.
     Folder(String, Trust),
@@ -24,9 +24,9 @@ pub enum Explained {
 
 /// Argument of [`EXPLAIN`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct ExplainCall {
+pub struct AttributionCall {
     /// Model to attribute.
-    pub network: Explained,
+    pub network: ModelSource,
     /// Image directory; `None` uses the training job's test set.
     pub image_folder: Option<String>,
     /// Maximum number of images. Larger sets are subsampled evenly.
@@ -39,7 +39,7 @@ pub struct ExplainCall {
 
 /// Result of [`EXPLAIN`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct ExplainResult {
+pub struct AttributionResult {
     /// `maps.zip`: for each image, a PNG overlay and a `[height, width]` `.npy` map.
     pub maps: Digest,
     /// `overview.png`: sample images with every method's map.
@@ -58,13 +58,13 @@ pub struct Scores {
     /// Scores of each method, primary method first.
     pub maps: Vec<MapScores>,
     /// Prediction for each image.
-    pub predictions: Vec<PictureAnswer>,
+    pub predictions: Vec<ImagePrediction>,
 }
 
 /// Attribution method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum MapKind {
+pub enum AttributionMethod {
     /// Input × gradient with activation gates learned per image.
     LearnedRules,
     /// Gradient of the class (Simonyan et al. 2013).
@@ -85,7 +85,7 @@ pub enum MapKind {
     GradCam,
 }
 
-impl MapKind {
+impl AttributionMethod {
     /// Returns the display name.
     pub fn name(self) -> &'static str {
         match self {
@@ -105,7 +105,7 @@ impl MapKind {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct MapScores {
     /// Attribution method.
-    pub kind: MapKind,
+    pub kind: AttributionMethod,
     /// Insertion and deletion curves.
     pub curves: Curves,
     /// Fraction of attribution on the shape and on the stripes; synthetic data only.
@@ -138,7 +138,7 @@ impl Curves {
 
 /// Prediction for one image.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct PictureAnswer {
+pub struct ImagePrediction {
     /// Path relative to the image directory, or the test image index.
     pub file: String,
     /// Predicted class, which is the attribution target; `None` if the image is unreadable.

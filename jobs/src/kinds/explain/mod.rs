@@ -7,8 +7,8 @@ mod driver;
 mod job;
 mod report;
 
-pub use driver::ExplainDriver;
+pub use driver::AttributionDriver;
 pub use job::{
-    Curves, EXPLAIN, EXPLAIN_SHARDS, ExplainCall, ExplainResult, Explained, MapKind, MapScores,
-    PictureAnswer, Scores,
+    AttributionCall, AttributionMethod, AttributionResult, Curves, EXPLAIN, EXPLAIN_SHARDS,
+    ImagePrediction, MapScores, ModelSource, Scores,
 };

@@ -2,7 +2,7 @@
 
 use super::job::{Curves, MapScores, Scores};
 use crate::report::{
-    Axis, Chart, Drawing, Files, Picture, Report, ReportError, Scale, Series, Style, Table,
+    Axis, Chart, Drawing, Figure, Files, Report, ReportError, Scale, Series, Style, Table,
     read_json,
 };
 
@@ -23,7 +23,7 @@ pub(super) fn report(title: &str, files: &dyn Files) -> Result<Report, ReportErr
     .map(|(name, subtitle)| curves(title, name, subtitle, &scores.maps));
     Ok(Report {
         tables: vec![table(&scores)],
-        pictures: vec![insertion, deletion],
+        figures: vec![insertion, deletion],
     })
 }
 
@@ -66,7 +66,7 @@ fn table(scores: &Scores) -> Table {
 }
 
 /// Plots the curves of the primary method and the best baseline.
-fn curves(title: &str, name: &'static str, subtitle: &str, maps: &[MapScores]) -> Picture {
+fn curves(title: &str, name: &'static str, subtitle: &str, maps: &[MapScores]) -> Figure {
     let others = maps.iter().skip(1);
     let best = others.max_by(|a, b| a.curves.faithfulness().total_cmp(&b.curves.faithfulness()));
     let shown = maps.first().into_iter().chain(best);
@@ -86,7 +86,7 @@ fn curves(title: &str, name: &'static str, subtitle: &str, maps: &[MapScores]) -
             label: None,
         }
     };
-    Picture {
+    Figure {
         name,
         title: format!("{title}: {name}"),
         subtitle: subtitle.to_owned(),

@@ -124,7 +124,7 @@ impl FunctionDriver {
     }
 
     /// Records the result of an evaluation.
-    fn tell(&mut self, index: ItemIndex, bytes: &[u8]) -> Result<(), DriverError> {
+    fn record_result(&mut self, index: ItemIndex, bytes: &[u8]) -> Result<(), DriverError> {
         let value: f64 = result("evaluation", bytes)?;
         let candidate = self.candidates.remove(&index);
         let (place, point) =
@@ -194,7 +194,7 @@ impl FunctionDriver {
     ) -> Result<Vec<DriverAction>, DriverError> {
         self.demands.close(demand)?;
         for (result, index) in results.iter().zip(0u32..) {
-            self.tell(ItemIndex(index), result)?;
+            self.record_result(ItemIndex(index), result)?;
         }
         let mut actions = Vec::from_iter(self.progress());
         actions.extend(match self.evaluated < self.job.evaluations() {
@@ -212,7 +212,7 @@ impl FunctionDriver {
     ) -> Result<Vec<DriverAction>, DriverError> {
         let rounds = self.history.len();
         for (index, result) in results {
-            self.tell(*index, result)?;
+            self.record_result(*index, result)?;
         }
         let mut actions = Vec::new();
         if self.history.len() > rounds {
@@ -292,7 +292,7 @@ impl Driver for FunctionDriver {
                 self.is_over = true;
                 Ok(vec![self.demands.fail(*demand, error)?])
             }
-            DriverEvent::GangFinished { .. } | DriverEvent::Told(_) => {
+            DriverEvent::GangFinished { .. } | DriverEvent::ClientMessage(_) => {
                 Err(error(format!("unexpected {event:?}")))
             }
         }

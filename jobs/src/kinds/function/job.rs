@@ -115,7 +115,7 @@ impl FunctionJob {
             && let Some(field) = section.find("generations")
         {
             let expected = format!("at most {most} with this population, asynchronous");
-            section.wrong("generations", field, &expected);
+            section.invalid("generations", field, &expected);
         }
         section.finish();
         Some(Self {

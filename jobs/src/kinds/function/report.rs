@@ -2,7 +2,7 @@
 
 use super::job::{FunctionJob, Point};
 use crate::report::{
-    Axis, Chart, Drawing, Files, Picture, Report, ReportError, Scale, Series, Style, Table,
+    Axis, Chart, Drawing, Figure, Files, Report, ReportError, Scale, Series, Style, Table,
     read_json, thousands,
 };
 use serde::{Deserialize, Serialize};
@@ -72,7 +72,7 @@ pub(super) fn report(title: &str, files: &dyn Files) -> Result<Report, ReportErr
         points,
         label: None,
     };
-    let picture = Picture {
+    let picture = Figure {
         name: "convergence",
         title: format!("{title}: convergence"),
         subtitle: format!(
@@ -82,7 +82,7 @@ pub(super) fn report(title: &str, files: &dyn Files) -> Result<Report, ReportErr
         drawing: Drawing::Chart(Chart {
             x: Axis {
                 title: "generation",
-                scale: Scale::Whole,
+                scale: Scale::Integer,
             },
             y: Axis {
                 title: "value",
@@ -100,6 +100,6 @@ pub(super) fn report(title: &str, files: &dyn Files) -> Result<Report, ReportErr
     };
     Ok(Report {
         tables: vec![table],
-        pictures: vec![picture],
+        figures: vec![picture],
     })
 }

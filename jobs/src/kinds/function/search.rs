@@ -115,7 +115,7 @@ impl Population {
                 Point::Bits(bits) if bits.gene(at) => LIMIT,
                 Point::Bits(_) => -LIMIT,
             };
-            diversity.add_numbers(self.members.iter().map(value), -LIMIT, LIMIT);
+            diversity.add_numeric(self.members.iter().map(value), -LIMIT, LIMIT);
         }
         diversity.value()
     }

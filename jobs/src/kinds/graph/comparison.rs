@@ -29,7 +29,7 @@ pub(super) fn mean(values: &[f64]) -> f64 {
 }
 
 /// Standard deviation of a sample; 0 for a single value.
-pub(super) fn deviation(values: &[f64]) -> f64 {
+pub(super) fn sample_std(values: &[f64]) -> f64 {
     let mean = mean(values);
     let squares = values.iter().map(|value| (value - mean) * (value - mean));
     (squares.sum::<f64>() / values.len().saturating_sub(1).max(1) as f64).sqrt()
@@ -79,6 +79,6 @@ mod tests {
         assert_eq!(sign_flip(&[]), 1.0);
         let comparison = Comparison::new(&[3.0, 5.0, 1.0], &[1.0, 1.0, 1.0]);
         assert_eq!((comparison.mean, comparison.better), (2.0, 2));
-        assert_eq!(deviation(&[1.0, 3.0]), 2f64.sqrt());
+        assert_eq!(sample_std(&[1.0, 3.0]), 2f64.sqrt());
     }
 }

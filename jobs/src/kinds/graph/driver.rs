@@ -1,6 +1,6 @@
 //! Driver of `graph.lsp`.
 
-use super::job::{DISTIL, DistilCall, DistilItem, DistilResult, METHODS};
+use super::job::{DISTILL, DistillCall, DistillItem, DistillResult, METHODS};
 use super::report::{self, Scores};
 use crate::calls::encode;
 use crate::driver::{Demand, Driver, DriverAction, DriverError, DriverEvent, ItemRule};
@@ -15,7 +15,7 @@ const STAGE: &str = "distill";
 /// Driver of a `graph.lsp` job, which runs one map item per seed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct GraphDriver {
-    call: DistilCall,
+    call: DistillCall,
     /// Seed of the first item; later items count up from it.
     first_seed: u64,
     seeds: u32,
@@ -45,20 +45,20 @@ impl Kind for GraphDriver {
 
 impl GraphDriver {
     /// Arguments of the kernel.
-    pub fn call(&self) -> &DistilCall {
+    pub fn call(&self) -> &DistillCall {
         &self.call
     }
 }
 
 /// Builds one item per seed. Only the first saves its models and plot data.
-fn map(job: &DistilCall, seeds: &[u64]) -> Demand {
-    let item = |seed: &u64| DistilItem {
+fn map(job: &DistillCall, seeds: &[u64]) -> Demand {
+    let item = |seed: &u64| DistillItem {
         seed: *seed,
         is_kept: *seed == seeds[0],
     };
     Demand::Map {
         items: seeds.iter().map(|seed| encode(&item(seed))).collect(),
-        call: call(DISTIL, job, Vec::new()),
+        call: call(DISTILL, job, Vec::new()),
         // Files may have changed since an earlier job.
         rule: ItemRule::Each,
         open: false,
@@ -66,7 +66,7 @@ fn map(job: &DistilCall, seeds: &[u64]) -> Demand {
 }
 
 /// Rejects incomplete results and results computed on different data.
-fn check(job: &DistilCall, seeds: &[u64], results: &[DistilResult]) -> Result<(), DriverError> {
+fn check(job: &DistillCall, seeds: &[u64], results: &[DistillResult]) -> Result<(), DriverError> {
     for (seed, result) in seeds.iter().zip(results) {
         let is_whole = |values: &Vec<f32>| {
             values.len() == METHODS.len() && values.iter().all(|value| value.is_finite())
@@ -78,7 +78,7 @@ fn check(job: &DistilCall, seeds: &[u64], results: &[DistilResult]) -> Result<()
             )));
         }
     }
-    if !job.source.is_drawn() && results.iter().any(|one| one.data != results[0].data) {
+    if !job.source.is_synthetic() && results.iter().any(|one| one.data != results[0].data) {
         let message = "the workers found different graphs; give every worker the same files and do not modify them while the job runs";
         return Err(error(message));
     }
@@ -100,7 +100,7 @@ impl Driver for GraphDriver {
                 step.run(STAGE, title, map(job, &seeds));
                 return Ok(None);
             };
-            let results: Vec<DistilResult> = results(STAGE, answer, seeds.len())?;
+            let results: Vec<DistillResult> = results(STAGE, answer, seeds.len())?;
             check(job, &seeds, &results)?;
             if let Some(kept) = results.iter().find_map(|result| result.kept.as_ref()) {
                 step.artifact("models.safetensors", kept.weights);

@@ -4,8 +4,8 @@ use evoring_protocol::Digest;
 use evoring_protocol::work::KernelName;
 use serde::{Deserialize, Serialize};
 
-/// Trains a teacher and its students for one seed (map): [`DistilCall`], [`DistilItem`], [`DistilResult`].
-pub const DISTIL: KernelName = KernelName::new("graph.distill/1");
+/// Trains a teacher and its students for one seed (map): [`DistillCall`], [`DistillItem`], [`DistillResult`].
+pub const DISTILL: KernelName = KernelName::new("graph.distill/1");
 
 /// Training method of a compared model.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,7 +75,7 @@ pub enum Source {
 
 impl Source {
     /// Returns whether the data is generated from the seed.
-    pub fn is_drawn(&self) -> bool {
+    pub fn is_synthetic(&self) -> bool {
         matches!(self, Self::Sbm | Self::Solids)
     }
 
@@ -112,9 +112,9 @@ pub struct Distillation {
     pub sigma: f64,
 }
 
-/// Argument of [`DISTIL`].
+/// Argument of [`DISTILL`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct DistilCall {
+pub struct DistillCall {
     /// Dataset to train on.
     pub source: Source,
     /// Teacher architecture.
@@ -135,18 +135,18 @@ pub struct DistilCall {
     pub distillation: Distillation,
 }
 
-/// Item of [`DISTIL`].
+/// Item of [`DISTILL`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DistilItem {
+pub struct DistillItem {
     /// Seed of the synthetic data, initialization, batch order and labeled subset.
     pub seed: u64,
     /// Whether to save the models and plot data.
     pub is_kept: bool,
 }
 
-/// Result of [`DISTIL`].
+/// Result of [`DISTILL`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct DistilResult {
+pub struct DistillResult {
     /// Digest of the dataset.
     pub data: Digest,
     /// Test score of each of [`METHODS`], in percent: micro-F1, or accuracy for single-label data.
@@ -155,23 +155,23 @@ pub struct DistilResult {
     /// set.
     pub kl_divergences: Vec<f32>,
     /// Saved artifacts, if the item requested them.
-    pub kept: Option<Kept>,
+    pub kept: Option<DistillArtifacts>,
 }
 
 /// Artifacts saved by a distillation item.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Kept {
+pub struct DistillArtifacts {
     /// `models.safetensors`: all networks, tensors named `METHOD/…`.
     pub weights: Digest,
     /// `model.json`: the model architectures.
     pub model: Digest,
-    /// `graph.json`: a [`Picture`].
+    /// `graph.json`: a [`AgreementGraph`].
     pub picture: Digest,
 }
 
 /// Contents of `graph.json`: a test subgraph with student-teacher agreement.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-pub struct Picture {
+pub struct AgreementGraph {
     /// Node coordinates in `[0, 1]`.
     pub nodes: Vec<[f64; 2]>,
     /// Pairs of nodes.

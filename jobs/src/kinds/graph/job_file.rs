@@ -1,6 +1,6 @@
 //! The sections of a job file of `graph.lsp`.
 
-use super::job::{DistilCall, Distillation, NetworkSize, Source};
+use super::job::{DistillCall, Distillation, NetworkSize, Source};
 use crate::job_file::Section;
 
 /// Maximum seeds per job; the exact test enumerates all sign patterns.
@@ -61,7 +61,7 @@ const CLOUDS: Defaults = Defaults {
 };
 
 /// Parses the kernel call and the number of seeds.
-pub(super) fn read(file: &mut Section<'_>) -> Option<(DistilCall, u32)> {
+pub(super) fn read(file: &mut Section<'_>) -> Option<(DistillCall, u32)> {
     let mut section = file.section("data");
     let source = source(&mut section);
     section.finish();
@@ -105,7 +105,7 @@ pub(super) fn read(file: &mut Section<'_>) -> Option<(DistilCall, u32)> {
         sigma: section.number("sigma", usual.sigma, 0.01..=100.0),
     };
     section.finish();
-    let call = DistilCall {
+    let call = DistillCall {
         source: source?,
         teacher,
         student,
@@ -186,7 +186,7 @@ fn size(section: &mut Section<'_>, usual: (&[u32], u32), is_clouds: bool) -> Net
         let hidden_channels: Option<Vec<u32>> =
             array.and_then(|array| array.iter().map(width).collect());
         if hidden_channels.is_none() {
-            section.wrong(
+            section.invalid(
                 "hidden_channels",
                 field,
                 "a list of 1 to 16 widths, each from 1 to 1024",

@@ -12,6 +12,6 @@ mod report;
 
 pub use driver::GraphDriver;
 pub use job::{
-    DISTIL, DistilCall, DistilItem, DistilResult, Distillation, Kept, METHODS, Method, NetworkSize,
-    Picture, Source,
+    AgreementGraph, DISTILL, DistillArtifacts, DistillCall, DistillItem, DistillResult,
+    Distillation, METHODS, Method, NetworkSize, Source,
 };

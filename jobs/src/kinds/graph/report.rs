@@ -1,8 +1,8 @@
 //! `scores.json` and the report of a distillation job.
 
-use super::comparison::{Comparison, deviation, mean};
-use super::job::{DistilResult, METHODS, Method, Picture as GraphFile, Source};
-use crate::report::{Drawing, Files, Graph, Picture, Report, ReportError, Table, read_json};
+use super::comparison::{Comparison, mean, sample_std};
+use super::job::{AgreementGraph as GraphFile, DistillResult, METHODS, Method, Source};
+use crate::report::{Drawing, Figure, Files, Graph, Report, ReportError, Table, read_json};
 use serde::{Deserialize, Serialize};
 
 /// Contents of `scores.json`.
@@ -26,9 +26,9 @@ struct Row {
 
 impl Scores {
     /// Collects the results, which must have a score for every method.
-    pub fn new(source: &Source, seeds: &[u64], results: &[DistilResult]) -> Self {
+    pub fn new(source: &Source, seeds: &[u64], results: &[DistillResult]) -> Self {
         let row = |(index, (_, name)): (usize, &(Method, &str))| {
-            let of = |values: fn(&DistilResult) -> &Vec<f32>| {
+            let of = |values: fn(&DistillResult) -> &Vec<f32>| {
                 let values = results
                     .iter()
                     .map(|result| f64::from(values(result)[index]));
@@ -76,7 +76,7 @@ impl Scores {
             let mut cells = vec![
                 row.name.clone(),
                 format!("{:.2}", mean(&row.scores)),
-                format!("{:.2}", deviation(&row.scores)),
+                format!("{:.2}", sample_std(&row.scores)),
             ];
             cells.extend(match self.compare(row) {
                 Some(Comparison { mean, better, p }) => [
@@ -115,7 +115,7 @@ impl Scores {
 pub(super) fn report(title: &str, files: &dyn Files) -> Result<Report, ReportError> {
     let scores = read_json::<Scores>(files, "scores.json")?;
     let graph = read_json::<GraphFile>(files, "graph.json")?;
-    let picture = graph.map(|graph| Picture {
+    let picture = graph.map(|graph| Figure {
         name: "agreement",
         title: format!("{title}: where students agree with the teacher"),
         subtitle: "subgraph of a test graph, first seed".to_owned(),
@@ -128,6 +128,6 @@ pub(super) fn report(title: &str, files: &dyn Files) -> Result<Report, ReportErr
     });
     Ok(Report {
         tables: scores.iter().map(Scores::table).collect(),
-        pictures: picture.into_iter().collect(),
+        figures: picture.into_iter().collect(),
     })
 }

@@ -2,7 +2,7 @@
 //! `all_reduce_perf`.
 
 use crate::driver::{Driver, DriverAction, DriverError, DriverEvent};
-use crate::job_file::training::{self, EXCHANGE_VALUES};
+use crate::job_file::training::{self, MAX_ALL_REDUCE_VALUES};
 use crate::kind::Kind;
 use crate::report::{Files, Report, ReportError, Table, json, read_json};
 use crate::step::{Gang, Sequence, only_result};
@@ -18,12 +18,12 @@ const SIZES: usize = 8;
 /// Bytes per megabyte.
 const MEGABYTE: f64 = 1e6;
 
-/// Gang kernel that times all-reduces: takes a [`SumCall`], returns [`Sums`].
-pub const SUM: KernelName = KernelName::new("benchmark.allreduce/1");
+/// Gang kernel that times all-reduces: takes a [`AllReduceCall`], returns [`AllReduceTimings`].
+pub const ALL_REDUCE: KernelName = KernelName::new("benchmark.allreduce/1");
 
-/// Argument of [`SUM`].
+/// Argument of [`ALL_REDUCE`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SumCall {
+pub struct AllReduceCall {
     /// Number of shards to reduce, a power of two, distributed evenly over the ranks.
     pub shards: u32,
     /// Number of `f32` values per shard.
@@ -34,7 +34,7 @@ pub struct SumCall {
 
 /// All-reduce timings for one message size.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Sums {
+pub struct AllReduceTimings {
     /// World size of the gang.
     pub ranks: u32,
     /// Number of hosts that the gang spanned.
@@ -55,17 +55,17 @@ struct Row {
 
 /// Driver of `benchmark.allreduce`, which runs one gang per message size.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct SumsDriver {
+pub struct AllReduceDriver {
     ranks: [u32; 2],
     /// Kernel arguments for each message size.
-    calls: Vec<SumCall>,
-    measured: Vec<Sums>,
+    calls: Vec<AllReduceCall>,
+    measured: Vec<AllReduceTimings>,
     gangs: Sequence,
 }
 
-impl SumsDriver {
+impl AllReduceDriver {
     fn rows(&self) -> Vec<Row> {
-        let row = |(call, sums): (&SumCall, &Sums)| {
+        let row = |(call, sums): (&AllReduceCall, &AllReduceTimings)| {
             let mut seconds = sums.seconds.clone();
             seconds.sort_by(f32::total_cmp);
             Row {
@@ -82,7 +82,7 @@ impl SumsDriver {
     }
 }
 
-impl Kind for SumsDriver {
+impl Kind for AllReduceDriver {
     const NAME: &'static str = "benchmark.allreduce";
     const VERSION: u16 = 1;
 
@@ -94,7 +94,7 @@ impl Kind for SumsDriver {
         let shards = ranks[1].next_power_of_two();
         let values = |megabytes: &f64| (megabytes * MEGABYTE / 4.0) as u32;
         let largest = sizes.iter().map(values).max().unwrap_or_default();
-        let most = EXCHANGE_VALUES / u64::from(shards);
+        let most = MAX_ALL_REDUCE_VALUES / u64::from(shards);
         if u64::from(largest) > most
             && let Some(field) = section.find("sizes_mb")
         {
@@ -102,10 +102,10 @@ impl Kind for SumsDriver {
                 "at most {} for this number of ranks",
                 most * 4 / MEGABYTE as u64
             );
-            section.wrong("sizes_mb", field, &expected);
+            section.invalid("sizes_mb", field, &expected);
         }
         section.finish();
-        let call = |megabytes| SumCall {
+        let call = |megabytes| AllReduceCall {
             shards,
             values: values(megabytes),
             iterations,
@@ -143,12 +143,12 @@ impl Kind for SumsDriver {
         };
         Ok(Report {
             tables: vec![table],
-            pictures: Vec::new(),
+            figures: Vec::new(),
         })
     }
 }
 
-impl Driver for SumsDriver {
+impl Driver for AllReduceDriver {
     fn stages(&self) -> Vec<String> {
         vec![STAGE.to_owned()]
     }
@@ -165,7 +165,7 @@ impl Driver for SumsDriver {
                         stage: STAGE,
                         title: "all-reduce",
                         ranks: self.ranks[0]..=self.ranks[1],
-                        kernel: SUM,
+                        kernel: ALL_REDUCE,
                         call,
                     },
                     Vec::new(),
@@ -217,7 +217,7 @@ mod tests {
                         assert_eq!(ranks, 2..=2);
                         gangs += 1;
                         let seconds = vec![0.5, 0.001 * gangs as f32, 0.0];
-                        let result = encode(&Sums {
+                        let result = encode(&AllReduceTimings {
                             ranks: 2,
                             hosts: 1,
                             seconds,
@@ -229,7 +229,7 @@ mod tests {
                 }
             }
         }
-        let report = SumsDriver::report("", &file.unwrap()).unwrap();
+        let report = AllReduceDriver::report("", &file.unwrap()).unwrap();
         assert_eq!(report.tables[0].rows[2][..4], ["100", "2", "1", "3.00"]);
         let large = text
             .replace("ranks = 2", "ranks = 64")

@@ -5,7 +5,7 @@ use evoring_protocol::bounded::bytes;
 use evoring_protocol::work::KernelName;
 use serde::{Deserialize, Serialize};
 
-/// Map kernel that runs a program: takes a [`RunCall`] and [`Item`]s, returns [`Answer`]s. Its
+/// Map kernel that runs a program: takes a [`RunCall`] and [`Item`]s, returns [`ProgramResult`]s. Its
 /// inputs are the working directory as a tar archive, then the item file; both are optional.
 pub const RUN: KernelName = KernelName::new("program.run/2");
 
@@ -21,10 +21,10 @@ pub enum Start {
     Once,
     /// Like [`Start::Once`], but pipelined, with each output line tagged by one of [`CALL_MARKS`].
     /// Used by the Python package's server.
-    Ahead,
+    Pipelined,
 }
 
-/// Tags of the output lines of a [`Start::Ahead`] program: value, error, start the call's timeout
+/// Tags of the output lines of a [`Start::Pipelined`] program: value, error, start the call's timeout
 /// clock, and suspend it during an import.
 pub const CALL_MARKS: [u8; 4] = *b"=!~?";
 
@@ -66,7 +66,7 @@ pub struct TrainCall {
     /// Whether the input is the archive of the working directory.
     pub has_folder: bool,
     /// Maximum world size.
-    pub most_ranks: u32,
+    pub max_ranks: u32,
 }
 
 /// Result of [`TRAIN`].
@@ -94,7 +94,7 @@ pub enum Item {
         #[serde(deserialize_with = "bytes::at_most::<_, { usize::MAX }>")]
         text: Vec<u8>,
         /// Early-stopping rule for the item.
-        watch: Watch,
+        watch: StopRule,
     },
 }
 
@@ -105,20 +105,20 @@ pub const INTERMEDIATE_VALUES: usize = 30;
 /// Early-stopping rule: an item stops once its best intermediate value so far is worse than the
 /// threshold for that step.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Watch {
+pub struct StopRule {
     /// Whether higher values are better.
-    pub is_max: bool,
+    pub maximize: bool,
     /// Whether the result includes the intermediate values.
-    pub is_told: bool,
+    pub report_values: bool,
     /// Threshold for each step, at most [`INTERMEDIATE_VALUES`]. Later steps never stop an item.
     pub limits: Vec<f32>,
 }
 
 /// Result of an item of [`RUN`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Answer {
+pub struct ProgramResult {
     /// Outcome of the item, which determines the meaning of `text`.
-    pub kind: AnswerKind,
+    pub kind: ProgramResultKind,
     /// JSON on one line.
     pub text: Text,
     /// Digest of the tar archive of the program's output files.
@@ -129,7 +129,7 @@ pub struct Answer {
 
 /// Outcome of running a program on an item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum AnswerKind {
+pub enum ProgramResultKind {
     /// The program returned a value.
     Value,
     /// The program reported an error for this item; it is not retried.
@@ -137,14 +137,14 @@ pub enum AnswerKind {
     /// The item timed out; the text states the limit.
     Timeout,
     /// The item was stopped early; the text is its last intermediate value.
-    EndedEarly,
+    StoppedEarly,
 }
 
 /// Result text, inline or stored in a blob.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Text {
     /// Inline text of at most [`TEXT_BYTES`].
-    Here(
+    Inline(
         #[serde(serialize_with = "bytes::serialize")]
         #[serde(deserialize_with = "bytes::at_most::<_, { usize::MAX }>")]
         Vec<u8>,

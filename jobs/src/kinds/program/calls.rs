@@ -1,7 +1,7 @@
 //! `map.calls`: a client submits calls while the job runs and receives the results as they
 //! complete.
 
-use super::call::{Answer, Item, Start};
+use super::call::{Item, ProgramResult, Start};
 use super::job_file::ProgramSection;
 use crate::calls::{decode, encode};
 use crate::conversation::Conversation;
@@ -20,7 +20,7 @@ const STAGE: &str = "calls";
 
 /// A client message to a `map.calls` job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Telling {
+pub struct CallRequest {
     /// Sequence number, starting at 1. Duplicates are ignored.
     pub number: u64,
     /// Number of responses that the client acknowledges.
@@ -87,8 +87,8 @@ pub struct CallsDriver {
     conversation: Conversation,
     batches: BTreeMap<DemandId, Batch>,
     /// Number of calls received.
-    asked: u64,
-    answered: u64,
+    submitted: u64,
+    completed: u64,
     is_last: bool,
     is_over: bool,
 }
@@ -103,8 +103,8 @@ impl CallsDriver {
         if count > MAP_ITEMS as u32 {
             return Err(error(format!("{count} calls, at most {MAP_ITEMS} at once")));
         }
-        let first = self.asked;
-        self.asked += u64::from(count);
+        let first = self.submitted;
+        self.submitted += u64::from(count);
         let items = match calls {
             Calls::Texts(texts) => {
                 let items = texts.iter().map(|text| encode(&Item::Text(text.clone())));
@@ -123,7 +123,7 @@ impl CallsDriver {
                 return Ok(vec![DriverAction::Extend { demand, items }]);
             }
             batch.grows = false;
-            actions.extend(self.close_answered(demand)?);
+            actions.extend(self.close_if_done(demand)?);
         }
         let input = match calls {
             Calls::Texts(_) => None,
@@ -147,7 +147,7 @@ impl CallsDriver {
     }
 
     /// Closes a map that has no unfinished items and accepts no more.
-    fn close_answered(&mut self, demand: DemandId) -> Result<Option<DriverAction>, DriverError> {
+    fn close_if_done(&mut self, demand: DemandId) -> Result<Option<DriverAction>, DriverError> {
         let is_done = |batch: &Batch| batch.open == 0 && !batch.grows;
         if !self.batches.get(&demand).is_some_and(is_done) {
             return Ok(None);
@@ -157,7 +157,7 @@ impl CallsDriver {
         Ok(Some(DriverAction::Close { demand }))
     }
 
-    fn give_up(&mut self, calls: &[u64]) -> Result<Vec<DriverAction>, DriverError> {
+    fn cancel(&mut self, calls: &[u64]) -> Result<Vec<DriverAction>, DriverError> {
         let mut items: BTreeMap<DemandId, Vec<ItemIndex>> = BTreeMap::new();
         for &number in calls {
             let holds = |batch: &Batch| {
@@ -171,17 +171,17 @@ impl CallsDriver {
         }
         let actions = items.into_iter();
         Ok(actions
-            .map(|(demand, items)| DriverAction::GiveUp { demand, items })
+            .map(|(demand, items)| DriverAction::Cancel { demand, items })
             .collect())
     }
 
-    fn on_told(&mut self, message: &[u8]) -> Result<Vec<DriverAction>, DriverError> {
-        let telling: Telling = decode(message).map_err(|reason| error(reason.to_string()))?;
-        if !self.conversation.hear(telling.number, telling.read) {
+    fn on_client_message(&mut self, message: &[u8]) -> Result<Vec<DriverAction>, DriverError> {
+        let telling: CallRequest = decode(message).map_err(|reason| error(reason.to_string()))?;
+        if !self.conversation.receive(telling.number, telling.read) {
             return Ok(Vec::new());
         }
         let mut actions = self.add(&telling.calls)?;
-        actions.extend(self.give_up(&telling.cancelled)?);
+        actions.extend(self.cancel(&telling.cancelled)?);
         self.is_last |= telling.is_last;
         actions.extend(self.finish());
         Ok(actions)
@@ -195,7 +195,7 @@ impl CallsDriver {
         let unknown = || error(format!("unknown demand {demand}"));
         let batch = self.batches.get_mut(&demand).ok_or_else(unknown)?;
         batch.open = batch.open.saturating_sub(results.len() as u32);
-        self.answered += results.len() as u64;
+        self.completed += results.len() as u64;
         // Canceled calls have no outcome.
         let heard = results.iter().filter(|(_, outcome)| !outcome.is_empty());
         let (calls, outcomes) = heard
@@ -203,9 +203,9 @@ impl CallsDriver {
             .unzip();
         let reply = Reply { calls, outcomes };
         if !reply.calls.is_empty() {
-            self.conversation.say(encode(&reply));
+            self.conversation.respond(encode(&reply));
         }
-        let mut actions = Vec::from_iter(self.close_answered(demand)?);
+        let mut actions = Vec::from_iter(self.close_if_done(demand)?);
         actions.extend(self.finish());
         Ok(actions)
     }
@@ -213,7 +213,7 @@ impl CallsDriver {
     /// Finishes the job once the last message has arrived and all calls are complete and
     /// acknowledged.
     fn finish(&mut self) -> Vec<DriverAction> {
-        let is_done = self.answered == self.asked && self.conversation.is_read();
+        let is_done = self.completed == self.submitted && self.conversation.is_acknowledged();
         if !self.is_last || !is_done {
             return Vec::new();
         }
@@ -224,7 +224,7 @@ impl CallsDriver {
             .collect();
         actions.push(DriverAction::StageFinished(STAGE.to_owned()));
         actions.push(DriverAction::Finish {
-            metrics: vec![("calls".to_owned(), self.asked as f64)],
+            metrics: vec![("calls".to_owned(), self.submitted as f64)],
         });
         actions
     }
@@ -237,12 +237,12 @@ impl Kind for CallsDriver {
 
     fn read(file: &mut Section<'_>, _: &str) -> Option<Self> {
         Some(Self {
-            program: ProgramSection::read(file, &[("ahead", Start::Ahead)])?,
+            program: ProgramSection::read(file, &[("ahead", Start::Pipelined)])?,
             demands: Demands::default(),
             conversation: Conversation::default(),
             batches: BTreeMap::new(),
-            asked: 0,
-            answered: 0,
+            submitted: 0,
+            completed: 0,
             is_last: false,
             is_over: false,
         })
@@ -260,14 +260,14 @@ impl Driver for CallsDriver {
 
     // Results are not sanitized: Python's calls may return `NaN`, which is not JSON.
     fn result_status(&self, result: &[u8]) -> ResultStatus {
-        Answer::status_of(result)
+        ProgramResult::status_of(result)
     }
 
     fn on(&mut self, event: &DriverEvent) -> Result<Vec<DriverAction>, DriverError> {
         match event {
             _ if self.is_over => Ok(Vec::new()),
             DriverEvent::Start => Ok(vec![DriverAction::StageStarted(STAGE.to_owned())]),
-            DriverEvent::Told(message) => self.on_told(message),
+            DriverEvent::ClientMessage(message) => self.on_client_message(message),
             DriverEvent::Results { demand, results } => self.on_results(*demand, results),
             DriverEvent::DemandFailed { demand, error } => {
                 self.is_over = true;

@@ -27,7 +27,7 @@ impl Items {
                 if found.is_none() {
                     let expected =
                         format!("\"FIRST-LAST\" with 1 to {MAP_ITEMS} whole numbers, as \"1-100\"");
-                    section.wrong("array", field, &expected);
+                    section.invalid("array", field, &expected);
                 }
                 found
             }
@@ -38,7 +38,7 @@ impl Items {
                     let expected = format!(
                         "a file with 1 to {MAP_ITEMS} lines, which `evoring` uploads as blob:DIGEST:LINES"
                     );
-                    section.wrong("each", field, &expected);
+                    section.invalid("each", field, &expected);
                 }
                 found
             }

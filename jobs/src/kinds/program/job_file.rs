@@ -115,7 +115,7 @@ fn command(section: &mut Section<'_>) -> Option<Vec<String>> {
             && texts.iter().all(|text| is_valid(text))
     });
     if texts.is_none() {
-        section.wrong("command", field, &expected);
+        section.invalid("command", field, &expected);
     }
     texts
 }
@@ -139,7 +139,7 @@ fn environment(section: &mut Section<'_>) -> Option<Vec<(String, String)>> {
     });
     if variables.is_none() {
         let expected = format!("{{ NAME = \"VALUE\" }}, at most {VARIABLES} variables");
-        section.wrong("env", field, &expected);
+        section.invalid("env", field, &expected);
     }
     variables
 }
@@ -153,7 +153,7 @@ fn folder(section: &mut Section<'_>) -> Option<Option<Digest>> {
     if digest.is_none() {
         section.declare_input("workdir", field, InputKind::Workdir);
         let expected = "a directory, which `evoring` uploads as blob:DIGEST";
-        section.wrong("workdir", field, expected);
+        section.invalid("workdir", field, expected);
     }
     digest.map(Some)
 }

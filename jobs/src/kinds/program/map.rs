@@ -1,9 +1,9 @@
 //! `map.command`: one program, many items.
 
-use super::call::{Answer, AnswerKind, Start};
+use super::call::{ProgramResult, ProgramResultKind, Start};
 use super::items::Items;
 use super::job_file::ProgramSection;
-use super::pieces::Pieces;
+use super::pieces::ResultWriter;
 use crate::driver::{
     Driver, DriverAction, DriverError, DriverEvent, ResultStatus, UncheckedResult,
 };
@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 const STAGE: &str = "run";
 /// Maximum number of items in flight: enough to keep all slots busy, few enough to keep Raft
 /// snapshots small.
-const AHEAD: u32 = 1 << 16;
+const MAX_IN_FLIGHT: u32 = 1 << 16;
 /// The job fails once this many items have failed without any success.
 pub(super) const FIRST_FAILURES: u32 = 20;
 
@@ -30,13 +30,13 @@ pub struct MapDriver {
     items: Items,
     demands: Demands,
     /// Number of items submitted to the map.
-    given: u32,
+    submitted: u32,
     /// Number of completed items, including failures.
-    answered: u32,
+    completed: u32,
     failed: u32,
     /// Error message of the first failed item.
     first_failure: String,
-    pieces: Pieces,
+    pieces: ResultWriter,
     is_over: bool,
 }
 
@@ -52,8 +52,8 @@ struct ResultFile {
 
 impl MapDriver {
     fn start(&mut self) -> Vec<DriverAction> {
-        self.given = self.items.count().min(AHEAD);
-        let items = self.items.range(0..self.given);
+        self.submitted = self.items.count().min(MAX_IN_FLIGHT);
+        let items = self.items.range(0..self.submitted);
         let what = self.program.open_map(items, self.items.input());
         let mut step = Step {
             actions: Vec::new(),
@@ -66,14 +66,14 @@ impl MapDriver {
     }
 
     /// Records the result of an item.
-    fn note(
+    fn record(
         &mut self,
         index: ItemIndex,
         bytes: &[u8],
     ) -> Result<Option<DriverAction>, DriverError> {
-        let said = Answer::read(bytes)?;
-        self.answered += 1;
-        self.failed += u32::from(said.kind != AnswerKind::Value);
+        let said = ProgramResult::read(bytes)?;
+        self.completed += 1;
+        self.failed += u32::from(said.kind != ProgramResultKind::Value);
         if self.first_failure.is_empty() {
             self.first_failure = said.failure().unwrap_or_default();
         }
@@ -88,13 +88,13 @@ impl MapDriver {
         let mut actions = Vec::new();
         let total = self.items.count();
         let hundredth = |answered: u32| u64::from(answered) * 100 / u64::from(total);
-        let before = hundredth(self.answered);
+        let before = hundredth(self.completed);
         for (index, bytes) in results {
-            actions.extend(self.note(*index, bytes)?);
+            actions.extend(self.record(*index, bytes)?);
         }
-        if hundredth(self.answered) > before {
+        if hundredth(self.completed) > before {
             let progress = Progress {
-                done: self.answered.into(),
+                done: self.completed.into(),
                 total: total.into(),
                 values: vec![("failed".to_owned(), self.failed.into())],
             };
@@ -102,8 +102,8 @@ impl MapDriver {
             actions.push(DriverAction::Progress { title, progress });
         }
         let never_succeeds =
-            self.failed == self.answered && self.failed >= FIRST_FAILURES.min(total);
-        if never_succeeds || self.answered == total {
+            self.failed == self.completed && self.failed >= FIRST_FAILURES.min(total);
+        if never_succeeds || self.completed == total {
             self.demands.close(demand)?;
             self.is_over = true;
             actions.push(DriverAction::Close { demand });
@@ -114,12 +114,12 @@ impl MapDriver {
                 self.failed, self.first_failure
             );
             actions.push(DriverAction::Fail { error });
-        } else if self.answered == total {
+        } else if self.completed == total {
             actions.extend(self.finish());
-        } else if self.given < total && self.given - self.answered < AHEAD / 2 {
-            let end = total.min(self.answered + AHEAD);
-            let items = self.items.range(self.given..end);
-            self.given = end;
+        } else if self.submitted < total && self.submitted - self.completed < MAX_IN_FLIGHT / 2 {
+            let end = total.min(self.completed + MAX_IN_FLIGHT);
+            let items = self.items.range(self.submitted..end);
+            self.submitted = end;
             actions.push(DriverAction::Extend { demand, items });
         }
         Ok(actions)
@@ -129,7 +129,7 @@ impl MapDriver {
     fn retract(&mut self, demand: DemandId, results: &[UncheckedResult]) -> Vec<DriverAction> {
         let (mut actions, mut items) = (Vec::new(), Vec::new());
         for &UncheckedResult { index, is_failure } in results {
-            self.answered -= 1;
+            self.completed -= 1;
             self.failed = self.failed.saturating_sub(is_failure.into());
             actions.extend(self.pieces.retract(self.items.name(index.0)));
             items.push((index, self.items.item(index.0)));
@@ -143,7 +143,7 @@ impl MapDriver {
 
     fn finish(&mut self) -> Vec<DriverAction> {
         let metrics = vec![
-            ("items".to_owned(), f64::from(self.answered)),
+            ("items".to_owned(), f64::from(self.completed)),
             ("failed".to_owned(), f64::from(self.failed)),
         ];
         let file = ResultFile {
@@ -152,7 +152,7 @@ impl MapDriver {
             command: self.program.program.command.clone(),
             first_failure: (self.failed > 0).then(|| self.first_failure.clone()),
         };
-        let mut actions = Vec::from_iter(self.pieces.last());
+        let mut actions = Vec::from_iter(self.pieces.flush());
         actions.push(DriverAction::Store {
             name: "result.json".to_owned(),
             bytes: json(&file),
@@ -176,11 +176,11 @@ impl Kind for MapDriver {
             program: program?,
             items: items?,
             demands: Demands::default(),
-            given: 0,
-            answered: 0,
+            submitted: 0,
+            completed: 0,
             failed: 0,
             first_failure: String::new(),
-            pieces: Pieces::default(),
+            pieces: ResultWriter::default(),
             is_over: false,
         })
     }
@@ -206,7 +206,7 @@ impl Kind for MapDriver {
         };
         Ok(Report {
             tables: vec![table],
-            pictures: Vec::new(),
+            figures: Vec::new(),
         })
     }
 }
@@ -217,11 +217,11 @@ impl Driver for MapDriver {
     }
 
     fn sanitize_result(&self, result: Vec<u8>) -> Vec<u8> {
-        Answer::well_formed(result)
+        ProgramResult::well_formed(result)
     }
 
     fn result_status(&self, result: &[u8]) -> ResultStatus {
-        Answer::status_of(result)
+        ProgramResult::status_of(result)
     }
 
     fn on(&mut self, event: &DriverEvent) -> Result<Vec<DriverAction>, DriverError> {
@@ -266,7 +266,7 @@ mod tests {
                         let end = given + items.len() as u32;
                         waiting.extend(given..end);
                         given = end;
-                        assert!(waiting.len() <= AHEAD as usize);
+                        assert!(waiting.len() <= MAX_IN_FLIGHT as usize);
                     }
                     other => said.push(other),
                 }
@@ -292,9 +292,9 @@ mod tests {
     }
 
     fn value(text: String) -> ProgramOutcome {
-        ProgramOutcome::Answered(encode(&Answer {
-            kind: AnswerKind::Value,
-            text: Text::Here(text.into_bytes()),
+        ProgramOutcome::Completed(encode(&ProgramResult {
+            kind: ProgramResultKind::Value,
+            text: Text::Inline(text.into_bytes()),
             files: None,
             intermediate: Vec::new(),
         }))

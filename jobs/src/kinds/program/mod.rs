@@ -16,10 +16,10 @@ mod search;
 mod train;
 
 pub use call::{
-    Answer, AnswerKind, CALL_MARKS, INTERMEDIATE_VALUES, Item, Program, RUN, RunCall, Start,
-    TEXT_BYTES, TRAIN, Text, TrainCall, TrainResult, Watch,
+    CALL_MARKS, INTERMEDIATE_VALUES, Item, Program, ProgramResult, ProgramResultKind, RUN, RunCall,
+    Start, StopRule, TEXT_BYTES, TRAIN, Text, TrainCall, TrainResult,
 };
-pub use calls::{Calls, CallsDriver, Reply, Telling};
+pub use calls::{CallRequest, Calls, CallsDriver, Reply};
 pub use job_file::NO_NETWORK;
 pub use map::MapDriver;
 pub use search::SearchDriver;

@@ -1,7 +1,7 @@
 //! Writes results as JSON Lines, in chunks while the job runs, since there may be a million of
 //! them.
 
-use super::call::{Answer, AnswerKind, Text};
+use super::call::{ProgramResult, ProgramResultKind, Text};
 use crate::calls::encode;
 use crate::driver::{DriverAction, DriverError, ProgramOutcome, ResultStatus};
 use crate::step::result;
@@ -16,14 +16,14 @@ const DOUBLED: u32 = 128;
 
 /// Buffer of result lines not yet stored.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-pub(super) struct Pieces {
+pub(super) struct ResultWriter {
     #[serde(serialize_with = "bytes::serialize")]
     #[serde(deserialize_with = "bytes::at_most::<_, { usize::MAX }>")]
     lines: Vec<u8>,
     stored: u32,
 }
 
-impl Answer {
+impl ProgramResult {
     /// Error message for a result rejected by [`Self::json_line`].
     pub const MALFORMED: &str = "the worker's result is not one line of JSON";
 
@@ -36,16 +36,18 @@ impl Answer {
     }
 
     /// Decodes the kind of a serialized result; returns `None` if it is malformed.
-    fn kind_of(bytes: &[u8]) -> Option<AnswerKind> {
+    fn kind_of(bytes: &[u8]) -> Option<ProgramResultKind> {
         Some(result::<Self>("answer", bytes).ok()?.kind)
     }
 
     /// Classifies a worker's result; one that does not decode is a failure.
     pub(super) fn status_of(bytes: &[u8]) -> ResultStatus {
         match Self::kind_of(bytes) {
-            Some(AnswerKind::Value) => ResultStatus::Value,
-            Some(AnswerKind::Timeout) => ResultStatus::Timeout,
-            Some(AnswerKind::Error | AnswerKind::EndedEarly) | None => ResultStatus::Failure,
+            Some(ProgramResultKind::Value) => ResultStatus::Value,
+            Some(ProgramResultKind::Timeout) => ResultStatus::Timeout,
+            Some(ProgramResultKind::Error | ProgramResultKind::StoppedEarly) | None => {
+                ResultStatus::Failure
+            }
         }
     }
 
@@ -54,7 +56,7 @@ impl Answer {
     pub(super) fn well_formed(bytes: Vec<u8>) -> Vec<u8> {
         match result::<Self>("answer", &bytes).map(|answer| answer.text) {
             Ok(Text::Stored { .. }) => bytes,
-            Ok(Text::Here(text)) if Self::json_line(&text).is_some() => bytes,
+            Ok(Text::Inline(text)) if Self::json_line(&text).is_some() => bytes,
             _ => encode(&Self::failed(Self::MALFORMED)),
         }
     }
@@ -62,7 +64,7 @@ impl Answer {
     /// Decodes the outcome of an item.
     pub(super) fn read(bytes: &[u8]) -> Result<Self, DriverError> {
         match result("outcome", bytes)? {
-            ProgramOutcome::Answered(bytes) => result("answer", &bytes),
+            ProgramOutcome::Completed(bytes) => result("answer", &bytes),
             ProgramOutcome::Failed(message) => Ok(Self::failed(&message)),
         }
     }
@@ -70,9 +72,9 @@ impl Answer {
     /// Creates an error result with `message`.
     pub(super) fn failed(message: &str) -> Self {
         Self {
-            kind: AnswerKind::Error,
+            kind: ProgramResultKind::Error,
             // Serializing a string cannot fail.
-            text: Text::Here(serde_json::to_vec(message).unwrap_or_default()),
+            text: Text::Inline(serde_json::to_vec(message).unwrap_or_default()),
             files: None,
             intermediate: Vec::new(),
         }
@@ -81,7 +83,7 @@ impl Answer {
     /// Returns the error message of a failed item, if it is stored inline.
     pub(super) fn failure(&self) -> Option<String> {
         match &self.text {
-            Text::Here(text) if self.kind != AnswerKind::Value => {
+            Text::Inline(text) if self.kind != ProgramResultKind::Value => {
                 let message: Result<String, _> = serde_json::from_slice(text);
                 Some(message.unwrap_or_else(|_| String::from_utf8_lossy(text).into_owned()))
             }
@@ -90,19 +92,24 @@ impl Answer {
     }
 }
 
-impl Pieces {
+impl ResultWriter {
     /// Appends a line with `item`, the extra fields `more`, and one of `value`, `error`,
     /// `stopped_early` or `stored`. Returns a store action if the chunk is full.
-    pub(super) fn add(&mut self, item: i64, more: &str, said: &Answer) -> Option<DriverAction> {
+    pub(super) fn add(
+        &mut self,
+        item: i64,
+        more: &str,
+        said: &ProgramResult,
+    ) -> Option<DriverAction> {
         let field = match said.kind {
-            AnswerKind::Value => "value",
-            AnswerKind::Error | AnswerKind::Timeout => "error",
-            AnswerKind::EndedEarly => "stopped_early",
+            ProgramResultKind::Value => "value",
+            ProgramResultKind::Error | ProgramResultKind::Timeout => "error",
+            ProgramResultKind::StoppedEarly => "stopped_early",
         };
         let lines = &mut self.lines;
         lines.extend_from_slice(format!("{{\"item\":{item},{more}").as_bytes());
         match &said.text {
-            Text::Here(text) => {
+            Text::Inline(text) => {
                 lines.extend_from_slice(format!("\"{field}\":").as_bytes());
                 lines.extend_from_slice(text);
             }
@@ -132,7 +139,7 @@ impl Pieces {
     }
 
     /// Returns a store action for the remaining lines, if any.
-    pub(super) fn last(&mut self) -> Option<DriverAction> {
+    pub(super) fn flush(&mut self) -> Option<DriverAction> {
         (!self.lines.is_empty()).then(|| self.store())
     }
 
@@ -152,14 +159,14 @@ mod tests {
     #[test]
     fn answers_stay_in_their_field() {
         let kind = |text: &str| {
-            let answer = Answer {
-                kind: AnswerKind::Value,
-                text: Text::Here(text.into()),
-                ..Answer::failed("")
+            let answer = ProgramResult {
+                kind: ProgramResultKind::Value,
+                text: Text::Inline(text.into()),
+                ..ProgramResult::failed("")
             };
-            Answer::kind_of(&Answer::well_formed(encode(&answer)))
+            ProgramResult::kind_of(&ProgramResult::well_formed(encode(&answer)))
         };
-        assert_eq!(kind(r#"[1, "a\n"]"#), Some(AnswerKind::Value));
+        assert_eq!(kind(r#"[1, "a\n"]"#), Some(ProgramResultKind::Value));
         for text in [
             "0}\n{\"item\":7,\"value\":6",
             "0,\"retracted\":true",
@@ -167,7 +174,7 @@ mod tests {
             "[\r{\"item\":7,\"value\":6}\r]",
             "",
         ] {
-            assert_eq!(kind(text), Some(AnswerKind::Error), "{text}");
+            assert_eq!(kind(text), Some(ProgramResultKind::Error), "{text}");
         }
     }
 }

@@ -44,7 +44,7 @@ impl Kind for TrainDriver {
             call: TrainCall {
                 program: section.program,
                 has_folder: section.folder.is_some(),
-                most_ranks: ranks[1],
+                max_ranks: ranks[1],
             },
             folder: section.folder,
             ranks,

@@ -15,14 +15,14 @@ const MISSES: u64 = 32;
 /// Sampling ranges for per-layer width ratios. Only relative values matter, since allocations are
 /// scaled to the budget.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct Shares {
+pub struct WidthRatios {
     /// Range for convolutions.
     pub conv: [f64; 2],
     /// Range for dense layers.
     pub dense: [f64; 2],
 }
 
-impl Shares {
+impl WidthRatios {
     /// Equal ranges for all layers.
     pub const EVEN: Self = Self {
         conv: [0.1, 1.0],
@@ -35,7 +35,7 @@ impl Shares {
 pub fn allocations(
     job: &PruneJob,
     purpose: Purpose,
-    shares: &Shares,
+    shares: &WidthRatios,
     budget: u64,
     count: u32,
 ) -> Vec<Vec<u32>> {
@@ -149,7 +149,7 @@ mod tests {
         driver
             .downcast::<PruneKind>()
             .unwrap()
-            .as_cut()
+            .one_shot()
             .unwrap()
             .job()
             .clone()
@@ -162,7 +162,7 @@ mod tests {
         let job = lenet();
         let budget = job.parameter_budget();
         let formula = job.network.size_formula();
-        let all = allocations(&job, Purpose::Allocation, &Shares::EVEN, budget, 60);
+        let all = allocations(&job, Purpose::Allocation, &WidthRatios::EVEN, budget, 60);
         assert_eq!(all.len(), 60);
         for widths in &all {
             assert!(formula.parameters(widths) <= budget);
@@ -186,7 +186,7 @@ mod tests {
             );
         }
         assert_eq!(
-            allocations(&job, Purpose::Allocation, &Shares::EVEN, budget, 60),
+            allocations(&job, Purpose::Allocation, &WidthRatios::EVEN, budget, 60),
             all
         );
     }
@@ -195,7 +195,7 @@ mod tests {
     #[test]
     fn shares_are_those_of_the_kind_of_layer() {
         let job = lenet();
-        let shares = Shares {
+        let shares = WidthRatios {
             conv: [0.5, 1.0],
             dense: [0.05, 0.3],
         };
@@ -215,7 +215,7 @@ mod tests {
         let formula = job.network.size_formula();
         let smallest = formula.parameters(&[1, 1, 1]);
         for budget in [smallest, smallest + 1, 5_000, 431_079, 431_080, u64::MAX] {
-            let all = allocations(&job, Purpose::Allocation, &Shares::EVEN, budget, 4);
+            let all = allocations(&job, Purpose::Allocation, &WidthRatios::EVEN, budget, 4);
             assert!(
                 !all.is_empty()
                     && all
@@ -224,11 +224,11 @@ mod tests {
             );
         }
         assert_eq!(
-            allocations(&job, Purpose::Allocation, &Shares::EVEN, smallest, 4),
+            allocations(&job, Purpose::Allocation, &WidthRatios::EVEN, smallest, 4),
             [[1, 1, 1]]
         );
         assert_eq!(
-            allocations(&job, Purpose::Allocation, &Shares::EVEN, u64::MAX, 4),
+            allocations(&job, Purpose::Allocation, &WidthRatios::EVEN, u64::MAX, 4),
             [[20, 50, 500]]
         );
     }

@@ -69,14 +69,14 @@ pub struct TuneItem {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TuneResult {
     /// Score on each requested split.
-    pub scores: Vec<Tuned>,
+    pub scores: Vec<TunedScore>,
     /// The trained weights, if they are kept.
     pub weights: Option<Digest>,
 }
 
 /// Accuracy and loss of a fine-tuned network.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct Tuned {
+pub struct TunedScore {
     /// Classification accuracy.
     pub score: Score,
     /// Mean cross-entropy; infinite if the training diverged.

@@ -1,7 +1,7 @@
 //! Baselines at the evolved network's size: L1-norm pruning and random search, selected by the same
 //! procedure.
 
-use super::allocation::{Shares, allocations, random_of_widths};
+use super::allocation::{WidthRatios, allocations, random_of_widths};
 use super::calls::EVALUATE;
 use super::job::PruneJob;
 use super::scores::scores;
@@ -9,7 +9,7 @@ use super::shortlist::{Candidate, Shortlist, winner};
 use crate::calls::Score;
 use crate::data::Part;
 use crate::driver::DriverError;
-use crate::evolution::{Chromosome, Start, strongest};
+use crate::evolution::{Chromosome, PopulationInit, strongest};
 use crate::random::Purpose;
 use crate::step::{Step, error, map};
 use evoring_protocol::{DemandId, Digest};
@@ -28,7 +28,7 @@ pub(super) struct Winner {
 
 /// A selected baseline.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct Rival {
+pub(super) struct SelectedBaseline {
     pub(super) genome: Chromosome,
     /// Validation score; `None` if no selection took place.
     pub(super) selection: Option<Score>,
@@ -63,15 +63,15 @@ enum Track {
         genomes: Vec<Chromosome>,
     },
     /// Selection is complete.
-    Chosen(Rival),
+    Chosen(SelectedBaseline),
 }
 
 /// Returns the L1-norm baseline's candidate widths: uniform-range allocations, plus as many from
 /// the search's own initial distribution if it uses `L1Target`.
-fn rival_allocations(job: &PruneJob, budget: u64) -> Vec<Vec<u32>> {
+fn baseline_allocations(job: &PruneJob, budget: u64) -> Vec<Vec<u32>> {
     let count = job.baselines.l1_allocations;
-    let mut all = allocations(job, Purpose::Allocation, &Shares::EVEN, budget, count);
-    if job.search.breeding.init == Start::L1Target {
+    let mut all = allocations(job, Purpose::Allocation, &WidthRatios::EVEN, budget, count);
+    if job.search.breeding.init == PopulationInit::L1Target {
         let shares = &job.search.width_ratios;
         let of_start = allocations(job, Purpose::FirstGeneration, shares, budget, count);
         let new: Vec<Vec<u32>> = of_start
@@ -87,7 +87,7 @@ impl Comparison {
     /// Starts both searches.
     pub(super) fn start(
         job: &PruneJob,
-        base: &Base,
+        base: &BaseModel,
         best: &Winner,
         different: u64,
         step: &mut Step<'_>,
@@ -102,7 +102,7 @@ impl Comparison {
         };
         if job.baselines.l1_allocations > 0 {
             let layers = job.layers();
-            let genomes = rival_allocations(job, budget)
+            let genomes = baseline_allocations(job, budget)
                 .iter()
                 .map(|widths| strongest(&layers, &base.l1, widths))
                 .collect();
@@ -121,7 +121,13 @@ impl Comparison {
     }
 
     /// Generates and evaluates the next batch of random chromosomes.
-    fn draw(&mut self, job: &PruneJob, base: &Base, best: &Winner, step: &mut Step<'_>) -> Track {
+    fn draw(
+        &mut self,
+        job: &PruneJob,
+        base: &BaseModel,
+        best: &Winner,
+        step: &mut Step<'_>,
+    ) -> Track {
         let (layers, widths) = (job.layers(), job.network.widths(&best.candidate.genome));
         let at_once = (RANDOM_GENES / u64::from(job.network.genes().max(1))).max(1);
         let end = self.wanted.min(self.made + at_once);
@@ -138,7 +144,7 @@ impl Comparison {
     pub(super) fn enter(
         &mut self,
         job: &PruneJob,
-        base: &Base,
+        base: &BaseModel,
         best: &Winner,
         (demand, results): (DemandId, &[Vec<u8>]),
         step: &mut Step<'_>,
@@ -163,7 +169,7 @@ impl Comparison {
                 let Track::Chosen(rival) = choose(job, "random search", genomes, results)? else {
                     return Ok(());
                 };
-                self.random = Track::Chosen(Rival {
+                self.random = Track::Chosen(SelectedBaseline {
                     candidates: self.made,
                     ..rival
                 });
@@ -193,7 +199,7 @@ impl Comparison {
     fn on_random(
         &mut self,
         job: &PruneJob,
-        base: &Base,
+        base: &BaseModel,
         best: &Winner,
         (genomes, scores): (&[Chromosome], &[Score]),
         step: &mut Step<'_>,
@@ -201,7 +207,7 @@ impl Comparison {
         let parameters = best.candidate.parameters;
         let rule = job.fitness_rule();
         for (genome, score) in genomes.iter().zip(scores) {
-            self.shortlist.enter(Candidate {
+            self.shortlist.insert(Candidate {
                 genome: genome.clone(),
                 parameters,
                 score: *score,
@@ -224,7 +230,7 @@ impl Comparison {
     }
 
     /// Best L1-norm pruning and best random chromosome, once both are chosen or switched off.
-    pub(super) fn chosen(&self) -> Option<[Option<Rival>; 2]> {
+    pub(super) fn chosen(&self) -> Option<[Option<SelectedBaseline>; 2]> {
         let chosen = |track: &Track| match track {
             Track::Off => Some(None),
             Track::Chosen(rival) => Some(Some(rival.clone())),
@@ -236,7 +242,7 @@ impl Comparison {
 
 /// Trained unpruned network and its filter ranking.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct Base {
+pub(super) struct BaseModel {
     /// Weights of the full net.
     pub(super) full: Digest,
     /// Filters of each prunable layer, largest L1 norm first.
@@ -246,7 +252,7 @@ pub(super) struct Base {
 /// Evaluates chromosomes on a part of the data.
 pub(super) fn evaluate(
     job: &PruneJob,
-    base: &Base,
+    base: &BaseModel,
     part: Part,
     genomes: Vec<Chromosome>,
     title: String,
@@ -263,7 +269,7 @@ pub(super) fn evaluate(
 
 fn select(
     job: &PruneJob,
-    base: &Base,
+    base: &BaseModel,
     genomes: Vec<Chromosome>,
     title: &str,
     step: &mut Step<'_>,
@@ -291,7 +297,7 @@ fn choose(
     let place =
         winner(&candidates, &scores).ok_or_else(|| error(format!("{what}: no candidates")))?;
     let genome = genomes[place].clone();
-    Ok(Track::Chosen(Rival {
+    Ok(Track::Chosen(SelectedBaseline {
         genome,
         selection: Some(scores[place]),
         candidates: genomes.len() as u64,

@@ -1,18 +1,18 @@
 //! Driver of one-shot evolutionary pruning.
 
 use super::calls::{EVALUATE, RANK, RankCall};
-use super::comparison::{Base, Comparison, Rival, Winner, evaluate};
+use super::comparison::{BaseModel, Comparison, SelectedBaseline, Winner, evaluate};
 use super::job::PruneJob;
 use super::ranking::{l1_order, rank_items};
 use super::results::{self, Findings};
 use super::scores::scores;
 use super::search::{Counts, SearchState};
 use super::shortlist::{Candidate, winner};
-use super::tuning::{self, Contestant, Role, Row};
+use super::tuning::{self, FineTuneRun, Role, Row};
 use crate::calls::{
     EVALUATE_CLASSIFY, EvaluateCall, EvaluateResult, TRAIN_CLASSIFY, TrainResult, encode,
 };
-use crate::data::{LeftOut, Part};
+use crate::data::{InferredSettings, Part};
 use crate::driver::{Demand, Driver, DriverAction, DriverError, DriverEvent, ItemRule};
 use crate::evolution::{Chromosome, strongest};
 use crate::network::model_file;
@@ -27,7 +27,7 @@ const STAGES: [&str; 4] = ["train", "search", "finetune", "evaluate"];
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct PruneDriver {
     job: PruneJob,
-    left_out: LeftOut,
+    left_out: InferredSettings,
     demands: Demands,
     phase: Phase,
 }
@@ -41,31 +41,31 @@ enum Phase {
         full: TrainResult,
     },
     Search {
-        base: Base,
+        base: BaseModel,
         trained: TrainResult,
         search: SearchState,
     },
     Select {
-        found: Found,
+        found: SearchOutcome,
         finalists: Vec<Candidate>,
         is_budget_met: bool,
     },
     Compare {
-        found: Found,
+        found: SearchOutcome,
         winner: Winner,
         comparison: Comparison,
     },
     FineTune {
-        found: Found,
+        found: SearchOutcome,
         winner: Winner,
-        rivals: [Option<Rival>; 2],
-        contestants: Vec<Contestant>,
+        rivals: [Option<SelectedBaseline>; 2],
+        contestants: Vec<FineTuneRun>,
     },
     Evaluate {
-        found: Found,
+        found: SearchOutcome,
         winner: Winner,
-        rivals: [Option<Rival>; 2],
-        contestants: Vec<Contestant>,
+        rivals: [Option<SelectedBaseline>; 2],
+        contestants: Vec<FineTuneRun>,
         rows: Vec<Row>,
     },
     End,
@@ -73,14 +73,14 @@ enum Phase {
 
 /// State carried forward from the search.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct Found {
-    pub(super) base: Base,
+pub(super) struct SearchOutcome {
+    pub(super) base: BaseModel,
     pub(super) trained: TrainResult,
     pub(super) counts: Counts,
 }
 
 /// Results of a map.
-struct Answers<'a> {
+struct MapResults<'a> {
     demand: DemandId,
     results: &'a [Vec<u8>],
     evaluated: u32,
@@ -89,7 +89,7 @@ struct Answers<'a> {
 
 impl PruneDriver {
     /// Creates a driver for a job validated by [`crate::job_file::parse`].
-    pub fn new(job: PruneJob, left_out: LeftOut) -> Self {
+    pub fn new(job: PruneJob, left_out: InferredSettings) -> Self {
         Self {
             job,
             left_out,
@@ -105,7 +105,7 @@ impl PruneDriver {
 
     /// Returns the settings to infer from the dataset.
     #[cfg(test)]
-    pub(super) fn left_out(&self) -> LeftOut {
+    pub(super) fn left_out(&self) -> InferredSettings {
         self.left_out
     }
 }
@@ -143,7 +143,9 @@ impl Driver for PruneDriver {
                     &mut step,
                 )?
             }
-            DriverEvent::Results { .. } | DriverEvent::Retracted { .. } | DriverEvent::Told(_) => {
+            DriverEvent::Results { .. }
+            | DriverEvent::Retracted { .. }
+            | DriverEvent::ClientMessage(_) => {
                 return Err(error(format!("unexpected {event:?}")));
             }
             DriverEvent::MapFinished {
@@ -153,7 +155,7 @@ impl Driver for PruneDriver {
                 cache_hits,
             } => {
                 step.demands.close(*demand)?;
-                let answers = Answers {
+                let answers = MapResults {
                     demand: *demand,
                     results,
                     evaluated: *evaluated,
@@ -166,7 +168,7 @@ impl Driver for PruneDriver {
     }
 }
 
-fn start(job: &PruneJob, left_out: LeftOut, step: &mut Step<'_>) -> Phase {
+fn start(job: &PruneJob, left_out: InferredSettings, step: &mut Step<'_>) -> Phase {
     step.start_stage("train");
     let train = job.train_call(left_out);
     let [min, max] = job.train.ranks;
@@ -180,7 +182,7 @@ fn start(job: &PruneJob, left_out: LeftOut, step: &mut Step<'_>) -> Phase {
 
 fn on_gang(
     job: &mut PruneJob,
-    left_out: LeftOut,
+    left_out: InferredSettings,
     phase: Phase,
     (demand, bytes): (DemandId, &[u8]),
     step: &mut Step<'_>,
@@ -194,7 +196,7 @@ fn on_gang(
             step.artifact("full.safetensors", full.weights);
             step.artifact("classes.json", found.class_names);
             // All later calls carry the dataset digest.
-            if let Err(error) = job.enter(found, left_out) {
+            if let Err(error) = job.apply_metadata(found, left_out) {
                 step.actions.push(DriverAction::Fail { error });
                 return Ok(Phase::End);
             }
@@ -261,7 +263,7 @@ fn on_gang(
 fn on_map(
     job: &PruneJob,
     phase: Phase,
-    answers: &Answers<'_>,
+    answers: &MapResults<'_>,
     step: &mut Step<'_>,
 ) -> Result<Phase, DriverError> {
     match phase {
@@ -338,9 +340,9 @@ fn unequal_test_data(results: &[EvaluateResult]) -> Option<String> {
 /// Selects the final individual and starts the baseline searches.
 fn on_selection(
     job: &PruneJob,
-    found: Found,
+    found: SearchOutcome,
     (finalists, is_budget_met): (&[Candidate], bool),
-    answers: &Answers<'_>,
+    answers: &MapResults<'_>,
     step: &mut Step<'_>,
 ) -> Result<Phase, DriverError> {
     let images = job.data.validation_images;
@@ -361,8 +363,8 @@ fn on_selection(
     Ok(compared(job, found, winner, comparison, step))
 }
 
-impl Found {
-    fn count(&mut self, answers: &Answers<'_>) {
+impl SearchOutcome {
+    fn count(&mut self, answers: &MapResults<'_>) {
         self.counts.evaluated += u64::from(answers.evaluated);
         self.counts.cache_hits += u64::from(answers.cache_hits);
     }
@@ -374,7 +376,7 @@ fn start_search(
     l1: Vec<Vec<u32>>,
     step: &mut Step<'_>,
 ) -> Phase {
-    let base = Base {
+    let base = BaseModel {
         full: full.weights,
         l1,
     };
@@ -387,7 +389,7 @@ fn start_search(
     }
 }
 
-fn run_generation(job: &PruneJob, base: &Base, search: &SearchState, step: &mut Step<'_>) {
+fn run_generation(job: &PruneJob, base: &BaseModel, search: &SearchState, step: &mut Step<'_>) {
     let what = map(
         EVALUATE,
         &job.evaluate_call(Part::Fitness),
@@ -407,8 +409,8 @@ fn run_generation(job: &PruneJob, base: &Base, search: &SearchState, step: &mut 
 
 fn on_generation(
     job: &PruneJob,
-    (base, trained, mut search): (Base, TrainResult, SearchState),
-    answers: &Answers<'_>,
+    (base, trained, mut search): (BaseModel, TrainResult, SearchState),
+    answers: &MapResults<'_>,
     step: &mut Step<'_>,
 ) -> Result<Phase, DriverError> {
     let scores = scores(
@@ -439,7 +441,7 @@ fn on_generation(
     let genomes = finalists.iter().map(|each| each.genome.clone()).collect();
     let title = format!("choosing among the {} best", finalists.len());
     evaluate(job, &base, Part::Validation, genomes, title, step);
-    let found = Found {
+    let found = SearchOutcome {
         base,
         trained,
         counts,
@@ -454,7 +456,7 @@ fn on_generation(
 /// Starts fine-tuning once all baselines are selected.
 fn compared(
     job: &PruneJob,
-    found: Found,
+    found: SearchOutcome,
     winner: Winner,
     comparison: Comparison,
     step: &mut Step<'_>,

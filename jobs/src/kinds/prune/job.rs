@@ -1,9 +1,9 @@
 //! Parameters of a job, validated.
 
-use super::allocation::Shares;
+use super::allocation::WidthRatios;
 use super::calls::PruneEvaluateCall;
 use crate::calls::{Classifier, Score, TrainCall, Training};
-use crate::data::{DataFacts, DataSpec, LeftOut, Part};
+use crate::data::{DataSpec, DatasetMetadata, InferredSettings, Part};
 use crate::evolution::Breeding;
 use crate::network::NetworkSpec;
 use serde::{Deserialize, Serialize};
@@ -28,9 +28,9 @@ pub struct Search {
     /// Operators and rates.
     pub breeding: Breeding,
     /// Widths of a first generation of the wanted size ([`crate::evolution::Start::L1Target`]).
-    pub width_ratios: Shares,
+    pub width_ratios: WidthRatios,
     /// Whether children are brought to N / [`Search::min_compression`] parameters
-    /// ([`crate::evolution::Fit`]).
+    /// ([`crate::evolution::BudgetRepair`]).
     pub repair: bool,
     /// λ: weight of the size term beside the accuracy.
     pub lambda: f64,
@@ -62,7 +62,7 @@ pub struct PruneJob {
     pub name: String,
     /// Seed of everything but the split.
     pub seed: u64,
-    /// Dataset and splits, completed by [`PruneJob::enter`].
+    /// Dataset and splits, completed by [`PruneJob::apply_metadata`].
     pub data: DataSpec,
     /// The full network.
     pub network: NetworkSpec,
@@ -82,7 +82,7 @@ pub struct PruneJob {
 
 impl PruneJob {
     /// Argument of the full net's training.
-    pub fn train_call(&self, left_out: LeftOut) -> TrainCall {
+    pub fn train_call(&self, left_out: InferredSettings) -> TrainCall {
         TrainCall {
             network: Classifier::Layers(self.network.clone()),
             chromosome: None,
@@ -100,9 +100,13 @@ impl PruneJob {
     ///
     /// # Errors
     /// Returns an error naming the field to change if the dataset does not fit the job.
-    pub fn enter(&mut self, found: &DataFacts, left_out: LeftOut) -> Result<(), String> {
+    pub fn apply_metadata(
+        &mut self,
+        found: &DatasetMetadata,
+        left_out: InferredSettings,
+    ) -> Result<(), String> {
         let mut call = self.train_call(left_out);
-        call.enter(found)?;
+        call.apply_metadata(found)?;
         if left_out.finetune_batch_size.is_none() {
             self.finetune.recipe.batch_size = call.recipe.batch_size;
         }
@@ -181,20 +185,20 @@ mod tests {
     use crate::kinds::prune::PruneKind;
 
     /// Parses a job with a custom dataset and applies `found`.
-    fn with_images(more: &str, found: &DataFacts) -> Result<PruneJob, String> {
+    fn with_images(more: &str, found: &DatasetMetadata) -> Result<PruneJob, String> {
         let text = format!(
             "name = \"x\"\nkind = \"evolve.prune\"\n[network]\nname = \"lenet\"\n{more}\n[data]\nfolder = \"/x\"\n"
         );
         let driver = parse("job.toml", &text).unwrap().driver;
-        let driver = driver.downcast::<PruneKind>().unwrap().as_cut().unwrap();
+        let driver = driver.downcast::<PruneKind>().unwrap().one_shot().unwrap();
         let mut job = driver.job().clone();
-        job.enter(found, driver.left_out()).map(|()| job)
+        job.apply_metadata(found, driver.left_out()).map(|()| job)
     }
 
     /// Omitted settings are inferred from the dataset; explicit ones are kept or rejected.
     #[test]
     fn own_images_need_no_numbers() {
-        let found = DataFacts {
+        let found = DatasetMetadata {
             classes: 7,
             channels: 3,
             images: 100,
@@ -214,7 +218,7 @@ mod tests {
         );
         let grey = with_images(
             "input_size = [1, 28, 28]",
-            &DataFacts {
+            &DatasetMetadata {
                 channels: 1,
                 ..found.clone()
             },
@@ -230,7 +234,7 @@ mod tests {
             error.contains("finetune.batch_size: expected at most 60"),
             "{error}"
         );
-        let few = DataFacts { images: 2, ..found };
+        let few = DatasetMetadata { images: 2, ..found };
         let error = with_images("", &few).unwrap_err();
         assert!(error.contains("fitness_images"), "{error}");
     }

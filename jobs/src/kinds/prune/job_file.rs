@@ -1,11 +1,11 @@
 //! Sections of a job file of kind `evolve.prune`.
 
-use super::allocation::Shares;
+use super::allocation::WidthRatios;
 use super::job::{Baselines, PruneJob, Search, SizeTerm};
 use super::results::FINALIST_BYTES;
 use crate::calls::{Recipe, Training};
-use crate::data::LeftOut;
-use crate::evolution::{Breeding, Crossover, Mutation, Scaling, Selection, Start};
+use crate::data::InferredSettings;
+use crate::evolution::{Breeding, Crossover, Mutation, PopulationInit, Scaling, Selection};
 use crate::job_file::data::{self, Data};
 use crate::job_file::training::Images;
 use crate::job_file::{Section, network, training};
@@ -87,7 +87,7 @@ pub(super) fn read(
     mut section: Section<'_>,
     full: FullNet,
     name: &str,
-) -> Option<(PruneJob, LeftOut)> {
+) -> Option<(PruneJob, InferredSettings)> {
     let FullNet {
         seed,
         data,
@@ -101,7 +101,7 @@ pub(super) fn read(
     if let Some(network) = &network {
         check_generation_bytes(&section, &search, network.genes());
         check_finalists(&section, &search, network.genes());
-        if search.breeding.init == Start::L1Target {
+        if search.breeding.init == PopulationInit::L1Target {
             let layers = network.prunable().len();
             check_allocations(
                 &section,
@@ -133,7 +133,7 @@ pub(super) fn read(
     section.finish();
 
     let Data { spec, left_out } = data?;
-    let left_out = LeftOut {
+    let left_out = InferredSettings {
         batch_size: has_usual_batch,
         finetune_batch_size: has_own_batch.then_some(finetune.recipe.batch_size),
         ..left_out
@@ -166,7 +166,7 @@ fn baselines(
     };
     if let Some(network) = network {
         // `L1Target` initialization doubles the number of allocations.
-        let draws = 1 + usize::from(search.breeding.init == Start::L1Target);
+        let draws = 1 + usize::from(search.breeding.init == PopulationInit::L1Target);
         let layers = draws * network.prunable().len();
         check_allocations(&section, "l1_allocations", baselines.l1_allocations, layers);
     }
@@ -212,7 +212,7 @@ fn paper() -> Search {
         generations: 50,
         breeding: Breeding {
             population_size: 32,
-            init: Start::KeepRates,
+            init: PopulationInit::KeepRates,
             keep_rates: [0.7, 0.95],
             selection: Selection::Roulette,
             tournament_size: 3,
@@ -227,7 +227,7 @@ fn paper() -> Search {
             num_elites: 1,
         },
         // Favor convolutions: at equal size, they give higher accuracy after fine-tuning.
-        width_ratios: Shares {
+        width_ratios: WidthRatios {
             conv: [0.5, 1.0],
             dense: [0.05, 0.3],
         },
@@ -245,7 +245,7 @@ fn default() -> Search {
     let paper = paper();
     Search {
         breeding: Breeding {
-            init: Start::L1Target,
+            init: PopulationInit::L1Target,
             selection: Selection::Tournament,
             mutation: Mutation::BitFlip,
             offspring_mutation_prob: 0.5,
@@ -266,7 +266,7 @@ fn search(section: &mut Section<'_>) -> Search {
     Search {
         generations: section.count("generations", preset.generations, 0..=999),
         breeding,
-        width_ratios: Shares {
+        width_ratios: WidthRatios {
             conv: section.interval("conv_width_ratios", preset.width_ratios.conv, 0.001..=1.0),
             dense: section.interval("dense_width_ratios", preset.width_ratios.dense, 0.001..=1.0),
         },
@@ -280,10 +280,10 @@ fn search(section: &mut Section<'_>) -> Search {
 
 fn breeding(section: &mut Section<'_>, preset: &Breeding) -> Breeding {
     let starts = [
-        ("keep-rates", Start::KeepRates),
-        ("bernoulli", Start::Bernoulli),
-        ("l1", Start::L1),
-        ("l1-target", Start::L1Target),
+        ("keep-rates", PopulationInit::KeepRates),
+        ("bernoulli", PopulationInit::Bernoulli),
+        ("l1", PopulationInit::L1),
+        ("l1-target", PopulationInit::L1Target),
     ];
     let selections = [
         ("roulette", Selection::Roulette),
@@ -335,7 +335,7 @@ fn breeding(section: &mut Section<'_>, preset: &Breeding) -> Breeding {
         .find("num_elites")
         .filter(|_| breeding.num_elites > population)
     {
-        section.wrong(
+        section.invalid(
             "num_elites",
             field,
             &format!("at most the population ({population})"),

@@ -13,16 +13,16 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum PruneKind {
     /// Candidates are evaluated right after pruning.
-    AsCut(Box<PruneDriver>),
+    OneShot(Box<PruneDriver>),
     /// Candidates are briefly fine-tuned before evaluation.
     Trained(Box<TrainedDriver>),
 }
 
 impl PruneKind {
     /// Returns the driver if the job uses one-shot fitness.
-    pub fn as_cut(&self) -> Option<&PruneDriver> {
+    pub fn one_shot(&self) -> Option<&PruneDriver> {
         match self {
-            Self::AsCut(driver) => Some(driver),
+            Self::OneShot(driver) => Some(driver),
             Self::Trained(_) => None,
         }
     }
@@ -40,12 +40,14 @@ impl Kind for PruneKind {
             return Some(Self::Trained(Box::new(TrainedDriver::new(job))));
         }
         let (job, left_out) = job_file::read(file, search, full, name)?;
-        Some(Self::AsCut(Box::new(PruneDriver::new(job, left_out))))
+        Some(Self::OneShot(Box::new(PruneDriver::new(job, left_out))))
     }
 
     fn slots(&self) -> u32 {
         match self {
-            Self::AsCut(driver) => driver.job().train.ranks[0].max(driver.job().finetune.ranks[0]),
+            Self::OneShot(driver) => {
+                driver.job().train.ranks[0].max(driver.job().finetune.ranks[0])
+            }
             Self::Trained(driver) => driver.job().ranks[0],
         }
     }
@@ -61,14 +63,14 @@ impl Kind for PruneKind {
 impl Driver for PruneKind {
     fn stages(&self) -> Vec<String> {
         match self {
-            Self::AsCut(driver) => driver.stages(),
+            Self::OneShot(driver) => driver.stages(),
             Self::Trained(driver) => driver.stages(),
         }
     }
 
     fn on(&mut self, event: &DriverEvent) -> Result<Vec<DriverAction>, DriverError> {
         match self {
-            Self::AsCut(driver) => driver.on(event),
+            Self::OneShot(driver) => driver.on(event),
             Self::Trained(driver) => driver.on(event),
         }
     }

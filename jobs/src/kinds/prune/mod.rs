@@ -26,7 +26,7 @@ mod tuning;
 #[cfg(test)]
 mod simulation;
 
-pub use allocation::Shares;
+pub use allocation::WidthRatios;
 pub use driver::PruneDriver;
 pub use job::{Baselines, FitnessRule, PruneJob, Search, SizeTerm};
 pub use kind::PruneKind;

@@ -1,7 +1,7 @@
 //! Report of a pruning job: results table, fitness curve, size-accuracy plots and kept filters.
 
 use crate::report::{
-    Axis, Cells, Chart, Drawing, Files, Picture, Report, ReportError, Scale, Series, Style, Table,
+    Axis, Cells, Chart, Drawing, Figure, Files, Report, ReportError, Scale, Series, Style, Table,
     read_json, thousands,
 };
 use serde::Deserialize;
@@ -91,16 +91,16 @@ pub(super) fn report(title: &str, files: &dyn Files) -> Result<Report, ReportErr
         report.tables.push(table(result, measured.as_ref()));
     }
     if generations.iter().any(|members| !members.is_empty()) {
-        report.pictures.push(fitness(title, &generations));
+        report.figures.push(fitness(title, &generations));
     }
     if has_trade_off(&generations) {
         let front = front(title, &generations, result.as_ref(), model.as_ref());
-        report.pictures.push(front);
+        report.figures.push(front);
     }
     let compared = result.as_ref().map(|result| comparison(title, result));
-    report.pictures.extend(compared);
+    report.figures.extend(compared);
     report
-        .pictures
+        .figures
         .extend(model.map(|model| filters(title, model)));
     Ok(report)
 }
@@ -170,7 +170,7 @@ pub(super) fn series(name: &'static str, style: Style, points: Vec<(f64, f64)>) 
 }
 
 /// Best and mean fitness of each generation.
-fn fitness(title: &str, generations: &[Vec<Individual>]) -> Picture {
+fn fitness(title: &str, generations: &[Vec<Individual>]) -> Figure {
     let points = |value: fn(&[Individual]) -> f64| {
         let numbered = generations.iter().enumerate();
         let filled = numbered.filter(|(_, members)| !members.is_empty());
@@ -185,7 +185,7 @@ fn fitness(title: &str, generations: &[Vec<Individual>]) -> Picture {
     let mean = |members: &[Individual]| {
         members.iter().map(|member| member.fitness).sum::<f64>() / members.len() as f64
     };
-    Picture {
+    Figure {
         name: "fitness",
         title: format!("{title}: fitness"),
         subtitle: format!(
@@ -195,7 +195,7 @@ fn fitness(title: &str, generations: &[Vec<Individual>]) -> Picture {
         drawing: Drawing::Chart(Chart {
             x: Axis {
                 title: "generation",
-                scale: Scale::Whole,
+                scale: Scale::Integer,
             },
             y: Axis {
                 title: "fitness",
@@ -230,7 +230,7 @@ fn has_trade_off(generations: &[Vec<Individual>]) -> bool {
 }
 
 /// Size against accuracy of the nets in the final table.
-fn comparison(title: &str, result: &ResultFile) -> Picture {
+fn comparison(title: &str, result: &ResultFile) -> Figure {
     let points = |is_wanted: &dyn Fn(&str) -> bool| {
         let rows = result.rows.iter().filter(|row| is_wanted(&row.name));
         let mut points: Vec<(f64, f64)> = rows
@@ -266,7 +266,7 @@ fn front(
     generations: &[Vec<Individual>],
     result: Option<&ResultFile>,
     model: Option<&ModelFile>,
-) -> Picture {
+) -> Figure {
     let all = generations.iter().flatten();
     let nets: BTreeSet<Net> = all
         .map(|net| (net.parameters.max(1), net.correct, net.total))
@@ -299,8 +299,8 @@ pub(super) fn size_and_accuracy(
     title: &str,
     subtitle: &str,
     series: Vec<Series>,
-) -> Picture {
-    Picture {
+) -> Figure {
+    Figure {
         name,
         title: format!("{title}: size and accuracy"),
         subtitle: subtitle.to_owned(),
@@ -332,7 +332,7 @@ fn pareto(nets: &[(f64, f64)]) -> Vec<(f64, f64)> {
 }
 
 /// Plots the kept filters of each layer.
-pub(super) fn filters(title: &str, model: ModelFile) -> Picture {
+pub(super) fn filters(title: &str, model: ModelFile) -> Figure {
     let subtitle = format!(
         "{}: {} of {} parameters are left ({:.1} times fewer)",
         model.name,
@@ -363,7 +363,7 @@ pub(super) fn filters(title: &str, model: ModelFile) -> Picture {
             marked,
         }
     };
-    Picture {
+    Figure {
         name: "filters",
         title: format!("{title}: filters"),
         subtitle,

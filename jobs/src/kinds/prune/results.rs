@@ -1,11 +1,11 @@
 //! Outputs of a pruning job: deterministic `result.json`, `measured.json` with timings and cache
 //! statistics, and summary metrics.
 
-use super::comparison::{Rival, Winner};
-use super::driver::Found;
+use super::comparison::{SelectedBaseline, Winner};
+use super::driver::SearchOutcome;
 use super::job::PruneJob;
 use super::shortlist::Candidate;
-use super::tuning::{Contestant, Role, Row};
+use super::tuning::{FineTuneRun, Role, Row};
 use crate::calls::{EvaluateResult, Score, TrainResult};
 use crate::report::json;
 use evoring_protocol::Digest;
@@ -18,10 +18,10 @@ const FORMAT: &str = "evolve.prune/1";
 /// Inputs for writing the result files.
 pub(super) struct Findings<'a> {
     pub(super) job: &'a PruneJob,
-    pub(super) found: Found,
+    pub(super) found: SearchOutcome,
     pub(super) winner: Winner,
-    pub(super) baselines: [Option<Rival>; 2],
-    pub(super) contestants: Vec<Contestant>,
+    pub(super) baselines: [Option<SelectedBaseline>; 2],
+    pub(super) contestants: Vec<FineTuneRun>,
     pub(super) rows: Vec<Row>,
     pub(super) results: Vec<EvaluateResult>,
 }
@@ -274,7 +274,7 @@ impl Findings<'_> {
             Role::Random => self.baselines[1].as_ref(),
             Role::FullFinetuned | Role::Compressed | Role::L1SameWidths => None,
         };
-        let entry = |contestant: &Contestant| {
+        let entry = |contestant: &FineTuneRun| {
             let genome = contestant.genome.as_ref()?;
             let rival = chosen(contestant.role);
             let widths = self.job.network.widths(genome);

@@ -5,8 +5,8 @@ use super::job::PruneJob;
 use super::shortlist::{Candidate, Shortlist};
 use crate::calls::Score;
 use crate::evolution::{
-    Chromosome, Diversity, Fit, Individual, Operator, Start, breed, first_generation, hypervolume,
-    order,
+    BudgetRepair, Chromosome, Diversity, Individual, Operator, PopulationInit, breed,
+    first_generation, hypervolume, order,
 };
 use crate::random::Purpose;
 use evoring_protocol::Digest;
@@ -55,7 +55,7 @@ impl SearchState {
     pub(super) fn new(job: &PruneJob, l1: &[Vec<u32>]) -> Self {
         let breeding = &job.search.breeding;
         let allocations = match breeding.init {
-            Start::L1Target => {
+            PopulationInit::L1Target => {
                 let others = breeding.population_size.saturating_sub(1);
                 allocations(
                     job,
@@ -65,7 +65,9 @@ impl SearchState {
                     others,
                 )
             }
-            Start::KeepRates | Start::Bernoulli | Start::L1 => Vec::new(),
+            PopulationInit::KeepRates | PopulationInit::Bernoulli | PopulationInit::L1 => {
+                Vec::new()
+            }
         };
         Self {
             generation: 0,
@@ -107,7 +109,7 @@ impl SearchState {
             let mut short = [0; 16];
             short.copy_from_slice(&Digest::of(&crate::calls::encode(&individual.genome)).0[..16]);
             self.seen.insert(short);
-            self.shortlist.enter(Candidate {
+            self.shortlist.insert(Candidate {
                 genome: individual.genome.clone(),
                 parameters: individual.parameters,
                 score,
@@ -152,7 +154,7 @@ impl SearchState {
         for gene in 0..genes {
             let members = self.population.iter();
             let values = members.map(|member| f64::from(member.genome.gene(gene)));
-            diversity.add_numbers(values, 0.0, 1.0);
+            diversity.add_numeric(values, 0.0, 1.0);
         }
         diversity.value()
     }
@@ -204,7 +206,7 @@ impl SearchState {
         self.population = breed(
             &job.search.breeding,
             &job.layers(),
-            job.search.repair.then_some(Fit {
+            job.search.repair.then_some(BudgetRepair {
                 formula: &job.network.size_formula(),
                 budget: job.parameter_budget(),
                 weakness: &weakness(l1),

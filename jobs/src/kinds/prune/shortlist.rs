@@ -56,7 +56,7 @@ impl Shortlist {
     }
 
     /// Inserts a candidate if it is new and ranks high enough.
-    pub fn enter(&mut self, candidate: Candidate) {
+    pub fn insert(&mut self, candidate: Candidate) {
         let is_smallest = |smallest: &Candidate| candidate.by_size(smallest).is_lt();
         if self.smallest.as_ref().is_none_or(is_smallest) {
             self.smallest = Some(candidate.clone());
@@ -131,7 +131,7 @@ mod tests {
             let mut list = Shortlist::new(4, 20);
             all.iter()
                 .chain(&all)
-                .for_each(|each| list.enter(each.clone()));
+                .for_each(|each| list.insert(each.clone()));
             let fitness: Vec<f64> = list.finalists().iter().map(|each| each.fitness).collect();
             assert_eq!(fitness, [9.0, 9.0, 8.0, 8.0]);
             assert_eq!(list.finalists()[0].parameters, 13);
@@ -149,7 +149,7 @@ mod tests {
             candidate(2, 8, 9.0),
         ]
         .into_iter()
-        .for_each(|each| list.enter(each));
+        .for_each(|each| list.insert(each));
         assert!(!list.is_budget_met());
         assert_eq!(list.finalists(), [candidate(1, 7, 1.0)]);
         assert!(Shortlist::new(4, 5).finalists().is_empty());

@@ -5,7 +5,7 @@ use super::PruneKind;
 use super::calls::{EVALUATE, PruneEvaluateCall};
 use super::job::PruneJob;
 use crate::calls::*;
-use crate::data::{DataFacts, Part};
+use crate::data::{DatasetMetadata, Part};
 use crate::driver::{Call, Demand, Driver, DriverAction, DriverEvent};
 use crate::evolution::Chromosome;
 use crate::job_file::parse;
@@ -95,7 +95,7 @@ fn run(text: &str, order: Order, fail: Option<&str>) -> Record {
     let job = driver
         .downcast::<PruneKind>()
         .unwrap()
-        .as_cut()
+        .one_shot()
         .unwrap()
         .job()
         .clone();
@@ -146,7 +146,7 @@ fn run(text: &str, order: Order, fail: Option<&str>) -> Record {
             _ if fail.is_some_and(|start| title.starts_with(start)) => {
                 let error = WorkError {
                     message: "t10k-images: 3 bytes short".to_owned(),
-                    cause: FailureCause::Final,
+                    cause: FailureCause::Permanent,
                 };
                 DriverEvent::DemandFailed { demand, error }
             }
@@ -204,7 +204,7 @@ impl Record {
             }
             DriverAction::Extend { .. }
             | DriverAction::Repeat { .. }
-            | DriverAction::GiveUp { .. }
+            | DriverAction::Cancel { .. }
             | DriverAction::Close { .. } => {
                 panic!("no map of this kind is open")
             }
@@ -378,7 +378,7 @@ fn choices_never_read_the_test_part() {
 
 /// Baselines get the winner's size, search budget, selection procedure and fine-tuning recipe.
 #[test]
-fn rivals_are_fair() {
+fn baselines_are_fair() {
     let record = run(JOB, Order::First, None);
     let network = record.gangs[0].network.layers().unwrap().clone();
     let result = record.json("result.json");
@@ -528,7 +528,7 @@ fn files_hold_what_came_out() {
 
 /// An unreachable size is reported, and the smallest individual is selected.
 #[test]
-fn an_unreached_size_is_said() {
+fn unreached_size_is_reported() {
     let text = JOB.replace(
         "min_compression = 4",
         "min_compression = 60\npreset = \"paper\"",
@@ -635,7 +635,7 @@ fn wrong_answers_are_errors() {
         steps: 1,
         final_loss: 0.1,
         data: TRAIN_DATA,
-        found: Some(DataFacts {
+        found: Some(DatasetMetadata {
             classes: 3,
             channels: 1,
             images: 10_000,

@@ -1,6 +1,6 @@
 //! Fine-tuning and test evaluation of the evolved network and its baselines.
 
-use super::comparison::Base;
+use super::comparison::BaseModel;
 use super::job::PruneJob;
 use crate::calls::{Classifier, EvaluateItem, TRAIN_CLASSIFY, TrainCall, TrainResult};
 use crate::driver::{Demand, DriverError};
@@ -52,7 +52,7 @@ impl Role {
 
 /// A network being fine-tuned.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct Contestant {
+pub(super) struct FineTuneRun {
     pub(super) role: Role,
     /// `None` = the full net.
     pub(super) genome: Option<Chromosome>,
@@ -62,7 +62,7 @@ pub(super) struct Contestant {
     pub(super) tuned: Option<TrainResult>,
 }
 
-impl Contestant {
+impl FineTuneRun {
     /// Returns the fine-tuned weights.
     pub(super) fn weights(&self) -> Option<Digest> {
         self.tuned.as_ref().map(|tuned| tuned.weights)
@@ -73,11 +73,11 @@ impl Contestant {
 /// the small ones fit beside it.
 pub(super) fn start(
     job: &PruneJob,
-    base: &Base,
+    base: &BaseModel,
     nets: &[(Role, Option<Chromosome>)],
     step: &mut Step<'_>,
-) -> Vec<Contestant> {
-    let mut contestants: Vec<Contestant> = Vec::new();
+) -> Vec<FineTuneRun> {
+    let mut contestants: Vec<FineTuneRun> = Vec::new();
     for (role, genome) in nets {
         let twin = contestants.iter().find(|other| other.genome == *genome);
         let demand = match twin {
@@ -88,7 +88,7 @@ pub(super) fn start(
                 gang(job, base, genome.clone()),
             ),
         };
-        contestants.push(Contestant {
+        contestants.push(FineTuneRun {
             role: *role,
             genome: genome.clone(),
             demand,
@@ -98,7 +98,7 @@ pub(super) fn start(
     contestants
 }
 
-fn gang(job: &PruneJob, base: &Base, chromosome: Option<Chromosome>) -> Demand {
+fn gang(job: &PruneJob, base: &BaseModel, chromosome: Option<Chromosome>) -> Demand {
     let train = TrainCall {
         network: Classifier::Layers(job.network.clone()),
         chromosome,
@@ -119,7 +119,7 @@ fn gang(job: &PruneJob, base: &Base, chromosome: Option<Chromosome>) -> Demand {
 
 /// Records a gang's result and returns whether all have completed.
 pub(super) fn enter(
-    contestants: &mut [Contestant],
+    contestants: &mut [FineTuneRun],
     demand: DemandId,
     bytes: &[u8],
 ) -> Result<bool, DriverError> {
@@ -148,7 +148,7 @@ pub(super) struct Row {
 }
 
 /// The rows and the blobs that they read.
-pub(super) fn rows(base: &Base, contestants: &[Contestant]) -> (Vec<Row>, Vec<Digest>) {
+pub(super) fn rows(base: &BaseModel, contestants: &[FineTuneRun]) -> (Vec<Row>, Vec<Digest>) {
     let mut inputs = vec![base.full];
     let mut rows = Vec::new();
     let mut push =
@@ -166,7 +166,7 @@ pub(super) fn rows(base: &Base, contestants: &[Contestant]) -> (Vec<Row>, Vec<Di
             rows.push(Row { name, item });
         };
     push("full".to_owned(), base.full, &None, false);
-    for Contestant {
+    for FineTuneRun {
         role,
         genome,
         tuned,

@@ -175,7 +175,7 @@ impl Driver for ReidDriver {
             DriverEvent::MapFinished { .. }
             | DriverEvent::Results { .. }
             | DriverEvent::Retracted { .. }
-            | DriverEvent::Told(_) => Err(error(format!("unexpected {event:?}"))),
+            | DriverEvent::ClientMessage(_) => Err(error(format!("unexpected {event:?}"))),
         }
     }
 }

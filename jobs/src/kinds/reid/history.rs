@@ -13,16 +13,16 @@ pub const BIN: f64 = 0.05;
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct History {
     /// Evaluation before training.
-    pub before: Option<Found>,
+    pub before: Option<RetrievalEvaluation>,
     /// Every epoch so far.
     pub epochs: Vec<Epoch>,
     /// Evaluation after training.
-    pub after: Option<Found>,
+    pub after: Option<RetrievalEvaluation>,
 }
 
 /// Retrieval evaluation. Empty if the file names have no identity labels.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-pub struct Found {
+pub struct RetrievalEvaluation {
     /// mAP, CMC and mINP.
     pub scores: Option<Scores>,
     /// Histogram of squared embedding distances of cross-camera pairs with the same identity.

@@ -1,6 +1,6 @@
 //! Arguments and results of the re-identification kernels.
 
-use crate::calls::Rule;
+use crate::calls::OptimizerKind;
 use crate::network::Backbone;
 use evoring_protocol::Digest;
 use evoring_protocol::work::KernelName;
@@ -17,11 +17,11 @@ pub const SEARCH: KernelName = KernelName::new("reid.search/1");
 /// Re-identification dataset.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum People {
+pub enum ReidDataSource {
     /// Synthetic identities and cameras: 40 training and 40 test identities.
     Synthetic {
         /// Domain to generate.
-        world: World,
+        world: SyntheticDomain,
         /// Seed of the identities and cameras.
         seed: u64,
     },
@@ -37,7 +37,7 @@ pub enum People {
 /// Synthetic domain. Domains have disjoint identities.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum World {
+pub enum SyntheticDomain {
     /// Four cameras with strong color casts.
     Target,
     /// Different clothing, and three cameras with weaker color casts.
@@ -76,7 +76,7 @@ pub struct Recipe {
     /// Images per ghost batch norm group.
     pub ghost_batch_size: u32,
     /// Optimizer to use.
-    pub optimizer: Rule,
+    pub optimizer: OptimizerKind,
     /// Peak learning rate.
     pub learning_rate: f64,
     /// Linear warm-up, in steps; then half a cosine down to 1 % of the peak.
@@ -84,12 +84,12 @@ pub struct Recipe {
     /// Weight decay.
     pub weight_decay: f64,
     /// Data augmentation.
-    pub augmentation: Changes,
+    pub augmentation: AugmentationConfig,
 }
 
 /// Data augmentation settings.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Changes {
+pub struct AugmentationConfig {
     /// Mirror left to right with probability ½.
     pub horizontal_flip: bool,
     /// Shift by up to this many pixels in each direction.
@@ -140,13 +140,13 @@ pub struct Objective {
 
 impl Objective {
     /// Returns whether the loss needs an EMA teacher.
-    pub fn has_slow_copy(&self) -> bool {
+    pub fn has_ema_teacher(&self) -> bool {
         self.distill_weight > 0.0 || self.agreement_filter
     }
 
     /// Returns whether the loss needs a classifier head.
     pub fn has_classifier(&self) -> bool {
-        self.ce_weight > 0.0 || self.has_slow_copy()
+        self.ce_weight > 0.0 || self.has_ema_teacher()
     }
 }
 
@@ -154,7 +154,7 @@ impl Objective {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TrainCall {
     /// Dataset to train and evaluate on.
-    pub dataset: People,
+    pub dataset: ReidDataSource,
     /// Whether to skip unreadable images instead of failing.
     pub skip_corrupt: bool,
     /// Pretrained weights, used if there is no input blob: a path on the workers, or relative to

@@ -1,18 +1,21 @@
 //! Sections of a job file of kind `reid.train`.
 
 use super::driver::{Stage, StageName};
-use super::job::{Changes, Clusters, Encoder, Labels, Objective, People, Recipe, TrainCall, World};
-use crate::calls::Rule;
+use super::job::{
+    AugmentationConfig, Clusters, Encoder, Labels, Objective, Recipe, ReidDataSource,
+    SyntheticDomain, TrainCall,
+};
+use crate::calls::OptimizerKind;
 use crate::job_file::{Section, network, training};
 use crate::network::Backbone;
 
 /// Default distillation weight with and without the agreement filter.
-const SOFT: [f64; 2] = [0.15, 0.5];
+const DISTILL_WEIGHTS: [f64; 2] = [0.15, 0.5];
 
 /// Maximum batch size; the triplet loss is quadratic in it.
 const MOST_PICTURES: u32 = 1 << 13;
 /// Steps of the pretraining and source-domain stages.
-const BEFORE_STEPS: u32 = 200;
+const PRETRAIN_STEPS: u32 = 200;
 
 /// Re-identification training method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,14 +43,14 @@ pub(super) fn read(top: &mut Section<'_>) -> Option<(Vec<Stage>, [u32; 2])> {
     let method = top.choice("method", Method::PseudoLabel, &methods);
 
     let mut section = top.section("data");
-    let people = people(&mut section, World::Target, seed);
+    let people = people(&mut section, SyntheticDomain::Target, seed);
     let skip_corrupt = section.boolean("skip_corrupt", false);
     section.finish();
-    let is_drawn = matches!(people, Some(People::Synthetic { .. }));
+    let is_drawn = matches!(people, Some(ReidDataSource::Synthetic { .. }));
 
     let mut section = top.section("source");
     let source = match method {
-        Method::Sskd => Some(self::people(&mut section, World::Source, seed)),
+        Method::Sskd => Some(self::people(&mut section, SyntheticDomain::Source, seed)),
         _ => None,
     };
     section.finish();
@@ -88,7 +91,7 @@ pub(super) fn read(top: &mut Section<'_>) -> Option<(Vec<Stage>, [u32; 2])> {
     };
     let mut stages = Vec::new();
     if weights.is_none() {
-        let call = supervised(&call, People::Patterns { seed });
+        let call = supervised(&call, ReidDataSource::Patterns { seed });
         stages.push(Stage::new(StageName::Pretrain, call));
     }
     if let Some(source) = source {
@@ -103,25 +106,25 @@ pub(super) fn read(top: &mut Section<'_>) -> Option<(Vec<Stage>, [u32; 2])> {
 }
 
 /// Builds a short supervised stage that precedes the main training.
-fn supervised(call: &TrainCall, dataset: People) -> TrainCall {
+fn supervised(call: &TrainCall, dataset: ReidDataSource) -> TrainCall {
     TrainCall {
         dataset,
         weights: None,
         recipe: Recipe {
             epochs: 1,
-            steps_per_epoch: BEFORE_STEPS,
+            steps_per_epoch: PRETRAIN_STEPS,
             // At least two images per shard.
             num_identities: (call.shards / 2).max(16),
             num_instances: 4,
             num_views: 1,
             ghost_batch_size: MOST_PICTURES,
-            optimizer: Rule::Adam,
+            optimizer: OptimizerKind::Adam,
             // Use the job's learning rate for pretrained weights, to avoid forgetting.
             learning_rate: match call.weights {
                 Some(_) => call.recipe.learning_rate,
                 None => 3e-3,
             },
-            warmup_steps: BEFORE_STEPS / 3,
+            warmup_steps: PRETRAIN_STEPS / 3,
             ..call.recipe.clone()
         },
         labels: Labels::GroundTruth,
@@ -137,15 +140,15 @@ fn supervised(call: &TrainCall, dataset: People) -> TrainCall {
 }
 
 /// Parses the dataset, `set` or `folder`.
-fn people(section: &mut Section<'_>, world: World, seed: u64) -> Option<People> {
+fn people(section: &mut Section<'_>, world: SyntheticDomain, seed: u64) -> Option<ReidDataSource> {
     let (set, folder) = (section.field("set"), section.field("folder"));
     let seed = section.integer("seed", seed, 0..=i64::MAX as u64);
     match (set, folder) {
         (Some(field), None) => {
             let set = section.chosen("set", field, &[("synthetic", ())]);
-            set.map(|()| People::Synthetic { world, seed })
+            set.map(|()| ReidDataSource::Synthetic { world, seed })
         }
-        (None, Some(field)) => section.as_path("folder", field).map(People::Folder),
+        (None, Some(field)) => section.as_path("folder", field).map(ReidDataSource::Folder),
         (set, _) => {
             let got = if set.is_some() { "both" } else { "nothing" };
             section.missing("set", "set = \"synthetic\" or folder = \"PATH\"", got);
@@ -172,8 +175,12 @@ fn encoder(mut section: Section<'_>, is_drawn: bool) -> (Encoder, Option<String>
 }
 
 fn recipe(section: &mut Section<'_>, encoder: &Encoder, shards: u32) -> Recipe {
-    let sgd = Rule::Sgd { momentum: 0.9 };
-    let rules = [("adam", Rule::Adam), ("adamw", Rule::AdamW), ("sgd", sgd)];
+    let sgd = OptimizerKind::Sgd { momentum: 0.9 };
+    let rules = [
+        ("adam", OptimizerKind::Adam),
+        ("adamw", OptimizerKind::AdamW),
+        ("sgd", sgd),
+    ];
     let num_instances = section.count("num_instances", 4, 2..=256);
     let recipe = Recipe {
         epochs: section.count("epochs", 15, 0..=10_000),
@@ -182,11 +189,11 @@ fn recipe(section: &mut Section<'_>, encoder: &Encoder, shards: u32) -> Recipe {
         num_instances,
         num_views: section.count("num_views", 2, 1..=2),
         ghost_batch_size: section.count("ghost_batch_size", 32, 2..=65_536),
-        optimizer: section.choice("optimizer", Rule::Adam, &rules),
+        optimizer: section.choice("optimizer", OptimizerKind::Adam, &rules),
         learning_rate: section.number("learning_rate", 2e-3, 1e-9..=1.0),
         warmup_steps: section.count("warmup_steps", 0, 0..=1_000_000),
         weight_decay: section.number("weight_decay", 5e-4, 0.0..=1.0),
-        augmentation: Changes {
+        augmentation: AugmentationConfig {
             horizontal_flip: section.boolean("horizontal_flip", true),
             crop_padding: section.count("crop_padding", encoder.height.div_ceil(24), 0..=64),
             color_jitter: section.number("color_jitter", 0.2, 0.0..=1.0),
@@ -218,8 +225,8 @@ fn recipe(section: &mut Section<'_>, encoder: &Encoder, shards: u32) -> Recipe {
 
 /// Reads the identities per batch, given directly or as `batch_size = num_identities × num_instances`.
 fn num_identities(section: &mut Section<'_>, num_instances: u32) -> u32 {
-    let given = section.count_if_given("num_identities", 2..=4_096);
-    let batch_size = section.count_if_given("batch_size", 2 * num_instances..=MOST_PICTURES);
+    let given = section.optional_count("num_identities", 2..=4_096);
+    let batch_size = section.optional_count("batch_size", 2 * num_instances..=MOST_PICTURES);
     let derived = batch_size.map(|size| size / num_instances);
     let identities = given.or(derived).unwrap_or(16);
     if let Some(field) = section.find("batch_size")
@@ -232,7 +239,7 @@ fn num_identities(section: &mut Section<'_>, num_instances: u32) -> u32 {
             ),
             None => format!("a multiple of num_instances ({num_instances})"),
         };
-        section.wrong("batch_size", field, &expected);
+        section.invalid("batch_size", field, &expected);
     }
     identities
 }
@@ -259,8 +266,8 @@ fn clusters(mut section: Section<'_>, is_drawn: bool) -> Clusters {
 fn objective(mut section: Section<'_>, method: Method) -> Objective {
     let (entropy, soft, gate) = match method {
         Method::PseudoLabel | Method::Supervised => (0.0, 0.0, false),
-        Method::Scc => (0.5, SOFT[1], false),
-        Method::Sskd => (0.0, SOFT[0], true),
+        Method::Scc => (0.5, DISTILL_WEIGHTS[1], false),
+        Method::Sskd => (0.0, DISTILL_WEIGHTS[0], true),
     };
     let objective = Objective {
         ce_weight: section.number("ce_weight", entropy, 0.0..=100.0),

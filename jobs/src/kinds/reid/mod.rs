@@ -12,10 +12,10 @@ mod report;
 mod search;
 
 pub use driver::ReidDriver;
-pub use history::{BIN, BINS, Epoch, Found, History};
+pub use history::{BIN, BINS, Epoch, History, RetrievalEvaluation};
 pub use job::{
-    Changes, Clusters, Encoder, Labels, Objective, People, Recipe, SEARCH, Scores, SearchCall,
-    SearchResult, TRAIN, TrainCall, TrainResult, World,
+    AugmentationConfig, Clusters, Encoder, Labels, Objective, Recipe, ReidDataSource, SEARCH,
+    Scores, SearchCall, SearchResult, SyntheticDomain, TRAIN, TrainCall, TrainResult,
 };
 pub use report::ModelFile;
-pub use search::{FoundPicture, SearchDriver};
+pub use search::{GalleryMatch, SearchDriver};

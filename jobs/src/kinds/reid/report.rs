@@ -1,9 +1,9 @@
 //! Artifacts and report of a re-identification job.
 
-use super::history::{BIN, Epoch, Found, History};
+use super::history::{BIN, Epoch, History, RetrievalEvaluation};
 use super::job::{Encoder, Scores, TrainResult};
 use crate::report::{
-    Axis, Chart, Drawing, Files, Picture, Report, ReportError, Scale, Series, Style, Table,
+    Axis, Chart, Drawing, Figure, Files, Report, ReportError, Scale, Series, Style, Table,
     read_json,
 };
 use serde::{Deserialize, Serialize};
@@ -83,15 +83,15 @@ pub(super) fn report(title: &str, files: &dyn Files) -> Result<Report, ReportErr
     };
     let mut report = Report {
         tables: vec![table(&history)],
-        pictures: Vec::new(),
+        figures: Vec::new(),
     };
     if !history.epochs.is_empty() {
-        report.pictures.push(clusters(title, &history));
+        report.figures.push(clusters(title, &history));
     }
     if let (Some(before), Some(after)) = (&history.before, &history.after)
         && after.scores.is_some()
     {
-        report.pictures.push(distances(title, before, after));
+        report.figures.push(distances(title, before, after));
     }
     Ok(report)
 }
@@ -140,7 +140,7 @@ fn table(history: &History) -> Table {
     }
 }
 
-fn clusters(title: &str, history: &History) -> Picture {
+fn clusters(title: &str, history: &History) -> Figure {
     let points = |value: fn(&Epoch) -> u32| {
         let epochs = (1u32..).zip(&history.epochs);
         epochs
@@ -153,14 +153,14 @@ fn clusters(title: &str, history: &History) -> Picture {
         points,
         label: None,
     };
-    Picture {
+    Figure {
         name: "clusters",
         title: format!("{title}: clusters"),
         subtitle: "pseudo-label clusters and unclustered images per epoch".to_owned(),
         drawing: Drawing::Chart(Chart {
             x: Axis {
                 title: "epoch",
-                scale: Scale::Whole,
+                scale: Scale::Integer,
             },
             y: Axis {
                 title: "count",
@@ -174,7 +174,7 @@ fn clusters(title: &str, history: &History) -> Picture {
     }
 }
 
-fn distances(title: &str, before: &Found, after: &Found) -> Picture {
+fn distances(title: &str, before: &RetrievalEvaluation, after: &RetrievalEvaluation) -> Figure {
     // Trim trailing empty bins.
     let all = [
         &before.positive_histogram,
@@ -197,7 +197,7 @@ fn distances(title: &str, before: &Found, after: &Found) -> Picture {
         points: shares(counts),
         label: None,
     };
-    Picture {
+    Figure {
         name: "distances",
         title: format!("{title}: distances"),
         subtitle: "cross-camera image pairs (less overlap is better)".to_owned(),

@@ -53,7 +53,7 @@ const COMMAND: JobCommand = JobCommand {
 
 /// An entry of `matches.json`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct FoundPicture {
+pub struct GalleryMatch {
     /// Path relative to the gallery directory.
     pub file: String,
     /// Cosine similarity to the query embedding.
@@ -92,10 +92,10 @@ impl Kind for SearchDriver {
     }
 
     fn report(_: &str, files: &dyn Files) -> Result<Report, ReportError> {
-        let Some(found) = read_json::<Vec<FoundPicture>>(files, "matches.json")? else {
+        let Some(found) = read_json::<Vec<GalleryMatch>>(files, "matches.json")? else {
             return Ok(Report::default());
         };
-        let row = |(place, found): (usize, FoundPicture)| {
+        let row = |(place, found): (usize, GalleryMatch)| {
             let similarity = format!("{:.3}", found.similarity);
             vec![(place + 1).to_string(), similarity, found.file]
         };
@@ -109,7 +109,7 @@ impl Kind for SearchDriver {
         let pictures = Vec::new();
         Ok(Report {
             tables: vec![table],
-            pictures,
+            figures: pictures,
         })
     }
 }

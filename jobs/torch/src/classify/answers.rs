@@ -3,10 +3,10 @@
 use crate::data::Images;
 use crate::error::torch_error;
 use crate::nn::weights::float_values;
-use crate::training::{Model, images_at_once};
+use crate::training::{Model, eval_batch_size};
 use evoring_jobs::calls::Score;
 use evoring_jobs::data::DataSpec;
-use evoring_jobs::kinds::classify::{Answers, Mistake};
+use evoring_jobs::kinds::classify::{Misclassification, TestPredictions};
 use evoring_runtime::KernelError;
 use evoring_runtime::process_group::{ProcessGroup, by_shard};
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ const MISTAKES: usize = 10;
 
 /// The prediction for one image.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Answer {
+pub struct ImagePrediction {
     /// Index of the image in its split.
     index: u32,
     label: u32,
@@ -31,14 +31,14 @@ pub struct Answer {
 ///
 /// # Errors
 /// Returns an error if the TorchScript module fails or a rank is lost.
-pub fn answers(
+pub fn predict_sharded(
     model: &Model,
     data: &DataSpec,
     images: &Images,
     indices: &[u32],
     gang: &mut dyn ProcessGroup,
-) -> Result<Vec<Answer>, KernelError> {
-    let at_once = images_at_once([data.shape[1], data.shape[2]]);
+) -> Result<Vec<ImagePrediction>, KernelError> {
+    let at_once = eval_batch_size([data.shape[1], data.shape[2]]);
     let each = crate::data::image_values(data);
     let compute = |own: Range<usize>| {
         let mut found = Vec::with_capacity(2 * own.len());
@@ -52,7 +52,7 @@ pub fn answers(
         Ok(found)
     };
     let found = by_shard(indices.len(), gang, compute)?;
-    let answer = |(index, found): (&u32, &[f32])| Answer {
+    let answer = |(index, found): (&u32, &[f32])| ImagePrediction {
         index: *index,
         label: images.labels[*index as usize].into(),
         prediction: found[0].to_bits(),
@@ -91,13 +91,13 @@ pub fn check_output(output: &Tensor, images: i64, classes: u32) -> Result<(), Ke
         return Ok(());
     }
     let got = output.size();
-    Err(KernelError::Unfit(format!(
+    Err(KernelError::InvalidArgument(format!(
         "the network's output has shape {got:?} for {images} images, expected [images, classes] = {expected:?}"
     )))
 }
 
 /// Counts the correct predictions.
-pub fn score(answers: &[Answer]) -> Score {
+pub fn score(answers: &[ImagePrediction]) -> Score {
     let right = answers.iter().filter(|each| each.prediction == each.label);
     Score {
         correct: right.count() as u32,
@@ -106,15 +106,15 @@ pub fn score(answers: &[Answer]) -> Score {
 }
 
 /// Builds the content of `test_predictions.json`. Unnamed images are identified by index.
-pub fn summary(answers: &[Answer], names: &[String]) -> Answers {
+pub fn summary(answers: &[ImagePrediction], names: &[String]) -> TestPredictions {
     let mut counts = BTreeMap::new();
     for each in answers {
         *counts.entry((each.label, each.prediction)).or_insert(0) += 1;
     }
     let wrong = answers.iter().filter(|each| each.prediction != each.label);
-    let mut wrong: Vec<&Answer> = wrong.collect();
+    let mut wrong: Vec<&ImagePrediction> = wrong.collect();
     wrong.sort_by(|a, b| b.probability.total_cmp(&a.probability));
-    let mistake = |each: &&Answer| Mistake {
+    let mistake = |each: &&ImagePrediction| Misclassification {
         image: match names.get(each.index as usize) {
             Some(name) => name.clone(),
             None => format!("number {}", each.index),
@@ -124,7 +124,7 @@ pub fn summary(answers: &[Answer], names: &[String]) -> Answers {
         probability: each.probability.into(),
     };
     let counts = counts.into_iter();
-    Answers {
+    TestPredictions {
         confusion: counts
             .map(|((label, prediction), images)| [label, prediction, images])
             .collect(),

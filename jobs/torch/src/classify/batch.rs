@@ -1,6 +1,6 @@
 //! Batch sampling and augmentation, determined by seed, step and sample, never by rank.
 
-use crate::data::{Images, Loaded, Side, image_values, load, normalised, part_indices};
+use crate::data::{Images, Loaded, Split, image_values, load, normalize_pixel, part_indices};
 use evoring_jobs::calls::TrainCall;
 use evoring_jobs::data::Part;
 use evoring_jobs::random::{Purpose, Stream};
@@ -41,7 +41,7 @@ pub struct BatchMaker {
 impl BatchMaker {
     /// Loads the data and validates the batch size.
     pub fn new(call: Arc<TrainCall>) -> Result<Self, KernelError> {
-        let loaded = load(&call.data, Side::Train)?;
+        let loaded = load(&call.data, Split::Train)?;
         let indices = part_indices(&call.data, Part::Train, loaded.images.count())?;
         let (batch, shards) = (call.recipe.batch_size, call.shards);
         if !shards.is_power_of_two()
@@ -53,7 +53,7 @@ impl BatchMaker {
                 "batch of {batch} for {shards} shards and {} training images",
                 indices.len()
             );
-            return Err(KernelError::Unfit(format!(
+            return Err(KernelError::InvalidArgument(format!(
                 "{message}: expected a multiple of the shards, at most the images"
             )));
         }
@@ -126,7 +126,7 @@ impl BatchMaker {
         let mut shift = || stream.below(2 * reach as u64 + 1) as i64 - reach;
         let (down, right) = (shift(), shift());
         let [_, height, width] = self.call.data.shape.map(i64::from);
-        out.fill(normalised(0.0));
+        out.fill(normalize_pixel(0.0));
         let plane = (height * width) as usize;
         for (from, to) in image.chunks_exact(plane).zip(out.chunks_exact_mut(plane)) {
             for row in 0.max(down)..height.min(height + down) {

@@ -83,7 +83,7 @@ fn net(
     let small = call.network.pruned(chromosome);
     let weights = match item.is_small {
         true => Weights::load(path, &small)?,
-        false => Weights::load(path, &call.network)?.cut(&call.network, chromosome),
+        false => Weights::load(path, &call.network)?.pruned(&call.network, chromosome),
     };
     Ok((small, weights))
 }

@@ -11,9 +11,9 @@ mod train;
 mod trained;
 
 pub(crate) use answers::check_output;
-pub(crate) use trained::Trained;
+pub(crate) use trained::TrainedClassifier;
 
-pub(crate) use train::train_alone;
+pub(crate) use train::train_single_rank;
 
 use crate::no_grad::NoGrad;
 use evoring_jobs::calls;
@@ -49,9 +49,9 @@ pub const PREDICT: Kernel = Kernel {
 pub(crate) fn check_call(network: &NetworkSpec, data: &DataSpec) -> Result<(), KernelError> {
     network
         .validate()
-        .map_err(|error| KernelError::Unfit(error.to_string()))?;
+        .map_err(|error| KernelError::InvalidArgument(error.to_string()))?;
     if network.input != data.shape || network.classes() != data.num_classes {
-        return Err(KernelError::Unfit(format!(
+        return Err(KernelError::InvalidArgument(format!(
             "network {:?} takes {:?} and has {} classes, the data are {:?} with {} classes",
             network.name,
             network.input,
@@ -71,7 +71,7 @@ pub(crate) fn check_fits(
     if network.fits(chromosome) {
         return Ok(());
     }
-    Err(KernelError::Unfit(format!(
+    Err(KernelError::InvalidArgument(format!(
         "a chromosome of {} genes does not fit network {:?}: expected {} genes and at least one filter kept in each layer",
         chromosome.len(),
         network.name,

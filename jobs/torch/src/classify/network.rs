@@ -2,7 +2,7 @@
 
 use super::answers::check_output;
 use super::check_fits;
-use crate::nn::weights::{FIRST_WEIGHTS, Weights, float_values, given};
+use crate::nn::weights::{DEFAULT_INIT_GAIN, Weights, float_values, resolve_pretrained};
 use crate::nn::{Module, backbone, layers, tensors};
 use crate::training::Model;
 use evoring_jobs::calls::{Classifier, TrainCall};
@@ -16,16 +16,16 @@ use tch::{Device, Kind, Tensor};
 ///
 /// # Errors
 /// Returns an error if the network does not match the data or its weights are missing.
-pub fn exchanged(call: &TrainCall) -> Result<usize, KernelError> {
+pub fn all_reduce_len(call: &TrainCall) -> Result<usize, KernelError> {
     let modules = match &call.network {
         Classifier::Layers(network) => layers(&trained_layers(call, network)?),
         Classifier::Backbone { name, weights } => {
             if let Some(weights) = weights {
-                given(weights)?;
+                resolve_pretrained(weights)?;
             }
             with_classes(*name, &call.data)?
         }
-        Classifier::Script(path) => return Ok(Model::script(Path::new(path))?.exchanged()),
+        Classifier::Script(path) => return Ok(Model::script(Path::new(path))?.all_reduce_len()),
     };
     let values: u64 = tensors(&modules).iter().map(|t| t.values()).sum();
     Ok(values as usize)
@@ -43,20 +43,20 @@ pub fn model(call: &TrainCall, inputs: &[PathBuf]) -> Result<Model, KernelError>
                 (None, None) => Weights::initial(network, call.seed),
                 (None, Some(_)) => {
                     let message = "train.classify: a chromosome without weights to cut";
-                    return Err(KernelError::Unfit(message.to_owned()));
+                    return Err(KernelError::InvalidArgument(message.to_owned()));
                 }
                 (Some(path), None) => Weights::load(path, network)?,
                 (Some(path), Some(chromosome)) => {
-                    Weights::load(path, network)?.cut(network, chromosome)
+                    Weights::load(path, network)?.pruned(network, chromosome)
                 }
             };
             Ok(Model::new(layers(&small), &weights))
         }
         Classifier::Backbone { name, weights } => {
             let modules = with_classes(*name, &call.data)?;
-            let start = weights.as_deref().map(given).transpose()?;
+            let start = weights.as_deref().map(resolve_pretrained).transpose()?;
             let weights = match start {
-                None => Weights::initial_of(tensors(&modules), call.seed, FIRST_WEIGHTS),
+                None => Weights::initial_of(tensors(&modules), call.seed, DEFAULT_INIT_GAIN),
                 Some(path) => start_weights(&path, &modules, call.seed)?,
             };
             Ok(Model::new(modules, &weights))
@@ -100,7 +100,7 @@ pub fn trained(call: &TrainCall, path: &Path) -> Result<Model, KernelError> {
         Classifier::Backbone { name, .. } => with_classes(*name, &call.data)?,
         Classifier::Script(_) => return Model::script(path),
     };
-    let weights = Weights::load_some(path, tensors(&modules))?;
+    let weights = Weights::load_subset(path, tensors(&modules))?;
     Ok(Model::new(modules, &weights))
 }
 
@@ -121,7 +121,7 @@ pub fn with_classes(name: Backbone, data: &DataSpec) -> Result<Vec<Module>, Kern
             "network {name:?} takes images of 1 channel or 3, the data have {}",
             data.shape[0]
         );
-        return Err(KernelError::Unfit(message));
+        return Err(KernelError::InvalidArgument(message));
     }
     let mut modules = vec![Module::ImageNet];
     modules.extend(backbone(name, 2));
@@ -140,11 +140,11 @@ pub fn with_classes(name: Backbone, data: &DataSpec) -> Result<Vec<Module>, Kern
 /// Loads pretrained weights, reinitializing the head if its number of classes differs.
 fn start_weights(path: &Path, modules: &[Module], seed: u64) -> Result<Weights, KernelError> {
     let all = tensors(modules);
-    if let Ok(weights) = Weights::load_some(path, all.clone()) {
+    if let Ok(weights) = Weights::load_subset(path, all.clone()) {
         return Ok(weights);
     }
     let (others, last) = modules.split_at(modules.len().saturating_sub(1));
-    let mut weights = Weights::load_some(path, tensors(others))?.into_tensors();
-    weights.extend(Weights::initial_of(tensors(last), seed, FIRST_WEIGHTS).into_tensors());
+    let mut weights = Weights::load_subset(path, tensors(others))?.into_tensors();
+    weights.extend(Weights::initial_of(tensors(last), seed, DEFAULT_INIT_GAIN).into_tensors());
     Ok(Weights::new(weights))
 }

@@ -1,18 +1,18 @@
 //! Kernel `predict.classify`: runs a trained classifier on a directory of images.
 
 use super::answers::classify;
-use super::trained::Trained;
-use crate::data::folder::pictures_below;
+use super::trained::TrainedClassifier;
+use crate::data::folder::find_images;
 use crate::data::picture::{decode as decode_picture, write_values};
-use crate::data::{check_size, normalised};
-use crate::training::images_at_once;
+use crate::data::{check_size, normalize_pixel};
+use crate::training::eval_batch_size;
 use evoring_jobs::calls::{decode, encode};
 use evoring_jobs::kinds::classify::{PREDICT_SHARDS, PredictCall, PredictResult, Prediction};
 use evoring_jobs::report::json;
 use evoring_protocol::Digest;
 use evoring_runtime::KernelError;
 use evoring_runtime::checkpoint::State;
-use evoring_runtime::kernel::{Exchange, GangKernel, Output, Task, Work};
+use evoring_runtime::kernel::{BufferLayout, GangKernel, Output, Task, Work};
 use evoring_runtime::process_group::{ProcessGroup, by_shard, check_equal};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -25,17 +25,17 @@ const STEP: usize = if cfg!(test) { 32 } else { 1 << 10 };
 pub(super) struct Predict;
 
 impl GangKernel for Predict {
-    fn exchange(&self, _: &Work<'_>) -> Result<Exchange, KernelError> {
+    fn exchange(&self, _: &Work<'_>) -> Result<BufferLayout, KernelError> {
         // This kernel only gathers; it needs no all-reduce buffer.
         let (shards, values) = (PREDICT_SHARDS, 1);
-        Ok(Exchange { shards, values })
+        Ok(BufferLayout { shards, values })
     }
 
     fn begin(&self, work: &Work<'_>, state: Option<State>) -> Result<Box<dyn Task>, KernelError> {
         let call: PredictCall = work.call()?;
         let folder = Path::new(&call.model);
-        let network = Trained::open(folder, call.trust)?;
-        network.check_takes_pictures()?;
+        let network = TrainedClassifier::open(folder, call.trust)?;
+        network.check_input_channels()?;
         check_size(&folder.join("report.json"), 0, &network.job.data, 1, 4)?;
         let found = match state {
             Some(mut state) => decode(&state.take_bytes("found")?)?,
@@ -43,7 +43,7 @@ impl GangKernel for Predict {
         };
         Ok(Box::new(Predicting {
             network,
-            pictures: pictures_below(Path::new(&call.images))?,
+            pictures: find_images(Path::new(&call.images))?,
             folder: call.images.into(),
             found,
         }))
@@ -51,7 +51,7 @@ impl GangKernel for Predict {
 }
 
 struct Predicting {
-    network: Trained,
+    network: TrainedClassifier,
     folder: PathBuf,
     pictures: Vec<PathBuf>,
     /// Class and probability of each image so far; the probability is negative for unreadable
@@ -64,7 +64,7 @@ impl Predicting {
     fn answers(&self, own: Range<usize>) -> Result<Vec<f32>, KernelError> {
         let [_, height, width] = self.network.job.data.shape;
         let mut found = Vec::new();
-        for paths in self.pictures[own].chunks(images_at_once([height, width])) {
+        for paths in self.pictures[own].chunks(eval_batch_size([height, width])) {
             let (mut pixels, mut is_read) = (Vec::new(), Vec::new());
             for path in paths {
                 let picture = decode_picture(path);
@@ -75,7 +75,7 @@ impl Predicting {
             }
             let pixels: Vec<f32> = pixels
                 .iter()
-                .map(|value| normalised(f32::from(*value) / 255.0))
+                .map(|value| normalize_pixel(f32::from(*value) / 255.0))
                 .collect();
             let answers = match pixels.is_empty() {
                 true => Vec::new(),

@@ -16,9 +16,9 @@ use evoring_jobs::network::{Layer, NetworkSpec};
 use evoring_protocol::Digest;
 use evoring_protocol::work::{KernelName, Progress};
 use evoring_runtime::KernelError;
-use evoring_runtime::kernel::{Exchange, GangKernel, MapKernels, Output, Work};
+use evoring_runtime::kernel::{BufferLayout, GangKernel, MapKernels, Output, Work};
 use evoring_runtime::process_group::{SingleProcess, threads};
-use evoring_runtime::step_loop::{self, Kept, Observer};
+use evoring_runtime::step_loop::{self, Observer, RetainedState};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use tempfile::TempDir;
@@ -57,7 +57,7 @@ struct Fixture {
 
 /// A directory with data and a call that takes 20 steps of 32 images.
 fn fixture() -> Fixture {
-    crate::initialise();
+    crate::initialize();
     let folder = tempfile::tempdir().unwrap();
     let source = write_shapes(
         folder.path(),
@@ -153,7 +153,7 @@ impl Fixture {
         let scratch = self.scratch(name);
         let payload = encode(call);
         let work = work(&payload, inputs, &scratch);
-        let Exchange { shards, values } = Train.exchange(&work)?;
+        let BufferLayout { shards, values } = Train.exchange(&work)?;
         let mut gang = SingleProcess::new(shards, values);
         finished(step_loop::run(
             &Train, &work, resume, &mut None, &mut gang, observer,
@@ -219,7 +219,9 @@ fn kept_states_are_handed_over() {
     let payload = encode(&fixture.call);
     let exchange = Train.exchange(&work(&payload, &[], Path::new(""))).unwrap();
     // Runs ranks from their retained states; returns each rank's step count, state and output.
-    let run = |kept: Vec<Option<Kept>>, resume: Option<(u64, &Path)>, stop_after: Option<usize>| {
+    let run = |kept: Vec<Option<RetainedState>>,
+               resume: Option<(u64, &Path)>,
+               stop_after: Option<usize>| {
         let ranks = kept.len() as u32;
         let kept = Mutex::new(kept);
         threads::run(ranks, exchange, |gang| {
@@ -238,7 +240,7 @@ fn kept_states_are_handed_over() {
             )
         })
     };
-    let stopped = |ranks: usize, steps| -> Vec<Option<Kept>> {
+    let stopped = |ranks: usize, steps| -> Vec<Option<RetainedState>> {
         let none = (0..ranks).map(|_| None).collect();
         let ended = run(none, None, Some(steps));
         ended.into_iter().map(|(_, kept, _)| kept).collect()
@@ -251,7 +253,7 @@ fn kept_states_are_handed_over() {
         (1, 1, None, 12),
         (1, 1, Some((later.0, later.1.as_path())), 8),
     ] {
-        let mut kept: Vec<Option<Kept>> = (0..newcomers).map(|_| None).collect();
+        let mut kept: Vec<Option<RetainedState>> = (0..newcomers).map(|_| None).collect();
         kept.extend((0..behind).flat_map(|_| stopped(1, 7)));
         kept.extend(stopped(2, 8));
         for (taken, _, finished) in run(kept, resume, None) {
@@ -492,7 +494,7 @@ fn checkpoints_of_other_images_are_refused() {
         .run("after", Some((*step, path)), &mut Recorder::default())
         .unwrap_err();
     assert!(
-        matches!(&error, KernelError::OtherData { path: named, expected, .. }
+        matches!(&error, KernelError::DatasetMismatch { path: named, expected, .. }
             if named == path && *expected == result.data),
         "{error}"
     );

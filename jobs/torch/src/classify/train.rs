@@ -4,21 +4,23 @@
 //! batch-norm statistics and loss to buffers, which are all-reduced along a fixed tree; all ranks
 //! then take the same step. Results are bitwise independent of rank count and interruptions.
 
-use super::answers::{Answer, answers, check_output, score, summary};
+use super::answers::{ImagePrediction, check_output, predict_sharded, score, summary};
 use super::batch::{BatchMaker, MicroBatch};
 use super::network;
-use crate::data::{self, Images, Side, image_names, load, part_indices};
+use crate::data::{self, Images, Split, image_names, load, part_indices};
 use crate::error::torch_error;
 use crate::optim::{Optimizer, learning_rate};
 use crate::training::{Forward, Model, Prefetch};
-use evoring_jobs::calls::{Rule, Scored, TrainCall, TrainResult, decode, encode};
-use evoring_jobs::data::{DataFacts, DataSpec, Part};
+use evoring_jobs::calls::{
+    ClassifierEvaluation, OptimizerKind, TrainCall, TrainResult, decode, encode,
+};
+use evoring_jobs::data::{DataSpec, DatasetMetadata, Part};
 use evoring_jobs::kinds::classify::Epoch;
 use evoring_jobs::report::json;
 use evoring_protocol::Digest;
 use evoring_runtime::KernelError;
 use evoring_runtime::checkpoint::State;
-use evoring_runtime::kernel::{Exchange, GangKernel, Output, Task, Work};
+use evoring_runtime::kernel::{BufferLayout, GangKernel, Output, Task, Work};
 use evoring_runtime::process_group::{ProcessGroup, SingleProcess};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -30,15 +32,15 @@ pub(super) struct Train;
 impl GangKernel for Train {
     /// Sizes the all-reduce buffer: gradients, batch statistics and loss. Loading images here could
     /// exceed the rendezvous timeout.
-    fn exchange(&self, work: &Work<'_>) -> Result<Exchange, KernelError> {
+    fn exchange(&self, work: &Work<'_>) -> Result<BufferLayout, KernelError> {
         let mut call: TrainCall = work.call()?;
         if let Some(left_out) = &call.left_out {
             call.data = data::complete(&call.data, left_out)?;
-            call.fit_network().map_err(KernelError::Unfit)?;
+            call.fit_network().map_err(KernelError::InvalidArgument)?;
         }
-        Ok(Exchange {
+        Ok(BufferLayout {
             shards: call.shards,
-            values: network::exchanged(&call)? + 1,
+            values: network::all_reduce_len(&call)? + 1,
         })
     }
 
@@ -53,16 +55,17 @@ impl GangKernel for Train {
 }
 
 /// Dataset metadata and the content of `classes.json`.
-type Found = (DataFacts, Vec<u8>);
+type DatasetInfo = (DatasetMetadata, Vec<u8>);
 
 /// Decodes the call and infers omitted settings from the dataset.
-fn whole_call(work: &Work<'_>) -> Result<(TrainCall, Option<Found>), KernelError> {
+fn whole_call(work: &Work<'_>) -> Result<(TrainCall, Option<DatasetInfo>), KernelError> {
     let mut call: TrainCall = work.call()?;
     let Some(left_out) = &call.left_out else {
         return Ok((call, None));
     };
-    let found = data::find_out(&call.data, left_out)?;
-    call.enter(&found.0).map_err(KernelError::Unfit)?;
+    let found = data::inspect_dataset(&call.data, left_out)?;
+    call.apply_metadata(&found.0)
+        .map_err(KernelError::InvalidArgument)?;
     Ok((call, Some(found)))
 }
 
@@ -71,14 +74,14 @@ fn whole_call(work: &Work<'_>) -> Result<(TrainCall, Option<Found>), KernelError
 ///
 /// # Errors
 /// Returns an error if the data or model cannot be loaded or a step fails.
-pub(crate) fn train_alone(
+pub(crate) fn train_single_rank(
     call: TrainCall,
     steps: u64,
     inputs: &[PathBuf],
 ) -> Result<Model, KernelError> {
     let mut training = Training::begin(call, None, inputs)?;
     training.steps = steps;
-    let values = training.model.exchanged() + 1;
+    let values = training.model.all_reduce_len() + 1;
     let mut gang = SingleProcess::new(training.call.shards, values);
     for step in 0..steps {
         training.train(step, &mut gang)?;
@@ -92,7 +95,7 @@ enum Step {
     /// Takes this step of the training.
     Train(u64),
     /// Classifies the validation images, after an epoch.
-    Select,
+    Validate,
     /// Classifies the test images, at the end.
     Test,
 }
@@ -109,8 +112,8 @@ struct ScoredImages {
 impl ScoredImages {
     fn new(data: &DataSpec, maker: &BatchMaker) -> Result<Self, KernelError> {
         let selection = part_indices(data, Part::Validation, maker.images().count())?;
-        let test = load(data, Side::Test)?.images;
-        let names = image_names(data, Side::Test)?;
+        let test = load(data, Split::Test)?.images;
+        let names = image_names(data, Split::Test)?;
         Ok(Self {
             selection,
             test,
@@ -121,7 +124,7 @@ impl ScoredImages {
 
 struct Training {
     call: Arc<TrainCall>,
-    found: Option<Found>,
+    found: Option<DatasetInfo>,
     model: Model,
     optimizer: Optimizer,
     maker: BatchMaker,
@@ -135,13 +138,13 @@ struct Training {
     /// Epochs that were scored.
     history: Vec<Epoch>,
     /// Test predictions, set by the last step.
-    answers: Vec<Answer>,
+    answers: Vec<ImagePrediction>,
 }
 
 impl Training {
     fn begin(
         call: TrainCall,
-        found: Option<Found>,
+        found: Option<DatasetInfo>,
         inputs: &[PathBuf],
     ) -> Result<Self, KernelError> {
         let model = network::model(&call, inputs)?;
@@ -151,7 +154,7 @@ impl Training {
             .is_scored
             .then(|| ScoredImages::new(&call.data, &maker));
         let recipe = &call.recipe;
-        let rule = Rule::Sgd {
+        let rule = OptimizerKind::Sgd {
             momentum: recipe.momentum,
         };
         Ok(Self {
@@ -173,7 +176,7 @@ impl Training {
         let mut data = Digest([0; 32]);
         data.0.copy_from_slice(&state.take::<u8>("data", 32)?);
         if data != self.maker.data() {
-            return Err(KernelError::OtherData {
+            return Err(KernelError::DatasetMismatch {
                 path: state.path().to_owned(),
                 expected: data,
                 got: self.maker.data(),
@@ -196,7 +199,7 @@ impl Training {
         match (number / each, number % each) {
             (epoch, _) if epoch >= self.call.recipe.epochs.into() => Step::Test,
             (epoch, place) if place < steps => Step::Train(epoch * steps + place),
-            _ => Step::Select,
+            _ => Step::Validate,
         }
     }
 
@@ -230,7 +233,8 @@ impl Training {
             self.optimizer
                 .step(values, gradients, each, rate, stretches);
         });
-        self.model.move_statistics(statistics, self.call.shards);
+        self.model
+            .update_running_stats(statistics, self.call.shards);
         let loss =
             f64::from(sum.last().copied().unwrap_or_default()) / f64::from(recipe.batch_size);
         if number.is_multiple_of(self.maker.steps_per_epoch()) {
@@ -311,16 +315,16 @@ impl Task for Training {
                 }
                 let message =
                     format!("step {step}: the loss is {loss}; a lower learning_rate may help");
-                return Err(KernelError::Unfit(message));
+                return Err(KernelError::InvalidArgument(message));
             }
-            (Step::Select, Some(ScoredImages { selection, .. })) => {
-                answers(model, data, self.maker.images(), selection, gang)?
+            (Step::Validate, Some(ScoredImages { selection, .. })) => {
+                predict_sharded(model, data, self.maker.images(), selection, gang)?
             }
             (Step::Test, Some(ScoredImages { test, .. })) => {
                 let all: Vec<u32> = (0..test.count() as u32).collect();
-                answers(model, data, test, &all, gang)?
+                predict_sharded(model, data, test, &all, gang)?
             }
-            (Step::Select | Step::Test, None) => return Ok(Vec::new()),
+            (Step::Validate | Step::Test, None) => return Ok(Vec::new()),
         };
         let score = score(&answers);
         if matches!(step, Step::Test) {
@@ -334,12 +338,12 @@ impl Task for Training {
 
     fn finish(self: Box<Self>, work: &Work<'_>) -> Result<Output, KernelError> {
         // No later loss would reveal that the final update diverged.
-        if let Some((tensor, value)) = self.model.not_finite() {
+        if let Some((tensor, value)) = self.model.find_non_finite() {
             let message = format!(
                 "step {}: tensor {tensor} holds {value}, expected finite numbers; a lower learning_rate may help",
                 self.steps
             );
-            return Err(KernelError::Unfit(message));
+            return Err(KernelError::InvalidArgument(message));
         }
         let path = work.file("model")?;
         self.model.write(&path)?;
@@ -349,7 +353,7 @@ impl Task for Training {
             files.write("classes.json", names)?;
         }
         let scored = match self.history.last().zip(self.scored_images.as_ref()) {
-            Some((last, scored_images)) => Some(Scored {
+            Some((last, scored_images)) => Some(ClassifierEvaluation {
                 validation: last.score,
                 test: score(&self.answers),
                 history: files.write("history.json", &json(&self.history))?,

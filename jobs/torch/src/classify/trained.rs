@@ -15,7 +15,7 @@ use std::path::Path;
 const JSON_BYTES: u64 = 64 << 20;
 
 /// A trained network.
-pub struct Trained {
+pub struct TrainedClassifier {
     /// Configuration of the training job.
     pub job: TrainCall,
     /// Class names by label.
@@ -24,7 +24,7 @@ pub struct Trained {
     pub model: Model,
 }
 
-impl Trained {
+impl TrainedClassifier {
     /// Loads a classifier from a job's results directory.
     ///
     /// # Errors
@@ -33,7 +33,7 @@ impl Trained {
         let report: ReportFile = read(&folder.join("report.json"))?;
         let job = report.job();
         if trust != Trust::Operator && matches!(job.network, Classifier::Script(_)) {
-            return Err(KernelError::Unfit(TORCHSCRIPT_DENIED.to_owned()));
+            return Err(KernelError::InvalidArgument(TORCHSCRIPT_DENIED.to_owned()));
         }
         let path = folder.join("classes.json");
         let classes: Vec<String> = read(&path)?;
@@ -68,12 +68,12 @@ impl Trained {
     ///
     /// # Errors
     /// Returns an error if it expects another number of channels.
-    pub fn check_takes_pictures(&self) -> Result<(), KernelError> {
+    pub fn check_input_channels(&self) -> Result<(), KernelError> {
         let channels = self.job.data.shape[0];
         if [1, 3].contains(&channels) {
             return Ok(());
         }
-        Err(KernelError::Unfit(format!(
+        Err(KernelError::InvalidArgument(format!(
             "images have 1 channel (gray) or 3 (RGB), but the network expects {channels}"
         )))
     }

@@ -1,16 +1,16 @@
 //! Dataset inspection before training.
 
-use super::{Side, folder, idx, load, npz, place};
-use evoring_jobs::data::{DataFacts, DataSource, DataSpec, LeftOut};
+use super::{Split, folder, idx, load, npz, place};
+use evoring_jobs::data::{DataSource, DataSpec, DatasetMetadata, InferredSettings};
 use evoring_protocol::Digest;
 use evoring_runtime::KernelError;
 use std::collections::BTreeSet;
 
 /// Infers omitted class and channel counts without decoding images, because ranks need the network
 /// size before rendezvous.
-pub fn complete(data: &DataSpec, left_out: &LeftOut) -> Result<DataSpec, KernelError> {
+pub fn complete(data: &DataSpec, left_out: &InferredSettings) -> Result<DataSpec, KernelError> {
     let mut data = data.clone();
-    if left_out.channels && folder::has_colours(&data)? {
+    if left_out.channels && folder::has_color(&data)? {
         data.shape[0] = 3;
     }
     if left_out.num_classes {
@@ -21,13 +21,17 @@ pub fn complete(data: &DataSpec, left_out: &LeftOut) -> Result<DataSpec, KernelE
 
 /// Returns dataset metadata and the class names as JSON. Reads both splits so that a corrupt test
 /// image fails the job before training.
-pub fn find_out(data: &DataSpec, left_out: &LeftOut) -> Result<(DataFacts, Vec<u8>), KernelError> {
+pub fn inspect_dataset(
+    data: &DataSpec,
+    left_out: &InferredSettings,
+) -> Result<(DatasetMetadata, Vec<u8>), KernelError> {
     let data = complete(data, left_out)?;
-    let train = load(&data, Side::Train)?;
-    load(&data, Side::Test)?;
+    let train = load(&data, Split::Train)?;
+    load(&data, Split::Test)?;
     let names = class_names(&data)?;
-    let names = serde_json::to_vec(&names).map_err(|e| KernelError::Unfit(e.to_string()))?;
-    let facts = DataFacts {
+    let names =
+        serde_json::to_vec(&names).map_err(|e| KernelError::InvalidArgument(e.to_string()))?;
+    let facts = DatasetMetadata {
         classes: data.num_classes,
         channels: data.shape[0],
         images: train.images.count() as u32,
@@ -42,14 +46,14 @@ fn count_classes(data: &DataSpec) -> Result<u32, KernelError> {
     let place = place(&data.source)?;
     let labels = match &data.source {
         DataSource::Folder(_) => return Ok(folder::class_names(&place)?.len() as u32),
-        DataSource::Npz(_) => npz::labels(&place, Side::Train)?,
-        DataSource::Named(_) | DataSource::Idx(_) => idx::labels(&place, Side::Train)?,
+        DataSource::Npz(_) => npz::labels(&place, Split::Train)?,
+        DataSource::Named(_) | DataSource::Idx(_) => idx::labels(&place, Split::Train)?,
     };
     let labels: BTreeSet<i64> = labels.into_iter().collect();
     // A gap is more likely a damaged file than a class without images.
     let mut expected = (0i64..).zip(&labels);
     if let Some((missing, label)) = expected.find(|(expected, label)| expected != *label) {
-        return Err(KernelError::Unfit(format!(
+        return Err(KernelError::InvalidArgument(format!(
             "{}: training images have label {label}, and none has label {missing}: if that is right, say how many classes there are with data.num_classes",
             place.display()
         )));

@@ -5,7 +5,7 @@
 //! or RGB and resized to the network's input.
 
 use super::picture::{decode, write_values};
-use super::{Images, Pixels, Side, check_size};
+use super::{Images, Pixels, Split, check_size};
 use evoring_jobs::data::{DataSource, DataSpec};
 use evoring_runtime::KernelError;
 use image::{ImageDecoder, ImageReader};
@@ -20,26 +20,26 @@ const TEST_FOLDERS: [&str; 4] = ["test", "val", "valid", "validation"];
 /// Images per class sampled to detect color.
 const LOOKED_AT: usize = 20;
 /// OS metadata files to ignore.
-const NO_PICTURES: [&str; 4] = ["thumbs.db", "ehthumbs.db", "desktop.ini", "__macosx"];
+const IGNORED_FILES: [&str; 4] = ["thumbs.db", "ehthumbs.db", "desktop.ini", "__macosx"];
 /// Maximum recursion depth.
 const DEPTH: usize = 4;
 /// Maximum class names listed in an error.
 const NAMED: usize = 5;
 
 /// Lists a split's image paths and labels without opening them.
-pub fn pictures(
+pub fn list_images(
     folder: &Path,
     spec: &DataSpec,
-    side: Side,
+    side: Split,
 ) -> Result<Vec<(PathBuf, u16)>, KernelError> {
     if ![1, 3].contains(&spec.shape[0]) {
         let message = format!(
             "images have 1 channel (grey) or 3 (RGB), but the network expects {}",
             spec.shape[0]
         );
-        return Err(KernelError::Unfit(message));
+        return Err(KernelError::InvalidArgument(message));
     }
-    let roots = [Side::Train, Side::Test].map(|side| root(folder, side));
+    let roots = [Split::Train, Split::Test].map(|side| root(folder, side));
     let is_cut = roots[0] != roots[1];
     if is_cut {
         check_equal_classes(folder, &classes(&roots[0])?, &classes(&roots[1])?)?;
@@ -53,20 +53,20 @@ pub fn pictures(
             classes.len(),
             spec.num_classes
         );
-        return Err(KernelError::Unfit(message));
+        return Err(KernelError::InvalidArgument(message));
     }
     let mut pictures = Vec::new();
     for (label, class) in classes.iter().enumerate() {
         for (index, picture) in entries(class)?.into_iter().enumerate() {
             if picture.is_dir() {
-                return Err(KernelError::Unfit(format!(
+                return Err(KernelError::InvalidArgument(format!(
                     "{}: unexpected subdirectory in a class directory: expected {}/CLASS/*.png or .jpg, optionally under train/ and test/",
                     picture.display(),
                     folder.display()
                 )));
             }
             let is_for_test = index % TEST_EVERY == TEST_EVERY - 1;
-            if is_cut || is_for_test == (side == Side::Test) {
+            if is_cut || is_for_test == (side == Split::Test) {
                 pictures.push((picture, label as u16));
             }
         }
@@ -78,26 +78,29 @@ pub fn pictures(
                 "no test images: every {TEST_EVERY}th image of a class is held out, and no class has as many"
             ),
         };
-        return Err(KernelError::Unfit(format!("{}: {message}", root.display())));
+        return Err(KernelError::InvalidArgument(format!(
+            "{}: {message}",
+            root.display()
+        )));
     }
     check_size(&root, 0, spec, pictures.len() as u64, 1)?;
     Ok(pictures)
 }
 
 /// Returns the parent of a split's class directories.
-fn root(folder: &Path, side: Side) -> PathBuf {
+fn root(folder: &Path, side: Split) -> PathBuf {
     let train = folder.join("train");
     let mut tests = TEST_FOLDERS.iter().map(|name| folder.join(name));
     match (side, tests.find(|test| test.is_dir())) {
-        (Side::Train, Some(_)) if train.is_dir() => train,
-        (Side::Test, Some(test)) if train.is_dir() => test,
+        (Split::Train, Some(_)) if train.is_dir() => train,
+        (Split::Test, Some(test)) if train.is_dir() => test,
         _ => folder.to_owned(),
     }
 }
 
 /// Names of the classes, by label.
 pub fn class_names(folder: &Path) -> Result<Vec<String>, KernelError> {
-    let classes = classes(&root(folder, Side::Train))?;
+    let classes = classes(&root(folder, Split::Train))?;
     let name = |path: &PathBuf| {
         let name = path.file_name().unwrap_or_default();
         name.to_string_lossy().into_owned()
@@ -106,7 +109,7 @@ pub fn class_names(folder: &Path) -> Result<Vec<String>, KernelError> {
 }
 
 /// Returns whether any sampled training image is in color. Unreadable images are ignored here.
-pub fn has_colours(spec: &DataSpec) -> Result<bool, KernelError> {
+pub fn has_color(spec: &DataSpec) -> Result<bool, KernelError> {
     let DataSource::Folder(folder) = &spec.source else {
         return Ok(false);
     };
@@ -114,7 +117,7 @@ pub fn has_colours(spec: &DataSpec) -> Result<bool, KernelError> {
         let reader = ImageReader::open(path).ok()?.with_guessed_format().ok()?;
         Some(reader.into_decoder().ok()?.color_type().has_color())
     };
-    let root = root(folder.as_ref(), Side::Train);
+    let root = root(folder.as_ref(), Split::Train);
     for class in classes(&root)? {
         let pictures = entries(&class)?.into_iter().take(LOOKED_AT);
         if pictures
@@ -128,13 +131,13 @@ pub fn has_colours(spec: &DataSpec) -> Result<bool, KernelError> {
 }
 
 /// Reads one split.
-pub fn load(folder: &Path, spec: &DataSpec, side: Side) -> Result<Images, KernelError> {
+pub fn load(folder: &Path, spec: &DataSpec, side: Split) -> Result<Images, KernelError> {
     let mut images = Images {
         pixels: Pixels::Bytes(Vec::new()),
         labels: Vec::new(),
     };
     let mut pixels = Vec::new();
-    for (path, label) in pictures(folder, spec, side)? {
+    for (path, label) in list_images(folder, spec, side)? {
         write_values(&decode(&path)?, spec.shape, &mut pixels);
         images.labels.push(label);
     }
@@ -147,7 +150,7 @@ fn classes(root: &Path) -> Result<Vec<PathBuf>, KernelError> {
     let mut classes = entries(root)?;
     classes.retain(|path| path.is_dir());
     if classes.len() < 2 {
-        return Err(KernelError::Unfit(format!(
+        return Err(KernelError::InvalidArgument(format!(
             "{}: expected a directory of PNG or JPEG images for each class, two at least, got {}",
             root.display(),
             classes.len()
@@ -179,7 +182,7 @@ fn check_equal_classes(
     if train == test {
         return Ok(());
     }
-    Err(KernelError::Unfit(format!(
+    Err(KernelError::InvalidArgument(format!(
         "{}: expected the same class folders in train/ and test/, got {} in train/ alone and {} in test/ alone",
         folder.display(),
         only(&train, &test),
@@ -191,7 +194,7 @@ fn check_equal_classes(
 ///
 /// # Errors
 /// Returns an error if a directory cannot be read, or there are none.
-pub fn pictures_below(folder: &Path) -> Result<Vec<PathBuf>, KernelError> {
+pub fn find_images(folder: &Path) -> Result<Vec<PathBuf>, KernelError> {
     files_below(folder, &["png", "jpg", "jpeg"])
 }
 
@@ -205,7 +208,7 @@ pub fn files_below(folder: &Path, endings: &[&str]) -> Result<Vec<PathBuf>, Kern
     collect(folder, endings, DEPTH, &mut found)?;
     if found.is_empty() {
         let message = format!("{}: no .{} files", folder.display(), endings.join(" or ."));
-        return Err(KernelError::Unfit(message));
+        return Err(KernelError::InvalidArgument(message));
     }
     Ok(found)
 }
@@ -240,7 +243,7 @@ pub fn entries(folder: &Path) -> Result<Vec<PathBuf>, KernelError> {
     entries.retain(|path| {
         let name = path.file_name().unwrap_or_default();
         let is_left = |left: &&str| name.eq_ignore_ascii_case(left);
-        !name.as_encoded_bytes().starts_with(b".") && !NO_PICTURES.iter().any(is_left)
+        !name.as_encoded_bytes().starts_with(b".") && !IGNORED_FILES.iter().any(is_left)
     });
     entries.sort();
     Ok(entries)

@@ -3,7 +3,7 @@
 //! `magic: u32` (0x0803 images, 0x0801 labels), one `u32` for each dimension, then bytes;
 //! big-endian. Sizes are checked against the network's and the limits before memory is taken.
 
-use super::{Images, Pixels, Side, check_size, wrong_label};
+use super::{Images, Pixels, Split, check_size, wrong_label};
 use evoring_jobs::data::{DataSpec, reduction};
 use evoring_runtime::KernelError;
 use flate2::read::MultiGzDecoder;
@@ -12,10 +12,10 @@ use std::io::{BufReader, Read};
 use std::path::{Path, PathBuf};
 
 /// `{train,t10k}-{images-idx3,labels-idx1}-ubyte[.gz]`.
-pub fn files(folder: &Path, side: Side) -> Result<[PathBuf; 2], KernelError> {
+pub fn files(folder: &Path, side: Split) -> Result<[PathBuf; 2], KernelError> {
     let name = match side {
-        Side::Train => "train",
-        Side::Test => "t10k",
+        Split::Train => "train",
+        Split::Test => "t10k",
     };
     Ok([
         find(folder, &format!("{name}-images-idx3-ubyte"))?,
@@ -24,7 +24,7 @@ pub fn files(folder: &Path, side: Side) -> Result<[PathBuf; 2], KernelError> {
 }
 
 /// Reads a split's image and label files.
-pub fn load(folder: &Path, spec: &DataSpec, side: Side) -> Result<Images, KernelError> {
+pub fn load(folder: &Path, spec: &DataSpec, side: Split) -> Result<Images, KernelError> {
     let [images, labels] = files(folder, side)?;
     let (mut images, mut labels) = (Idx::open(images)?, Idx::open(labels)?);
     let [count, height, width] = images.header(3)?[..] else {
@@ -77,7 +77,7 @@ pub fn reduced(pixels: Vec<u8>, width: usize, factor: usize) -> Vec<u8> {
 }
 
 /// Reads a split's labels.
-pub fn labels(folder: &Path, side: Side) -> Result<Vec<i64>, KernelError> {
+pub fn labels(folder: &Path, side: Split) -> Result<Vec<i64>, KernelError> {
     let [_, labels] = files(folder, side)?;
     let mut labels = Idx::open(labels)?;
     let count = labels.header(1)?.first().copied().unwrap_or_default();

@@ -3,7 +3,7 @@
 //! Entries are validated by file name, size, inode and timestamps, because executors outlive jobs
 //! and users edit files in between.
 
-use super::{Images, Side, files, place, read};
+use super::{Images, Split, files, place, read};
 use evoring_jobs::data::{DataSource, DataSpec};
 use evoring_protocol::Digest;
 use evoring_runtime::KernelError;
@@ -29,7 +29,7 @@ struct Origin {
     source: DataSource,
     shape: [u32; 3],
     classes: u32,
-    side: Side,
+    side: Split,
     files: Vec<FileState>,
 }
 
@@ -61,7 +61,7 @@ impl FileState {
 
 impl Origin {
     /// Builds the key from the files' current metadata.
-    fn now(spec: &DataSpec, side: Side) -> Result<Self, KernelError> {
+    fn now(spec: &DataSpec, side: Split) -> Result<Self, KernelError> {
         let files: Result<_, _> = files(spec, side)?.into_iter().map(FileState::of).collect();
         Ok(Self {
             source: spec.source.clone(),
@@ -99,7 +99,7 @@ impl Origin {
 }
 
 /// Loads a split, from the cache if its files are unchanged.
-pub fn load(spec: &DataSpec, side: Side) -> Result<Loaded, KernelError> {
+pub fn load(spec: &DataSpec, side: Split) -> Result<Loaded, KernelError> {
     static KNOWN: Mutex<Vec<(Origin, Loaded)>> = Mutex::new(Vec::new());
     let origin = Origin::now(spec, side)?;
     let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);

@@ -16,12 +16,10 @@ pub(crate) mod tests;
 pub(crate) mod zip;
 
 pub(crate) use check::class_names;
-pub use check::{complete, find_out};
+pub use check::{complete, inspect_dataset};
 pub use known::Loaded;
 
-use evoring_jobs::data::{
-    DataSource, DataSpec, PIXEL_DEVIATION, PIXEL_MEAN, Part, SHAPES, STRIPES,
-};
+use evoring_jobs::data::{DataSource, DataSpec, PIXEL_MEAN, PIXEL_STD, Part, SHAPES, STRIPES};
 use evoring_protocol::{Digest, named_files};
 use evoring_runtime::KernelError;
 use std::path::{Path, PathBuf};
@@ -33,7 +31,7 @@ const DIGEST_VALUES: usize = 1 << 20;
 
 /// A dataset split.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Side {
+pub enum Split {
     /// Training, fitness and validation images.
     Train,
     /// The test split.
@@ -82,11 +80,11 @@ impl Images {
             Pixels::Bytes(bytes) => out
                 .iter_mut()
                 .zip(&bytes[range])
-                .for_each(|(out, byte)| *out = normalised(f32::from(*byte) / 255.0)),
+                .for_each(|(out, byte)| *out = normalize_pixel(f32::from(*byte) / 255.0)),
             Pixels::Floats(floats) => out
                 .iter_mut()
                 .zip(&floats[range])
-                .for_each(|(out, float)| *out = normalised(*float)),
+                .for_each(|(out, float)| *out = normalize_pixel(*float)),
         }
     }
 }
@@ -125,8 +123,8 @@ fn digest_of_floats(floats: &[f32]) -> Digest {
 }
 
 /// Normalizes a pixel in `[0, 1]`.
-pub fn normalised(pixel: f32) -> f32 {
-    (pixel - PIXEL_MEAN) / PIXEL_DEVIATION
+pub fn normalize_pixel(pixel: f32) -> f32 {
+    (pixel - PIXEL_MEAN) / PIXEL_STD
 }
 
 /// Returns the number of values per image.
@@ -137,10 +135,10 @@ pub fn image_values(spec: &DataSpec) -> usize {
 
 /// Loads and validates a split, from the cache if its files are unchanged. The training split must
 /// match the digest in `spec`, if any.
-pub fn load(spec: &DataSpec, side: Side) -> Result<Loaded, KernelError> {
+pub fn load(spec: &DataSpec, side: Split) -> Result<Loaded, KernelError> {
     let loaded = known::load(spec, side)?;
-    match spec.digest.filter(|_| side == Side::Train) {
-        Some(expected) if expected != loaded.digest => Err(KernelError::OtherData {
+    match spec.digest.filter(|_| side == Split::Train) {
+        Some(expected) if expected != loaded.digest => Err(KernelError::DatasetMismatch {
             path: place(&spec.source)?,
             expected,
             got: loaded.digest,
@@ -156,7 +154,7 @@ fn place(source: &DataSource) -> Result<PathBuf, KernelError> {
             let folder = named_files::path(name);
             match folder.is_dir() {
                 true => Ok(folder),
-                false => Err(KernelError::NoDataSet {
+                false => Err(KernelError::DatasetNotFound {
                     name: name.clone(),
                     folder,
                 }),
@@ -169,7 +167,7 @@ fn place(source: &DataSource) -> Result<PathBuf, KernelError> {
 }
 
 /// Reads and validates a split, bypassing the cache.
-pub fn read(spec: &DataSpec, side: Side) -> Result<Images, KernelError> {
+pub fn read(spec: &DataSpec, side: Split) -> Result<Images, KernelError> {
     if let Some(is_by_stripes) = drawn(&spec.source) {
         return Ok(shapes::load(side, is_by_stripes, spec.shape));
     }
@@ -180,7 +178,7 @@ pub fn read(spec: &DataSpec, side: Side) -> Result<Images, KernelError> {
         DataSource::Folder(_) => folder::load(&place, spec, side)?,
     };
     if images.labels.is_empty() {
-        return Err(KernelError::Unfit(format!(
+        return Err(KernelError::InvalidArgument(format!(
             "{}: no images ({side:?} side)",
             place.display()
         )));
@@ -198,7 +196,7 @@ pub(crate) fn drawn(source: &DataSource) -> Option<bool> {
 }
 
 /// Returns the files of one split.
-fn files(spec: &DataSpec, side: Side) -> Result<Vec<PathBuf>, KernelError> {
+fn files(spec: &DataSpec, side: Split) -> Result<Vec<PathBuf>, KernelError> {
     if drawn(&spec.source).is_some() {
         return Ok(Vec::new());
     }
@@ -207,18 +205,18 @@ fn files(spec: &DataSpec, side: Side) -> Result<Vec<PathBuf>, KernelError> {
         DataSource::Named(_) | DataSource::Idx(_) => Ok(idx::files(&place, side)?.to_vec()),
         DataSource::Npz(_) => Ok(vec![place]),
         DataSource::Folder(_) => {
-            let pictures = folder::pictures(&place, spec, side)?.into_iter();
+            let pictures = folder::list_images(&place, spec, side)?.into_iter();
             Ok(pictures.map(|(path, _)| path).collect())
         }
     }
 }
 
 /// Returns a split's image paths relative to the dataset directory; empty for other formats.
-pub fn image_names(spec: &DataSpec, side: Side) -> Result<Vec<String>, KernelError> {
+pub fn image_names(spec: &DataSpec, side: Split) -> Result<Vec<String>, KernelError> {
     let DataSource::Folder(folder) = &spec.source else {
         return Ok(Vec::new());
     };
-    let pictures = folder::pictures(folder.as_ref(), spec, side)?;
+    let pictures = folder::list_images(folder.as_ref(), spec, side)?;
     let name = |(path, _): &(PathBuf, u16)| {
         let own = path.strip_prefix(folder).unwrap_or(path);
         own.display().to_string()
@@ -250,21 +248,21 @@ pub fn part_indices(spec: &DataSpec, part: Part, images: usize) -> Result<Vec<u3
             let message = misfit
                 .err()
                 .unwrap_or(format!("data: no images for {part:?}"));
-            KernelError::Unfit(message)
+            KernelError::InvalidArgument(message)
         })
 }
 
 /// Loads and normalizes one part of a dataset.
 pub fn prepare(spec: &DataSpec, part: Part) -> Result<Prepared, KernelError> {
     let side = if part == Part::Test {
-        Side::Test
+        Split::Test
     } else {
-        Side::Train
+        Split::Train
     };
     let Loaded { images, digest } = load(spec, side)?;
     let indices = match side {
-        Side::Test => (0..images.count() as u32).collect(),
-        Side::Train => part_indices(spec, part, images.count())?,
+        Split::Test => (0..images.count() as u32).collect(),
+        Split::Train => part_indices(spec, part, images.count())?,
     };
     let values = image_values(spec);
     let mut prepared = vec![0f32; indices.len() * values];

@@ -73,7 +73,9 @@ pub fn write_floats(shape: &[u32], values: &[f32]) -> Result<Vec<u8>, KernelErro
             writer.extend(values.iter().copied())?;
             writer.finish()
         });
-    written.map_err(|error| KernelError::Unfit(format!("cannot write a NumPy array: {error}")))?;
+    written.map_err(|error| {
+        KernelError::InvalidArgument(format!("cannot write a NumPy array: {error}"))
+    })?;
     Ok(bytes)
 }
 

@@ -6,7 +6,7 @@
 
 use super::npy::{Array, Kind};
 use super::zip::Archive;
-use super::{Images, MAX_PIXEL_BYTES, Pixels, Side, check_size, wrong_label};
+use super::{Images, MAX_PIXEL_BYTES, Pixels, Split, check_size, wrong_label};
 use crate::nn::weights::floats;
 use evoring_jobs::data::DataSpec;
 use evoring_runtime::KernelError;
@@ -26,10 +26,10 @@ enum Order {
 }
 
 /// Reads one split.
-pub fn load(path: &Path, spec: &DataSpec, side: Side) -> Result<Images, KernelError> {
+pub fn load(path: &Path, spec: &DataSpec, side: Split) -> Result<Images, KernelError> {
     let (x, y) = match side {
-        Side::Train => ("x_train.npy", "y_train.npy"),
-        Side::Test => ("x_test.npy", "y_test.npy"),
+        Split::Train => ("x_train.npy", "y_train.npy"),
+        Split::Test => ("x_test.npy", "y_test.npy"),
     };
     let archive = Archive::open(path)?;
     let (bytes, place) = archive.read(x, MAX_PIXEL_BYTES + HEADER_BYTES)?;
@@ -79,10 +79,10 @@ pub fn load(path: &Path, spec: &DataSpec, side: Side) -> Result<Images, KernelEr
 }
 
 /// Reads a split's labels.
-pub fn labels(path: &Path, side: Side) -> Result<Vec<i64>, KernelError> {
+pub fn labels(path: &Path, side: Split) -> Result<Vec<i64>, KernelError> {
     let name = match side {
-        Side::Train => "y_train.npy",
-        Side::Test => "y_test.npy",
+        Split::Train => "y_train.npy",
+        Split::Test => "y_test.npy",
     };
     let (bytes, place) = Archive::open(path)?.read(name, LABEL_BYTES)?;
     let labels = parse(path, name, &bytes, place)?.integers();

@@ -2,7 +2,7 @@
 //! determines the class, which gives ground truth for attribution.
 
 use super::idx::reduced;
-use super::{Images, Pixels, Side};
+use super::{Images, Pixels, Split};
 use evoring_jobs::data::reduction;
 use evoring_jobs::random::{Purpose, Stream};
 
@@ -21,7 +21,7 @@ const NOISE: f64 = 0.15;
 const LOUDNESS: f64 = 0.6;
 
 /// A synthetic image with its ground truth.
-pub struct Drawn {
+pub struct ShapeImage {
     pixels: Vec<u8>,
     /// Kind of the shape, and direction of the stripes.
     labels: [u16; 2],
@@ -29,9 +29,9 @@ pub struct Drawn {
     corners: [[usize; 2]; 2],
 }
 
-impl Drawn {
+impl ShapeImage {
     /// Generates an image, determined by its split and index.
-    pub fn new(side: Side, number: u64) -> Self {
+    pub fn new(side: Split, number: u64) -> Self {
         let mut stream = Stream::new(0, Purpose::Shape, side as u64, number);
         let (shape, direction) = (stream.below(SHAPES), stream.below(DIRECTIONS));
         let corners = loop {
@@ -80,9 +80,9 @@ impl Drawn {
 }
 
 /// Generates a split labeled by shape or by stripes, downsampled to `shape` if needed.
-pub fn load(side: Side, is_by_stripes: bool, shape: [u32; 3]) -> Images {
+pub fn load(side: Split, is_by_stripes: bool, shape: [u32; 3]) -> Images {
     let factor = reduction([1, SIDE as u32, SIDE as u32], shape).unwrap_or(1);
-    let drawn = (0..IMAGES[side as usize]).map(|number| Drawn::new(side, number));
+    let drawn = (0..IMAGES[side as usize]).map(|number| ShapeImage::new(side, number));
     let (mut pixels, mut labels) = (Vec::new(), Vec::new());
     for image in drawn {
         pixels.extend(image.pixels);
@@ -133,7 +133,7 @@ mod tests {
     #[test]
     fn images_are_what_they_say() {
         for (is_by_stripes, classes) in [(false, 6), (true, 4)] {
-            let images = load(Side::Test, is_by_stripes, [1, 24, 24]);
+            let images = load(Split::Test, is_by_stripes, [1, 24, 24]);
             for class in 0..classes {
                 let count = images
                     .labels
@@ -148,7 +148,7 @@ mod tests {
         }
         let mut loudness = [0.0; 2];
         for number in 0..100 {
-            let drawn = Drawn::new(Side::Test, number);
+            let drawn = ShapeImage::new(Split::Test, number);
             for (place, pixel) in drawn.pixels.iter().enumerate() {
                 let places = drawn.places(place);
                 assert_ne!(places, [true; 2]);

@@ -1,7 +1,7 @@
 //! Reading datasets, sound and corrupt, and small ones made up for other tests.
 
 use super::*;
-use evoring_jobs::data::LeftOut;
+use evoring_jobs::data::InferredSettings;
 use flate2::Compression;
 use flate2::write::{DeflateEncoder, GzEncoder};
 use std::collections::BTreeSet;
@@ -113,7 +113,7 @@ fn idx_folder(is_compressed: bool) -> (TempDir, DataSpec) {
 fn idx_files_are_read() {
     for is_compressed in [false, true] {
         let (_folder, spec) = idx_folder(is_compressed);
-        let train = read(&spec, Side::Train).unwrap();
+        let train = read(&spec, Split::Train).unwrap();
         assert_eq!(
             train,
             Images {
@@ -121,7 +121,7 @@ fn idx_files_are_read() {
                 labels: vec![0, 1, 2, 1]
             }
         );
-        let test = read(&spec, Side::Test).unwrap();
+        let test = read(&spec, Split::Test).unwrap();
         assert_eq!(
             test,
             Images {
@@ -190,7 +190,7 @@ fn broken_idx_files_are_refused() {
     for (name, bytes, expected) in cases {
         let (folder, spec) = idx_folder(false);
         std::fs::write(folder.path().join(name), bytes).unwrap();
-        let error = read(&spec, Side::Train).unwrap_err();
+        let error = read(&spec, Split::Train).unwrap_err();
         assert!(
             error.to_string().contains(expected) && !error.can_retry(),
             "{error} should contain {expected}"
@@ -201,7 +201,7 @@ fn broken_idx_files_are_refused() {
     let whole = std::fs::read(&path).unwrap();
     // Cut off, and one bit of the checksum wrong.
     std::fs::write(&path, &whole[..whole.len() - 9]).unwrap();
-    let error = read(&spec, Side::Train).unwrap_err().to_string();
+    let error = read(&spec, Split::Train).unwrap_err().to_string();
     assert!(
         error.contains("train-images-idx3-ubyte.gz: at byte "),
         "{error}"
@@ -209,11 +209,11 @@ fn broken_idx_files_are_refused() {
     let mut wrong = whole.clone();
     wrong[whole.len() - 8] ^= 1;
     std::fs::write(&path, wrong).unwrap();
-    let error = read(&spec, Side::Train).unwrap_err().to_string();
+    let error = read(&spec, Split::Train).unwrap_err().to_string();
     assert!(error.contains("at byte 40: cannot be read"), "{error}");
     // A missing file is retryable: another worker may have it.
     std::fs::remove_file(&path).unwrap();
-    assert!(read(&spec, Side::Train).unwrap_err().can_retry());
+    assert!(read(&spec, Split::Train).unwrap_err().can_retry());
 }
 
 /// An array as numpy writes it.
@@ -323,7 +323,7 @@ fn npz_files_are_read() {
                 labels.clone(),
                 is_deflated,
             );
-            let images = read(&spec(DataSource::Npz(file), [3, 1, 2], 3), Side::Test).unwrap();
+            let images = read(&spec(DataSource::Npz(file), [3, 1, 2], 3), Split::Test).unwrap();
             assert_eq!(
                 images,
                 Images {
@@ -332,7 +332,7 @@ fn npz_files_are_read() {
                 }
             );
             let (_folder, file, _) = npz(npy("|u1", "2, 1, 2, 3", &bytes), labels, is_deflated);
-            let images = read(&spec(DataSource::Npz(file), [3, 1, 2], 3), Side::Train).unwrap();
+            let images = read(&spec(DataSource::Npz(file), [3, 1, 2], 3), Split::Train).unwrap();
             assert_eq!(
                 images.pixels,
                 Pixels::Bytes(vec![0, 3, 1, 4, 2, 5, 6, 9, 7, 10, 8, 11])
@@ -343,7 +343,7 @@ fn npz_files_are_read() {
             npy("|u1", "2,", &narrow),
             is_deflated,
         );
-        let images = read(&spec(DataSource::Npz(file), [1, 2, 3], 3), Side::Train).unwrap();
+        let images = read(&spec(DataSource::Npz(file), [1, 2, 3], 3), Split::Train).unwrap();
         assert_eq!(
             images.pixels,
             Pixels::Floats((0..12).map(|value| value as f32 / 12.0).collect())
@@ -357,7 +357,7 @@ fn broken_npz_files_are_refused() {
     let good = || (npy("|u1", "2, 2, 3", &[7; 12]), npy("|u1", "2,", &[1, 0]));
     let check = |images: Vec<u8>, labels: Vec<u8>, expected: &str| {
         let (_folder, file, _) = npz(images, labels, false);
-        let error = read(&spec(DataSource::Npz(file), [1, 2, 3], 3), Side::Train).unwrap_err();
+        let error = read(&spec(DataSource::Npz(file), [1, 2, 3], 3), Split::Train).unwrap_err();
         let message = error.to_string();
         assert!(
             message.contains(expected)
@@ -423,7 +423,7 @@ fn broken_npz_files_are_refused() {
     let spec = spec(DataSource::Npz(file.clone()), [1, 2, 3], 3);
     let message = |bytes: &[u8]| {
         std::fs::write(&file, bytes).unwrap();
-        let error = read(&spec, Side::Train).unwrap_err();
+        let error = read(&spec, Split::Train).unwrap_err();
         assert!(!error.can_retry());
         error.to_string()
     };
@@ -444,11 +444,11 @@ fn broken_npz_files_are_refused() {
     // No truncation or corrupted byte causes a panic.
     for at in 0..bytes.len() {
         std::fs::write(&file, &bytes[..at]).unwrap();
-        assert!(read(&spec, Side::Train).is_err());
+        assert!(read(&spec, Split::Train).is_err());
         let mut wrong = bytes.clone();
         wrong[at] ^= 0xff;
         std::fs::write(&file, wrong).unwrap();
-        let _ = read(&spec, Side::Train);
+        let _ = read(&spec, Split::Train);
     }
     drop(folder);
 }
@@ -482,7 +482,7 @@ fn folders_are_read() {
     }
     std::fs::write(folder.path().join("bees/.hidden"), "not a picture").unwrap();
     let rgb = spec(DataSource::Folder(text(folder.path())), [3, 4, 4], 2);
-    let train = read(&rgb, Side::Train).unwrap();
+    let train = read(&rgb, Split::Train).unwrap();
     assert_eq!(train.labels, [[0; 5], [1; 5]].concat());
     let Pixels::Bytes(bytes) = &train.pixels else {
         panic!("bytes expected")
@@ -490,7 +490,7 @@ fn folders_are_read() {
     assert!(bytes[..5 * 48].iter().all(|value| value.abs_diff(200) < 4));
     // The last bee is number 5: number 4 is for testing.
     assert_eq!(bytes[9 * 48..], [[0; 16], [0; 16], [5; 16]].concat());
-    let test = read(&rgb, Side::Test).unwrap();
+    let test = read(&rgb, Split::Test).unwrap();
     assert_eq!(test.labels, [0, 1]);
     assert_eq!(
         read(
@@ -498,7 +498,7 @@ fn folders_are_read() {
                 shape: [1, 2, 3],
                 ..rgb.clone()
             },
-            Side::Test
+            Split::Test
         )
         .unwrap()
         .count(),
@@ -516,11 +516,11 @@ fn folders_are_read() {
         2,
     );
     assert_eq!(
-        read(&sides, Side::Train).unwrap().pixels,
+        read(&sides, Split::Train).unwrap().pixels,
         Pixels::Bytes(vec![1; 8])
     );
     assert_eq!(
-        read(&sides, Side::Test).unwrap().pixels,
+        read(&sides, Split::Test).unwrap().pixels,
         Pixels::Bytes(vec![9; 8])
     );
 }
@@ -539,12 +539,12 @@ fn a_check_finds_out_everything() {
     }
     std::fs::write(folder.path().join("desktop.ini"), "junk").unwrap();
     let data = spec(DataSource::Folder(text(folder.path())), [1, 4, 4], 10);
-    let left_out = LeftOut {
+    let left_out = InferredSettings {
         num_classes: true,
         channels: true,
-        ..LeftOut::default()
+        ..InferredSettings::default()
     };
-    let check = || find_out(&data, &left_out);
+    let check = || inspect_dataset(&data, &left_out);
     let (found, names) = check().unwrap();
     assert_eq!((found.classes, found.channels, found.images), (3, 3, 16));
     assert_eq!(names, br#"["duck","goose","hen"]"#);
@@ -578,7 +578,7 @@ fn broken_folders_are_refused() {
     picture(&folder.path().join("a/1.png"), 20, 20, [1, 2, 3]);
     picture(&folder.path().join("b/1.png"), 20, 20, [1, 2, 3]);
     let two = spec(DataSource::Folder(text(folder.path())), [3, 4, 4], 2);
-    let message = |spec: &DataSpec| read(spec, Side::Train).unwrap_err().to_string();
+    let message = |spec: &DataSpec| read(spec, Split::Train).unwrap_err().to_string();
     assert!(
         message(&DataSpec {
             num_classes: 3,
@@ -627,11 +627,11 @@ fn other_layouts_are_explained() {
             picture(&folder.path().join(name), 4, 4, [1, 2, 3]);
         }
         let data = spec(DataSource::Folder(text(folder.path())), [1, 4, 4], 10);
-        let left_out = LeftOut {
+        let left_out = InferredSettings {
             num_classes: true,
-            ..LeftOut::default()
+            ..InferredSettings::default()
         };
-        let error = find_out(&data, &left_out).unwrap_err();
+        let error = inspect_dataset(&data, &left_out).unwrap_err();
         assert!(
             error.to_string().contains(expected) && !error.can_retry(),
             "{pictures:?}: {error}"
@@ -648,7 +648,7 @@ fn claimed_sizes_fit_the_file() {
     picture(&path, 3_000, 3_000, [200, 200, 200]);
     picture(&folder.path().join("b/1.png"), 4, 4, [200, 200, 200]);
     let one = spec(DataSource::Folder(text(folder.path())), [1, 4, 4], 2);
-    let images = read(&one, Side::Train).unwrap();
+    let images = read(&one, Split::Train).unwrap();
     assert_eq!(images.pixels, Pixels::Bytes(vec![200; 32]));
     picture(&path, 8, 8, [200, 200, 200]);
     let mut huge = std::fs::read(&path).unwrap();
@@ -656,7 +656,7 @@ fn claimed_sizes_fit_the_file() {
     let side = 16_000u16.to_be_bytes();
     huge[frame + 5..frame + 9].copy_from_slice(&[side, side].concat());
     std::fs::write(&path, huge).unwrap();
-    let message = read(&one, Side::Train).unwrap_err().to_string();
+    let message = read(&one, Split::Train).unwrap_err().to_string();
     assert!(
         message.contains("1.jpg") && message.contains("limit"),
         "{message}"

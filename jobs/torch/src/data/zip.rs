@@ -129,5 +129,7 @@ pub fn write(members: &[(String, Vec<u8>)]) -> Result<Vec<u8>, KernelError> {
         }
         archive.finish()
     };
-    write().map_err(|error| KernelError::Unfit(format!("cannot write a zip archive: {error}")))
+    write().map_err(|error| {
+        KernelError::InvalidArgument(format!("cannot write a zip archive: {error}"))
+    })
 }

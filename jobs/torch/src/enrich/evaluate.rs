@@ -3,11 +3,11 @@
 
 use super::grammar::Grammar;
 use super::network::Network;
-use super::proposals::{best, chances, enrich};
-use super::rooms::Recogniser;
-use super::scenes::{Puzzle, Scene, SceneSet};
+use super::proposals::{best, class_probabilities, enrich};
+use super::rooms::RoomClassifier;
+use super::scenes::{MaskedScene, Scene, SceneSet};
 use crate::nn::weights::float_values;
-use evoring_jobs::kinds::enrich::{Example, Found, Scores};
+use evoring_jobs::kinds::enrich::{Example, MethodScores, Scores};
 use evoring_jobs::random::{Purpose, Stream};
 use evoring_runtime::KernelError;
 use evoring_runtime::process_group::{ProcessGroup, by_shard, values_by_shard};
@@ -31,8 +31,8 @@ const AT_ONCE: usize = 64;
 const EXAMPLES: usize = 6;
 
 /// Share of the removed objects among the best scores, mean over scenes.
-fn recall(puzzles: &[Puzzle], scores: &[Vec<f64>]) -> f64 {
-    let share = |(puzzle, scores): (&Puzzle, &Vec<f64>)| {
+fn recall(puzzles: &[MaskedScene], scores: &[Vec<f64>]) -> f64 {
+    let share = |(puzzle, scores): (&MaskedScene, &Vec<f64>)| {
         let best = best(scores, &puzzle.given, PROPOSALS);
         let found = puzzle
             .removed
@@ -98,9 +98,10 @@ pub fn evaluate(
     gang: &mut dyn ProcessGroup,
 ) -> Result<Scores, KernelError> {
     let scenes = set.test.iter().zip(0..);
-    let puzzle =
-        |(scene, number)| Puzzle::new(scene, &mut Stream::new(seed, Purpose::Removal, 0, number));
-    let puzzles: Vec<Puzzle> = scenes.map(puzzle).collect();
+    let puzzle = |(scene, number)| {
+        MaskedScene::new(scene, &mut Stream::new(seed, Purpose::Removal, 0, number))
+    };
+    let puzzles: Vec<MaskedScene> = scenes.map(puzzle).collect();
     let classes = set.vocabulary.classes.len();
     let compute = |own: Range<usize>| {
         let (first, own) = (own.start, &puzzles[own]);
@@ -110,7 +111,7 @@ pub fn evaluate(
     let rows: Vec<&[f32]> = methods.chunks_exact(classes + 2).collect();
 
     let counts = Counts::new(&set.train, classes);
-    let of_all = |score: &dyn Fn(&Puzzle) -> Vec<f64>| puzzles.iter().map(score).collect();
+    let of_all = |score: &dyn Fn(&MaskedScene) -> Vec<f64>| puzzles.iter().map(score).collect();
     let own = rows.iter().map(|row| row[..classes].iter());
     let own = own.map(|row| row.map(|chance| f64::from(*chance)).collect());
     let mut ways: Vec<(&str, Vec<Vec<f64>>)> = vec![
@@ -119,12 +120,12 @@ pub fn evaluate(
         (NETWORK, own.collect()),
     ];
     if let Some(grammar) = grammar {
-        let exact = |puzzle: &Puzzle| grammar.posterior(&puzzle.given, puzzle.removed.len());
+        let exact = |puzzle: &MaskedScene| grammar.posterior(&puzzle.given, puzzle.removed.len());
         ways.push((EXACT, of_all(&exact)));
     }
-    let mut methods: Vec<Found> = ways
+    let mut methods: Vec<MethodScores> = ways
         .iter()
-        .map(|(name, scores)| Found {
+        .map(|(name, scores)| MethodScores {
             name: (*name).to_owned(),
             recall: Some(recall(&puzzles, scores)),
             room_accuracy: None,
@@ -136,7 +137,7 @@ pub fn evaluate(
             methods.room_accuracy = Some(*share);
         }
         let more = [GIVEN, COMPLETE].into_iter().zip(&recognised[ways.len()..]);
-        methods.extend(more.map(|(name, share)| Found {
+        methods.extend(more.map(|(name, share)| MethodScores {
             name: name.to_owned(),
             recall: None,
             room_accuracy: Some(*share),
@@ -147,7 +148,7 @@ pub fn evaluate(
             .map(|row| f64::from(row[classes + place]))
             .sum::<f64>()
     };
-    let example = |(puzzle, scores): (&Puzzle, &Vec<f64>)| {
+    let example = |(puzzle, scores): (&MaskedScene, &Vec<f64>)| {
         let proposed = best(scores, &puzzle.given, puzzle.removed.len());
         let name = |class: &u32| set.vocabulary.classes[*class as usize].clone();
         Example {
@@ -168,12 +169,12 @@ pub fn evaluate(
 fn recognise(
     set: &SceneSet,
     rooms: &[Vec<u64>; 2],
-    puzzles: &[Puzzle],
+    puzzles: &[MaskedScene],
     ways: &[(&str, Vec<Vec<f64>>)],
     seed: u64,
     gang: &mut dyn ProcessGroup,
 ) -> Result<Vec<f64>, KernelError> {
-    let enriched = |(puzzle, scores): (&Puzzle, &Vec<f64>)| {
+    let enriched = |(puzzle, scores): (&MaskedScene, &Vec<f64>)| {
         let proposed = best(scores, &puzzle.given, puzzle.removed.len());
         let proposed = proposed.iter().map(|class| *class as u32);
         puzzle
@@ -198,7 +199,7 @@ fn recognise(
             return Ok(Vec::new());
         }
         let sizes = [set.vocabulary.classes.len(), Grammar::ROOMS];
-        let recogniser = Recogniser::new(&set.train, &rooms[0], sizes, seed)?;
+        let recogniser = RoomClassifier::new(&set.train, &rooms[0], sizes, seed)?;
         let share = |scenes: &Vec<Vec<u32>>| recogniser.accuracy(scenes, &rooms[1], seed);
         pictures.iter().map(share).collect()
     })
@@ -208,17 +209,17 @@ fn recognise(
 /// `first` is the first scene's index.
 fn answers(
     network: &Network,
-    puzzles: &[Puzzle],
+    puzzles: &[MaskedScene],
     first: usize,
     grammar: Option<&Grammar>,
     seed: u64,
 ) -> Vec<f32> {
     let mut all = Vec::new();
     for (part, puzzles) in puzzles.chunks(AT_ONCE).enumerate() {
-        let asked = tch::no_grad(|| network.ask(puzzles));
+        let asked = tch::no_grad(|| network.predict_classes(puzzles));
         let probabilities = float_values(&asked.scores.softmax(-1, Kind::Float));
         let classes = asked.scores.size()[1] as usize;
-        let chances = chances(&probabilities, classes, puzzles);
+        let chances = class_probabilities(&probabilities, classes, puzzles);
         let stream = |number: usize| {
             let scene = first + part * AT_ONCE + number;
             Stream::new(seed, Purpose::Removal, 1, scene as u64)
@@ -230,7 +231,7 @@ fn answers(
             let rows = rows.by_ref().take(puzzle.removed.len());
             sampled.extend(rows.map(|row| sample(row, stream)));
         }
-        let relations = tch::no_grad(|| asked.relate(&sampled).softmax(-1, Kind::Float));
+        let relations = tch::no_grad(|| asked.predict_relations(&sampled).softmax(-1, Kind::Float));
         let width = relations.size()[1] as usize;
         let relations = float_values(&relations);
         let (mut relations, mut sampled) = (relations.chunks_exact(width), sampled.into_iter());

@@ -4,8 +4,8 @@
 //! Messages are `relu(A·receiver + B·relation + C·sender)`, averaged over all other nodes ("no
 //! relation" is a relation), so node projections are computed per node, not per pair.
 
-use super::scenes::Puzzle;
-use crate::nn::weights::{FIRST_WEIGHTS, Weights, float_values};
+use super::scenes::MaskedScene;
+use crate::nn::weights::{DEFAULT_INIT_GAIN, Weights, float_values};
 use crate::nn::{Module, Pass, tensors};
 use crate::training::{Forward, Model};
 use evoring_jobs::kinds::enrich::Vocabulary;
@@ -103,9 +103,9 @@ struct Graphs {
 }
 
 /// A forward pass paused between class prediction and relation prediction.
-pub struct Asked<'a> {
+pub struct QueryOutput<'a> {
     pass: Pass<'a>,
-    relate: &'a [Module],
+    predict_relations: &'a [Module],
     classes: usize,
     /// Class logits: `[queries, classes]`, `f32`.
     pub scores: Tensor,
@@ -125,7 +125,7 @@ impl Network {
         let [classes, predicates] = [&vocabulary.classes, &vocabulary.predicates].map(Vec::len);
         let parts = Parts::new(classes as u32, predicates as u32);
         let modules = parts.all();
-        let first = Weights::initial_of(tensors(&modules), seed, FIRST_WEIGHTS);
+        let first = Weights::initial_of(tensors(&modules), seed, DEFAULT_INIT_GAIN);
         Self {
             model: Model::new(modules, weights.unwrap_or(&first)),
             parts,
@@ -135,7 +135,7 @@ impl Network {
     }
 
     /// Computes the class logits of all queries. Requires at least one query.
-    pub fn ask(&self, puzzles: &[Puzzle]) -> Asked<'_> {
+    pub fn predict_classes(&self, puzzles: &[MaskedScene]) -> QueryOutput<'_> {
         let graphs = self.graphs(puzzles);
         let mut pass = self.model.pass();
         let mut nodes = pass.run(&self.parts.token, &graphs.tokens);
@@ -150,9 +150,9 @@ impl Network {
         let states = nodes.reshape([-1, i64::from(WIDTH)]);
         let queries = states.index_select(0, &Tensor::from_slice(&graphs.queries));
         let scores = pass.run(&self.parts.classify, &queries) + graphs.taken;
-        Asked {
+        QueryOutput {
             pass,
-            relate: &self.parts.relate,
+            predict_relations: &self.parts.relate,
             classes: self.classes,
             scores,
             states,
@@ -160,8 +160,8 @@ impl Network {
         }
     }
 
-    fn graphs(&self, puzzles: &[Puzzle]) -> Graphs {
-        let nodes_of = |puzzle: &Puzzle| puzzle.given.objects.len() + puzzle.removed.len();
+    fn graphs(&self, puzzles: &[MaskedScene]) -> Graphs {
+        let nodes_of = |puzzle: &MaskedScene| puzzle.given.objects.len() + puzzle.removed.len();
         let nodes = puzzles.iter().map(nodes_of).max().unwrap_or_default();
         let (tokens_each, relations_each) = (self.classes + QUERIES as usize, self.predicates + 2);
         let mut tokens = vec![0f32; puzzles.len() * nodes * tokens_each];
@@ -214,10 +214,10 @@ impl Network {
     }
 }
 
-impl Asked<'_> {
+impl QueryOutput<'_> {
     /// Returns relation logits, given each query's class: `[pairs, predicates + 1]`, `f32`. Rows
     /// are ordered by query, then input object; the last column is "no relation".
-    pub fn relate(mut self, classes: &[u32]) -> Tensor {
+    pub fn predict_relations(mut self, classes: &[u32]) -> Tensor {
         let rows = |place: usize| {
             let rows: Vec<i64> = self.pairs.iter().map(|pair| pair[place]).collect();
             self.states.index_select(0, &Tensor::from_slice(&rows))
@@ -228,7 +228,7 @@ impl Asked<'_> {
         }
         let told = Tensor::from_slice(&told).view([-1, self.classes as i64]);
         let pairs = Tensor::cat(&[rows(1), rows(2), told], -1);
-        self.pass.run(self.relate, &pairs)
+        self.pass.run(self.predict_relations, &pairs)
     }
 }
 
@@ -239,11 +239,11 @@ impl Asked<'_> {
 /// Returns an error if a libtorch operation fails.
 pub fn loss(
     network: &Network,
-    puzzles: &[Puzzle],
+    puzzles: &[MaskedScene],
     queries: usize,
     pairs: usize,
 ) -> Result<Forward, KernelError> {
-    let asked = network.ask(puzzles);
+    let asked = network.predict_classes(puzzles);
     let logs = asked.scores.log_softmax(-1, Kind::Float);
     let known = float_values(&logs.detach());
     let (mut classes, mut relations, mut first) = (Vec::new(), Vec::new(), 0);
@@ -264,7 +264,9 @@ pub fn loss(
         -logs.gather(1, &wanted, false).sum(Kind::Float)
     };
     let objects = sum(&logs, &wanted) / queries.max(1) as f64;
-    let said = asked.relate(&classes).log_softmax(-1, Kind::Float);
+    let said = asked
+        .predict_relations(&classes)
+        .log_softmax(-1, Kind::Float);
     Ok(Forward {
         output: objects + sum(&said, &relations) / pairs.max(1) as f64,
         statistics: Vec::new(),

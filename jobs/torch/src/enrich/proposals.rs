@@ -1,18 +1,22 @@
 //! Decoding of network outputs into proposed objects and relations.
 
 use super::network::Network;
-use super::scenes::{Puzzle, REMOVED, Scene};
+use super::scenes::{MaskedScene, REMOVED, Scene};
 use crate::nn::weights::float_values;
-use evoring_jobs::kinds::enrich::{Enriched, Vocabulary};
+use evoring_jobs::kinds::enrich::{EnrichedScene, Vocabulary};
 use tch::Kind;
 
 /// Relations reported per proposed object.
 const RELATIONS: usize = 2;
 
 /// Returns, per scene, the probability that at least one query predicts each class.
-pub fn chances(probabilities: &[f32], classes: usize, puzzles: &[Puzzle]) -> Vec<Vec<f64>> {
+pub fn class_probabilities(
+    probabilities: &[f32],
+    classes: usize,
+    puzzles: &[MaskedScene],
+) -> Vec<Vec<f64>> {
     let mut rows = probabilities.chunks_exact(classes);
-    let chance = |puzzle: &Puzzle| {
+    let chance = |puzzle: &MaskedScene| {
         let mut none = vec![1.0; classes];
         for row in rows.by_ref().take(puzzle.removed.len()) {
             none.iter_mut()
@@ -34,8 +38,8 @@ pub fn best(scores: &[f64], given: &Scene, count: usize) -> Vec<usize> {
 }
 
 /// A scene that lacks as many objects as the network has queries.
-pub fn question(given: Scene) -> Puzzle {
-    Puzzle {
+pub fn question(given: Scene) -> MaskedScene {
+    MaskedScene {
         given,
         removed: vec![0; REMOVED],
         relations: Vec::new(),
@@ -46,7 +50,7 @@ pub fn question(given: Scene) -> Puzzle {
 /// given object.
 pub fn relations(network: &Network, given: &Scene, class: usize) -> Vec<(usize, usize)> {
     let question = [question(given.clone())];
-    let asked = network.ask(&question);
+    let asked = network.predict_classes(&question);
     let classes = asked.scores.size()[1] as usize;
     // Use the query most likely to have this class.
     let chances = float_values(&asked.scores.softmax(-1, Kind::Float));
@@ -54,7 +58,7 @@ pub fn relations(network: &Network, given: &Scene, class: usize) -> Vec<(usize, 
     let query = chances.enumerate().max_by(|a, b| a.1.total_cmp(b.1));
     let first = query.map_or(0, |(query, _)| query * given.objects.len());
     let scores = asked
-        .relate(&[class as u32; REMOVED])
+        .predict_relations(&[class as u32; REMOVED])
         .softmax(-1, Kind::Float);
     let width = scores.size()[1] as usize;
     let rows = float_values(&scores);
@@ -72,7 +76,12 @@ pub fn relations(network: &Network, given: &Scene, class: usize) -> Vec<(usize, 
 }
 
 /// A scene together with proposed classes and their relations, in words.
-pub fn enrich(network: &Network, words: &Vocabulary, given: &Scene, classes: &[usize]) -> Enriched {
+pub fn enrich(
+    network: &Network,
+    words: &Vocabulary,
+    given: &Scene,
+    classes: &[usize],
+) -> EnrichedScene {
     let count = given.objects.len();
     let mut relations_told = Vec::new();
     for one in 0..count {
@@ -95,7 +104,7 @@ pub fn enrich(network: &Network, words: &Vocabulary, given: &Scene, classes: &[u
         })
     };
     let name = |class: usize| words.classes[class].clone();
-    Enriched {
+    EnrichedScene {
         given: given
             .objects
             .iter()

@@ -2,19 +2,19 @@
 //! supports each.
 
 use super::network::Network;
-use super::proposals::{best, chances, enrich, question, relations};
+use super::proposals::{best, class_probabilities, enrich, question, relations};
 use super::scenes::{INVERSE, OBJECTS, Scene};
 use crate::nn::weights::{Weights, float_values};
 use evoring_jobs::job_file::did_you_mean;
 use evoring_jobs::kinds::enrich::{
-    Enriched, ModelFile, Proposal, ProposeCall, ProposeResult, Vocabulary,
+    EnrichedScene, ModelFile, Proposal, ProposeCall, ProposeResult, Vocabulary,
 };
 use evoring_jobs::report::json;
 use evoring_protocol::limits::JOB_FILE_BYTES;
 use evoring_runtime::KernelError;
 use evoring_runtime::checkpoint::State;
 use evoring_runtime::files::read_bounded;
-use evoring_runtime::kernel::{Exchange, GangKernel, Output, Task, Work};
+use evoring_runtime::kernel::{BufferLayout, GangKernel, Output, Task, Work};
 use evoring_runtime::process_group::ProcessGroup;
 use std::path::Path;
 use tch::Kind;
@@ -22,9 +22,9 @@ use tch::Kind;
 pub(super) struct Propose;
 
 impl GangKernel for Propose {
-    fn exchange(&self, _: &Work<'_>) -> Result<Exchange, KernelError> {
+    fn exchange(&self, _: &Work<'_>) -> Result<BufferLayout, KernelError> {
         let (shards, values) = (1, 1);
-        Ok(Exchange { shards, values })
+        Ok(BufferLayout { shards, values })
     }
 
     fn begin(&self, work: &Work<'_>, _: Option<State>) -> Result<Box<dyn Task>, KernelError> {
@@ -37,16 +37,16 @@ impl GangKernel for Propose {
             KernelError::corrupt(&path, 0, message)
         })?;
         let words = file.vocabulary;
-        let scene = parse(&call.scene, &words).map_err(KernelError::Unfit)?;
+        let scene = parse(&call.scene, &words).map_err(KernelError::InvalidArgument)?;
         let weights =
-            Weights::load_some(&folder.join("model.safetensors"), Network::tensors(&words))?;
+            Weights::load_subset(&folder.join("model.safetensors"), Network::tensors(&words))?;
         Ok(Box::new(Proposing {
             network: Network::new(&words, Some(&weights), 0),
             words,
             scene,
             count: call.top_k as usize,
             found: Vec::new(),
-            enriched: Enriched::default(),
+            enriched: EnrichedScene::default(),
         }))
     }
 }
@@ -121,15 +121,15 @@ struct Proposing {
     count: usize,
     /// Proposals, set by the only step.
     found: Vec<Proposal>,
-    enriched: Enriched,
+    enriched: EnrichedScene,
 }
 
 impl Proposing {
     fn chances(&self, scene: &Scene) -> Vec<f64> {
         let question = [question(scene.clone())];
-        let asked = self.network.ask(&question);
+        let asked = self.network.predict_classes(&question);
         let rows = float_values(&asked.scores.softmax(-1, Kind::Float));
-        chances(&rows, self.words.classes.len(), &question).remove(0)
+        class_probabilities(&rows, self.words.classes.len(), &question).remove(0)
     }
 
     fn name(&self, place: usize) -> &str {

@@ -5,11 +5,11 @@
 //! jittered per image. Relations are not rendered.
 
 use super::scenes::Scene;
-use crate::nn::weights::{FIRST_WEIGHTS, Weights};
+use crate::nn::weights::{DEFAULT_INIT_GAIN, Weights};
 use crate::nn::{Module, tensors};
 use crate::optim::{Optimizer, learning_rate};
 use crate::training::Model;
-use evoring_jobs::calls::Rule;
+use evoring_jobs::calls::OptimizerKind;
 use evoring_jobs::random::{Purpose, Stream};
 use evoring_runtime::KernelError;
 use tch::{Kind, Reduction, Tensor};
@@ -25,14 +25,14 @@ const BATCH: usize = 64;
 const LEARNING_RATE: f64 = 0.002;
 
 /// Appearance of an object class.
-struct Look {
+struct Appearance {
     colour: [f32; CHANNELS],
     /// Centre, and half of its size, in pixels across and down.
     centre: [f64; 2],
     reach: [f64; 2],
 }
 
-impl Look {
+impl Appearance {
     fn new(class: u64) -> Self {
         let mut stream = Stream::new(0, Purpose::Painting, 0, class);
         Self {
@@ -52,12 +52,12 @@ impl Look {
 }
 
 /// A CNN that predicts the room type from a rendered scene.
-pub struct Recogniser {
-    looks: Vec<Look>,
+pub struct RoomClassifier {
+    looks: Vec<Appearance>,
     model: Model,
 }
 
-impl Recogniser {
+impl RoomClassifier {
     /// Trains a classifier on complete scenes.
     ///
     /// # Errors
@@ -97,9 +97,9 @@ impl Recogniser {
                 units: kinds as u32,
             },
         ];
-        let first = Weights::initial_of(tensors(&modules), seed, FIRST_WEIGHTS);
+        let first = Weights::initial_of(tensors(&modules), seed, DEFAULT_INIT_GAIN);
         let mut recogniser = Self {
-            looks: (0..classes as u64).map(Look::new).collect(),
+            looks: (0..classes as u64).map(Appearance::new).collect(),
             model: Model::new(modules, &first),
         };
         recogniser.train(scenes, rooms, seed)?;
@@ -109,8 +109,8 @@ impl Recogniser {
     fn train(&mut self, scenes: &[Scene], rooms: &[u64], seed: u64) -> Result<(), KernelError> {
         let mut stream = Stream::new(seed, Purpose::Painting, 1, 0);
         let mut order: Vec<usize> = (0..scenes.len()).collect();
-        let mut optimizer = Optimizer::new(Rule::Adam, 0.0, self.model.parameters().len());
-        let mut gradients = vec![0f32; self.model.exchanged()];
+        let mut optimizer = Optimizer::new(OptimizerKind::Adam, 0.0, self.model.parameters().len());
+        let mut gradients = vec![0f32; self.model.all_reduce_len()];
         let steps = (EPOCHS * scenes.len().div_ceil(BATCH)) as u64;
         let mut step = 0;
         for _ in 0..EPOCHS {

@@ -68,7 +68,7 @@ impl Scene {
 
 /// A scene with some objects removed, and the prediction targets.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Puzzle {
+pub struct MaskedScene {
     /// Remaining objects and relations.
     pub given: Scene,
     /// Classes of the removed objects.
@@ -77,7 +77,7 @@ pub struct Puzzle {
     pub relations: Vec<u32>,
 }
 
-impl Puzzle {
+impl MaskedScene {
     /// Removes one to three objects; at least one stays.
     pub fn new(scene: &Scene, stream: &mut Stream) -> Self {
         let count = scene.objects.len();

@@ -27,7 +27,7 @@ fn work<'a>(payload: &'a [u8], scratch: &'a Path) -> Work<'a> {
 /// after resuming.
 #[test]
 fn any_number_of_ranks_finds_missing_objects() {
-    crate::initialise();
+    crate::initialize();
     let folder = tempfile::tempdir().unwrap();
     let payload = encode(&TrainCall {
         scenes: Scenes::Rooms { seed: 5 },

@@ -4,17 +4,17 @@
 use super::evaluate::{COUNTS, EXACT, GIVEN, NETWORK, evaluate};
 use super::grammar::Grammar;
 use super::network::{Network, loss};
-use super::scenes::{Puzzle, SceneSet, read};
+use super::scenes::{MaskedScene, SceneSet, read};
 use crate::optim::{Optimizer, learning_rate};
-use evoring_jobs::calls::Rule;
+use evoring_jobs::calls::OptimizerKind;
 use evoring_jobs::kinds::enrich::{
-    ModelFile, Rooms, Scenes, Scores, TrainCall, TrainResult, Vocabulary,
+    ModelFile, RoomAccuracy, Scenes, Scores, TrainCall, TrainResult, Vocabulary,
 };
 use evoring_jobs::random::{Purpose, Stream};
 use evoring_jobs::report::json;
 use evoring_runtime::KernelError;
 use evoring_runtime::checkpoint::State;
-use evoring_runtime::kernel::{Exchange, GangKernel, Output, Task, Work};
+use evoring_runtime::kernel::{BufferLayout, GangKernel, Output, Task, Work};
 use evoring_runtime::process_group::{ProcessGroup, check_equal, rows_of};
 
 /// First RNG stream index for training masks; lower ones are used for evaluation.
@@ -38,11 +38,11 @@ fn most_words(call: &TrainCall) -> Vocabulary {
 }
 
 impl GangKernel for Train {
-    fn exchange(&self, work: &Work<'_>) -> Result<Exchange, KernelError> {
+    fn exchange(&self, work: &Work<'_>) -> Result<BufferLayout, KernelError> {
         let call: TrainCall = work.call()?;
         let tensors = Network::tensors(&most_words(&call));
         let values: u64 = tensors.iter().map(|tensor| tensor.values()).sum();
-        Ok(Exchange {
+        Ok(BufferLayout {
             shards: call.shards,
             values: values as usize + 1,
         })
@@ -58,11 +58,11 @@ impl GangKernel for Train {
                 set.train.len(),
                 call.batch_size
             );
-            return Err(KernelError::Unfit(message));
+            return Err(KernelError::InvalidArgument(message));
         }
         let network = Network::new(&set.vocabulary, None, call.seed);
         let mut training = Training {
-            optimizer: Optimizer::new(Rule::Adam, 0.0, network.model.parameters().len()),
+            optimizer: Optimizer::new(OptimizerKind::Adam, 0.0, network.model.parameters().len()),
             network,
             grammar: matches!(call.scenes, Scenes::Rooms { .. }).then(Grammar::new),
             scores: Scores::default(),
@@ -76,7 +76,7 @@ impl GangKernel for Train {
             if expected != got.0 {
                 let message =
                     "the scenes are not those that the training began with: submit the job again";
-                return Err(KernelError::Unfit(message.to_owned()));
+                return Err(KernelError::InvalidArgument(message.to_owned()));
             }
         }
         Ok(Box::new(training))
@@ -104,7 +104,7 @@ impl Training {
     }
 
     /// Scenes of a step, with objects removed.
-    fn batch(&self, step: u64) -> Vec<Puzzle> {
+    fn batch(&self, step: u64) -> Vec<MaskedScene> {
         let (epoch, place) = (step / self.steps_per_epoch(), step % self.steps_per_epoch());
         let mut order: Vec<usize> = (0..self.set.train.len()).collect();
         Stream::new(self.call.seed, Purpose::Order, epoch, 0).shuffle(&mut order);
@@ -113,7 +113,7 @@ impl Training {
         let puzzle = |(scene, sample): (&usize, u64)| {
             let mut stream =
                 Stream::new(self.call.seed, Purpose::Removal, FIRST_STEP + step, sample);
-            Puzzle::new(&self.set.train[*scene], &mut stream)
+            MaskedScene::new(&self.set.train[*scene], &mut stream)
         };
         chosen.map(puzzle).collect()
     }
@@ -168,7 +168,7 @@ impl Task for Training {
         if !loss.is_finite() {
             let message =
                 format!("step {number}: the loss is {loss}; a lower train.learning_rate may help");
-            return Err(KernelError::Unfit(message));
+            return Err(KernelError::InvalidArgument(message));
         }
         let rate = learning_rate(self.call.learning_rate, 0, number, self.training_steps());
         let optimizer = &mut self.optimizer;
@@ -200,7 +200,7 @@ impl Task for Training {
             valid_relations: self.scores.valid_relations,
             rooms: room(GIVEN)
                 .zip(room(NETWORK))
-                .map(|(given, enriched)| Rooms { given, enriched }),
+                .map(|(given, enriched)| RoomAccuracy { given, enriched }),
         };
         Ok(files.finish(&result))
     }

@@ -1,6 +1,6 @@
 //! Rendering of attribution heatmaps.
 
-use evoring_jobs::data::{PIXEL_DEVIATION, PIXEL_MEAN};
+use evoring_jobs::data::{PIXEL_MEAN, PIXEL_STD};
 use evoring_runtime::KernelError;
 use font8x8::UnicodeFonts;
 use image::{ImageFormat, Rgb, RgbImage, imageops};
@@ -12,19 +12,19 @@ const DIMMED: f32 = 0.6;
 /// Fraction of top values clipped so that outliers do not dominate the color scale.
 const CLIPPED: f64 = 0.01;
 /// Minimum side of a rendered image, in pixels.
-const LEAST_SIDE: u32 = 192;
+const MIN_SIDE: u32 = 192;
 /// Side of a tile on the sheet, the gap between two, and the height of a line of text.
 const TILE: u32 = 128;
 const GAP: u32 = 8;
 const LINE: u32 = 12;
 
 /// An image normalized for the network, `[channels, height, width]`.
-pub struct Seen<'a> {
+pub struct InputImage<'a> {
     pub pixels: &'a [f32],
     pub shape: [u32; 3],
 }
 
-impl Seen<'_> {
+impl InputImage<'_> {
     fn picture(&self, colour: impl Fn(usize, [f32; 3]) -> [f32; 3]) -> RgbImage {
         let [channels, height, width] = self.shape;
         let plane = (height * width) as usize;
@@ -32,14 +32,14 @@ impl Seen<'_> {
             let place = (y * width + x) as usize;
             let value = |channel: usize| {
                 let channel = channel.min(channels as usize - 1);
-                255.0 * (self.pixels[channel * plane + place] * PIXEL_DEVIATION + PIXEL_MEAN)
+                255.0 * (self.pixels[channel * plane + place] * PIXEL_STD + PIXEL_MEAN)
             };
             Rgb(colour(place, [0, 1, 2].map(value)).map(|value| value as u8))
         })
     }
 
     /// Renders the upscaled image, with `map` overlaid if given.
-    pub fn over(&self, map: Option<&[f32]>) -> RgbImage {
+    pub fn overlay(&self, map: Option<&[f32]>) -> RgbImage {
         let picture = match map {
             None => self.picture(|_, colour| colour),
             Some(map) => {
@@ -52,7 +52,7 @@ impl Seen<'_> {
             }
         };
         let [_, height, width] = self.shape;
-        let times = LEAST_SIDE.div_ceil(height.min(width).max(1)).max(1);
+        let times = MIN_SIDE.div_ceil(height.min(width).max(1)).max(1);
         imageops::resize(
             &picture,
             times * width,
@@ -115,6 +115,6 @@ fn write(sheet: &mut RgbImage, [left, top]: [u32; 2], text: &str) {
 pub fn png(picture: &RgbImage) -> Result<Vec<u8>, KernelError> {
     let mut png = Cursor::new(Vec::new());
     let written = picture.write_to(&mut png, ImageFormat::Png);
-    written.map_err(|error| KernelError::Unfit(format!("cannot encode PNG: {error}")))?;
+    written.map_err(|error| KernelError::InvalidArgument(format!("cannot encode PNG: {error}")))?;
     Ok(png.into_inner())
 }

@@ -1,25 +1,25 @@
 //! Kernel `attribution.maps`: computes a map for every image and compares methods on a subset.
 
-use super::draw::{Seen, png, sheet};
+use super::draw::{InputImage, png, sheet};
 use super::maps::{ExplainedBatch, values};
 use super::score::curves;
-use crate::classify::{Trained, check_output};
-use crate::data::folder::pictures_below;
+use crate::classify::{TrainedClassifier, check_output};
+use crate::data::folder::find_images;
 use crate::data::picture::{decode as decode_picture, write_values};
-use crate::data::shapes::{self, Drawn};
-use crate::data::{Images, Loaded, Side, drawn, image_names, image_values, load, normalised};
+use crate::data::shapes::{self, ShapeImage};
+use crate::data::{Images, Loaded, Split, drawn, image_names, image_values, load, normalize_pixel};
 use crate::data::{npy, zip};
 use evoring_jobs::calls::{decode, encode};
 use evoring_jobs::job_file::Trust;
 use evoring_jobs::kinds::explain::{
-    Curves, EXPLAIN_SHARDS, ExplainCall, ExplainResult, Explained, MapKind, MapScores,
-    PictureAnswer, Scores,
+    AttributionCall, AttributionMethod, AttributionResult, Curves, EXPLAIN_SHARDS, ImagePrediction,
+    MapScores, ModelSource, Scores,
 };
 use evoring_jobs::report::json;
 use evoring_protocol::Digest;
 use evoring_runtime::KernelError;
 use evoring_runtime::checkpoint::State;
-use evoring_runtime::kernel::{Exchange, GangKernel, Output, Task, Work};
+use evoring_runtime::kernel::{BufferLayout, GangKernel, Output, Task, Work};
 use evoring_runtime::process_group::{ProcessGroup, check_equal, values_by_shard};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -31,7 +31,7 @@ use tch::Tensor;
 const PIXELS_AT_ONCE: usize = 1 << 16;
 const AT_ONCE: usize = 64;
 /// Maximum total pixels of a job's maps, which stay in memory until it completes.
-const MOST_PIXELS: usize = 1 << 28;
+const MAX_TOTAL_PIXELS: usize = 1 << 28;
 /// Steps between checkpoints, each of which has all maps so far.
 const CHECKPOINT_STEPS: u64 = if cfg!(test) { 1 } else { 25 };
 /// Images on the sheet.
@@ -40,39 +40,39 @@ const SHOWN: usize = 8;
 pub(super) struct Explain;
 
 impl GangKernel for Explain {
-    fn exchange(&self, _: &Work<'_>) -> Result<Exchange, KernelError> {
+    fn exchange(&self, _: &Work<'_>) -> Result<BufferLayout, KernelError> {
         // This kernel only gathers maps, in chunks of this size.
         let (shards, values) = (EXPLAIN_SHARDS, 1 << 16);
-        Ok(Exchange { shards, values })
+        Ok(BufferLayout { shards, values })
     }
 
     fn begin(&self, work: &Work<'_>, state: Option<State>) -> Result<Box<dyn Task>, KernelError> {
-        let call: ExplainCall = work.call()?;
+        let call: AttributionCall = work.call()?;
         let network = match &call.network {
-            Explained::Folder(folder, trust) => {
-                let network = Trained::open(Path::new(folder), *trust)?;
+            ModelSource::Folder(folder, trust) => {
+                let network = TrainedClassifier::open(Path::new(folder), *trust)?;
                 // The dataset's path comes from the uploaded report, which the coordinator never saw.
                 let reads_worker_path =
                     call.image_folder.is_none() && !network.job.data.source.is_confined();
                 if reads_worker_path && *trust != Trust::Operator {
                     let message = "the model's dataset is a path on the workers, which only operators may use; name a folder of images in the job, or ask an operator to submit it";
-                    return Err(KernelError::Unfit(message.to_owned()));
+                    return Err(KernelError::InvalidArgument(message.to_owned()));
                 }
                 network
             }
-            Explained::Trained(job) => Trained::new((**job).clone(), work.input(0)?.0)?,
+            ModelSource::Trained(job) => TrainedClassifier::new((**job).clone(), work.input(0)?.0)?,
         };
         let pictures = match &call.image_folder {
             Some(folder) => {
-                network.check_takes_pictures()?;
-                let paths = pictures_below(Path::new(folder))?;
-                Pictures::Files(folder.into(), paths)
+                network.check_input_channels()?;
+                let paths = find_images(Path::new(folder))?;
+                ImageSource::Files(folder.into(), paths)
             }
             None => {
                 let data = &network.job.data;
-                let names = image_names(data, Side::Test)?;
-                let Loaded { images, digest } = load(data, Side::Test)?;
-                Pictures::Test {
+                let names = image_names(data, Split::Test)?;
+                let Loaded { images, digest } = load(data, Split::Test)?;
+                ImageSource::Test {
                     images,
                     names,
                     digest,
@@ -85,9 +85,9 @@ impl GangKernel for Explain {
         };
         let numbers = spread(pictures.count(), call.max_images as usize);
         let [_, height, width] = network.job.data.shape.map(|side| side as usize);
-        let most = MOST_PIXELS / (height * width).max(1);
+        let most = MAX_TOTAL_PIXELS / (height * width).max(1);
         if numbers.len() > most {
-            return Err(KernelError::Unfit(format!(
+            return Err(KernelError::InvalidArgument(format!(
                 "attribution.max_images: {} images of {height} × {width} pixels, expected at most {most} of this size",
                 numbers.len()
             )));
@@ -114,7 +114,7 @@ fn spread(count: usize, most: usize) -> Vec<usize> {
 }
 
 /// Source of the images to attribute.
-enum Pictures {
+enum ImageSource {
     /// Files below a directory.
     Files(PathBuf, Vec<PathBuf>),
     /// The test images of the training, and their names, if they have any.
@@ -125,7 +125,7 @@ enum Pictures {
     },
 }
 
-impl Pictures {
+impl ImageSource {
     fn count(&self) -> usize {
         match self {
             Self::Files(_, paths) => paths.len(),
@@ -170,7 +170,7 @@ impl Pictures {
                 write_values(&decode_picture(&paths[number]).ok()?, shape, &mut bytes);
                 let seen = bytes
                     .iter()
-                    .map(|value| normalised(f32::from(*value) / 255.0));
+                    .map(|value| normalize_pixel(f32::from(*value) / 255.0));
                 Some(seen.collect())
             }
         }
@@ -179,7 +179,7 @@ impl Pictures {
 
 /// Attribution result for one image.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-struct Found {
+struct ImageAttribution {
     /// Class and probability; `None` if the image cannot be read.
     answer: Option<(u32, f32)>,
     /// Map from the primary method.
@@ -190,7 +190,7 @@ struct Found {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Compared {
-    kind: MapKind,
+    kind: AttributionMethod,
     curves: Curves,
     /// See [`MapScores::relevance_mass`].
     places: Option<[f64; 2]>,
@@ -199,15 +199,15 @@ struct Compared {
 }
 
 struct Explaining {
-    call: ExplainCall,
-    network: Trained,
-    pictures: Pictures,
+    call: AttributionCall,
+    network: TrainedClassifier,
+    pictures: ImageSource,
     /// Indices of the images to attribute.
     numbers: Vec<usize>,
     /// Positions in `numbers` of the comparison subset and of the overview images.
     compared: Vec<usize>,
     shown: Vec<usize>,
-    found: Vec<Found>,
+    found: Vec<ImageAttribution>,
 }
 
 impl Explaining {
@@ -228,7 +228,7 @@ impl Explaining {
     }
 
     /// Explains images at these places in the list.
-    fn explain(&self, places: Range<usize>) -> Result<Vec<Found>, KernelError> {
+    fn explain(&self, places: Range<usize>) -> Result<Vec<ImageAttribution>, KernelError> {
         let (mut read, mut pixels) = (Vec::new(), Vec::new());
         for place in places.clone() {
             if let Some(own) = self.pixels(place) {
@@ -236,7 +236,7 @@ impl Explaining {
                 pixels.extend(own);
             }
         }
-        let unread = Found {
+        let unread = ImageAttribution {
             answer: None,
             map: Vec::new(),
             compared: Vec::new(),
@@ -249,10 +249,10 @@ impl Explaining {
         let [channels, height, width] = data.shape.map(i64::from);
         let images = Tensor::from_slice(&pixels).view([-1, channels, height, width]);
         let batch = self.batch(&read, images)?;
-        check_output(&batch.answer, read.len() as i64, data.num_classes)?;
+        check_output(&batch.log_probs, read.len() as i64, data.num_classes)?;
         let maps = batch.map(batch.kinds()[0], self.call.steps)?;
         for ((place, map), row) in read.iter().zip(values(&maps)).zip(0..) {
-            let (probability, class) = batch.answer.get(row).exp().max_dim(0, false);
+            let (probability, class) = batch.log_probs.get(row).exp().max_dim(0, false);
             let class = class.int64_value(&[]) as u32;
             let found = &mut all[place - places.start];
             found.answer = Some((class, probability.double_value(&[]) as f32));
@@ -312,7 +312,7 @@ impl Explaining {
         let is_drawn = self.call.image_folder.is_none()
             && drawn(&data.source).is_some()
             && data.shape[1] as usize == shapes::SIDE;
-        let drawn = is_drawn.then(|| Drawn::new(Side::Test, self.numbers[place] as u64))?;
+        let drawn = is_drawn.then(|| ShapeImage::new(Split::Test, self.numbers[place] as u64))?;
         let (mut sum, mut shares) = (f64::MIN_POSITIVE, [0.0; 2]);
         for (pixel, value) in map.iter().enumerate() {
             sum += f64::from(*value);
@@ -350,7 +350,7 @@ impl Explaining {
             let class = found
                 .answer
                 .and_then(|(class, _)| self.network.classes.get(class as usize));
-            PictureAnswer {
+            ImagePrediction {
                 file: self.pictures.name(*number),
                 prediction: class.cloned(),
                 probability: found
@@ -372,11 +372,11 @@ impl Explaining {
             let Some(pixels) = found.answer.and_then(|_| self.pixels(place)) else {
                 continue;
             };
-            let seen = Seen {
+            let seen = InputImage {
                 pixels: &pixels,
                 shape,
             };
-            let picture = png(&seen.over(Some(&found.map)))?;
+            let picture = png(&seen.overlay(Some(&found.map)))?;
             members.push((format!("{}.map.png", answer.file), picture));
             let numbers = npy::write_floats(&shape[1..], &found.map)?;
             members.push((format!("{}.npy", answer.file), numbers));
@@ -384,8 +384,8 @@ impl Explaining {
                 let maps = found
                     .compared
                     .iter()
-                    .map(|compared| seen.over(Some(&compared.map)));
-                let pictures = std::iter::once(seen.over(None)).chain(maps).collect();
+                    .map(|compared| seen.overlay(Some(&compared.map)));
+                let pictures = std::iter::once(seen.overlay(None)).chain(maps).collect();
                 let class = answer.prediction.as_deref().unwrap_or_default();
                 let text = format!(
                     "{}: {class}, {:.0} %",
@@ -451,7 +451,7 @@ impl Task for Explaining {
         let scores = self.scores();
         let Some(first) = scores.maps.first() else {
             let message = "cannot read any image of the comparison subset";
-            return Err(KernelError::Unfit(message.to_owned()));
+            return Err(KernelError::InvalidArgument(message.to_owned()));
         };
         let others = scores
             .maps
@@ -460,7 +460,7 @@ impl Task for Explaining {
             .map(|map| map.curves.faithfulness());
         let (maps, sheet) = self.draw(&scores)?;
         let mut files = work.output();
-        let result = ExplainResult {
+        let result = AttributionResult {
             maps: files.write("maps.zip", &maps)?,
             overview: files.write("overview.png", &sheet)?,
             scores: files.write("scores.json", &json(&scores))?,

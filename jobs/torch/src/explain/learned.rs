@@ -4,12 +4,12 @@
 //! masking the input with the map. The gate shape, loss and constants are ours; the paper's could
 //! not be recovered.
 
-use super::maps::{ExplainedBatch, feature_maps, flat};
+use super::maps::{ExplainedBatch, feature_maps, reduce_and_smooth};
 use crate::error::torch_error;
 use crate::nn::Trace;
 use crate::nn::weights::float_values;
 use crate::optim::Optimizer;
-use evoring_jobs::calls::Rule;
+use evoring_jobs::calls::OptimizerKind;
 use evoring_runtime::KernelError;
 use tch::{Kind, Tensor};
 
@@ -37,7 +37,7 @@ pub fn learned(
         .map(|[_, height, width]| height * width);
     let each = gates.sum::<i64>();
     let mut values = vec![0f32; (pictures * each) as usize];
-    let mut optimizer = Optimizer::new(Rule::Adam, 0.0, values.len());
+    let mut optimizer = Optimizer::new(OptimizerKind::Adam, 0.0, values.len());
     let gates = |values: &[f32]| Tensor::from_slice(values).view([pictures, each]);
     let everything = [(0..values.len(), false)];
     for _ in 0..steps {
@@ -78,7 +78,7 @@ fn map(
 ) -> Tensor {
     let gates = gates.sigmoid() * 2.0;
     let signal = trace.backward(&batch.class, &mut |number, r| {
-        let r = r * &trace.activations[number].is_open;
+        let r = r * &trace.activations[number].derivative;
         match places[number] {
             Some([start, height, width]) => {
                 let own = gates.narrow(1, start, height * width);
@@ -87,7 +87,7 @@ fn map(
             None => r,
         }
     });
-    flat(&(signal * batch.inputs()))
+    reduce_and_smooth(&(signal * batch.inputs()))
 }
 
 /// Returns the loss, summed so that images stay independent. For both baselines, the masked image
@@ -96,13 +96,16 @@ fn loss(batch: &ExplainedBatch<'_>, map: &Tensor) -> Result<Tensor, KernelError>
     let mean = map.mean_dim(&[2i64, 3][..], true, Kind::Float);
     let mask = map / (map + mean * HALF + 1e-12);
     let changes = batch
-        .fillings
+        .baselines
         .each_ref()
         .map(|filling| &mask * (&batch.images - filling));
-    let [first, second] = [0, 1].map(|one| &batch.fillings[one] + &changes[one]);
+    let [first, second] = [0, 1].map(|one| &batch.baselines[one] + &changes[one]);
     let [third, fourth] = changes.map(|change| &batch.images - change);
     let masked = Tensor::cat(&[first, second, third, fourth], 0);
-    let answers = batch.model.respond(&masked)?.log_softmax(-1, Kind::Float);
+    let answers = batch
+        .model
+        .evaluate_with_grad(&masked)?
+        .log_softmax(-1, Kind::Float);
     let pictures = batch.images.size()[0];
     let (kept, left) = (
         answers.narrow(0, 0, 2 * pictures).view([2, pictures, -1]),
@@ -110,7 +113,7 @@ fn loss(batch: &ExplainedBatch<'_>, map: &Tensor) -> Result<Tensor, KernelError>
             .narrow(0, 2 * pictures, 2 * pictures)
             .view([2, pictures, -1]),
     );
-    let divergence = (batch.answer.exp() * (&batch.answer - kept)).sum(Kind::Float);
+    let divergence = (batch.log_probs.exp() * (&batch.log_probs - kept)).sum(Kind::Float);
     let shown = (left.exp() * &batch.class).sum_dim_intlist(&[2i64][..], false, Kind::Float);
     // The epsilon avoids `log(0)`.
     let showing = -(-shown + (1.0 + 1e-4)).log().sum(Kind::Float);

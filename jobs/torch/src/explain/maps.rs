@@ -6,7 +6,7 @@ use crate::error::torch_error;
 use crate::nn::Trace;
 use crate::nn::weights::float_values;
 use crate::training::Model;
-use evoring_jobs::kinds::explain::MapKind;
+use evoring_jobs::kinds::explain::AttributionMethod;
 use evoring_jobs::random::{Purpose, Stream};
 use evoring_runtime::KernelError;
 use tch::{Kind, Tensor};
@@ -29,11 +29,11 @@ pub struct ExplainedBatch<'a> {
     /// Index of each image, which seeds its noise.
     pub numbers: Vec<u64>,
     /// Log-probabilities: `[batch, num_classes]`, `f32`.
-    pub answer: Tensor,
+    pub log_probs: Tensor,
     /// One-hot predicted class: `[batch, num_classes]`, `f32`.
     pub class: Tensor,
     /// Mean-color and blurred baselines, shaped like `images`.
-    pub fillings: [Tensor; 2],
+    pub baselines: [Tensor; 2],
     /// `None` if the layers cannot be reached, or there are no feature maps.
     trace: Option<Trace>,
 }
@@ -54,8 +54,8 @@ impl<'a> ExplainedBatch<'a> {
         let class = output.argmax(1, false).one_hot(output.size()[1]);
         let mean = images.mean_dim(&[2i64, 3][..], true, Kind::Float);
         Ok(Self {
-            fillings: [mean.expand_as(&images), blur(&images, BLUR)],
-            answer: output.log_softmax(-1, Kind::Float),
+            baselines: [mean.expand_as(&images), blur(&images, BLUR)],
+            log_probs: output.log_softmax(-1, Kind::Float),
             class: class.to_kind(Kind::Float),
             trace: trace.filter(|trace| feature_maps(trace).next().is_some()),
             model,
@@ -65,16 +65,25 @@ impl<'a> ExplainedBatch<'a> {
     }
 
     /// Returns the methods that this network supports, learned rules first.
-    pub fn kinds(&self) -> Vec<MapKind> {
-        let inputs_alone = [MapKind::IntegratedGradients, MapKind::SmoothGrad];
-        let gradients = [MapKind::InputXGradient, MapKind::Gradient];
-        let kinds: &[&[MapKind]] = match self.trace {
+    pub fn kinds(&self) -> Vec<AttributionMethod> {
+        let inputs_alone = [
+            AttributionMethod::IntegratedGradients,
+            AttributionMethod::SmoothGrad,
+        ];
+        let gradients = [
+            AttributionMethod::InputXGradient,
+            AttributionMethod::Gradient,
+        ];
+        let kinds: &[&[AttributionMethod]] = match self.trace {
             Some(_) => &[
-                &[MapKind::LearnedRules],
+                &[AttributionMethod::LearnedRules],
                 &gradients,
-                &[MapKind::GuidedBackprop, MapKind::RectGrad],
+                &[
+                    AttributionMethod::GuidedBackprop,
+                    AttributionMethod::RectGrad,
+                ],
                 &inputs_alone,
-                &[MapKind::GradCam],
+                &[AttributionMethod::GradCam],
             ],
             None => &[&inputs_alone, &gradients],
         };
@@ -88,39 +97,41 @@ impl<'a> ExplainedBatch<'a> {
     ///
     /// # Errors
     /// Returns an error if a libtorch operation fails.
-    pub fn map(&self, kind: MapKind, steps: u32) -> Result<Tensor, KernelError> {
+    pub fn map(&self, kind: AttributionMethod, steps: u32) -> Result<Tensor, KernelError> {
         let values = match (kind, &self.trace) {
-            (MapKind::LearnedRules, Some(trace)) => return learned(self, trace, steps),
-            (MapKind::GradCam, Some(trace)) => return Ok(self.grad_cam(trace)),
-            (MapKind::GuidedBackprop, Some(trace)) => {
+            (AttributionMethod::LearnedRules, Some(trace)) => return learned(self, trace, steps),
+            (AttributionMethod::GradCam, Some(trace)) => return Ok(self.grad_cam(trace)),
+            (AttributionMethod::GuidedBackprop, Some(trace)) => {
                 self.inputs() * self.by_rule(trace, &|_, r| r.relu())
             }
-            (MapKind::RectGrad, Some(trace)) => {
+            (AttributionMethod::RectGrad, Some(trace)) => {
                 self.inputs() * self.by_rule(trace, &|output, r| strongest(output, r))
             }
-            (MapKind::IntegratedGradients, _) => {
+            (AttributionMethod::IntegratedGradients, _) => {
                 let point = |sample: u32| {
                     let share = (f64::from(sample) + 0.5) / f64::from(SAMPLES);
-                    &self.fillings[0] + self.inputs() * share
+                    &self.baselines[0] + self.inputs() * share
                 };
                 self.inputs() * self.mean_gradient(&point)?
             }
-            (MapKind::SmoothGrad, _) => self.mean_gradient(&|sample| self.noisy(sample))?,
-            (MapKind::Gradient, _) => self.gradient(&self.images)?,
+            (AttributionMethod::SmoothGrad, _) => {
+                self.mean_gradient(&|sample| self.noisy(sample))?
+            }
+            (AttributionMethod::Gradient, _) => self.gradient(&self.images)?,
             _ => self.inputs() * self.gradient(&self.images)?,
         };
-        Ok(flat(&values))
+        Ok(reduce_and_smooth(&values))
     }
 
     /// Returns the images minus the mean-color baseline: `[batch, channels, height, width]`, `f32`.
     pub fn inputs(&self) -> Tensor {
-        &self.images - &self.fillings[0]
+        &self.images - &self.baselines[0]
     }
 
     /// Returns the gradient of the predicted class's logit with respect to `images`.
     fn gradient(&self, images: &Tensor) -> Result<Tensor, KernelError> {
         let images = images.detach().set_requires_grad(true);
-        let score = (self.model.respond(&images)? * &self.class).sum(Kind::Float);
+        let score = (self.model.evaluate_with_grad(&images)? * &self.class).sum(Kind::Float);
         Ok(Tensor::f_run_backward(&[score], &[&images], false, false)
             .map_err(torch_error)?
             .remove(0))
@@ -149,7 +160,7 @@ impl<'a> ExplainedBatch<'a> {
     fn by_rule(&self, trace: &Trace, rule: &dyn Fn(&Tensor, &Tensor) -> Tensor) -> Tensor {
         trace.backward(&self.class, &mut |number, r| {
             let activation = &trace.activations[number];
-            rule(&activation.output, r) * &activation.is_open
+            rule(&activation.output, r) * &activation.derivative
         })
     }
 
@@ -162,7 +173,7 @@ impl<'a> ExplainedBatch<'a> {
             if number == last {
                 above = r.shallow_clone();
             }
-            r * &trace.activations[number].is_open
+            r * &trace.activations[number].derivative
         });
         let weights = above.mean_dim(&[2i64, 3][..], true, Kind::Float);
         let map = (features * weights).sum_dim_intlist(&[1i64][..], true, Kind::Float);
@@ -195,7 +206,7 @@ fn strongest(output: &Tensor, r: &Tensor) -> Tensor {
 /// Sums absolute attributions over channels and smooths them.
 ///
 /// `values`: `[batch, channels, height, width]`, `f32`. Returns `[batch, 1, height, width]`, `f32`.
-pub fn flat(values: &Tensor) -> Tensor {
+pub fn reduce_and_smooth(values: &Tensor) -> Tensor {
     let sum = values.abs().sum_dim_intlist(&[1i64][..], true, Kind::Float);
     blur(&sum, SMOOTH)
 }

@@ -26,7 +26,7 @@ pub fn curves(batch: &ExplainedBatch<'_>, map: &Tensor) -> Result<Vec<Curves>, K
     for step in 0..=STEPS {
         let is_chosen = rank.lt(step * pixels / STEPS);
         let images = &batch.images;
-        let [first, second] = &batch.fillings;
+        let [first, second] = &batch.baselines;
         let mixed = [
             images.where_self(&is_chosen, first),
             images.where_self(&is_chosen, second),

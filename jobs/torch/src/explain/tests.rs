@@ -1,14 +1,15 @@
 //! Maps of a network that was trained for a few seconds.
 
 use super::gang::Explain;
-use crate::classify::train_alone;
+use crate::classify::train_single_rank;
 use crate::data::npy::Array;
 use crate::data::tests::picture;
 use crate::data::zip::Archive;
 use evoring_jobs::calls::{Classifier, TrainCall, decode, encode};
 use evoring_jobs::job_file::Trust;
 use evoring_jobs::kinds::explain::{
-    EXPLAIN, ExplainCall, ExplainDriver, ExplainResult, Explained, MapKind, Scores,
+    AttributionCall, AttributionDriver, AttributionMethod, AttributionResult, EXPLAIN, ModelSource,
+    Scores,
 };
 use evoring_protocol::Digest;
 use evoring_protocol::work::KernelName;
@@ -60,14 +61,14 @@ fn work<'a>(
 
 /// The training of the job, and a file with the weights that it leaves.
 fn trained(folder: &Path) -> (TrainCall, PathBuf) {
-    crate::initialise();
+    crate::initialize();
     let job = evoring_jobs::job_file::parse("stripes.toml", JOB).unwrap();
-    let call = job.driver.downcast::<ExplainDriver>().unwrap().call();
-    let Explained::Trained(call) = &call.network else {
+    let call = job.driver.downcast::<AttributionDriver>().unwrap().call();
+    let ModelSource::Trained(call) = &call.network else {
         panic!("{call:?}");
     };
     assert!(matches!(call.network, Classifier::Layers(_)));
-    let model = train_alone((**call).clone(), 250, &[]).unwrap();
+    let model = train_single_rank((**call).clone(), 250, &[]).unwrap();
     let path = folder.join("trained.safetensors");
     std::fs::write(&path, model.weights().to_bytes().unwrap()).unwrap();
     ((**call).clone(), path)
@@ -76,11 +77,11 @@ fn trained(folder: &Path) -> (TrainCall, PathBuf) {
 /// Result of the first rank, its scratch directory, and its checkpoints.
 fn run(
     folder: &Path,
-    call: &ExplainCall,
+    call: &AttributionCall,
     weights: &Path,
     ranks: u32,
     resume: Option<&(u64, PathBuf)>,
-) -> (ExplainResult, PathBuf, Vec<(u64, PathBuf)>) {
+) -> (AttributionResult, PathBuf, Vec<(u64, PathBuf)>) {
     let payload = encode(call);
     let (inputs, digests) = ([weights.to_owned()], [Digest::of(b"")]);
     let exchange = Explain.exchange(&work(&payload, &inputs, &digests, folder));
@@ -103,8 +104,8 @@ fn run(
 fn maps_follow_what_the_network_looks_at() {
     let folder = tempfile::tempdir().unwrap();
     let (training, weights) = trained(folder.path());
-    let call = ExplainCall {
-        network: Explained::Trained(Box::new(training)),
+    let call = AttributionCall {
+        network: ModelSource::Trained(Box::new(training)),
         image_folder: None,
         max_images: 300,
         num_compared: 40,
@@ -113,13 +114,16 @@ fn maps_follow_what_the_network_looks_at() {
     let (one, scratch, checkpoints) = run(folder.path(), &call, &weights, 1, None);
     let scores = std::fs::read(scratch.join("scores.json")).unwrap();
     let scores: Scores = serde_json::from_slice(&scores).unwrap();
-    let of = |kind: MapKind| scores.maps.iter().find(|map| map.kind == kind).unwrap();
-    let learned = of(MapKind::LearnedRules);
+    let of = |kind: AttributionMethod| scores.maps.iter().find(|map| map.kind == kind).unwrap();
+    let learned = of(AttributionMethod::LearnedRules);
     let [shape, stripes] = learned.relevance_mass.unwrap();
-    let [_, unlearned] = of(MapKind::InputXGradient).relevance_mass.unwrap();
+    let [_, unlearned] = of(AttributionMethod::InputXGradient)
+        .relevance_mass
+        .unwrap();
     assert!(stripes > 0.7 && shape < 0.15, "{shape} {stripes}");
     assert!(stripes > unlearned, "{stripes} {unlearned}");
-    let [learned, gradient] = [learned, of(MapKind::Gradient)].map(|map| map.curves.faithfulness());
+    let [learned, gradient] =
+        [learned, of(AttributionMethod::Gradient)].map(|map| map.curves.faithfulness());
     assert!(learned > gradient, "{learned} {gradient}");
 
     let archive = Archive::open(&scratch.join("maps.zip")).unwrap();
@@ -141,8 +145,8 @@ fn a_broken_picture_costs_only_itself() {
     std::fs::create_dir(&pictures).unwrap();
     std::fs::write(pictures.join("broken.png"), b"no picture").unwrap();
     picture(&pictures.join("wide.png"), 60, 40, [200, 90, 10]);
-    let call = ExplainCall {
-        network: Explained::Trained(Box::new(training)),
+    let call = AttributionCall {
+        network: ModelSource::Trained(Box::new(training)),
         image_folder: Some(pictures.display().to_string()),
         max_images: 10,
         num_compared: 10,
@@ -176,8 +180,8 @@ fn scripts_have_the_maps_of_input_gradients() {
     let report = serde_json::json!({"result": {"format": "", "metrics": {}, "job": training}});
     std::fs::write(model.join("report.json"), report.to_string()).unwrap();
     picture(&pictures.join("one.png"), 10, 10, [200, 90, 10]);
-    let call = ExplainCall {
-        network: Explained::Folder(model.display().to_string(), Trust::Operator),
+    let call = AttributionCall {
+        network: ModelSource::Folder(model.display().to_string(), Trust::Operator),
         image_folder: Some(pictures.display().to_string()),
         max_images: 10,
         num_compared: 10,
@@ -186,14 +190,14 @@ fn scripts_have_the_maps_of_input_gradients() {
     let (_, scratch, _) = run(folder.path(), &call, &weights, 1, None);
     let scores = std::fs::read(scratch.join("scores.json")).unwrap();
     let scores: Scores = serde_json::from_slice(&scores).unwrap();
-    let kinds: Vec<MapKind> = scores.maps.iter().map(|map| map.kind).collect();
+    let kinds: Vec<AttributionMethod> = scores.maps.iter().map(|map| map.kind).collect();
     assert_eq!(
         kinds,
         [
-            MapKind::IntegratedGradients,
-            MapKind::SmoothGrad,
-            MapKind::InputXGradient,
-            MapKind::Gradient
+            AttributionMethod::IntegratedGradients,
+            AttributionMethod::SmoothGrad,
+            AttributionMethod::InputXGradient,
+            AttributionMethod::Gradient
         ]
     );
 }
@@ -212,8 +216,8 @@ fn uploaded_models_grant_submitters_no_scripts_or_worker_paths() {
         edit(&mut job);
         let report = serde_json::json!({"result": {"format": "", "metrics": {}, "job": job}});
         std::fs::write(model.join("report.json"), report.to_string()).unwrap();
-        let payload = encode(&ExplainCall {
-            network: Explained::Folder(model.display().to_string(), Trust::Submitter),
+        let payload = encode(&AttributionCall {
+            network: ModelSource::Folder(model.display().to_string(), Trust::Submitter),
             image_folder: None,
             max_images: 1,
             num_compared: 1,

@@ -5,7 +5,7 @@
 //! equivalent and needs one matrix product per layer. libtorch computes the products; edge
 //! operations are plain loops.
 
-use super::links::Links;
+use super::links::Adjacency;
 use crate::nn::weights::float_values;
 use tch::{Kind, Tensor};
 
@@ -48,7 +48,7 @@ impl Attention {
     ///
     /// `input`: `[nodes, inputs]`. `dense`: weight `[units, inputs]` and bias `[units]`. Returns
     /// `[nodes, outputs]`. All `f32`.
-    pub fn forward(self, links: &Links, input: &Tensor, dense: &[Tensor]) -> (Tensor, Trace) {
+    pub fn forward(self, links: &Adjacency, input: &Tensor, dense: &[Tensor]) -> (Tensor, Trace) {
         let parts = float_values(&input.linear(&dense[0], Some(&dense[1])));
         let (units, all, width) = (self.units(), self.outputs(), self.width);
         let mut shares = Vec::with_capacity(self.heads * links.edges());
@@ -89,7 +89,7 @@ impl Attention {
     /// Returns `[nodes, inputs]`, `f32`.
     pub fn backward(
         self,
-        links: &Links,
+        links: &Adjacency,
         trace: &Trace,
         slopes: &[f32],
         weight: &Tensor,

@@ -1,13 +1,13 @@
 //! Batches of graphs and point clouds.
 
-use super::links::Links;
+use super::links::Adjacency;
 use evoring_jobs::random::{Purpose, Stream};
 use tch::Tensor;
 
 /// RNG stream IDs within [`Purpose::Graph`].
 #[derive(Debug, Clone, Copy)]
 #[repr(u64)]
-pub enum Chance {
+pub enum RngStream {
     /// Parameters shared by all synthetic graphs.
     World = 0,
     /// A synthetic graph.
@@ -15,7 +15,7 @@ pub enum Chance {
     /// Train/test split.
     Test = 2,
     /// Nodes whose labels students see, by batch.
-    Labelled = 3,
+    Labeled = 3,
     /// Permutation of the teacher's local structure, per step.
     Shuffled = 4,
     /// Seeds of weights and order.
@@ -26,7 +26,7 @@ pub enum Chance {
     Points = 7,
 }
 
-impl Chance {
+impl RngStream {
     /// A stream of random numbers.
     pub fn stream(self, seed: u64, number: u64) -> Stream {
         Stream::new(seed, Purpose::Graph, self as u64, number)
@@ -35,11 +35,11 @@ impl Chance {
 
 /// Graph connectivity.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Neighbours {
+pub enum Connectivity {
     /// Fixed edges without self-loops.
-    Given(Links),
+    Edges(Adjacency),
     /// Dynamic k-NN edges, computed by the network.
-    Near {
+    Knn {
         /// Points of each cloud.
         points: i64,
     },
@@ -51,7 +51,7 @@ pub struct Batch {
     /// Node features: `[nodes, features]`, `f32`.
     pub features: Tensor,
     /// Edges used for message passing.
-    pub neighbours: Neighbours,
+    pub connectivity: Connectivity,
     /// `[rows, labels]`, 0 or 1: a row for each node or each cloud.
     pub labels: Tensor,
     /// Teacher's loss weights: `[rows, 1]`, `f32`, summing to 1. In the test split, nonzero for
@@ -63,17 +63,17 @@ pub struct Batch {
 
 impl Batch {
     /// Returns the edges with self-loops added; empty for point clouds.
-    pub fn with_loops(&self) -> Links {
-        match &self.neighbours {
-            Neighbours::Given(links) => links.with_loops(),
-            Neighbours::Near { .. } => Links::of([[0; 0]; 0]),
+    pub fn with_loops(&self) -> Adjacency {
+        match &self.connectivity {
+            Connectivity::Edges(links) => links.with_loops(),
+            Connectivity::Knn { .. } => Adjacency::of([[0; 0]; 0]),
         }
     }
 }
 
 /// Training and test splits.
 #[derive(Debug)]
-pub struct Sides {
+pub struct Splits {
     /// Training batches.
     pub train: Vec<Batch>,
     /// Test batches.
@@ -94,7 +94,7 @@ pub fn weights(rows: &[usize], count: usize) -> Tensor {
 }
 
 /// Samples a fraction `share` of `rows`, at least one.
-pub fn share_of(rows: &[usize], share: f64, mut stream: Stream) -> Vec<usize> {
+pub fn sample_fraction(rows: &[usize], share: f64, mut stream: Stream) -> Vec<usize> {
     let mut drawn = rows.to_vec();
     stream.shuffle(&mut drawn);
     let count = (share * rows.len() as f64).round() as usize;

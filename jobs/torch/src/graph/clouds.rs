@@ -1,13 +1,13 @@
 //! Point clouds with classes.
 
-use super::batch::{Batch, Chance, Neighbours, Sides, share_of, table, weights};
+use super::batch::{Batch, Connectivity, RngStream, Splits, sample_fraction, table, weights};
 use std::collections::BTreeSet;
 
 /// A cloud and its class.
 pub type Cloud = (Vec<[f64; 3]>, usize);
 
 /// Centers the points and scales them to unit mean squared norm.
-pub fn normalise(points: &mut [[f64; 3]]) {
+pub fn normalize(points: &mut [[f64; 3]]) {
     let count = points.len().max(1) as f64;
     for axis in 0..3 {
         let mean = points.iter().map(|point| point[axis]).sum::<f64>() / count;
@@ -29,10 +29,10 @@ pub fn sides(
     seed: u64,
     labelled: f64,
     at_once: usize,
-) -> Sides {
-    Chance::Test.stream(seed, 1).shuffle(&mut train);
+) -> Splits {
+    RngStream::Test.stream(seed, 1).shuffle(&mut train);
     let all: Vec<usize> = (0..train.len()).collect();
-    let seen = share_of(&all, labelled, Chance::Labelled.stream(seed, 0));
+    let seen = sample_fraction(&all, labelled, RngStream::Labeled.stream(seed, 0));
     let seen: BTreeSet<usize> = seen.into_iter().collect();
     let batch = |clouds: &[Cloud], seen: &[usize]| {
         let points = clouds
@@ -45,7 +45,7 @@ pub fn sides(
         }
         let all: Vec<usize> = (0..clouds.len()).collect();
         Batch {
-            neighbours: Neighbours::Near {
+            connectivity: Connectivity::Knn {
                 points: (points.len() / 3 / clouds.len()) as i64,
             },
             features: table(&points, 3),
@@ -60,7 +60,7 @@ pub fn sides(
         batch(part, &seen.map(|place| place - first).collect::<Vec<_>>())
     });
     let test = test.chunks(at_once);
-    Sides {
+    Splits {
         train: train.collect(),
         test: test
             .map(|part| batch(part, &(0..part.len()).collect::<Vec<_>>()))

@@ -1,7 +1,7 @@
 //! Synthetic graphs and point clouds.
 
-use super::batch::{Batch, Chance, Neighbours, Sides, share_of, table, weights};
-use super::links::Links;
+use super::batch::{Batch, Connectivity, RngStream, Splits, sample_fraction, table, weights};
+use super::links::Adjacency;
 use evoring_jobs::random::Stream;
 
 /// Communities, nodes of a graph, hidden features of a node, and its labels.
@@ -29,8 +29,8 @@ fn normals<const N: usize>(stream: &mut Stream) -> [f64; N] {
 /// Generates stochastic block model graphs. Labels depend on a node's community and latent
 /// features. Observed features are noisy, so inferring the community requires neighbors. Students
 /// see a fraction `labelled` of the training labels.
-pub fn blocks(seed: u64, labelled: f64) -> Sides {
-    let mut stream = Chance::World.stream(seed, 0);
+pub fn blocks(seed: u64, labelled: f64) -> Splits {
+    let mut stream = RngStream::World.stream(seed, 0);
     let world = World {
         centres: (0..COMMUNITIES).map(|_| normals(&mut stream)).collect(),
         offsets: (0..COMMUNITIES).map(|_| normals(&mut stream)).collect(),
@@ -39,24 +39,24 @@ pub fn blocks(seed: u64, labelled: f64) -> Sides {
     let batch = |first: u64, labelled: f64| {
         let (mut features, mut labels, mut neighbours) = (Vec::new(), Vec::new(), Vec::new());
         for graph in first..first + AT_ONCE {
-            let stream = Chance::Graph.stream(seed, graph);
+            let stream = RngStream::Graph.stream(seed, graph);
             add_graph(&world, stream, &mut features, &mut labels, &mut neighbours);
         }
         let all: Vec<usize> = (0..neighbours.len()).collect();
-        let seen = share_of(&all, labelled, Chance::Labelled.stream(seed, first));
+        let seen = sample_fraction(&all, labelled, RngStream::Labeled.stream(seed, first));
         Batch {
             features: table(&features, 2 * HIDDEN),
             labels: table(&labels, LABELS),
             teacher_weights: weights(&all, all.len()),
             student_weights: weights(&seen, all.len()),
-            neighbours: Neighbours::Given(Links::of(neighbours)),
+            connectivity: Connectivity::Edges(Adjacency::of(neighbours)),
         }
     };
     let side = |first: u64, labelled: f64| {
         let firsts = (first..first + GRAPHS).step_by(AT_ONCE as usize);
         firsts.map(|first| batch(first, labelled)).collect()
     };
-    Sides {
+    Splits {
         train: side(0, labelled),
         test: side(GRAPHS, 1.0),
         has_classes: false,
@@ -119,12 +119,12 @@ const SOLIDS: [fn([f64; 3], f64) -> f64; 8] = [
 
 /// Point clouds of a ball, cube, octahedron, cylinder, double cone, cone, tetrahedron and prism, stretched along
 /// their axes and turned around one.
-pub fn solids(seed: u64, labelled: f64) -> Sides {
+pub fn solids(seed: u64, labelled: f64) -> Splits {
     let clouds = |side: usize| {
         let count = CLOUDS[side] * SOLIDS.len();
         let cloud = |number: usize| {
             let stream =
-                Chance::Graph.stream(seed, (side * CLOUDS[0] * SOLIDS.len() + number) as u64);
+                RngStream::Graph.stream(seed, (side * CLOUDS[0] * SOLIDS.len() + number) as u64);
             (
                 cloud(stream, SOLIDS[number % SOLIDS.len()]),
                 number % SOLIDS.len(),
@@ -156,7 +156,7 @@ fn cloud(mut stream: Stream, gauge: fn([f64; 3], f64) -> f64) -> Vec<[f64; 3]> {
         [x * cosine - y * sine, y * cosine + x * sine, z]
     };
     let mut points: Vec<[f64; 3]> = (0..POINTS).map(point).collect();
-    super::clouds::normalise(&mut points);
+    super::clouds::normalize(&mut points);
     for value in points.iter_mut().flatten() {
         *value += NOISE * stream.normal();
     }

@@ -1,6 +1,6 @@
 //! Tests of graphs and point clouds from a user's files.
 
-use super::batch::Neighbours;
+use super::batch::Connectivity;
 use super::{meshes, tables};
 use crate::data::tests::{npy, zip};
 use crate::nn::weights::float_values;
@@ -38,7 +38,7 @@ fn refusal<T>(result: Result<T, KernelError>) -> String {
 /// no harm. Method: six nodes.
 #[test]
 fn graphs_are_read_from_files() {
-    crate::initialise();
+    crate::initialize();
     let folder = tempfile::tempdir().unwrap();
     let write = |name: &str, bytes: &[u8]| file(folder.path(), name, bytes);
     // Node 5 has no edge.
@@ -76,7 +76,7 @@ fn graphs_are_read_from_files() {
     }
     for sides in &found {
         let batch = &sides.train[0];
-        let Neighbours::Given(links) = &batch.neighbours else {
+        let Connectivity::Edges(links) = &batch.connectivity else {
             panic!("a graph without edges");
         };
         let own: Vec<_> = (0..6)
@@ -107,7 +107,7 @@ fn graphs_are_read_from_files() {
 /// another.
 #[test]
 fn wrong_graphs_are_refused() {
-    crate::initialise();
+    crate::initialize();
     let folder = tempfile::tempdir().unwrap();
     let write = |name: &str, bytes: &[u8]| file(folder.path(), name, bytes);
     let edges = write("edges.txt", b"0 1\n1 2\n2 3\n");
@@ -170,7 +170,7 @@ fn line_of_points(count: usize) -> String {
 /// 256 points come of every file. Method: a cube as OFF and 300 points as PLY.
 #[test]
 fn point_clouds_are_read_from_folders() {
-    crate::initialise();
+    crate::initialize();
     let folder = tempfile::tempdir().unwrap();
     let line = line_of_points(300);
     for name in ["train/cube/1.off", "train/cube/2.off", "test/cube/3.off"] {
@@ -210,7 +210,7 @@ fn point_clouds_are_read_from_folders() {
 /// What is no mesh is rejected by name, also a file outside any class. Method: one after another.
 #[test]
 fn wrong_meshes_are_refused() {
-    crate::initialise();
+    crate::initialize();
     for (name, bytes, expected) in [
         (
             "a/1.off",
@@ -275,7 +275,7 @@ fn wrong_meshes_are_refused() {
 /// that are too few, are rejected.
 #[test]
 fn point_clouds_are_read_from_arrays() {
-    crate::initialise();
+    crate::initialize();
     let folder = tempfile::tempdir().unwrap();
     let mut values: Vec<f32> = (0..8 * 5 * 3)
         .map(|each| (each * each % 17) as f32)

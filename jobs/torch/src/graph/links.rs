@@ -9,14 +9,14 @@ use std::ops::Range;
 
 /// Incoming edges of each node in CSR format.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Links {
+pub struct Adjacency {
     /// Offset of each node's first edge, followed by the edge count.
     starts: Vec<usize>,
     /// Source node of each edge.
     sources: Vec<u32>,
 }
 
-impl Links {
+impl Adjacency {
     /// Creates an adjacency from each node's source neighbors.
     pub fn of<N: IntoIterator<Item = u32>>(neighbours: impl IntoIterator<Item = N>) -> Self {
         let (mut starts, mut sources) = (vec![0], Vec::new());
@@ -78,7 +78,7 @@ impl Links {
         self.alike(features, width, settings).logs
     }
 
-    fn alike(&self, features: &[f32], width: usize, settings: &Distillation) -> Alike {
+    fn alike(&self, features: &[f32], width: usize, settings: &Distillation) -> EdgeSimilarity {
         let row = |node: usize| &features[node * width..][..width];
         let mut distances = Vec::with_capacity(self.sources.len());
         for node in 0..self.nodes() {
@@ -101,7 +101,7 @@ impl Links {
             let log = sharpness + libm::logf(sum);
             own.iter_mut().for_each(|value| *value -= log);
         }
-        Alike {
+        EdgeSimilarity {
             distances,
             scale,
             values,
@@ -164,7 +164,7 @@ impl Links {
 }
 
 /// Per-edge similarities and their intermediate values.
-struct Alike {
+struct EdgeSimilarity {
     /// Squared distances.
     distances: Vec<f32>,
     /// Factor applied to distances in the RBF kernel.
@@ -193,7 +193,7 @@ mod tests {
     /// differences of f(x ± h).
     #[test]
     fn gradient_is_that_of_the_divergence() {
-        let links = Links::of([vec![1], vec![0, 2], vec![1], vec![]]);
+        let links = Adjacency::of([vec![1], vec![0, 2], vec![1], vec![]]);
         let even = [1f32, 2.0, 3.0, 9.0];
         let logs = links.structure(&even, 1, &SETTINGS);
         let expected = [0.0, 0.5f32.ln(), 0.5f32.ln(), 0.0];
@@ -221,12 +221,15 @@ mod tests {
     /// A union has each edge once, and shuffling keeps the values of each node. Method: by hand.
     #[test]
     fn edges_are_put_together() {
-        let links = Links::of([vec![2, 1], vec![0]]);
-        let other = Links::of([vec![2, 0], vec![]]);
-        assert_eq!(links.union(&other), Links::of([vec![0, 1, 2], vec![0]]));
-        assert_eq!(links.with_loops(), Links::of([vec![2, 1, 0], vec![0, 1]]));
+        let links = Adjacency::of([vec![2, 1], vec![0]]);
+        let other = Adjacency::of([vec![2, 0], vec![]]);
+        assert_eq!(links.union(&other), Adjacency::of([vec![0, 1, 2], vec![0]]));
+        assert_eq!(
+            links.with_loops(),
+            Adjacency::of([vec![2, 1, 0], vec![0, 1]])
+        );
         let mut values = [1.0, 2.0, 3.0];
-        let stream = |number| super::super::batch::Chance::Shuffled.stream(number, 0);
+        let stream = |number| super::super::batch::RngStream::Shuffled.stream(number, 0);
         (0..9).for_each(|number| links.shuffle(&mut values, stream(number)));
         assert_eq!((values[0] + values[1], values[2]), (3.0, 3.0));
     }

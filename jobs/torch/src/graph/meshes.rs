@@ -1,7 +1,7 @@
 //! Point clouds from a user's files.
 
-use super::batch::{Chance, Sides};
-use super::clouds::{self, Cloud, normalise};
+use super::batch::{RngStream, Splits};
+use super::clouds::{self, Cloud, normalize};
 use crate::data::folder::files_below;
 use crate::data::npy::{Array, Kind};
 use crate::nn::weights::floats;
@@ -21,7 +21,7 @@ const AT_ONCE: usize = 16;
 const FILE_BYTES: u64 = 4 << 30;
 const MESH_BYTES: u64 = 256 << 20;
 /// Maximum number of classes.
-const MOST_CLASSES: i64 = 10_000;
+const MAX_CLASSES: i64 = 10_000;
 /// Without a predefined split, one in this many clouds is held out for testing.
 const TEST_EVERY: usize = 4;
 
@@ -33,7 +33,7 @@ pub fn arrays(
     [points, labels]: [&Path; 2],
     seed: u64,
     labelled: f64,
-) -> Result<Sides, KernelError> {
+) -> Result<Splits, KernelError> {
     let bytes = read_bounded(points, FILE_BYTES)?;
     let array =
         Array::parse(&bytes).map_err(|(at, text)| KernelError::corrupt(points, at, text))?;
@@ -63,11 +63,11 @@ pub fn arrays(
     let array =
         Array::parse(&bytes).map_err(|(at, text)| KernelError::corrupt(labels, at, text))?;
     let classes = array.integers().filter(|classes| classes.len() == count);
-    let classes = classes.filter(|all| all.iter().all(|each| (0..MOST_CLASSES).contains(each)));
+    let classes = classes.filter(|all| all.iter().all(|each| (0..MAX_CLASSES).contains(each)));
     let Some(classes) = classes else {
         let message = format!(
             "expected {count} classes, integers from 0 to {}",
-            MOST_CLASSES - 1
+            MAX_CLASSES - 1
         );
         return Err(KernelError::corrupt(labels, array.start, message));
     };
@@ -75,9 +75,9 @@ pub fn arrays(
     let clouds = clouds.map(|(number, (points, class))| {
         let points = points.as_chunks::<3>().0.iter();
         let points: Vec<_> = points.map(|point| point.map(f64::from)).collect();
-        let stream = Chance::Points.stream(0, number as u64);
+        let stream = RngStream::Points.stream(0, number as u64);
         (
-            seen(
+            sample_points(
                 &Mesh {
                     points,
                     corners: Vec::new(),
@@ -88,7 +88,7 @@ pub fn arrays(
         )
     });
     let mut clouds: Vec<Cloud> = clouds.collect();
-    Chance::Test.stream(seed, 0).shuffle(&mut clouds);
+    RngStream::Test.stream(seed, 0).shuffle(&mut clouds);
     let train = clouds.split_off(clouds.len().div_ceil(TEST_EVERY));
     sides([train, clouds], points, seed, labelled)
 }
@@ -98,7 +98,7 @@ pub fn arrays(
 ///
 /// # Errors
 /// Returns an error if a file cannot be read.
-pub fn folder(folder: &Path, seed: u64, labelled: f64) -> Result<Sides, KernelError> {
+pub fn folder(folder: &Path, seed: u64, labelled: f64) -> Result<Splits, KernelError> {
     let paths = files_below(folder, &["off", "ply"])?;
     let (mut names, mut found) = (BTreeSet::new(), Vec::new());
     for path in &paths {
@@ -117,7 +117,7 @@ pub fn folder(folder: &Path, seed: u64, labelled: f64) -> Result<Sides, KernelEr
                 path.display(),
                 folder.display()
             );
-            return Err(KernelError::Unfit(message));
+            return Err(KernelError::InvalidArgument(message));
         };
         names.insert(class.clone());
         found.push((path, class, sides.iter().any(|side| side == "test")));
@@ -125,7 +125,7 @@ pub fn folder(folder: &Path, seed: u64, labelled: f64) -> Result<Sides, KernelEr
     let (mut train, mut test) = (Vec::new(), Vec::new());
     for (number, (path, class, is_test)) in found.into_iter().enumerate() {
         let label = names.range(..class).count();
-        let cloud = seen(&read(path)?, Chance::Points.stream(0, number as u64));
+        let cloud = sample_points(&read(path)?, RngStream::Points.stream(0, number as u64));
         if cloud.len() < POINTS {
             let count = cloud.len();
             let message = format!("{count} points and no faces, expected {POINTS} points or more");
@@ -134,7 +134,7 @@ pub fn folder(folder: &Path, seed: u64, labelled: f64) -> Result<Sides, KernelEr
         if is_test { &mut test } else { &mut train }.push((cloud, label));
     }
     if test.is_empty() {
-        Chance::Test.stream(seed, 0).shuffle(&mut train);
+        RngStream::Test.stream(seed, 0).shuffle(&mut train);
         test = train.split_off(train.len() - train.len().div_ceil(TEST_EVERY));
     }
     sides([train, test], folder, seed, labelled)
@@ -145,7 +145,7 @@ fn sides(
     path: &Path,
     seed: u64,
     labelled: f64,
-) -> Result<Sides, KernelError> {
+) -> Result<Splits, KernelError> {
     let classes: BTreeSet<usize> = both.iter().flatten().map(|(_, class)| *class).collect();
     match classes.last() {
         Some(last) if classes.len() > 1 && both.iter().all(|side| !side.is_empty()) => {
@@ -153,7 +153,7 @@ fn sides(
         }
         _ => {
             let [train, test] = both.map(|side| side.len());
-            Err(KernelError::Unfit(format!(
+            Err(KernelError::InvalidArgument(format!(
                 "{}: {train} clouds to train on and {test} to test, expected some of both and two classes",
                 path.display()
             )))
@@ -168,7 +168,7 @@ struct Mesh {
 }
 
 /// Samples up to [`POINTS`] normalized points from a mesh surface or point cloud.
-fn seen(mesh: &Mesh, mut stream: Stream) -> Vec<[f64; 3]> {
+fn sample_points(mesh: &Mesh, mut stream: Stream) -> Vec<[f64; 3]> {
     let corner = |number: u32| mesh.points[number as usize];
     let mut sums = Vec::with_capacity(mesh.corners.len());
     let mut area = 0.0;
@@ -202,7 +202,7 @@ fn seen(mesh: &Mesh, mut stream: Stream) -> Vec<[f64; 3]> {
             [0, 1, 2].map(|axis| weights[0] * a[axis] + weights[1] * b[axis] + weights[2] * c[axis])
         })
         .collect();
-    normalise(&mut points);
+    normalize(&mut points);
     points
 }
 

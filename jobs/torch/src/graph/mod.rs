@@ -23,10 +23,10 @@ pub mod train;
 
 use crate::nn::weights::{Weights, float_values};
 use crate::no_grad::NoGrad;
-use batch::{Neighbours, Sides};
+use batch::{Connectivity, Splits};
 use evoring_jobs::calls;
 use evoring_jobs::kinds::graph::{
-    self, DistilCall, DistilItem, DistilResult, Kept, METHODS, Method, Source,
+    self, DistillArtifacts, DistillCall, DistillItem, DistillResult, METHODS, Method, Source,
 };
 use evoring_protocol::Digest;
 use evoring_runtime::KernelError;
@@ -38,7 +38,7 @@ use train::Study;
 
 /// A teacher and its students.
 pub const DISTIL: Kernel = Kernel {
-    name: graph::DISTIL,
+    name: graph::DISTILL,
     run: Run::Map(|| Box::new(NoGrad(Distil))),
     gpu: GpuUse::Never,
 };
@@ -47,8 +47,8 @@ struct Distil;
 
 impl MapKernel for Distil {
     fn item(&mut self, work: &Work<'_>, item: &[u8]) -> Result<Output, KernelError> {
-        let call: DistilCall = work.call()?;
-        let item: DistilItem = calls::decode(item)?;
+        let call: DistillCall = work.call()?;
+        let item: DistillItem = calls::decode(item)?;
         let sides = sides(&call, item.seed)?;
         let (study, teacher) = Study::new(&call, &sides, item.seed)?;
         let mut networks = vec![teacher];
@@ -65,7 +65,7 @@ impl MapKernel for Distil {
             false => None,
         };
         let of = |place: usize| scores.iter().map(|score| score[place] as f32).collect();
-        let result = DistilResult {
+        let result = DistillResult {
             data: digest(&sides),
             scores: of(0),
             kl_divergences: of(1),
@@ -76,7 +76,7 @@ impl MapKernel for Distil {
 }
 
 /// Graphs of a job, with the labels that students see.
-fn sides(call: &DistilCall, seed: u64) -> Result<Sides, KernelError> {
+fn sides(call: &DistillCall, seed: u64) -> Result<Splits, KernelError> {
     let labelled = call.label_rate;
     match &call.source {
         Source::Sbm => Ok(drawn::blocks(seed, labelled)),
@@ -98,7 +98,7 @@ fn sides(call: &DistilCall, seed: u64) -> Result<Sides, KernelError> {
 }
 
 /// Returns a digest of all graphs and point clouds, independent of order and split.
-fn digest(sides: &Sides) -> Digest {
+fn digest(sides: &Splits) -> Digest {
     let bytes = |values: &[f32]| -> Vec<u8> {
         let values = values.iter();
         values.flat_map(|value| value.to_le_bytes()).collect()
@@ -106,8 +106,8 @@ fn digest(sides: &Sides) -> Digest {
     let mut parts = BTreeSet::new();
     for batch in sides.train.iter().chain(&sides.test) {
         let [features, labels] = [&batch.features, &batch.labels].map(float_values);
-        match &batch.neighbours {
-            Neighbours::Given(links) => {
+        match &batch.connectivity {
+            Connectivity::Edges(links) => {
                 let mut whole = bytes(&[features, labels].concat());
                 for node in 0..links.nodes() {
                     let sources = links.sources(links.incoming(node));
@@ -117,7 +117,7 @@ fn digest(sides: &Sides) -> Digest {
                 }
                 parts.insert(Digest::of(&whole));
             }
-            Neighbours::Near { points } => {
+            Connectivity::Knn { points } => {
                 let classes = batch.labels.size()[1] as usize;
                 let clouds = features.chunks_exact(3 * *points as usize);
                 let clouds = clouds.zip(labels.chunks_exact(classes));
@@ -131,12 +131,12 @@ fn digest(sides: &Sides) -> Digest {
 
 /// Writes the networks and the image.
 fn keep(
-    call: &DistilCall,
-    sides: &Sides,
+    call: &DistillCall,
+    sides: &Splits,
     study: &Study<'_>,
     networks: &[Network],
     files: &mut OutputFiles<'_>,
-) -> Result<Kept, KernelError> {
+) -> Result<DistillArtifacts, KernelError> {
     let mut tensors = BTreeMap::new();
     for ((_, method), network) in METHODS.iter().zip(networks) {
         let all = network.model.weights().into_tensors().into_iter();
@@ -161,9 +161,10 @@ fn keep(
         let index = method as usize;
         (METHODS[index].1, &networks[index])
     });
-    let picture = picture::picture(study, &networks[0], &shown, &sides.test[0]);
-    let picture = serde_json::to_value(picture).map_err(|e| KernelError::Unfit(e.to_string()))?;
-    Ok(Kept {
+    let picture = picture::plot_data(study, &networks[0], &shown, &sides.test[0]);
+    let picture =
+        serde_json::to_value(picture).map_err(|e| KernelError::InvalidArgument(e.to_string()))?;
+    Ok(DistillArtifacts {
         weights: files.write("models.safetensors", &Weights::new(tensors).to_bytes()?)?,
         model: files.write("model.json", &text(&model))?,
         picture: files.write("graph.json", &text(&picture))?,

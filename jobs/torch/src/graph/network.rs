@@ -1,8 +1,8 @@
 //! Teachers and students: graph attention where edges are given, EdgeConv where nodes are points.
 
 use super::attention::{Attention, Trace};
-use super::batch::{Batch, Neighbours};
-use super::links::Links;
+use super::batch::{Batch, Connectivity};
+use super::links::Adjacency;
 use crate::error::torch_error;
 use crate::nn::weights::{Weights, float_values};
 use crate::nn::{Module, Pass, tensors};
@@ -14,7 +14,7 @@ use tch::{Device, Kind, Tensor};
 /// Slope of EdgeConv's leaky ReLU below 0.
 const SLOPE: f32 = 0.2;
 /// Neighbors of a point.
-const NEIGHBOURS: i64 = 8;
+const NUM_NEIGHBORS: i64 = 8;
 /// Gain of the first weights.
 const GAIN: f64 = 2.0;
 
@@ -46,7 +46,7 @@ pub struct NetworkOutput {
     /// `hidden` projected by the FitNet adapter, if there is one.
     pub adapted: Tensor,
     /// The last layer's k-NN edges, for point clouds.
-    pub links: Option<Links>,
+    pub links: Option<Adjacency>,
     statistics: Vec<Tensor>,
     /// Saved values and output of each graph attention layer.
     traces: Vec<(Trace, Tensor)>,
@@ -118,7 +118,7 @@ impl Network {
     }
 
     /// Runs a forward pass. `links` holds the batch's edges with self-loops.
-    pub fn run(&self, batch: &Batch, links: &Links, is_training: bool) -> NetworkOutput {
+    pub fn run(&self, batch: &Batch, links: &Adjacency, is_training: bool) -> NetworkOutput {
         match &self.body {
             Body::Attention(layers) => {
                 let output = self.attend(layers, batch, links);
@@ -143,8 +143,8 @@ impl Network {
 
     /// Runs graph attention. Logits and hidden features are autograd leaves;
     /// [`Network::write_gradients`] continues from them manually.
-    fn attend(&self, layers: &[Attention], batch: &Batch, links: &Links) -> NetworkOutput {
-        let parameters = self.model.learned();
+    fn attend(&self, layers: &[Attention], batch: &Batch, links: &Adjacency) -> NetworkOutput {
+        let parameters = self.model.parameter_tensors();
         let mut traces: Vec<(Trace, Tensor)> = Vec::new();
         let [logits, hidden] = tch::no_grad(|| {
             let mut x = batch.features.shallow_clone();
@@ -185,7 +185,7 @@ impl Network {
         last: &[Module],
         batch: &Batch,
     ) -> NetworkOutput {
-        let Neighbours::Near { points } = batch.neighbours else {
+        let Connectivity::Knn { points } = batch.connectivity else {
             panic!("EdgeConv takes point clouds, and got a graph with edges");
         };
         let slope = Tensor::from_slice(&[SLOPE]);
@@ -206,7 +206,7 @@ impl Network {
             let count = rows.size()[1] as usize;
             let rows = Vec::<i64>::try_from(rows.flatten(0, -1)).unwrap_or_default();
             let own = rows.chunks_exact(count);
-            Links::of(own.map(|own| own.iter().map(|row| *row as u32)))
+            Adjacency::of(own.map(|own| own.iter().map(|row| *row as u32)))
         });
         NetworkOutput {
             adapted: pass.run(&self.adapter, &x),
@@ -228,14 +228,14 @@ impl Network {
         &self,
         loss: &Tensor,
         seen: &NetworkOutput,
-        links: &Links,
+        links: &Adjacency,
         buffer: &mut [f32],
     ) -> Result<(), KernelError> {
         let Body::Attention(layers) = &self.body else {
             self.model.write_gradients(loss, &seen.statistics, buffer)?;
             return Ok(());
         };
-        let (own, adapter) = self.model.learned().split_at(2 * layers.len());
+        let (own, adapter) = self.model.parameter_tensors().split_at(2 * layers.len());
         let leaves: Vec<&Tensor> = [&seen.logits, &seen.hidden]
             .into_iter()
             .chain(adapter)
@@ -289,7 +289,7 @@ impl Network {
 /// Rows of the nearest points of the same cloud, `[nodes, neighbours]`.
 fn nearest(x: &Tensor, points: i64) -> Tensor {
     let clouds = x.view([-1, points, x.size()[1]]);
-    let count = NEIGHBOURS.min(points - 1);
+    let count = NUM_NEIGHBORS.min(points - 1);
     let (_, near) = Tensor::cdist(&clouds, &clouds, 2.0, None).topk(count + 1, 2, false, true);
     // The first one is the point itself.
     let near = near.narrow(2, 1, count);

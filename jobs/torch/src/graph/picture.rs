@@ -1,11 +1,11 @@
 //! Plot data for a small test subgraph with a force-directed layout.
 
-use super::batch::{Batch, Chance, Neighbours};
-use super::links::Links;
+use super::batch::{Batch, Connectivity, RngStream};
+use super::links::Adjacency;
 use super::network::Network;
 use super::train::{Study, evaluate};
 use crate::nn::weights::float_values;
-use evoring_jobs::kinds::graph::Picture;
+use evoring_jobs::kinds::graph::AgreementGraph;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Nodes that are shown; all edges among so many can be drawn.
@@ -14,21 +14,21 @@ const NODES: usize = 140;
 const ROUNDS: u32 = 300;
 
 /// Returns the layout of a test subgraph and each student's per-node agreement with the teacher.
-pub fn picture(
+pub fn plot_data(
     study: &Study<'_>,
     teacher: &Network,
     students: &[(&str, &Network)],
     batch: &Batch,
-) -> Picture {
+) -> AgreementGraph {
     let teacher = evaluate(teacher, batch);
-    let (nodes, edges, places) = match &batch.neighbours {
-        Neighbours::Given(links) => {
+    let (nodes, edges, places) = match &batch.connectivity {
+        Connectivity::Edges(links) => {
             let nodes = around(links);
             let edges = edges_among(&nodes, links);
             let places = laid_out(nodes.len(), &edges);
             (nodes, edges, places)
         }
-        Neighbours::Near { points } => {
+        Connectivity::Knn { points } => {
             let nodes: Vec<usize> = (0..*points as usize).collect();
             let edges = teacher
                 .links
@@ -64,7 +64,7 @@ pub fn picture(
         };
         ((*name).to_owned(), shares)
     };
-    Picture {
+    AgreementGraph {
         agreement: students.iter().map(agreement).collect(),
         nodes: places,
         edges,
@@ -72,7 +72,7 @@ pub fn picture(
 }
 
 /// Selects nodes by breadth-first search from the highest-degree node.
-fn around(links: &Links) -> Vec<usize> {
+fn around(links: &Adjacency) -> Vec<usize> {
     let most = (0..links.nodes())
         .rev()
         .max_by_key(|node| links.incoming(*node).len());
@@ -91,7 +91,7 @@ fn around(links: &Links) -> Vec<usize> {
 }
 
 /// Edges between these nodes, by their position, each once.
-fn edges_among(nodes: &[usize], links: &Links) -> Vec<[u32; 2]> {
+fn edges_among(nodes: &[usize], links: &Adjacency) -> Vec<[u32; 2]> {
     let places: BTreeMap<usize, u32> = nodes.iter().copied().zip(0..).collect();
     let mut edges = BTreeSet::new();
     for (node, place) in &places {
@@ -106,7 +106,7 @@ fn edges_among(nodes: &[usize], links: &Links) -> Vec<[u32; 2]> {
 
 /// Computes a force-directed layout (Fruchterman and Reingold 1991, §2).
 fn laid_out(count: usize, edges: &[[u32; 2]]) -> Vec<[f64; 2]> {
-    let mut stream = Chance::World.stream(0, 1);
+    let mut stream = RngStream::World.stream(0, 1);
     let mut places: Vec<[f64; 2]> = (0..count)
         .map(|_| [stream.uniform(), stream.uniform()])
         .collect();

@@ -1,7 +1,7 @@
 //! One graph from a user's arrays: edges, labels, and features if its nodes have some.
 
-use super::batch::{Batch, Chance, Neighbours, Sides, share_of, table, weights};
-use super::links::Links;
+use super::batch::{Batch, Connectivity, RngStream, Splits, sample_fraction, table, weights};
+use super::links::Adjacency;
 use crate::data::npy::{Array, Kind};
 use crate::data::zip::Archive;
 use crate::nn::weights::floats;
@@ -13,9 +13,9 @@ use tch::Tensor;
 /// Bytes of one array or text.
 const FILE_BYTES: u64 = 4 << 30;
 /// Maximum elements in an array, or in a graph's labels or features.
-const MOST_NUMBERS: usize = 1 << 29;
+const MAX_ELEMENTS: usize = 1 << 29;
 /// Maximum number of classes or labels.
-const MOST_LABELS: usize = 10_000;
+const MAX_LABELS: usize = 10_000;
 /// Features made from the edges, beside the logarithm of the degree, and rounds of their iteration.
 const SPECTRAL: usize = 64;
 const ROUNDS: usize = 20;
@@ -49,8 +49,8 @@ impl<'a> Source<'a> {
         let array = Array::parse(&self.bytes);
         let array = array.map_err(|(offset, message)| self.wrong(offset, message))?;
         let numbers = array.shape.iter().product::<u64>();
-        if numbers > MOST_NUMBERS as u64 {
-            let message = format!("{numbers} numbers, expected at most {MOST_NUMBERS}");
+        if numbers > MAX_ELEMENTS as u64 {
+            let message = format!("{numbers} numbers, expected at most {MAX_ELEMENTS}");
             return Err(self.wrong(array.start, message));
         }
         Ok(array)
@@ -61,7 +61,7 @@ impl<'a> Source<'a> {
 ///
 /// # Errors
 /// Returns an error if a member is missing or malformed.
-pub fn archive(path: &Path, seed: u64, labelled: f64) -> Result<Sides, KernelError> {
+pub fn archive(path: &Path, seed: u64, labelled: f64) -> Result<Splits, KernelError> {
     let archive = Archive::open(path)?;
     let member = |what: &'static str| {
         let (bytes, start) = archive.read(&format!("{what}.npy"), FILE_BYTES)?;
@@ -97,7 +97,7 @@ pub fn files(
     features: Option<&Path>,
     seed: u64,
     labelled: f64,
-) -> Result<Sides, KernelError> {
+) -> Result<Splits, KernelError> {
     let features = features.map(|path| Source::open(path, "features"));
     sides(
         &Source::open(edges, "edges")?,
@@ -116,34 +116,34 @@ fn sides(
     features: Option<&Source<'_>>,
     seed: u64,
     labelled: f64,
-) -> Result<Sides, KernelError> {
+) -> Result<Splits, KernelError> {
     let (labels, width, has_classes) = read_labels(labels)?;
     let nodes = labels.len() / width;
     let links = read_edges(edges, nodes)?;
     let (mut values, columns) = match features {
         Some(features) => read_features(features, nodes)?,
-        None if nodes > MOST_NUMBERS / (SPECTRAL + 1) => {
-            let most = MOST_NUMBERS / (SPECTRAL + 1);
+        None if nodes > MAX_ELEMENTS / (SPECTRAL + 1) => {
+            let most = MAX_ELEMENTS / (SPECTRAL + 1);
             let message = format!(
                 "{nodes} nodes, expected at most {most} where features are made from the edges: give features"
             );
             return Err(edges.wrong(0, message));
         }
-        None => made_features(&links),
+        None => spectral_features(&links),
     };
-    let scaling = standardise(&mut values, columns);
+    let scaling = standardize(&mut values, columns);
     let mut order: Vec<usize> = (0..nodes).collect();
-    Chance::Test.stream(seed, 0).shuffle(&mut order);
+    RngStream::Test.stream(seed, 0).shuffle(&mut order);
     let (test, train) = order.split_at(nodes / 2);
-    let seen = share_of(train, labelled, Chance::Labelled.stream(seed, 0));
+    let seen = sample_fraction(train, labelled, RngStream::Labeled.stream(seed, 0));
     let batch = |taught: &[usize], labelled: &[usize]| Batch {
         features: table(&values, columns),
-        neighbours: Neighbours::Given(links.clone()),
+        connectivity: Connectivity::Edges(links.clone()),
         labels: table(&labels, width),
         teacher_weights: weights(taught, nodes),
         student_weights: weights(labelled, nodes),
     };
-    Ok(Sides {
+    Ok(Splits {
         train: vec![batch(train, &seen)],
         test: vec![batch(test, test)],
         has_classes,
@@ -171,7 +171,7 @@ fn read_labels(source: &Source<'_>) -> Result<(Vec<f32>, usize, bool), KernelErr
     let most = if width.is_some() {
         1
     } else {
-        MOST_LABELS as i64 - 1
+        MAX_LABELS as i64 - 1
     };
     if let Some(place) = numbers
         .iter()
@@ -187,9 +187,9 @@ fn read_labels(source: &Source<'_>) -> Result<(Vec<f32>, usize, bool), KernelErr
         Some(width) => width,
         None => numbers.iter().max().map_or(0, |most| *most as usize + 1),
     };
-    if nodes < 4 || !(1..=MOST_LABELS).contains(&columns) || nodes * columns > MOST_NUMBERS {
+    if nodes < 4 || !(1..=MAX_LABELS).contains(&columns) || nodes * columns > MAX_ELEMENTS {
         return Err(wrong(format!(
-            "{nodes} nodes and {columns} labels, expected 4 nodes or more, 1 to {MOST_LABELS} labels, and a product of at most {MOST_NUMBERS}"
+            "{nodes} nodes and {columns} labels, expected 4 nodes or more, 1 to {MAX_LABELS} labels, and a product of at most {MAX_ELEMENTS}"
         )));
     }
     if numbers.iter().all(|number| *number == numbers[0]) {
@@ -210,7 +210,7 @@ fn read_labels(source: &Source<'_>) -> Result<(Vec<f32>, usize, bool), KernelErr
 }
 
 /// Edges in both directions, each once, without loops.
-fn read_edges(source: &Source<'_>, nodes: usize) -> Result<Links, KernelError> {
+fn read_edges(source: &Source<'_>, nodes: usize) -> Result<Adjacency, KernelError> {
     let mut neighbours = vec![Vec::new(); nodes];
     let mut add = |[one, other]: [i64; 2], place: &dyn Fn() -> String| {
         for end in [one, other] {
@@ -273,7 +273,7 @@ fn read_edges(source: &Source<'_>, nodes: usize) -> Result<Links, KernelError> {
         own.sort_unstable();
         own.dedup();
     }
-    Ok(Links::of(neighbours))
+    Ok(Adjacency::of(neighbours))
 }
 
 /// Features and how many a node has.
@@ -306,7 +306,7 @@ fn read_features(source: &Source<'_>, nodes: usize) -> Result<(Vec<f32>, usize),
 
 /// Computes spectral features: the leading eigenvectors of the normalized adjacency, by subspace
 /// iteration, and the log degree.
-fn made_features(links: &Links) -> (Vec<f32>, usize) {
+fn spectral_features(links: &Adjacency) -> (Vec<f32>, usize) {
     let nodes = links.nodes();
     let columns = SPECTRAL.min(nodes / 2);
     let links = links.with_loops();
@@ -314,7 +314,7 @@ fn made_features(links: &Links) -> (Vec<f32>, usize) {
         .map(|node| 1.0 / (links.incoming(node).len() as f32).sqrt())
         .collect();
     // The same for every seed: these are features of the data.
-    let mut stream = Chance::Features.stream(0, 0);
+    let mut stream = RngStream::Features.stream(0, 0);
     let mut values: Vec<f32> = (0..nodes * columns)
         .map(|_| stream.normal() as f32)
         .collect();
@@ -341,7 +341,7 @@ fn made_features(links: &Links) -> (Vec<f32>, usize) {
 
 /// Standardizes each column (constant ones become 0) and returns the original means and standard
 /// deviations.
-fn standardise(values: &mut [f32], columns: usize) -> Vec<[f64; 2]> {
+fn standardize(values: &mut [f32], columns: usize) -> Vec<[f64; 2]> {
     let rows = values.len() / columns;
     let column = |column: usize| {
         let own = || values.iter().skip(column).step_by(columns);

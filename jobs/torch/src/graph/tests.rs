@@ -1,22 +1,22 @@
 use super::*;
 use evoring_jobs::calls::{decode, encode};
 use evoring_jobs::job_file;
-use evoring_jobs::kinds::graph::Picture;
+use evoring_jobs::kinds::graph::AgreementGraph;
 use evoring_runtime::kernel::MapKernel;
 use std::path::Path;
 
 /// Result of the first item of a job of `graph.lsp` with these lines.
-fn run(lines: &str, folder: &Path) -> Result<DistilResult, KernelError> {
-    crate::initialise();
+fn run(lines: &str, folder: &Path) -> Result<DistillResult, KernelError> {
+    crate::initialize();
     let text = format!("name = \"x\"\nkind = \"graph.lsp\"\n{lines}\n");
     let driver = job_file::parse("job.toml", &text).unwrap().driver;
     let call = driver.downcast::<graph::GraphDriver>().unwrap().call();
-    let item = encode(&DistilItem {
+    let item = encode(&DistillItem {
         seed: 3,
         is_kept: true,
     });
     let work = Work {
-        kernel: &graph::DISTIL,
+        kernel: &graph::DISTILL,
         payload: &encode(call),
         inputs: &[],
         digests: &[],
@@ -43,7 +43,7 @@ fn students_learn_structure() {
         "{found:?}"
     );
     let picture = std::fs::read(folder.path().join("graph.json")).unwrap();
-    let picture: Picture = serde_json::from_slice(&picture).unwrap();
+    let picture: AgreementGraph = serde_json::from_slice(&picture).unwrap();
     assert_eq!(picture.nodes.len(), picture.agreement[0].1.len());
     assert!(
         picture
@@ -61,7 +61,7 @@ fn students_learn_structure() {
 #[test]
 fn clouds_and_classes_are_learned() {
     let folder = tempfile::tempdir().unwrap();
-    let read = || -> Picture {
+    let read = || -> AgreementGraph {
         let picture = std::fs::read(folder.path().join("graph.json")).unwrap();
         serde_json::from_slice(&picture).unwrap()
     };
@@ -104,7 +104,7 @@ fn clouds_and_classes_are_learned() {
 /// adapter. Method: every 7th parameter of a small network is moved up and down.
 #[test]
 fn gradients_of_attention_are_those_of_the_loss() {
-    crate::initialise();
+    crate::initialize();
     let sides = drawn::blocks(5, 0.5);
     let batch = &sides.train[0];
     let size = evoring_jobs::kinds::graph::NetworkSize {
@@ -120,7 +120,7 @@ fn gradients_of_attention_are_those_of_the_loss() {
         let loss = (&seen.logits * &batch.labels).mean(tch::Kind::Float) + adapted + hidden;
         (loss, seen)
     };
-    let mut found = vec![0f32; network.model.exchanged()];
+    let mut found = vec![0f32; network.model.all_reduce_len()];
     let (loss, seen) = pass(&network);
     network
         .write_gradients(&loss, &seen, &links, &mut found)

@@ -1,12 +1,12 @@
 //! One seed: a teacher, its students, and their scores.
 
-use super::batch::{Batch, Chance, Neighbours, Sides};
-use super::links::Links;
+use super::batch::{Batch, Connectivity, RngStream, Splits};
+use super::links::Adjacency;
 use super::network::{Network, NetworkOutput};
 use crate::nn::weights::float_values;
 use crate::optim::{Optimizer, learning_rate};
-use evoring_jobs::calls::Rule;
-use evoring_jobs::kinds::graph::{DistilCall, Method};
+use evoring_jobs::calls::OptimizerKind;
+use evoring_jobs::kinds::graph::{DistillCall, Method};
 use evoring_jobs::random::{Purpose, Stream};
 use evoring_runtime::KernelError;
 use tch::{Kind, Reduction, Tensor};
@@ -16,8 +16,8 @@ const TEMPERATURE: f64 = 2.0;
 
 /// Data and teacher outputs shared by the students of one seed.
 pub struct Study<'a> {
-    call: &'a DistilCall,
-    sides: &'a Sides,
+    call: &'a DistillCall,
+    sides: &'a Splits,
     seed: u64,
     /// The teacher's output for each training batch, once it is trained.
     train_outputs: Vec<TeacherOutput>,
@@ -44,7 +44,7 @@ fn rows(hidden: &Tensor) -> (Vec<f32>, usize) {
 }
 
 /// Returns the supervised loss, weighted per row.
-fn label_loss(sides: &Sides, logits: &Tensor, batch: &Batch, weights: &Tensor) -> Tensor {
+fn label_loss(sides: &Splits, logits: &Tensor, batch: &Batch, weights: &Tensor) -> Tensor {
     let labels = batch.labels.size()[1] as f64;
     match sides.has_classes {
         true => -(logits.log_softmax(1, Kind::Float) * &batch.labels * weights).sum(Kind::Float),
@@ -67,8 +67,8 @@ impl<'a> Study<'a> {
     /// # Errors
     /// Returns an error if training diverges or a libtorch operation fails.
     pub fn new(
-        call: &'a DistilCall,
-        sides: &'a Sides,
+        call: &'a DistillCall,
+        sides: &'a Splits,
         seed: u64,
     ) -> Result<(Self, Network), KernelError> {
         let mut study = Self {
@@ -82,11 +82,11 @@ impl<'a> Study<'a> {
         let output = |batch: &Batch| {
             let seen = evaluate(&teacher, batch);
             let hidden = rows(&seen.hidden);
-            let structure = match &batch.neighbours {
-                Neighbours::Given(links) => {
+            let structure = match &batch.connectivity {
+                Connectivity::Edges(links) => {
                     Some(links.structure(&hidden.0, hidden.1, &call.distillation))
                 }
-                Neighbours::Near { .. } => None,
+                Connectivity::Knn { .. } => None,
             };
             TeacherOutput {
                 seen,
@@ -106,7 +106,7 @@ impl<'a> Study<'a> {
     /// # Errors
     /// Returns the same errors as [`Study::new`].
     pub fn trained(&self, method: Method) -> Result<Network, KernelError> {
-        let mut seeds = Chance::Seeds.stream(self.seed, 0);
+        let mut seeds = RngStream::Seeds.stream(self.seed, 0);
         let [teacher, student] = [(); 2].map(|()| seeds.bits());
         let (size, seed) = match method {
             Method::Teacher => (&self.call.teacher, teacher),
@@ -123,15 +123,16 @@ impl<'a> Study<'a> {
 
     fn train(&self, network: &mut Network, method: Method) -> Result<(), KernelError> {
         let batches = &self.sides.train;
-        let links: Vec<Links> = batches.iter().map(Batch::with_loops).collect();
+        let links: Vec<Adjacency> = batches.iter().map(Batch::with_loops).collect();
         let is_teacher = method == Method::Teacher;
         let decay = if is_teacher {
             0.0
         } else {
             self.call.weight_decay
         };
-        let mut optimizer = Optimizer::new(Rule::Adam, decay, network.model.parameters().len());
-        let mut sums = vec![0f32; network.model.exchanged()];
+        let mut optimizer =
+            Optimizer::new(OptimizerKind::Adam, decay, network.model.parameters().len());
+        let mut sums = vec![0f32; network.model.all_reduce_len()];
         let mut order: Vec<usize> = (0..batches.len()).collect();
         let epochs = u64::from(self.call.epochs) * batches.len() as u64;
         let steps = epochs.max(self.call.steps.into());
@@ -160,10 +161,10 @@ impl<'a> Study<'a> {
             network.model.update(|values, stretches| {
                 optimizer.step(values, &sums[..parameters], 1.0, rate, stretches);
             });
-            network.model.move_statistics(&sums[parameters..], 1);
+            network.model.update_running_stats(&sums[parameters..], 1);
         }
-        if let Some((name, value)) = network.model.not_finite() {
-            return Err(KernelError::Unfit(format!(
+        if let Some((name, value)) = network.model.find_non_finite() {
+            return Err(KernelError::InvalidArgument(format!(
                 "seed {}, {method:?}: after {steps} steps {name} has a value of {value}; lower train.learning_rate or the weights in [distillation]",
                 self.seed
             )));
@@ -182,7 +183,7 @@ impl<'a> Study<'a> {
     ) -> Tensor {
         let weights = &self.call.distillation;
         let teacher = &output.seen;
-        let logits = || weights.kd_weight * self.answer_loss(&seen.logits, &teacher.logits);
+        let logits = || weights.kd_weight * self.kd_loss(&seen.logits, &teacher.logits);
         let lsp = |is_shuffled: bool| {
             let (_, gradient) = self.divergence(batch, output, seen, is_shuffled.then_some(step));
             // Surrogate loss with the manually computed gradient.
@@ -205,7 +206,7 @@ impl<'a> Study<'a> {
         }
     }
 
-    fn answer_loss(&self, student: &Tensor, teacher: &Tensor) -> Tensor {
+    fn kd_loss(&self, student: &Tensor, teacher: &Tensor) -> Tensor {
         if self.sides.has_classes {
             let wanted = (teacher / TEMPERATURE).softmax(1, Kind::Float);
             let logs = (student / TEMPERATURE).log_softmax(1, Kind::Float);
@@ -227,8 +228,8 @@ impl<'a> Study<'a> {
     ) -> (f32, Vec<f32>) {
         let settings = &self.call.distillation;
         let union;
-        let (links, mut teacher) = match (&batch.neighbours, &output.structure) {
-            (Neighbours::Given(links), Some(structure)) => (links, structure.clone()),
+        let (links, mut teacher) = match (&batch.connectivity, &output.structure) {
+            (Connectivity::Edges(links), Some(structure)) => (links, structure.clone()),
             _ => {
                 // Neighbors differ between teacher and student: both are compared on all of them.
                 let found = [&output.seen, seen].map(|seen| seen.links.as_ref());
@@ -243,7 +244,7 @@ impl<'a> Study<'a> {
         if let Some(step) = shuffled {
             // Given edges keep one order.
             let step = if output.structure.is_some() { 0 } else { step };
-            links.shuffle(&mut teacher, Chance::Shuffled.stream(self.seed, step));
+            links.shuffle(&mut teacher, RngStream::Shuffled.stream(self.seed, step));
         }
         let (hidden, width) = rows(&seen.hidden);
         links.divergence(&hidden, width, settings, &teacher)
@@ -255,7 +256,7 @@ impl<'a> Study<'a> {
         let (mut hits, mut answers, mut divergence) = (0.0, 0.0, 0.0);
         for (batch, teacher) in self.sides.test.iter().zip(&self.test_outputs) {
             let seen = evaluate(network, batch);
-            let said = self.answers(&seen.logits);
+            let said = self.predictions(&seen.logits);
             let is_scored = batch.teacher_weights.gt(0.0);
             let count = |tensor: &Tensor| (tensor * &is_scored).sum(Kind::Double).double_value(&[]);
             hits += 2.0 * count(&(&said * &batch.labels));
@@ -271,7 +272,7 @@ impl<'a> Study<'a> {
     /// `one`, `other`: logits, `[rows, labels]`, `f32`. Returns `[rows]`, `f32`; 0 or 1 if
     /// single-label.
     pub fn agreement(&self, one: &Tensor, other: &Tensor) -> Tensor {
-        let [one, other] = [one, other].map(|logits| self.answers(logits));
+        let [one, other] = [one, other].map(|logits| self.predictions(logits));
         let is_same = one.eq_tensor(&other);
         match self.sides.has_classes {
             true => is_same.all_dim(1, false).to_kind(Kind::Float),
@@ -280,7 +281,7 @@ impl<'a> Study<'a> {
     }
 
     /// Converts logits to 0/1 predictions, `[rows, labels]`.
-    fn answers(&self, logits: &Tensor) -> Tensor {
+    fn predictions(&self, logits: &Tensor) -> Tensor {
         match self.sides.has_classes {
             true => logits.ge_tensor(&logits.amax(1, true)).to_kind(Kind::Float),
             false => logits.gt(0.0).to_kind(Kind::Float),

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::data::tests::{npy, picture, zip};
-use crate::data::{Side, load, prepare};
+use crate::data::{Split, load, prepare};
 use crate::nn::weights::Weights;
 use crate::prune::masked;
 use evoring_jobs::calls::{Classifier, Recipe, Score, TrainResult};
@@ -85,11 +85,11 @@ impl Runner for Collector {
         call: &Call,
         items: &[Vec<u8>],
         reuse: bool,
-    ) -> Result<Answers, Self::Error> {
+    ) -> Result<MapResults, Self::Error> {
         Ok(self.local.map(call, items, reuse)?)
     }
 
-    fn hear(&mut self, action: DriverAction) -> Result<ControlFlow<()>, Self::Error> {
+    fn handle_action(&mut self, action: DriverAction) -> Result<ControlFlow<()>, Self::Error> {
         match action {
             DriverAction::Store { name, bytes } => {
                 self.stores.insert(name, bytes);
@@ -232,7 +232,7 @@ fn a_corrected_file_is_another_job() {
     let file = room.path().join("set.npz");
     write_npz(&file, |_, label| label);
     let driver = job("npz", &file);
-    let inner = driver.downcast::<PruneKind>().unwrap().as_cut().unwrap();
+    let inner = driver.downcast::<PruneKind>().unwrap().one_shot().unwrap();
     let images = u32::from(CLASSES * TRAIN);
     let fitness = inner.job().data.indices(Part::Fitness, images).unwrap();
     let mut collector = Collector::new(&room.path().join("blobs"));
@@ -328,7 +328,7 @@ fn vgg_small_trains_and_is_evaluated() {
     let result = local.gang(&train).unwrap();
     let result: TrainResult = decode(&result).unwrap();
     assert_eq!(result.steps, 2);
-    assert_eq!(result.data, load(&data, Side::Train).unwrap().digest);
+    assert_eq!(result.data, load(&data, Split::Train).unwrap().digest);
     let weights = Weights::load(&local.blob(&result.weights), &network).unwrap();
 
     let mut half = Chromosome::zeros(network.genes());

@@ -12,7 +12,7 @@ pub fn backbone(backbone: Backbone, last_stride: u32) -> Vec<Module> {
         Backbone::ResNet50 => resnet([3, 4, 6, 3], bottleneck, last_stride),
         Backbone::MobileNetV2 => mobilenet_v2(),
     };
-    modules.push(Module::AveragePool);
+    modules.push(Module::GlobalAvgPool);
     modules
 }
 

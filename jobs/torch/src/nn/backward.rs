@@ -2,8 +2,8 @@
 //! activation. The input attribution can thus be differentiated with respect to the rules.
 
 use super::{BATCH_NORM_EPSILON, Module, Pass};
-use evoring_jobs::data::PIXEL_DEVIATION;
-use evoring_jobs::network::IMAGENET_DEVIATION;
+use evoring_jobs::data::PIXEL_STD;
+use evoring_jobs::network::IMAGENET_STD;
 use tch::{Kind, Tensor};
 
 /// A recorded eval-mode forward pass.
@@ -20,7 +20,7 @@ pub struct Activation {
     /// Activation output: `[batch, channels, height, width]`, `f32`, or `[batch, features]`.
     pub output: Tensor,
     /// Derivative of the activation (0 or 1), shaped like `output`.
-    pub is_open: Tensor,
+    pub derivative: Tensor,
 }
 
 /// The transpose of a module.
@@ -71,7 +71,7 @@ impl Trace {
     }
 
     /// Propagates `signal` from the output to the input. `rule` maps an activation's index and
-    /// output gradient to its input gradient; multiplying by [`Activation::is_open`] gives ordinary
+    /// output gradient to its input gradient; multiplying by [`Activation::derivative`] gives ordinary
     /// backpropagation.
     ///
     /// `signal`: `[batch, outputs]`, `f32`. Returns `[batch, channels, height, width]`, `f32`.
@@ -122,7 +122,7 @@ fn forward(
                 };
                 activations.push(Activation {
                     output: x.shallow_clone(),
-                    is_open: x.gt(0.0).logical_and(&is_below).to_kind(Kind::Float),
+                    derivative: x.gt(0.0).logical_and(&is_below).to_kind(Kind::Float),
                 });
                 Some(Step::Activation(activations.len() - 1))
             }
@@ -167,11 +167,11 @@ fn transpose(pass: &Pass<'_>, module: &Module, x: &Tensor) -> Option<Step> {
             })
         }
         Module::ImageNet => Step::ImageNet { channels: size[1] },
-        Module::AverageWindows { size } => Step::AverageWindows {
+        Module::AvgPool { size } => Step::AverageWindows {
             input: x.shallow_clone(),
             size: i64::from(*size),
         },
-        Module::AveragePool => Step::AveragePool([size[2], size[3]]),
+        Module::GlobalAvgPool => Step::AveragePool([size[2], size[3]]),
         Module::Flatten => Step::Flatten(size),
         // Dropout is the identity in eval mode.
         Module::Dropout { .. } => return None,
@@ -197,7 +197,7 @@ fn backward(
             Step::Dense(weight) => r.matmul(weight),
             Step::Scale(scale) => r * scale,
             Step::ImageNet { channels } => {
-                let scale = IMAGENET_DEVIATION.map(|deviation| PIXEL_DEVIATION / deviation);
+                let scale = IMAGENET_STD.map(|deviation| PIXEL_STD / deviation);
                 let r = r * Tensor::from_slice(&scale).view([1, 3, 1, 1]);
                 match channels {
                     1 => r.sum_dim_intlist(&[1i64][..], true, Kind::Float),
@@ -245,7 +245,7 @@ fn convolve_back(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nn::weights::{FIRST_WEIGHTS, Weights};
+    use crate::nn::weights::{DEFAULT_INIT_GAIN, Weights};
     use crate::nn::{backbone, layers, tensors};
     use crate::training::Model;
     use evoring_jobs::network::{Backbone, NetworkSpec};
@@ -256,7 +256,7 @@ mod tests {
     /// stride divides.
     #[test]
     fn backward_is_the_gradient() {
-        crate::initialise();
+        crate::initialize();
         tch::manual_seed(5);
         let networks = [
             (layers(&NetworkSpec::lenet(10)), [1, 28, 28]),
@@ -268,19 +268,19 @@ mod tests {
             if channels == 3 && height == 45 {
                 modules.insert(0, Module::ImageNet);
             }
-            let weights = Weights::initial_of(tensors(&modules), 3, FIRST_WEIGHTS);
+            let weights = Weights::initial_of(tensors(&modules), 3, DEFAULT_INIT_GAIN);
             let model = Model::new(modules, &weights);
             let images = Tensor::randn([2, channels, height, width], (Kind::Float, Device::Cpu));
             let trace = model.trace(&images).unwrap();
             let signal = trace.output.randn_like();
             let found = tch::no_grad(|| {
                 trace.backward(&signal, &mut |number, r| {
-                    r * &trace.activations[number].is_open
+                    r * &trace.activations[number].derivative
                 })
             });
 
             let images = images.set_requires_grad(true);
-            let output = model.respond(&images).unwrap();
+            let output = model.evaluate_with_grad(&images).unwrap();
             let loss = (&output * &signal).sum(Kind::Float);
             let expected = Tensor::run_backward(&[loss], &[&images], false, false).remove(0);
             let difference = (&found - &expected).abs().max().double_value(&[]);

@@ -66,7 +66,7 @@ pub fn apply<'a>(layer: &Layer, x: &Tensor, tensor: impl Fn(&str) -> &'a Tensor)
         Layer::MaxPool { kernel_size } => {
             x.max_pool2d(i64::from(kernel_size), i64::from(kernel_size), 0, 1, false)
         }
-        Layer::AveragePool { kernel_size } => average(x, kernel_size),
+        Layer::AveragePool { kernel_size } => avg_pool(x, kernel_size),
         Layer::Flatten => x.flatten(1, -1),
         Layer::Dense { .. } => x.linear(tensor("weight"), Some(tensor("bias"))),
         Layer::BatchNorm | Layer::Dropout { .. } => {
@@ -79,7 +79,7 @@ pub fn apply<'a>(layer: &Layer, x: &Tensor, tensor: impl Fn(&str) -> &'a Tensor)
 ///
 /// `x`: `[batch, channels, height, width]`, `f32`. Returns
 /// `[batch, channels, height / size, width / size]`, `f32`.
-pub fn average(x: &Tensor, size: u32) -> Tensor {
+pub fn avg_pool(x: &Tensor, size: u32) -> Tensor {
     let size = i64::from(size);
     x.avg_pool2d(size, size, 0, false, true, None)
 }

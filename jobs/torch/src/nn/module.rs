@@ -48,12 +48,12 @@ pub enum Module {
         padding: u32,
     },
     /// Non-overlapping average pooling.
-    AverageWindows {
+    AvgPool {
         /// Kernel size and stride.
         size: u32,
     },
     /// Global average pooling to `[batch, channels]`.
-    AveragePool,
+    GlobalAvgPool,
     /// `[images, channels, height, width]` to `[images, channels · height · width]`.
     Flatten,
     /// Fully connected, with bias.
@@ -124,8 +124,8 @@ pub fn tensors(modules: &[Module]) -> Vec<Described> {
             | Module::Relu
             | Module::Relu6
             | Module::MaxPool { .. }
-            | Module::AverageWindows { .. }
-            | Module::AveragePool
+            | Module::AvgPool { .. }
+            | Module::GlobalAvgPool
             | Module::Flatten
             | Module::Dropout { .. } => {}
         }
@@ -162,7 +162,7 @@ pub fn layers(spec: &NetworkSpec) -> Vec<Module> {
                 stride: size,
                 padding: 0,
             },
-            Layer::AveragePool { kernel_size: size } => Module::AverageWindows { size },
+            Layer::AveragePool { kernel_size: size } => Module::AvgPool { size },
             Layer::Flatten => Module::Flatten,
             Layer::Dense { units } => Module::Dense {
                 name,

@@ -1,9 +1,9 @@
 //! A forward pass in training or eval mode.
 
 use super::Module;
-use crate::nn::forward::average;
-use evoring_jobs::data::{PIXEL_DEVIATION, PIXEL_MEAN};
-use evoring_jobs::network::{IMAGENET_DEVIATION, IMAGENET_MEAN};
+use crate::nn::forward::avg_pool;
+use evoring_jobs::data::{PIXEL_MEAN, PIXEL_STD};
+use evoring_jobs::network::{IMAGENET_MEAN, IMAGENET_STD};
 use evoring_jobs::random::Stream;
 use std::slice::Iter;
 use tch::Tensor;
@@ -104,7 +104,7 @@ impl<'a> Pass<'a> {
     fn apply(&mut self, module: &Module, x: &Tensor) -> Tensor {
         match module {
             Module::Conv { .. } => self.convolve(module, x),
-            Module::BatchNorm { .. } => self.normalise(x),
+            Module::BatchNorm { .. } => self.batch_norm(x),
             Module::ImageNet => imagenet(x),
             Module::Relu => x.relu(),
             Module::Relu6 => x.clamp(0.0, 6.0),
@@ -116,8 +116,8 @@ impl<'a> Pass<'a> {
                 let [size, stride, padding] = [*size, *stride, *padding].map(i64::from);
                 x.max_pool2d(size, stride, padding, 1, false)
             }
-            Module::AverageWindows { size } => average(x, *size),
-            Module::AveragePool => x.mean_dim(&[2i64, 3][..], false, tch::Kind::Float),
+            Module::AvgPool { size } => avg_pool(x, *size),
+            Module::GlobalAvgPool => x.mean_dim(&[2i64, 3][..], false, tch::Kind::Float),
             Module::Flatten => x.flatten(1, -1),
             Module::Dense { .. } => {
                 let (weight, bias) = (self.parameter(), self.parameter());
@@ -167,7 +167,7 @@ impl<'a> Pass<'a> {
             .permute([0, 3, 1, 2])
     }
 
-    fn normalise(&mut self, x: &Tensor) -> Tensor {
+    fn batch_norm(&mut self, x: &Tensor) -> Tensor {
         let (scale, shift) = (self.parameter(), self.parameter());
         let norm = |mean: &Tensor, variance: &Tensor, is_training| {
             x.batch_norm(
@@ -224,6 +224,6 @@ fn imagenet(x: &Tensor) -> Tensor {
         let values = Tensor::from_slice(&values).to_device(x.device());
         values.view([1, 3, 1, 1])
     };
-    let pixels = x * f64::from(PIXEL_DEVIATION) + f64::from(PIXEL_MEAN);
-    (pixels - channels(IMAGENET_MEAN)) / channels(IMAGENET_DEVIATION)
+    let pixels = x * f64::from(PIXEL_STD) + f64::from(PIXEL_MEAN);
+    (pixels - channels(IMAGENET_MEAN)) / channels(IMAGENET_STD)
 }

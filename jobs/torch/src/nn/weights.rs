@@ -16,7 +16,7 @@ const MAX_FILE_BYTES: u64 = 8 << 30;
 
 /// Initialization gain for backbones, PyTorch's default. Adam's steps are too small relative to
 /// He-initialized weights.
-pub const FIRST_WEIGHTS: f64 = 1.0;
+pub const DEFAULT_INIT_GAIN: f64 = 1.0;
 
 /// Tensors by name, as [`NetworkSpec::tensors`] names and shapes them; 32-bit floats.
 #[derive(Debug)]
@@ -84,7 +84,7 @@ impl Weights {
     }
 
     /// Reads tensors from a safetensors file, which may hold others too.
-    pub fn load_some(path: &Path, expected: Vec<Described>) -> Result<Self, KernelError> {
+    pub fn load_subset(path: &Path, expected: Vec<Described>) -> Result<Self, KernelError> {
         Self::read(path, expected, None)
     }
 
@@ -164,7 +164,7 @@ impl Weights {
     }
 
     /// Returns the weights of the pruned network: the kept filters and their kept input channels.
-    pub fn cut(&self, spec: &NetworkSpec, chromosome: &Chromosome) -> Self {
+    pub fn pruned(&self, spec: &NetworkSpec, chromosome: &Chromosome) -> Self {
         let mut tensors = BTreeMap::new();
         for cut in spec.cuts(chromosome) {
             let outputs = index_tensor(&cut.outputs);
@@ -190,11 +190,11 @@ impl Weights {
 ///
 /// # Errors
 /// Returns an error if the file does not exist.
-pub fn given(path: &str) -> Result<PathBuf, KernelError> {
+pub fn resolve_pretrained(path: &str) -> Result<PathBuf, KernelError> {
     let path = named_files::path(path);
     match path.exists() {
         true => Ok(path),
-        false => Err(KernelError::NoWeights { path }),
+        false => Err(KernelError::WeightsNotFound { path }),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::engine::Engine;
 use crate::classify::{check_call, check_fits};
-use crate::data::{self, Side};
+use crate::data::{self, Split};
 use crate::nn::weights::{Weights, float_values};
 use evoring_jobs::calls::{self, Score};
 use evoring_jobs::data::{DataSpec, Part};
@@ -46,7 +46,7 @@ impl Evaluate {
         if data.digest.is_none() {
             // Without a digest, use the files' current content.
             check_call(&call.network, &data)?;
-            data.digest = Some(data::load(&data, Side::Train)?.digest);
+            data.digest = Some(data::load(&data, Split::Train)?.digest);
         }
         let key = EngineKey {
             network: call.network,

@@ -20,10 +20,10 @@ impl MapKernel for Rank {
 fn filters(call: &RankCall, weights: &Path, item: &RankItem) -> Result<Vec<u16>, KernelError> {
     call.network
         .validate()
-        .map_err(|error| KernelError::Unfit(error.to_string()))?;
+        .map_err(|error| KernelError::InvalidArgument(error.to_string()))?;
     let prunable = call.network.prunable();
     let unfit = || {
-        KernelError::Unfit(format!(
+        KernelError::InvalidArgument(format!(
             "{item:?} does not fit the network's {} prunable layers",
             prunable.len()
         ))

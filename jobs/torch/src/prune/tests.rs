@@ -32,7 +32,7 @@ struct Fixture {
 }
 
 fn fixture() -> Fixture {
-    crate::initialise();
+    crate::initialize();
     let folder = tempfile::tempdir().unwrap();
     let layers = vec![
         Layer::Conv {
@@ -220,7 +220,7 @@ fn cut_and_small_nets_score_alike() {
         &small,
         fixture
             .weights
-            .cut(&fixture.network, &chromosome)
+            .pruned(&fixture.network, &chromosome)
             .to_bytes()
             .unwrap(),
     )

@@ -1,12 +1,12 @@
 //! Kernel `prune.tune`: briefly fine-tunes and evaluates a pruned network.
 
-use crate::classify::train_alone;
+use crate::classify::train_single_rank;
 use crate::data::{self, Prepared};
 use crate::nn::forward::{batches, count_correct};
-use crate::training::{Model, images_at_once};
+use crate::training::{Model, eval_batch_size};
 use evoring_jobs::calls::{self, Score, TrainCall};
 use evoring_jobs::data::{DataSpec, Part};
-use evoring_jobs::kinds::prune::calls::{TuneItem, TuneResult, Tuned};
+use evoring_jobs::kinds::prune::calls::{TuneItem, TuneResult, TunedScore};
 use evoring_runtime::KernelError;
 use evoring_runtime::kernel::{MapKernel, Output, Work};
 use tch::{Reduction, Tensor};
@@ -24,7 +24,7 @@ impl MapKernel for Tune {
         call.seed = item.seed;
         let data = call.data.clone();
         // Map kernels run under `no_grad` by default.
-        let model = tch::with_grad(|| train_alone(call, item.steps.into(), work.inputs))?;
+        let model = tch::with_grad(|| train_single_rank(call, item.steps.into(), work.inputs))?;
         let scores = item.parts.iter().map(|part| score(&model, &data, *part));
         let scores = scores.collect::<Result<_, _>>()?;
         let mut files = work.output();
@@ -37,13 +37,13 @@ impl MapKernel for Tune {
 }
 
 /// Correct predictions and mean cross-entropy on a part of the data.
-fn score(model: &Model, data: &DataSpec, part: Part) -> Result<Tuned, KernelError> {
+fn score(model: &Model, data: &DataSpec, part: Part) -> Result<TunedScore, KernelError> {
     let Prepared { images, labels, .. } = data::prepare(data, part)?;
     let [channels, height, width] = data.shape.map(i64::from);
     let images = Tensor::from_slice(&images).view([-1, channels, height, width]);
     let labels: Vec<i64> = labels.into_iter().map(i64::from).collect();
     let (total, labels) = (labels.len() as u32, Tensor::from_slice(&labels));
-    let at_once = images_at_once([data.shape[1], data.shape[2]]);
+    let at_once = eval_batch_size([data.shape[1], data.shape[2]]);
     let (mut correct, mut loss) = (0, 0.0);
     for (start, count) in batches(total.into(), at_once as u32) {
         let labels = labels.narrow(0, start, count);
@@ -53,7 +53,7 @@ fn score(model: &Model, data: &DataSpec, part: Part) -> Result<Tuned, KernelErro
         loss += sum.double_value(&[]);
     }
     let loss = loss / f64::from(total.max(1));
-    Ok(Tuned {
+    Ok(TunedScore {
         score: Score { correct, total },
         loss: if loss.is_finite() {
             loss

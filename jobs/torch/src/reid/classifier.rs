@@ -1,10 +1,10 @@
 //! Linear classifier head over the gathered embeddings, replicated on every rank.
 
-use super::encoder::unit;
+use super::encoder::l2_normalize;
 use crate::nn::BATCH_NORM_EPSILON;
 use crate::nn::weights::float_values;
 use crate::optim::Optimizer;
-use evoring_jobs::calls::Rule;
+use evoring_jobs::calls::OptimizerKind;
 use evoring_runtime::KernelError;
 use evoring_runtime::checkpoint::State;
 use tch::{Kind, Tensor};
@@ -13,14 +13,14 @@ use tch::{Kind, Tensor};
 ///
 /// `features`: `[num_images, embedding_dim]`, `f32`, L2-normalized. Returns
 /// `[num_labels, embedding_dim]`, `f32`.
-pub fn means(features: &Tensor, members: &[Vec<usize>]) -> Tensor {
+pub fn centroids(features: &Tensor, members: &[Vec<usize>]) -> Tensor {
     let mean = |members: &Vec<usize>| {
         let members: Vec<i64> = members.iter().map(|member| *member as i64).collect();
         let own = features.index_select(0, &Tensor::from_slice(&members));
         own.mean_dim(&[0i64][..], false, Kind::Float)
     };
     let means: Vec<Tensor> = members.iter().map(mean).collect();
-    unit(&Tensor::stack(&means, 0))
+    l2_normalize(&Tensor::stack(&means, 0))
 }
 
 /// A linear classifier without bias, and its optimizer.
@@ -33,9 +33,9 @@ impl Classifier {
     /// Creates a classifier initialized from centroids.
     ///
     /// `rows`: `[num_labels, embedding_dim]`, `f32`.
-    pub fn new(rows: Tensor, weight_decay: f64) -> Self {
+    pub fn from_centroids(rows: Tensor, weight_decay: f64) -> Self {
         Self {
-            optimizer: Optimizer::new(Rule::Adam, weight_decay, rows.numel()),
+            optimizer: Optimizer::new(OptimizerKind::Adam, weight_decay, rows.numel()),
             rows: rows.set_requires_grad(true),
         }
     }
@@ -67,7 +67,7 @@ impl Classifier {
     }
 
     /// Applies an EMA update toward `other` with decay `keep`.
-    pub fn follow(&mut self, other: &Self, keep: f64) {
+    pub fn ema_update(&mut self, other: &Self, keep: f64) {
         let rows = tch::no_grad(|| keep * &self.rows + (1.0 - keep) * &other.rows);
         self.set(&float_values(&rows));
     }

@@ -2,7 +2,7 @@
 //! Re-identification with k-reciprocal Encoding*, 2017, §3) and DBSCAN (Ester et al. 1996). Exact
 //! but sparse: pairs with disjoint neighbor sets have distance 1 and are never visited.
 
-use super::neighbours::Neighbours;
+use super::neighbours::NearestNeighbors;
 use evoring_jobs::kinds::reid::Clusters;
 use evoring_runtime::KernelError;
 use evoring_runtime::process_group::{ProcessGroup, by_shard};
@@ -87,12 +87,12 @@ impl Sparse {
 }
 
 /// Sparse accumulator for one row.
-struct Sums {
+struct SparseAccumulator {
     values: Vec<f32>,
     touched: Vec<u32>,
 }
 
-impl Sums {
+impl SparseAccumulator {
     fn new(columns: usize) -> Self {
         Self {
             values: vec![0.0; columns],
@@ -120,13 +120,13 @@ impl Sums {
 }
 
 /// The k-reciprocal encoding: each row's neighbors, with weights that sum to 1.
-pub struct Sets {
+pub struct ReciprocalEncoding {
     rows: Sparse,
     /// Inverted index from neighbors to rows.
     transposed: Sparse,
 }
 
-impl Sets {
+impl ReciprocalEncoding {
     /// Computes the encoding. `neighbours` and `averaged` are the paper's `k1` and `k2`.
     ///
     /// `features`: `[num_images, embedding_dim]`, `f32`, L2-normalized.
@@ -140,7 +140,7 @@ impl Sets {
         gang: &mut dyn ProcessGroup,
     ) -> Result<Self, KernelError> {
         let (wide, averaged) = (neighbours as usize + 1, averaged.max(1) as usize);
-        let found = Neighbours::find(features, wide.max(averaged), gang)?;
+        let found = NearestNeighbors::find(features, wide.max(averaged), gang)?;
         let half = (f64::from(neighbours) / 2.0).round_ties_even() as usize + 1;
         let narrow: Vec<Vec<u32>> = (0..found.rows())
             .map(|row| found.mutual(row, half).collect())
@@ -151,7 +151,7 @@ impl Sets {
             }
         })?;
         let rows = Sparse::by_shard(found.rows(), gang, |own, rows| {
-            let mut sums = Sums::new(found.rows());
+            let mut sums = SparseAccumulator::new(found.rows());
             for row in own {
                 let near = found.of(row, averaged);
                 let each = 1.0 / near.len() as f32;
@@ -176,7 +176,7 @@ impl Sets {
         own: Range<usize>,
         mut see: impl FnMut(usize, &mut dyn Iterator<Item = (u32, f32)>),
     ) {
-        let mut sums = Sums::new(self.rows.ends.len());
+        let mut sums = SparseAccumulator::new(self.rows.ends.len());
         for row in own {
             for (column, weight) in self.rows.row(row) {
                 for (other, its) in self.transposed.row(*column as usize) {
@@ -194,7 +194,7 @@ impl Sets {
 }
 
 /// Returns the expanded k-reciprocal neighbor set of a row.
-fn members(found: &Neighbours, narrow: &[Vec<u32>], row: usize, wide: usize) -> Vec<u32> {
+fn members(found: &NearestNeighbors, narrow: &[Vec<u32>], row: usize, wide: usize) -> Vec<u32> {
     let own: Vec<u32> = found.mutual(row, wide).collect();
     let mut members = own.clone();
     for other in &own {
@@ -235,7 +235,7 @@ pub fn cluster(
     settings: &Clusters,
     gang: &mut dyn ProcessGroup,
 ) -> Result<Vec<Option<usize>>, KernelError> {
-    let sets = Sets::new(features, settings.k1, settings.k2, gang)?;
+    let sets = ReciprocalEncoding::new(features, settings.k1, settings.k2, gang)?;
     let near = Sparse::by_shard(features.size()[0] as usize, gang, |own, rows| {
         sets.distances(own, |_, all| {
             let is_near = |(_, distance): &(u32, f32)| f64::from(*distance) <= settings.eps;

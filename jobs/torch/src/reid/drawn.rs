@@ -4,7 +4,7 @@
 //! has a color cast, brightness, blur, background and framing. Images are 32 × 16 RGB.
 
 use super::pictures::Person;
-use evoring_jobs::kinds::reid::World;
+use evoring_jobs::kinds::reid::SyntheticDomain;
 use evoring_jobs::random::{Purpose, Stream};
 use std::f64::consts::TAU;
 
@@ -18,12 +18,12 @@ const SHOTS: usize = 4;
 const PATTERNS: usize = 64;
 const PATTERN_SHOTS: usize = 24;
 
-type Colour = [f64; 3];
+type Color = [f64; 3];
 /// Row by row, three values for each pixel.
-type Canvas = Vec<Colour>;
+type Canvas = Vec<Color>;
 
 /// A labelled image: `[channel][row][column]`.
-pub struct Drawn {
+pub struct SyntheticImage {
     /// Identity and camera.
     pub person: Person,
     /// Values from 0 to 255.
@@ -31,7 +31,7 @@ pub struct Drawn {
 }
 
 /// Appearance parameters of a synthetic domain.
-struct Look {
+struct DomainStyle {
     /// Start of the clothes' colors on the color circle.
     hue: f64,
     /// Saturation of clothes.
@@ -48,10 +48,10 @@ struct Look {
     scene: f64,
 }
 
-impl Look {
-    fn of(world: World) -> Self {
+impl DomainStyle {
+    fn of(world: SyntheticDomain) -> Self {
         match world {
-            World::Target => Self {
+            SyntheticDomain::Target => Self {
                 hue: 0.0,
                 saturation: [0.45, 0.9],
                 cameras: 4,
@@ -61,7 +61,7 @@ impl Look {
                 blur: 0.22,
                 scene: 0.06,
             },
-            World::Source => Self {
+            SyntheticDomain::Source => Self {
                 hue: 0.06,
                 saturation: [0.3, 0.7],
                 cameras: 3,
@@ -77,20 +77,20 @@ impl Look {
 
 /// Appearance of an identity.
 struct Outfit {
-    head: Colour,
-    shirt: Colour,
-    second: Colour,
+    head: Color,
+    shirt: Color,
+    second: Color,
     pattern: u64,
-    trousers: Colour,
-    bag: Option<Colour>,
+    trousers: Color,
+    bag: Option<Color>,
     half_width: i64,
     height: i64,
 }
 
 struct Camera {
-    gain: Colour,
+    gain: Color,
     blur: f64,
-    background: Colour,
+    background: Color,
     texture: f64,
     period: f64,
     slope: f64,
@@ -98,7 +98,7 @@ struct Camera {
 }
 
 /// Color of a hue, saturation and value from 0 to 1.
-fn colour(hue: f64, saturation: f64, value: f64) -> Colour {
+fn colour(hue: f64, saturation: f64, value: f64) -> Color {
     let hue = 6.0 * (hue - hue.floor());
     [5.0, 3.0, 1.0].map(|offset| {
         let place = (offset + hue) % 6.0;
@@ -107,8 +107,8 @@ fn colour(hue: f64, saturation: f64, value: f64) -> Colour {
 }
 
 /// Generates the training or test images of a domain.
-pub fn people(world: World, seed: u64, is_training: bool) -> Vec<Drawn> {
-    let look = Look::of(world);
+pub fn people(world: SyntheticDomain, seed: u64, is_training: bool) -> Vec<SyntheticImage> {
+    let look = DomainStyle::of(world);
     let world = world as u64;
     let (outfits, cameras) = (outfits(&look, world, seed), cameras(&look, world, seed));
     let first = if is_training { 0 } else { PEOPLE };
@@ -118,7 +118,7 @@ pub fn people(world: World, seed: u64, is_training: bool) -> Vec<Drawn> {
             for _ in 0..SHOTS {
                 let picture = (first * cameras.len() * SHOTS + drawn.len()) as u64;
                 let mut stream = Stream::new(seed, Purpose::Picture, world, picture);
-                drawn.push(Drawn {
+                drawn.push(SyntheticImage {
                     person: Person {
                         // ID 0 marks distractors in Market-1501.
                         id: (first + number) as i32 + 1,
@@ -133,7 +133,7 @@ pub fn people(world: World, seed: u64, is_training: bool) -> Vec<Drawn> {
 }
 
 /// Clothes come from small palettes, so that people share colors; no two share the whole outfit.
-fn outfits(look: &Look, world: u64, seed: u64) -> Vec<Outfit> {
+fn outfits(look: &DomainStyle, world: u64, seed: u64) -> Vec<Outfit> {
     let mut outfits: Vec<u64> = (0..5 * 4 * 4).collect();
     Stream::new(seed, Purpose::Person, world, u64::MAX).shuffle(&mut outfits);
     let outfit = |(number, outfit): (u64, u64)| {
@@ -168,7 +168,7 @@ fn outfits(look: &Look, world: u64, seed: u64) -> Vec<Outfit> {
 }
 
 /// Casts and backgrounds are spread evenly, so that seeds differ little in difficulty.
-fn cameras(look: &Look, world: u64, seed: u64) -> Vec<Camera> {
+fn cameras(look: &DomainStyle, world: u64, seed: u64) -> Vec<Camera> {
     let mut common = Stream::new(seed, Purpose::Camera, world, u64::MAX);
     let turn = look.first_cast + common.between(0.0, 1.0 / look.cameras as f64);
     let mut spread = || {
@@ -288,7 +288,7 @@ fn pixels(canvas: &Canvas) -> Vec<u8> {
 }
 
 /// Stripes of two colors above a third one, seen in changing light.
-pub fn patterns(seed: u64) -> Vec<Drawn> {
+pub fn patterns(seed: u64) -> Vec<SyntheticImage> {
     let [height, width] = SIZE;
     let mut drawn = Vec::new();
     for label in 0..PATTERNS {
@@ -312,7 +312,7 @@ pub fn patterns(seed: u64) -> Vec<Drawn> {
                     canvas.push([0, 1, 2].map(|channel| pixel[channel] * light[channel]));
                 }
             }
-            drawn.push(Drawn {
+            drawn.push(SyntheticImage {
                 person: Person {
                     id: label as i32 + 1,
                     camera: 1,

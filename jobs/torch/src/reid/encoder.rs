@@ -1,11 +1,11 @@
 //! Sharded embedding extraction.
 
-use super::pictures::Pictures;
-use super::views::plain;
+use super::pictures::ImageSet;
+use super::views::normalized_pixels;
 use crate::error::torch_error;
 use crate::nn::weights::float_values;
 use crate::nn::{Module, backbone};
-use crate::training::{Model, images_at_once};
+use crate::training::{Model, eval_batch_size};
 use evoring_jobs::kinds::reid::Encoder;
 use evoring_jobs::random::{Purpose, Stream};
 use evoring_runtime::KernelError;
@@ -14,7 +14,7 @@ use std::ops::Range;
 use tch::{Kind, Tensor};
 
 /// Batch size for batch-norm recalibration.
-const NORM_PICTURES: usize = 160;
+const RECALIBRATION_BATCH_SIZE: usize = 160;
 
 /// Returns the encoder's modules. ResNets use last stride 1 (Luo et al., *Bag of Tricks*, 2019,
 /// §3.5).
@@ -28,7 +28,7 @@ pub fn modules(encoder: &Encoder) -> Vec<Module> {
 ///
 /// No BNNeck (Luo et al. 2019, §3.6) precedes this: it would amplify features that the triplet loss
 /// suppressed, such as camera color casts. See `docs/methods/reid.md`.
-pub fn unit(rows: &Tensor) -> Tensor {
+pub fn l2_normalize(rows: &Tensor) -> Tensor {
     let length = rows
         .square()
         .sum_dim_intlist(&[1i64][..], true, Kind::Float)
@@ -37,11 +37,11 @@ pub fn unit(rows: &Tensor) -> Tensor {
 }
 
 /// Unnormalized embeddings of the readable images of a set.
-pub struct Features {
+pub struct Embeddings {
     /// Embeddings: `[num_images, embedding_dim]`, `f32`.
     pub rows: Tensor,
     /// Image index of each row, ascending.
-    pub pictures: Vec<usize>,
+    pub image_indices: Vec<usize>,
 }
 
 /// Computes the embeddings of all images, sharded across ranks. `skip_corrupt` omits unreadable
@@ -49,20 +49,20 @@ pub struct Features {
 ///
 /// # Errors
 /// Returns an error if an image cannot be read, the embeddings are NaN, or a rank is lost.
-pub fn features(
+pub fn extract_embeddings(
     model: &Model,
-    pictures: &Pictures,
+    pictures: &ImageSet,
     skip_corrupt: bool,
     gang: &mut dyn ProcessGroup,
-) -> Result<Features, KernelError> {
+) -> Result<Embeddings, KernelError> {
     let [_, height, width] = pictures.shape();
-    let at_once = images_at_once([height, width]);
+    let at_once = eval_batch_size([height, width]);
     let compute = |own: Range<usize>| {
         let mut found = Vec::new();
         for start in own.clone().step_by(at_once) {
             let (mut values, mut broken) = (Vec::new(), Vec::new());
             for (row, index) in (start..own.end.min(start + at_once)).enumerate() {
-                match plain(pictures, index) {
+                match normalized_pixels(pictures, index) {
                     Ok(picture) => values.extend(picture),
                     Err(error) if !skip_corrupt => return Err(error),
                     Err(_) => {
@@ -86,18 +86,21 @@ pub fn features(
     let read: Vec<i64> = Vec::try_from(is_read.nonzero().flatten(0, -1)).map_err(torch_error)?;
     if read.len() == count {
         let pictures = (0..count).collect();
-        return Ok(Features { rows, pictures });
+        return Ok(Embeddings {
+            rows,
+            image_indices: pictures,
+        });
     }
     if read.is_empty() || !skip_corrupt {
         let first = pictures.file(0).display();
         let message = format!(
             "no valid embeddings for {count} images (first: {first}): the images are unreadable or the encoder's weights are NaN; a lower train.learning_rate may help"
         );
-        return Err(KernelError::Unfit(message));
+        return Err(KernelError::InvalidArgument(message));
     }
-    Ok(Features {
+    Ok(Embeddings {
         rows: rows.index_select(0, &Tensor::from_slice(&read)),
-        pictures: read.into_iter().map(|index| index as usize).collect(),
+        image_indices: read.into_iter().map(|index| index as usize).collect(),
     })
 }
 
@@ -108,7 +111,7 @@ pub fn features(
 /// Returns an error if an image cannot be read or a rank is lost.
 pub fn recalibrate(
     model: &mut Model,
-    pictures: &Pictures,
+    pictures: &ImageSet,
     skip_corrupt: bool,
     gang: &mut dyn ProcessGroup,
 ) -> Result<(), KernelError> {
@@ -118,10 +121,10 @@ pub fn recalibrate(
     let length = model.statistics().len();
     let sums = by_shard(order.len(), gang, |own| {
         let mut sums = vec![0f32; length + 1];
-        for batch in order[own].chunks(NORM_PICTURES) {
+        for batch in order[own].chunks(RECALIBRATION_BATCH_SIZE) {
             let mut values = Vec::new();
             for index in batch {
-                match plain(pictures, *index) {
+                match normalized_pixels(pictures, *index) {
                     Err(error) if !skip_corrupt => return Err(error),
                     picture => values.extend(picture.unwrap_or_default()),
                 }
@@ -149,12 +152,12 @@ pub fn recalibrate(
     Ok(())
 }
 
-fn picture_values(pictures: &Pictures) -> usize {
+fn picture_values(pictures: &ImageSet) -> usize {
     pictures.shape().iter().map(|side| *side as usize).product()
 }
 
 /// Converts normalized pixels to a tensor: `[batch, channels, height, width]`, `f32`.
-pub fn images(values: &[f32], pictures: &Pictures) -> Tensor {
+pub fn images(values: &[f32], pictures: &ImageSet) -> Tensor {
     let [channels, height, width] = pictures.shape().map(i64::from);
     Tensor::from_slice(values).view([-1, channels, height, width])
 }

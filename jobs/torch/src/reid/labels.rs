@@ -1,6 +1,6 @@
 //! Per-epoch ground-truth labels or pseudo-labels, and their quality.
 
-use super::pictures::Pictures;
+use super::pictures::ImageSet;
 use evoring_jobs::kinds::reid::Labels;
 use evoring_jobs::random::{Purpose, Stream};
 use evoring_runtime::KernelError;
@@ -13,13 +13,16 @@ pub type Members = Vec<Vec<usize>>;
 ///
 /// # Errors
 /// Returns an error if the file names do not encode identities.
-pub fn given(pictures: &Pictures, rows: &[usize]) -> Result<Vec<Option<usize>>, KernelError> {
-    let Some(people) = pictures.people() else {
+pub fn ground_truth(
+    pictures: &ImageSet,
+    rows: &[usize],
+) -> Result<Vec<Option<usize>>, KernelError> {
+    let Some(people) = pictures.identities() else {
         let message = format!(
             "{}: method \"supervised\" needs file names that encode the identity, like 0002_c1s1_000451_03.jpg; use \"pseudo-label\" for unlabeled images",
             pictures.file(0).display()
         );
-        return Err(KernelError::Unfit(message));
+        return Err(KernelError::InvalidArgument(message));
     };
     let mut numbers: BTreeMap<i32, usize> = rows.iter().map(|row| (people[*row].id, 0)).collect();
     for (number, label) in numbers.values_mut().enumerate() {
@@ -32,7 +35,7 @@ pub fn given(pictures: &Pictures, rows: &[usize]) -> Result<Vec<Option<usize>>, 
 }
 
 /// Replaces a fraction `share` of the labels with random wrong ones.
-pub fn flipped(
+pub fn with_label_noise(
     mut labels: Vec<Option<usize>>,
     share: f64,
     seed: u64,
@@ -67,9 +70,9 @@ pub fn members(labels: &[Option<usize>]) -> Members {
 }
 
 /// Returns the error for an epoch with fewer than two distinct labels.
-pub fn useless(labels: &[Option<usize>], source: &Labels) -> KernelError {
+pub fn too_few_labels(labels: &[Option<usize>], source: &Labels) -> KernelError {
     let (pictures, labelled) = (labels.len(), labels.iter().flatten().count());
-    KernelError::Unfit(match source {
+    KernelError::InvalidArgument(match source {
         Labels::GroundTruth => {
             format!("expected at least two identities, but all {pictures} images show the same one")
         }
@@ -86,7 +89,7 @@ pub fn useless(labels: &[Option<usize>], source: &Labels) -> KernelError {
 
 /// Returns the adjusted Rand index (Hubert and Arabie 1985) between labels and identities: 1 for
 /// identical partitions, about 0 for independent ones. Outliers count as singleton clusters.
-pub fn agreement(labels: &[Option<usize>], people: &[i32]) -> f64 {
+pub fn adjusted_rand_index(labels: &[Option<usize>], people: &[i32]) -> f64 {
     let pairs = |count: &u64| (count * count.saturating_sub(1) / 2) as f64;
     let (mut both, mut ours, mut theirs) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
     for (row, (label, person)) in labels.iter().zip(people).enumerate() {
@@ -115,9 +118,12 @@ mod tests {
     #[test]
     fn agreement_is_the_adjusted_rand_index() {
         let labels = |labels: &[usize]| labels.iter().map(|label| Some(*label)).collect::<Vec<_>>();
-        assert_eq!(agreement(&labels(&[1, 1, 0, 0]), &[7, 7, 9, 9]), 1.0);
+        assert_eq!(
+            adjusted_rand_index(&labels(&[1, 1, 0, 0]), &[7, 7, 9, 9]),
+            1.0
+        );
         // sklearn.metrics.adjusted_rand_score([0, 0, 1, 2], [0, 0, 1, 1])
-        let got = agreement(&labels(&[0, 0, 1, 2]), &[0, 0, 1, 1]);
+        let got = adjusted_rand_index(&labels(&[0, 0, 1, 2]), &[0, 0, 1, 1]);
         assert!((got - 0.571_428_571_428_571_4).abs() < 1e-12, "{got}");
     }
 
@@ -127,10 +133,10 @@ mod tests {
         let labels: Vec<Option<usize>> = (0..100)
             .map(|row| (row % 10 > 0).then_some(row % 3))
             .collect();
-        let changed = flipped(labels.clone(), 0.2, 1, 0);
+        let changed = with_label_noise(labels.clone(), 0.2, 1, 0);
         let differing = labels.iter().zip(&changed).filter(|(a, b)| a != b).count();
         assert_eq!(differing, 18);
-        assert_eq!(changed, flipped(labels.clone(), 0.2, 1, 0));
-        assert!(changed != flipped(labels, 0.2, 1, 1));
+        assert_eq!(changed, with_label_noise(labels.clone(), 0.2, 1, 0));
+        assert!(changed != with_label_noise(labels, 0.2, 1, 1));
     }
 }

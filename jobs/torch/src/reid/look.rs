@@ -1,11 +1,11 @@
 //! Encoder evaluation: retrieval metrics and example rankings.
 
-use super::encoder::{Features, features, unit};
-use super::pictures::{PeopleSet, Person};
+use super::encoder::{Embeddings, extract_embeddings, l2_normalize};
+use super::pictures::{Person, ReidDataset};
 use super::ranking::{Ranking, score};
-use super::sheet::{Judgement, Row, most_similar};
+use super::sheet::{MatchStatus, Row, most_similar};
 use crate::training::Model;
-use evoring_jobs::kinds::reid::{Found, TrainCall};
+use evoring_jobs::kinds::reid::{RetrievalEvaluation, TrainCall};
 use evoring_runtime::KernelError;
 use evoring_runtime::process_group::ProcessGroup;
 
@@ -18,73 +18,77 @@ const RESULTS: usize = 8;
 ///
 /// # Errors
 /// Returns an error if an image cannot be read or a rank is lost.
-pub fn look<'a>(
+pub fn evaluate_retrieval<'a>(
     model: &Model,
-    set: &'a PeopleSet,
+    set: &'a ReidDataset,
     call: &TrainCall,
     gang: &mut dyn ProcessGroup,
-) -> Result<(Found, Vec<Row<'a>>), KernelError> {
+) -> Result<(RetrievalEvaluation, Vec<Row<'a>>), KernelError> {
     let rows = |count: usize| {
         let shown = ROWS.min(count);
         // Offset each row by one, because query lists often cycle through the cameras.
         let turn = usize::from(count >= ROWS * ROWS);
         (0..shown).map(move |row| row * count / shown + turn * row)
     };
-    let (Some(wanted), Some(seen)) = (set.query.people(), set.gallery.people()) else {
-        let own = features(model, &set.train, call.skip_corrupt, gang)?;
-        let features = unit(&own.rows);
+    let (Some(wanted), Some(seen)) = (set.query.identities(), set.gallery.identities()) else {
+        let own = extract_embeddings(model, &set.train, call.skip_corrupt, gang)?;
+        let features = l2_normalize(&own.rows);
         let row = |query: usize| {
             let judge = |other| match other == query {
-                true => Judgement::PassedOver,
-                false => Judgement::Shown(None),
+                true => MatchStatus::Ignored,
+                false => MatchStatus::Shown(None),
             };
             let found = most_similar(&features.get(query as i64), &features, RESULTS, judge);
-            let picture = |row: usize| (&*set.train, own.pictures[row]);
+            let picture = |row: usize| (&*set.train, own.image_indices[row]);
             Row {
                 query: picture(query),
                 found: found
                     .iter()
-                    .map(|similar| (&*set.train, own.pictures[similar.row], None))
+                    .map(|similar| (&*set.train, own.image_indices[similar.row], None))
                     .collect(),
             }
         };
         return Ok((
-            Found::default(),
-            rows(own.pictures.len()).map(row).collect(),
+            RetrievalEvaluation::default(),
+            rows(own.image_indices.len()).map(row).collect(),
         ));
     };
-    let query = features(model, &set.query, call.skip_corrupt, gang)?;
-    let gallery = features(model, &set.gallery, call.skip_corrupt, gang)?;
-    let people = |people: &[Person], found: &Features| -> Vec<Person> {
-        found.pictures.iter().map(|index| people[*index]).collect()
+    let query = extract_embeddings(model, &set.query, call.skip_corrupt, gang)?;
+    let gallery = extract_embeddings(model, &set.gallery, call.skip_corrupt, gang)?;
+    let people = |people: &[Person], found: &Embeddings| -> Vec<Person> {
+        found
+            .image_indices
+            .iter()
+            .map(|index| people[*index])
+            .collect()
     };
     let (wanted, seen) = (people(wanted, &query), people(seen, &gallery));
-    let (queries, pictures) = (unit(&query.rows), unit(&gallery.rows));
+    let (queries, pictures) = (l2_normalize(&query.rows), l2_normalize(&gallery.rows));
     let ranking = Ranking {
         queries: &queries,
-        wanted: &wanted,
+        query_ids: &wanted,
         gallery: &pictures,
-        seen: &seen,
+        gallery_ids: &seen,
     };
     let found = score(ranking, call.rerank, gang)?;
     let row = |number: usize| {
         let wanted = wanted[number];
         let judge = |other: usize| match seen[other] {
             Person { id, camera } if (id, camera) == (wanted.id, wanted.camera) => {
-                Judgement::PassedOver
+                MatchStatus::Ignored
             }
-            Person { id, .. } => Judgement::Shown(Some(id == wanted.id)),
+            Person { id, .. } => MatchStatus::Shown(Some(id == wanted.id)),
         };
         let similar = most_similar(&queries.get(number as i64), &pictures, RESULTS, judge);
         Row {
-            query: (&set.query, query.pictures[number]),
+            query: (&set.query, query.image_indices[number]),
             found: similar
                 .iter()
                 .map(|similar| {
                     (
                         &set.gallery,
-                        gallery.pictures[similar.row],
-                        similar.is_right,
+                        gallery.image_indices[similar.row],
+                        similar.is_correct,
                     )
                 })
                 .collect(),

@@ -21,7 +21,7 @@ mod train;
 mod views;
 
 pub use clusters::cluster;
-pub use labels::agreement;
+pub use labels::adjusted_rand_index;
 pub use pictures::Person;
 pub use ranking::{Ranking, score};
 

@@ -13,14 +13,14 @@ const LANES: usize = 16;
 
 /// The nearest neighbors of each row, including itself, sorted by distance and then index.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Neighbours {
+pub struct NearestNeighbors {
     /// Neighbors per row.
     each: usize,
     /// `[row][neighbour]`.
     all: Vec<u32>,
 }
 
-impl Neighbours {
+impl NearestNeighbors {
     /// Finds up to `count` neighbors per row. Each dot product is computed once, and pairs are
     /// sharded across ranks.
     ///

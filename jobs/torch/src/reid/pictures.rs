@@ -4,11 +4,11 @@
 //! the third field is the camera. Identity −1 is junk and is dropped; identity 0 is a distractor
 //! and stays in the gallery.
 
-use super::drawn::{self, Drawn};
+use super::drawn::{self, SyntheticImage};
 use crate::data::MAX_PIXEL_BYTES;
-use crate::data::folder::pictures_below;
+use crate::data::folder::find_images;
 use crate::data::picture::{decode, write_values};
-use evoring_jobs::kinds::reid::{Encoder, People};
+use evoring_jobs::kinds::reid::{Encoder, ReidDataSource};
 use evoring_protocol::Digest;
 use evoring_protocol::limits::JOB_FILE_BYTES;
 use evoring_protocol::named_files::stays_inside;
@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// Identity of distractor images.
-const NOBODY: i32 = 0;
+const DISTRACTOR_ID: i32 = 0;
 /// Bytes of a list of MSMT17, of which the longest has 4 MB.
 const LIST_BYTES: u64 = 64 * JOB_FILE_BYTES as u64;
 
@@ -34,18 +34,18 @@ pub struct Person {
 }
 
 /// The images of one split.
-pub struct Pictures {
+pub struct ImageSet {
     /// `[3, height, width]` that they are resized to.
     shape: [u32; 3],
     files: Vec<PathBuf>,
-    people: Option<Vec<Person>>,
+    identities: Option<Vec<Person>>,
     /// Decoded pixels, cached until `room` bytes are used.
     decoded: Vec<OnceLock<Arc<[u8]>>>,
     room: AtomicU64,
 }
 
 /// Converts channels-first pixels to an RGB image.
-pub fn picture_of(pixels: &[u8], [height, width]: [u32; 2]) -> RgbImage {
+pub fn to_rgb_image(pixels: &[u8], [height, width]: [u32; 2]) -> RgbImage {
     let plane = (height * width) as usize;
     RgbImage::from_fn(width, height, |x, y| {
         let place = (y * width + x) as usize;
@@ -54,18 +54,18 @@ pub fn picture_of(pixels: &[u8], [height, width]: [u32; 2]) -> RgbImage {
 }
 
 /// Training, query and gallery splits. Unlabeled datasets have only training images.
-pub struct PeopleSet {
+pub struct ReidDataset {
     /// Images to train on.
-    pub train: Arc<Pictures>,
+    pub train: Arc<ImageSet>,
     /// Query images, whose identities do not occur in `train`.
-    pub query: Pictures,
+    pub query: ImageSet,
     /// Gallery images to rank for each query.
-    pub gallery: Pictures,
+    pub gallery: ImageSet,
 }
 
 type Named = (PathBuf, Option<Person>);
 
-impl Pictures {
+impl ImageSet {
     /// Images in files.
     fn new(encoder: &Encoder, named: Vec<Named>) -> Self {
         let people: Option<Vec<Person>> = named.iter().map(|(_, person)| *person).collect();
@@ -73,22 +73,22 @@ impl Pictures {
         Self {
             shape: [3, encoder.height, encoder.width],
             decoded: files.iter().map(|_| OnceLock::new()).collect(),
-            people: people.filter(|_| !files.is_empty()),
+            identities: people.filter(|_| !files.is_empty()),
             files,
             room: AtomicU64::new(MAX_PIXEL_BYTES / 4),
         }
     }
 
-    fn drawn(encoder: &Encoder, drawn: Vec<Drawn>) -> Self {
+    fn drawn(encoder: &Encoder, drawn: Vec<SyntheticImage>) -> Self {
         let shape = [3, encoder.height, encoder.width];
         let [height, width] = drawn::SIZE.map(|side| side as u32);
         let people = drawn.iter().map(|drawn| drawn.person).collect();
-        let values = |drawn: Drawn| {
+        let values = |drawn: SyntheticImage| {
             if shape == [3, height, width] {
                 return drawn.pixels;
             }
             let mut values = Vec::new();
-            let picture = picture_of(&drawn.pixels, [height, width]);
+            let picture = to_rgb_image(&drawn.pixels, [height, width]);
             write_values(&picture.into(), shape, &mut values);
             values
         };
@@ -99,7 +99,7 @@ impl Pictures {
         Self {
             shape,
             files: vec![PathBuf::from("a drawn picture"); decoded.len()],
-            people: Some(people),
+            identities: Some(people),
             decoded,
             room: AtomicU64::new(0),
         }
@@ -129,8 +129,8 @@ impl Pictures {
     }
 
     /// Returns each image's identity and camera, if the file names encode them.
-    pub fn people(&self) -> Option<&[Person]> {
-        self.people.as_deref()
+    pub fn identities(&self) -> Option<&[Person]> {
+        self.identities.as_deref()
     }
 
     /// The file of an image.
@@ -166,14 +166,14 @@ impl Pictures {
         let mut text = Vec::new();
         for (index, file) in self.files.iter().enumerate() {
             text.extend(file.file_name().unwrap_or_default().as_encoded_bytes());
-            let person = self.people.as_ref().map(|people| people[index]);
+            let person = self.identities.as_ref().map(|people| people[index]);
             text.extend(format!("/{person:?}\n").into_bytes());
         }
         Digest::of(&text)
     }
 }
 
-impl PeopleSet {
+impl ReidDataset {
     /// Returns a digest of all three splits.
     pub fn digest(&self) -> Digest {
         let parts = [&*self.train, &self.query, &self.gallery].map(|part| part.digest().0);
@@ -184,15 +184,15 @@ impl PeopleSet {
     ///
     /// # Errors
     /// Returns an error if identities are unknown or no query has a cross-camera match.
-    pub fn check_answers(&self) -> Result<(), KernelError> {
+    pub fn check_evaluable(&self) -> Result<(), KernelError> {
         let (query, gallery) = (&self.query, &self.gallery);
         if query.count() + gallery.count() == 0 {
             return Ok(());
         }
         let place = self.train.files.first().and_then(|file| file.parent());
         let place = place.unwrap_or(Path::new("")).display();
-        let (Some(wanted), Some(seen)) = (query.people(), gallery.people()) else {
-            return Err(KernelError::Unfit(format!(
+        let (Some(wanted), Some(seen)) = (query.identities(), gallery.identities()) else {
+            return Err(KernelError::InvalidArgument(format!(
                 "dataset of {place}: query and gallery file names must encode identity and camera, like 0002_c1s1_000451_03.jpg"
             )));
         };
@@ -204,7 +204,7 @@ impl PeopleSet {
         if wanted.iter().any(has_answer) {
             return Ok(());
         }
-        Err(KernelError::Unfit(format!(
+        Err(KernelError::InvalidArgument(format!(
             "dataset of {place}: cannot evaluate: none of the {} queries has an identity seen by two cameras",
             wanted.len()
         )))
@@ -215,26 +215,26 @@ impl PeopleSet {
 ///
 /// # Errors
 /// Returns an error if the layout is invalid or a split has no images.
-pub fn read(people: &People, encoder: &Encoder) -> Result<PeopleSet, KernelError> {
-    let none = || Pictures::new(encoder, Vec::new());
+pub fn read(people: &ReidDataSource, encoder: &Encoder) -> Result<ReidDataset, KernelError> {
+    let none = || ImageSet::new(encoder, Vec::new());
     let folder = match people {
-        People::Synthetic { world, seed } => {
+        ReidDataSource::Synthetic { world, seed } => {
             let others = drawn::people(*world, *seed, false);
             let (query, gallery) = cut(others, |drawn| drawn.person);
-            return Ok(PeopleSet {
-                train: Arc::new(Pictures::drawn(encoder, drawn::people(*world, *seed, true))),
-                query: Pictures::drawn(encoder, query),
-                gallery: Pictures::drawn(encoder, gallery),
+            return Ok(ReidDataset {
+                train: Arc::new(ImageSet::drawn(encoder, drawn::people(*world, *seed, true))),
+                query: ImageSet::drawn(encoder, query),
+                gallery: ImageSet::drawn(encoder, gallery),
             });
         }
-        People::Patterns { seed } => {
-            return Ok(PeopleSet {
-                train: Arc::new(Pictures::drawn(encoder, drawn::patterns(*seed))),
+        ReidDataSource::Patterns { seed } => {
+            return Ok(ReidDataset {
+                train: Arc::new(ImageSet::drawn(encoder, drawn::patterns(*seed))),
                 query: none(),
                 gallery: none(),
             });
         }
-        People::Folder(folder) => Path::new(folder),
+        ReidDataSource::Folder(folder) => Path::new(folder),
     };
     let [train, query, gallery] = if folder.join("bounding_box_train").is_dir() {
         let part = |name: &str| named_below(&folder.join(name));
@@ -257,11 +257,11 @@ pub fn read(people: &People, encoder: &Encoder) -> Result<PeopleSet, KernelError
             "{}: only one identity, which leaves no training images",
             folder.display()
         );
-        return Err(KernelError::Unfit(message));
+        return Err(KernelError::InvalidArgument(message));
     }
-    let [query, gallery] = [query, gallery].map(|named| Pictures::new(encoder, named));
-    Ok(PeopleSet {
-        train: Arc::new(Pictures::new(encoder, train)),
+    let [query, gallery] = [query, gallery].map(|named| ImageSet::new(encoder, named));
+    Ok(ReidDataset {
+        train: Arc::new(ImageSet::new(encoder, train)),
         query,
         gallery,
     })
@@ -272,7 +272,7 @@ fn cut<T>(all: Vec<T>, person: impl Fn(&T) -> Person) -> (Vec<T>, Vec<T>) {
     let mut seen = BTreeSet::new();
     let is_first = |picture: &T| {
         let person = person(picture);
-        person.id != NOBODY && seen.insert(person)
+        person.id != DISTRACTOR_ID && seen.insert(person)
     };
     all.into_iter().partition(is_first)
 }
@@ -281,16 +281,16 @@ fn cut<T>(all: Vec<T>, person: impl Fn(&T) -> Person) -> (Vec<T>, Vec<T>) {
 fn halves(named: Vec<Named>) -> [Vec<Named>; 3] {
     let person = |named: &Named| {
         named.1.unwrap_or(Person {
-            id: NOBODY,
+            id: DISTRACTOR_ID,
             camera: 0,
         })
     };
     let ids = named.iter().map(|named| person(named).id);
-    let ids: BTreeSet<i32> = ids.filter(|id| *id != NOBODY).collect();
+    let ids: BTreeSet<i32> = ids.filter(|id| *id != DISTRACTOR_ID).collect();
     let tested: BTreeSet<i32> = ids.into_iter().skip(1).step_by(2).collect();
     let is_tested = |named: &Named| {
         let id = person(named).id;
-        id == NOBODY || tested.contains(&id)
+        id == DISTRACTOR_ID || tested.contains(&id)
     };
     let (test, train): (Vec<Named>, Vec<Named>) = named.into_iter().partition(is_tested);
     // Queries stay in the gallery: one may be another camera's only match, and same-camera matches
@@ -301,12 +301,12 @@ fn halves(named: Vec<Named>) -> [Vec<Named>; 3] {
 
 /// Images below a directory in the order of their names, without junk.
 fn named_below(folder: &Path) -> Result<Vec<Named>, KernelError> {
-    let pictures = pictures_below(folder)?.into_iter();
+    let pictures = find_images(folder)?.into_iter();
     let named = pictures.map(|path| {
         let person = person_of(&path);
         (path, person)
     });
-    let is_junk = |person: Person| person.id < NOBODY;
+    let is_junk = |person: Person| person.id < DISTRACTOR_ID;
     let named: Vec<Named> = named
         .filter(|(_, person)| !person.is_some_and(is_junk))
         .collect();
@@ -315,7 +315,7 @@ fn named_below(folder: &Path) -> Result<Vec<Named>, KernelError> {
             "{}: contains only junk images (-1_c….jpg)",
             folder.display()
         );
-        return Err(KernelError::Unfit(message));
+        return Err(KernelError::InvalidArgument(message));
     }
     Ok(named)
 }
@@ -377,7 +377,7 @@ fn msmt17(folder: &Path) -> Result<[Vec<Named>; 3], KernelError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use evoring_jobs::kinds::reid::World;
+    use evoring_jobs::kinds::reid::SyntheticDomain;
     use evoring_jobs::network::Backbone;
 
     const ENCODER: Encoder = Encoder {
@@ -394,8 +394,8 @@ mod tests {
         }
     }
 
-    fn ids(pictures: &Pictures) -> Vec<(i32, u32)> {
-        let people = pictures.people().unwrap_or_default();
+    fn ids(pictures: &ImageSet) -> Vec<(i32, u32)> {
+        let people = pictures.identities().unwrap_or_default();
         people
             .iter()
             .map(|person| (person.id, person.camera))
@@ -410,7 +410,7 @@ mod tests {
         let root = folder.path();
         let read = |name: &str| {
             let folder = root.join(name).display().to_string();
-            read(&People::Folder(folder), &ENCODER)
+            read(&ReidDataSource::Folder(folder), &ENCODER)
         };
         write(
             root,
@@ -479,7 +479,7 @@ mod tests {
 
         write(root, &["any/holiday.jpg", "any/work.jpg"]);
         let set = read("any").unwrap();
-        assert_eq!((set.train.count(), set.train.people()), (2, None));
+        assert_eq!((set.train.count(), set.train.identities()), (2, None));
         assert_eq!(set.query.count() + set.gallery.count(), 0);
     }
 
@@ -498,10 +498,10 @@ mod tests {
             ],
         );
         for (name, expected) in [("one", "seen by two cameras"), ("none", "no .png or .jpg")] {
-            let source = People::Folder(root.join(name).display().to_string());
+            let source = ReidDataSource::Folder(root.join(name).display().to_string());
             let set = read(&source, &ENCODER);
             let error = set
-                .and_then(|set| set.check_answers())
+                .and_then(|set| set.check_evaluable())
                 .unwrap_err()
                 .to_string();
             assert!(error.contains(expected) && error.contains(name), "{error}");
@@ -514,14 +514,18 @@ mod tests {
     fn other_files_are_noticed() {
         let folder = tempfile::tempdir().unwrap();
         write(folder.path(), &["0/a.png", "1/a.png", "1/b.png"]);
-        let exchange = evoring_runtime::kernel::Exchange {
+        let exchange = evoring_runtime::kernel::BufferLayout {
             shards: 2,
             values: 1,
         };
         for (places, is_equal) in [(["0", "1"], false), (["1", "1"], true)] {
             let results = evoring_runtime::process_group::threads::run(2, exchange, |gang| {
                 let place = folder.path().join(places[gang.rank() as usize]);
-                let set = read(&People::Folder(place.display().to_string()), &ENCODER).unwrap();
+                let set = read(
+                    &ReidDataSource::Folder(place.display().to_string()),
+                    &ENCODER,
+                )
+                .unwrap();
                 evoring_runtime::process_group::check_equal(set.digest(), gang).is_ok()
             });
             assert_eq!(results, [is_equal; 2]);
@@ -532,8 +536,8 @@ mod tests {
     #[test]
     fn drawn_worlds() {
         let world = |seed| {
-            let source = People::Synthetic {
-                world: World::Target,
+            let source = ReidDataSource::Synthetic {
+                world: SyntheticDomain::Target,
                 seed,
             };
             read(&source, &ENCODER).unwrap()

@@ -4,9 +4,9 @@
 //!
 //! Nothing is sorted: the rank of a match is the number of closer images.
 
-use super::clusters::Sets;
+use super::clusters::ReciprocalEncoding;
 use super::pictures::Person;
-use evoring_jobs::kinds::reid::{BIN, BINS, Found, Scores};
+use evoring_jobs::kinds::reid::{BIN, BINS, RetrievalEvaluation, Scores};
 use evoring_runtime::KernelError;
 use evoring_runtime::process_group::{ProcessGroup, by_shard};
 use std::collections::BTreeMap;
@@ -30,11 +30,11 @@ pub struct Ranking<'a> {
     /// Query embeddings: `[num_queries, embedding_dim]`, `f32`, L2-normalized.
     pub queries: &'a Tensor,
     /// Identity and camera of each query.
-    pub wanted: &'a [Person],
+    pub query_ids: &'a [Person],
     /// Gallery embeddings: `[gallery_size, embedding_dim]`, `f32`, L2-normalized.
     pub gallery: &'a Tensor,
     /// Identity and camera of each gallery image.
-    pub seen: &'a [Person],
+    pub gallery_ids: &'a [Person],
 }
 
 /// Computes retrieval metrics and distance histograms, sharding queries across ranks.
@@ -45,24 +45,24 @@ pub fn score(
     ranking: Ranking<'_>,
     rerank: bool,
     gang: &mut dyn ProcessGroup,
-) -> Result<Found, KernelError> {
+) -> Result<RetrievalEvaluation, KernelError> {
     let sets = rerank.then(|| {
         let all = Tensor::cat(&[ranking.queries, ranking.gallery], 0);
-        Sets::new(&all, RERANK_NEIGHBOURS[0], RERANK_NEIGHBOURS[1], gang)
+        ReciprocalEncoding::new(&all, RERANK_NEIGHBOURS[0], RERANK_NEIGHBOURS[1], gang)
     });
     let sets = sets.transpose()?;
     let mut by_person = ByPerson::new();
-    for (picture, person) in ranking.seen.iter().enumerate() {
+    for (picture, person) in ranking.gallery_ids.iter().enumerate() {
         by_person.entry(person.id).or_default().push(picture);
     }
-    let every = ranking.wanted.len().div_ceil(COUNTED);
+    let every = ranking.query_ids.len().div_ceil(COUNTED);
     // Each shard returns both histograms, then AP, first-match rank and INP for each valid query.
-    let found = by_shard(ranking.wanted.len(), gang, |own| {
+    let found = by_shard(ranking.query_ids.len(), gang, |own| {
         let (mut found, mut pairs) = (Vec::new(), [[0u32; BINS]; 2]);
         distances(ranking, sets.as_ref(), own, |query, distances| {
-            let wanted = ranking.wanted[query];
+            let wanted = ranking.query_ids[query];
             if query.is_multiple_of(every) {
-                for (seen, distance) in ranking.seen.iter().zip(distances.iter()) {
+                for (seen, distance) in ranking.gallery_ids.iter().zip(distances.iter()) {
                     let bin = (f64::from(*distance) / BIN) as usize;
                     // Same-camera pairs may be near duplicates.
                     if seen.camera != wanted.camera {
@@ -70,7 +70,7 @@ pub fn score(
                     }
                 }
             }
-            let places = places_of_answers(wanted, ranking.seen, &by_person, distances);
+            let places = match_ranks(wanted, ranking.gallery_ids, &by_person, distances);
             if let (Some(first), Some(last)) = (places.first(), places.last()) {
                 let precision =
                     |(hit, place): (usize, &usize)| (hit + 1) as f64 / (place + 1) as f64;
@@ -108,7 +108,7 @@ pub fn score(
         mean_inp: mean(&|each| each[2].into()),
         queries: queries as u32,
     };
-    Ok(Found {
+    Ok(RetrievalEvaluation {
         scores: Some(scores),
         positive_histogram: pairs[0].to_vec(),
         negative_histogram: pairs[1].to_vec(),
@@ -119,11 +119,11 @@ pub fn score(
 /// `sets`, which encodes the queries followed by the gallery.
 pub fn distances(
     ranking: Ranking<'_>,
-    sets: Option<&Sets>,
+    sets: Option<&ReciprocalEncoding>,
     own: Range<usize>,
     mut see: impl FnMut(usize, &mut [f32]),
 ) {
-    let (queries, pictures) = (ranking.wanted.len(), ranking.gallery.size()[0] as usize);
+    let (queries, pictures) = (ranking.query_ids.len(), ranking.gallery.size()[0] as usize);
     let gallery = ranking.gallery.tr();
     let at_once = (DISTANCES / pictures.max(1))
         .clamp(1, QUERIES)
@@ -159,7 +159,7 @@ pub fn distances(
 type ByPerson = BTreeMap<i32, Vec<usize>>;
 
 /// Returns the zero-based ranks of the cross-camera matches, ascending.
-fn places_of_answers(
+fn match_ranks(
     wanted: Person,
     seen: &[Person],
     by_person: &ByPerson,
@@ -200,7 +200,7 @@ mod tests {
     /// an answer. Method: by hand, with distances that are exact.
     #[test]
     fn scores_by_hand() {
-        crate::initialise();
+        crate::initialize();
         let person = |id, camera| Person { id, camera };
         // Products with [1, 0]: the nearer, the larger.
         let gallery = [
@@ -215,9 +215,9 @@ mod tests {
         let seen: Vec<Person> = gallery.iter().map(|(_, person)| *person).collect();
         let ranking = Ranking {
             queries: &Tensor::from_slice(&[1f32, 0.0, 1.0, 0.0]).view([2, 2]),
-            wanted: &[person(1, 1), person(7, 1)],
+            query_ids: &[person(1, 1), person(7, 1)],
             gallery: &Tensor::from_slice(&rows).view([-1, 2]),
-            seen: &seen,
+            gallery_ids: &seen,
         };
         let found = score(ranking, false, &mut SingleProcess::new(2, 1)).unwrap();
         let expected = Scores {

@@ -1,18 +1,18 @@
 //! Kernel `reid.search`: ranks gallery images by similarity to a query.
 
-use super::encoder::{features, modules, unit};
-use super::pictures::Pictures;
-use super::sheet::{Judgement, Row, most_similar, sheet};
+use super::encoder::{extract_embeddings, l2_normalize, modules};
+use super::pictures::ImageSet;
+use super::sheet::{MatchStatus, Row, most_similar, sheet};
 use crate::nn::tensors;
 use crate::nn::weights::Weights;
 use crate::training::Model;
-use evoring_jobs::kinds::reid::{FoundPicture, ModelFile, SearchCall, SearchResult};
+use evoring_jobs::kinds::reid::{GalleryMatch, ModelFile, SearchCall, SearchResult};
 use evoring_jobs::report::json;
 use evoring_protocol::limits::JOB_FILE_BYTES;
 use evoring_runtime::KernelError;
 use evoring_runtime::checkpoint::State;
 use evoring_runtime::files::read_bounded;
-use evoring_runtime::kernel::{Exchange, GangKernel, Output, Task, Work};
+use evoring_runtime::kernel::{BufferLayout, GangKernel, Output, Task, Work};
 use evoring_runtime::process_group::ProcessGroup;
 use std::path::Path;
 
@@ -22,10 +22,10 @@ const SHARDS: u32 = 4;
 pub(super) struct Search;
 
 impl GangKernel for Search {
-    fn exchange(&self, _: &Work<'_>) -> Result<Exchange, KernelError> {
+    fn exchange(&self, _: &Work<'_>) -> Result<BufferLayout, KernelError> {
         // This kernel only gathers; it needs no all-reduce buffer.
         let (shards, values) = (SHARDS, 1);
-        Ok(Exchange { shards, values })
+        Ok(BufferLayout { shards, values })
     }
 
     fn begin(&self, work: &Work<'_>, _: Option<State>) -> Result<Box<dyn Task>, KernelError> {
@@ -40,11 +40,11 @@ impl GangKernel for Search {
         let file: ModelFile = serde_json::from_slice(&text).map_err(|e| wrong(e.to_string()))?;
         let encoder = file.encoder().map_err(wrong)?;
         let modules = modules(&encoder);
-        let weights = Weights::load_some(&folder.join("model.safetensors"), tensors(&modules))?;
+        let weights = Weights::load_subset(&folder.join("model.safetensors"), tensors(&modules))?;
         Ok(Box::new(Searching {
             model: Model::new(modules, &weights),
-            query: Pictures::one(Path::new(&call.query), &encoder),
-            gallery: Pictures::below(gallery, &encoder)?,
+            query: ImageSet::one(Path::new(&call.query), &encoder),
+            gallery: ImageSet::below(gallery, &encoder)?,
             looked_at: 0,
             found: Vec::new(),
             call,
@@ -55,8 +55,8 @@ impl GangKernel for Search {
 struct Searching {
     call: SearchCall,
     model: Model,
-    query: Pictures,
-    gallery: Pictures,
+    query: ImageSet,
+    gallery: ImageSet,
     /// Number of readable gallery images.
     looked_at: u32,
     /// Top matches as gallery index and similarity.
@@ -81,22 +81,28 @@ impl Task for Searching {
         _: u64,
         gang: &mut dyn ProcessGroup,
     ) -> Result<Vec<(&'static str, f64)>, KernelError> {
-        let query = features(&self.model, &self.query, false, gang)?;
+        let query = extract_embeddings(&self.model, &self.query, false, gang)?;
         // Skip corrupt gallery images rather than fail the search.
-        let all = features(&self.model, &self.gallery, true, gang)?;
-        let judge = |row: usize| match self.gallery.file(all.pictures[row]) == self.query.file(0) {
-            true => Judgement::PassedOver,
-            false => Judgement::Shown(None),
-        };
+        let all = extract_embeddings(&self.model, &self.gallery, true, gang)?;
+        let judge =
+            |row: usize| match self.gallery.file(all.image_indices[row]) == self.query.file(0) {
+                true => MatchStatus::Ignored,
+                false => MatchStatus::Shown(None),
+            };
         let count = self.call.top_k as usize;
-        let found = most_similar(&unit(&query.rows).get(0), &unit(&all.rows), count, judge);
-        self.looked_at = all.pictures.len() as u32;
-        let picture = |row: usize| all.pictures[row];
+        let found = most_similar(
+            &l2_normalize(&query.rows).get(0),
+            &l2_normalize(&all.rows),
+            count,
+            judge,
+        );
+        self.looked_at = all.image_indices.len() as u32;
+        let picture = |row: usize| all.image_indices[row];
         self.found = found
             .iter()
             .map(|found| (picture(found.row), found.similarity))
             .collect();
-        Ok(vec![("images", all.pictures.len() as f64)])
+        Ok(vec![("images", all.image_indices.len() as f64)])
     }
 
     fn finish(self: Box<Self>, work: &Work<'_>) -> Result<Output, KernelError> {
@@ -108,11 +114,11 @@ impl Task for Searching {
                 .display()
                 .to_string()
         };
-        let listed = |(index, similarity): &(usize, f32)| FoundPicture {
+        let listed = |(index, similarity): &(usize, f32)| GalleryMatch {
             file: name(*index),
             similarity: f64::from(*similarity),
         };
-        let listed: Vec<FoundPicture> = self.found.iter().map(listed).collect();
+        let listed: Vec<GalleryMatch> = self.found.iter().map(listed).collect();
         let found = self
             .found
             .iter()

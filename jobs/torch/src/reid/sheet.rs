@@ -1,6 +1,6 @@
 //! Ranking visualization: one row per query, followed by its top matches.
 
-use super::pictures::{Pictures, picture_of};
+use super::pictures::{ImageSet, to_rgb_image};
 use crate::nn::weights::float_values;
 use evoring_runtime::KernelError;
 use image::{ImageFormat, Rgb, RgbImage, imageops};
@@ -21,21 +21,21 @@ const GREY: Rgb<u8> = Rgb([0xB0, 0xB0, 0xB0]);
 
 /// A retrieved gallery image.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Similar {
+pub struct GalleryMatch {
     /// Row in the gallery embeddings.
     pub row: usize,
     /// Cosine similarity to the query.
     pub similarity: f32,
     /// Whether the identity matches the query's; `None` if unlabeled.
-    pub is_right: Option<bool>,
+    pub is_correct: Option<bool>,
 }
 
 /// Status of a gallery image for one query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Judgement {
+pub enum MatchStatus {
     /// Excluded from the ranking.
-    PassedOver,
-    /// See [`Similar::is_right`].
+    Ignored,
+    /// See [`GalleryMatch::is_correct`].
     Shown(Option<bool>),
 }
 
@@ -47,18 +47,18 @@ pub fn most_similar(
     query: &Tensor,
     gallery: &Tensor,
     count: usize,
-    judge: impl Fn(usize) -> Judgement,
-) -> Vec<Similar> {
+    judge: impl Fn(usize) -> MatchStatus,
+) -> Vec<GalleryMatch> {
     let similarities = float_values(&gallery.mv(query));
     let shown = |(row, similarity)| match judge(row) {
-        Judgement::PassedOver => None,
-        Judgement::Shown(is_right) => Some(Similar {
+        MatchStatus::Ignored => None,
+        MatchStatus::Shown(is_right) => Some(GalleryMatch {
             row,
             similarity,
-            is_right,
+            is_correct: is_right,
         }),
     };
-    let mut all: Vec<Similar> = similarities
+    let mut all: Vec<GalleryMatch> = similarities
         .into_iter()
         .enumerate()
         .filter_map(shown)
@@ -71,9 +71,9 @@ pub fn most_similar(
 /// A query and its matches in the figure.
 pub struct Row<'a> {
     /// Image set and index of the query.
-    pub query: (&'a Pictures, usize),
+    pub query: (&'a ImageSet, usize),
     /// Image set, index and correctness of each match.
-    pub found: Vec<(&'a Pictures, usize, Option<bool>)>,
+    pub found: Vec<(&'a ImageSet, usize, Option<bool>)>,
 }
 
 /// Renders the figure as PNG. Frames are blue for queries, green for correct matches, orange for
@@ -83,7 +83,7 @@ pub struct Row<'a> {
 /// Returns an error if an image cannot be read.
 pub fn sheet(rows: &[Row<'_>]) -> Result<Vec<u8>, KernelError> {
     let Some(first) = rows.first() else {
-        return Err(KernelError::Unfit("no images to show".to_owned()));
+        return Err(KernelError::InvalidArgument("no images to show".to_owned()));
     };
     let [_, height, width] = first.query.0.shape();
     let width = (HEIGHT * width).div_ceil(height.max(1));
@@ -121,15 +121,15 @@ pub fn sheet(rows: &[Row<'_>]) -> Result<Vec<u8>, KernelError> {
     }
     let mut png = Cursor::new(Vec::new());
     let written = sheet.write_to(&mut png, ImageFormat::Png);
-    written.map_err(|error| KernelError::Unfit(format!("gallery.png: {error}")))?;
+    written.map_err(|error| KernelError::InvalidArgument(format!("gallery.png: {error}")))?;
     Ok(png.into_inner())
 }
 
 /// Returns an image resized for display.
-fn scaled(pictures: &Pictures, index: usize, width: u32) -> Result<RgbImage, KernelError> {
+fn scaled(pictures: &ImageSet, index: usize, width: u32) -> Result<RgbImage, KernelError> {
     let pixels = pictures.pixels(index)?;
     let [_, height, own_width] = pictures.shape();
-    let picture = picture_of(&pixels, [height, own_width]);
+    let picture = to_rgb_image(&pixels, [height, own_width]);
     Ok(imageops::resize(
         &picture,
         width,

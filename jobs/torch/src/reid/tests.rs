@@ -1,14 +1,14 @@
 //! Whole trainings on the synthetic world, and clusters against their definition.
 
-use super::clusters::{SPREAD, Sets, cluster};
+use super::clusters::{ReciprocalEncoding, SPREAD, cluster};
 use super::train::Train;
 use evoring_jobs::calls::{decode, encode};
-use evoring_jobs::kinds::reid::{self, Clusters, Labels, People, TrainCall, TrainResult};
+use evoring_jobs::kinds::reid::{self, Clusters, Labels, ReidDataSource, TrainCall, TrainResult};
 use evoring_jobs::random::{Purpose, Stream};
 use evoring_protocol::Digest;
 use evoring_protocol::work::{KernelName, Progress};
 use evoring_runtime::KernelError;
-use evoring_runtime::kernel::{Exchange, GangKernel, Output, Work};
+use evoring_runtime::kernel::{BufferLayout, GangKernel, Output, Work};
 use evoring_runtime::process_group::threads;
 use evoring_runtime::step_loop::{self, Observer};
 use std::path::{Path, PathBuf};
@@ -118,7 +118,7 @@ fn dense(features: &Tensor, settings: &Clusters) -> (Vec<Vec<f32>>, Vec<Option<u
 /// equals.
 #[test]
 fn clusters_are_those_of_the_definition() {
-    crate::initialise();
+    crate::initialize();
     let settings = Clusters {
         k1: 12,
         k2: 4,
@@ -129,14 +129,14 @@ fn clusters_are_those_of_the_definition() {
     let (expected, labels) = dense(&features(300, 12), &settings);
     let found: std::collections::BTreeSet<_> = labels.iter().collect();
     assert!(found.len() > 4 && found.contains(&None), "{found:?}");
-    let exchange = Exchange {
+    let exchange = BufferLayout {
         shards: 4,
         values: 1,
     };
     for ranks in [1, 3] {
         let results = threads::run(ranks, exchange, |gang| {
             let features = features(300, 12);
-            let sets = Sets::new(&features, settings.k1, settings.k2, gang).unwrap();
+            let sets = ReciprocalEncoding::new(&features, settings.k1, settings.k2, gang).unwrap();
             let mut distances = vec![vec![1f32; 300]; 300];
             sets.distances(0..300, |row, near| {
                 near.for_each(|(other, distance)| distances[row][other as usize] = distance);
@@ -196,7 +196,7 @@ fn run(
     folder: &Path,
     resume: Option<(u64, &Path)>,
 ) -> Result<(Vec<Output>, Checkpoints), KernelError> {
-    crate::initialise();
+    crate::initialize();
     let payload = encode(call);
     let exchange = Train.exchange(&work(&payload, folder))?;
     let results = threads::run(ranks, exchange, |gang| {
@@ -249,14 +249,17 @@ fn ranks_and_interruptions_leave_the_same_bytes() {
     }
     // Another world has other names and people.
     let other = TrainCall {
-        dataset: People::Patterns { seed: 1 },
+        dataset: ReidDataSource::Patterns { seed: 1 },
         ..call
     };
     let (step, path) = &checkpoints.0[0];
     let error = run(&other, 1, folder.path(), Some((*step, path)))
         .map(|_| ())
         .unwrap_err();
-    assert!(matches!(error, KernelError::OtherData { .. }), "{error}");
+    assert!(
+        matches!(error, KernelError::DatasetMismatch { .. }),
+        "{error}"
+    );
 }
 
 /// The agreement filter works with and without distillation.
@@ -296,7 +299,7 @@ fn broken_pictures_are_named_or_left_out() {
     let bytes = std::fs::read(&broken).unwrap();
     std::fs::write(&broken, &bytes[..60]).unwrap();
     let mut call = call();
-    call.dataset = People::Folder(source.display().to_string());
+    call.dataset = ReidDataSource::Folder(source.display().to_string());
     (call.labels, call.recipe.num_identities, call.recipe.epochs) = (Labels::GroundTruth, 4, 1);
     let error = run(&call, 1, folder.path(), None).map(|_| ()).unwrap_err();
     assert!(

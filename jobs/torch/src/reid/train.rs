@@ -7,26 +7,28 @@
 //! shards. Each shard then backpropagates its own embeddings' gradient. Results are bitwise
 //! independent of the number of ranks.
 
-use super::classifier::{Classifier, means};
+use super::classifier::{Classifier, centroids};
 use super::clusters::cluster;
-use super::encoder::{features, images, modules, recalibrate, unit};
+use super::encoder::{extract_embeddings, images, l2_normalize, modules, recalibrate};
 use super::labels::{self, Members};
-use super::look::look;
+use super::look::evaluate_retrieval;
 use super::objective::{View, loss};
-use super::pictures::{PeopleSet, read};
+use super::pictures::{ReidDataset, read};
 use super::sheet::sheet;
-use super::views::{Batch, ViewMaker, batch};
+use super::views::{Augmenter, Batch, batch};
 use crate::error::torch_error;
 use crate::nn::tensors;
-use crate::nn::weights::{FIRST_WEIGHTS, Weights, float_values, given};
+use crate::nn::weights::{DEFAULT_INIT_GAIN, Weights, float_values, resolve_pretrained};
 use crate::optim::{Optimizer, learning_rate};
 use crate::training::{Model, Prefetch};
 use evoring_jobs::calls::encode;
-use evoring_jobs::kinds::reid::{Epoch, Found, History, Labels, TrainCall, TrainResult};
+use evoring_jobs::kinds::reid::{
+    Epoch, History, Labels, RetrievalEvaluation, TrainCall, TrainResult,
+};
 use evoring_protocol::Digest;
 use evoring_runtime::KernelError;
 use evoring_runtime::checkpoint::State;
-use evoring_runtime::kernel::{Exchange, GangKernel, Output, Task, Work};
+use evoring_runtime::kernel::{BufferLayout, GangKernel, Output, Task, Work};
 use evoring_runtime::process_group::{ProcessGroup, check_equal, rows_of};
 use serde::{Deserialize, Serialize};
 use std::time::Instant;
@@ -35,11 +37,11 @@ use tch::{Kind, Tensor};
 pub(super) struct Train;
 
 impl GangKernel for Train {
-    fn exchange(&self, work: &Work<'_>) -> Result<Exchange, KernelError> {
+    fn exchange(&self, work: &Work<'_>) -> Result<BufferLayout, KernelError> {
         let call: TrainCall = work.call()?;
         let tensors = tensors(&modules(&call.encoder));
         let values: u64 = tensors.iter().map(|tensor| tensor.values()).sum();
-        Ok(Exchange {
+        Ok(BufferLayout {
             shards: call.shards,
             values: values as usize,
         })
@@ -59,25 +61,25 @@ type Prepared = (Batch, Vec<Vec<f32>>);
 
 struct Training {
     call: TrainCall,
-    set: PeopleSet,
+    set: ReidDataset,
     /// Whether the encoder was pretrained on another dataset in an earlier stage.
     has_start: bool,
     model: Model,
     optimizer: Optimizer,
     /// EMA teacher, if the objective uses one.
-    slow: Option<Model>,
+    teacher: Option<Model>,
     /// Student and teacher classifier heads, as the objective requires.
     classifiers: Vec<Classifier>,
     /// Prefetcher for the remainder of the epoch.
     batches: Option<Prefetch<Prepared>>,
-    rest: Rest,
+    rest: TrainingState,
     /// Ranking figure as PNG, set by the last step.
     gallery: Option<Vec<u8>>,
 }
 
 /// Checkpointed state other than models and optimizers.
 #[derive(Default, Serialize, Deserialize)]
-struct Rest {
+struct TrainingState {
     /// Digest of the dataset.
     data: [u8; 32],
     /// Images of each label in this epoch.
@@ -90,25 +92,29 @@ impl Training {
         let call: TrainCall = work.call()?;
         let set = read(&call.dataset, &call.encoder)?;
         if call.is_scored {
-            set.check_answers()?;
+            set.check_evaluable()?;
         }
         let modules = modules(&call.encoder);
         let described = tensors(&modules);
-        let given = call.weights.as_deref().map(given).transpose()?;
+        let given = call
+            .weights
+            .as_deref()
+            .map(resolve_pretrained)
+            .transpose()?;
         let weights = match work.inputs.first().or(given.as_ref()) {
-            Some(path) => Weights::load_some(path, described)?,
-            None => Weights::initial_of(described, call.seed, FIRST_WEIGHTS),
+            Some(path) => Weights::load_subset(path, described)?,
+            None => Weights::initial_of(described, call.seed, DEFAULT_INIT_GAIN),
         };
         let model = Model::new(modules.clone(), &weights);
-        let has_slow_copy = call.objective.has_slow_copy();
-        let rest = Rest {
+        let has_slow_copy = call.objective.has_ema_teacher();
+        let rest = TrainingState {
             data: set.digest().0,
-            ..Rest::default()
+            ..TrainingState::default()
         };
         Ok(Self {
             has_start: !work.inputs.is_empty(),
             optimizer: optimizer(&call, &model),
-            slow: has_slow_copy.then(|| Model::new(modules, &weights)),
+            teacher: has_slow_copy.then(|| Model::new(modules, &weights)),
             model,
             classifiers: Vec::new(),
             batches: None,
@@ -122,15 +128,15 @@ impl Training {
     fn restore(&mut self, mut state: State) -> Result<(), KernelError> {
         self.model.restore("model", &mut state)?;
         self.optimizer.restore("optimizer", &mut state)?;
-        let rest: Rest = evoring_jobs::calls::decode(&state.take_bytes("rest")?)?;
+        let rest: TrainingState = evoring_jobs::calls::decode(&state.take_bytes("rest")?)?;
         if rest.data != self.rest.data {
-            return Err(KernelError::OtherData {
+            return Err(KernelError::DatasetMismatch {
                 path: state.path().to_owned(),
                 expected: Digest(rest.data),
                 got: Digest(self.rest.data),
             });
         }
-        if let Some(slow) = &mut self.slow {
+        if let Some(slow) = &mut self.teacher {
             slow.restore("slow", &mut state)?;
         }
         self.rest = rest;
@@ -153,12 +159,12 @@ impl Training {
 
     fn make_classifiers(&mut self, rows: &Tensor) {
         let count = match &self.call.objective {
-            objective if objective.has_slow_copy() => 2,
+            objective if objective.has_ema_teacher() => 2,
             objective if objective.has_classifier() => 1,
             _ => 0,
         };
         let decay = self.call.recipe.weight_decay;
-        let classifiers = (0..count).map(|_| Classifier::new(rows.copy(), decay));
+        let classifiers = (0..count).map(|_| Classifier::from_centroids(rows.copy(), decay));
         self.classifiers = classifiers.collect();
     }
 
@@ -168,11 +174,15 @@ impl Training {
     }
 
     /// Evaluates retrieval; the last evaluation also renders the ranking figure.
-    fn look(&mut self, is_last: bool, gang: &mut dyn ProcessGroup) -> Result<Found, KernelError> {
+    fn evaluate(
+        &mut self,
+        is_last: bool,
+        gang: &mut dyn ProcessGroup,
+    ) -> Result<RetrievalEvaluation, KernelError> {
         if !self.call.is_scored {
-            return Ok(Found::default());
+            return Ok(RetrievalEvaluation::default());
         }
-        let (found, rows) = look(&self.model, &self.set, &self.call, gang)?;
+        let (found, rows) = evaluate_retrieval(&self.model, &self.set, &self.call, gang)?;
         if is_last {
             self.gallery = Some(sheet(&rows)?);
         }
@@ -183,19 +193,19 @@ impl Training {
     /// them.
     fn label(&mut self, epoch: u64, gang: &mut dyn ProcessGroup) -> Result<(), KernelError> {
         let call = &self.call;
-        let own = features(&self.model, &self.set.train, call.skip_corrupt, gang)?;
-        let rows = unit(&own.rows);
+        let own = extract_embeddings(&self.model, &self.set.train, call.skip_corrupt, gang)?;
+        let rows = l2_normalize(&own.rows);
         let found = match &call.labels {
-            Labels::GroundTruth => labels::given(&self.set.train, &own.pictures)?,
+            Labels::GroundTruth => labels::ground_truth(&self.set.train, &own.image_indices)?,
             Labels::Clusters(settings) => {
                 let found = cluster(&rows, settings, gang)?;
-                labels::flipped(found, settings.label_noise, call.seed, epoch)
+                labels::with_label_noise(found, settings.label_noise, call.seed, epoch)
             }
         };
         let members = labels::members(&found);
-        let people = self.set.train.people();
+        let people = self.set.train.identities();
         let people = people.map(|all| {
-            own.pictures
+            own.image_indices
                 .iter()
                 .map(|index| all[*index].id)
                 .collect::<Vec<_>>()
@@ -204,21 +214,21 @@ impl Training {
         self.rest.history.epochs.push(Epoch {
             clusters: members.len() as u32,
             outliers: found.iter().filter(|label| label.is_none()).count() as u32,
-            ari: people.map(|people| labels::agreement(&found, &people)),
+            ari: people.map(|people| labels::adjusted_rand_index(&found, &people)),
             loss: 0.0,
         });
         if members.len() < 2 {
             // Keep the previous epoch's labels.
             return match self.rest.members.is_empty() {
-                true => Err(labels::useless(&found, &call.labels)),
+                true => Err(labels::too_few_labels(&found, &call.labels)),
                 false => Ok(()),
             };
         }
         if epoch == 0 || matches!(call.labels, Labels::Clusters(_)) {
             self.optimizer = optimizer(&self.call, &self.model);
-            self.make_classifiers(&means(&rows, &members));
+            self.make_classifiers(&centroids(&rows, &members));
         }
-        let picture = |row: usize| own.pictures[row];
+        let picture = |row: usize| own.image_indices[row];
         let indices = |members: Vec<usize>| members.into_iter().map(picture).collect();
         self.rest.members = members.into_iter().map(indices).collect();
         Ok(())
@@ -228,9 +238,9 @@ impl Training {
     fn prefetch(&self, step: u64, gang: &dyn ProcessGroup) -> Prefetch<Prepared> {
         let (recipe, seed) = (self.call.recipe.clone(), self.call.seed);
         let (members, shards, all) = (self.rest.members.clone(), gang.shards(), gang.shard_count());
-        let maker = ViewMaker {
+        let maker = Augmenter {
             pictures: self.set.train.clone(),
-            changes: recipe.augmentation.clone(),
+            augmentation: recipe.augmentation.clone(),
             views: recipe.num_views,
             seed,
         };
@@ -238,7 +248,7 @@ impl Training {
         Prefetch::new(step..(step / each + 1) * each, move |step| {
             let batch = batch(&recipe, &members, seed, step);
             let values = shards.clone().map(|shard| {
-                let places = rows_of(shard, all, batch.pictures.len());
+                let places = rows_of(shard, all, batch.image_indices.len());
                 maker.make(step, &batch, places)
             });
             let values = values.collect::<Result<_, _>>()?;
@@ -268,7 +278,7 @@ impl Training {
             }
             let output = Tensor::cat(&outputs, 0);
             let mut gathered = float_values(&output);
-            if let Some(slow) = &self.slow {
+            if let Some(slow) = &self.teacher {
                 gathered.extend(float_values(&slow.evaluate(&images)?));
             }
             passes.push((output, statistics));
@@ -277,7 +287,7 @@ impl Training {
         let all = gang.gather(&own).map_err(lost)?;
 
         // The loss of the whole batch, on every rank.
-        let copies = 1 + i64::from(self.slow.is_some());
+        let copies = 1 + i64::from(self.teacher.is_some());
         let views = i64::from(self.call.recipe.num_views);
         let size = [gang.shard_count().into(), copies, views, -1, self.length()];
         let all = Tensor::from_slice(&all.concat()).view(size);
@@ -292,7 +302,7 @@ impl Training {
             (0..views).map(view).collect::<Vec<View>>()
         };
         let seen = see(&features, self.classifiers.first());
-        let slow = match &self.slow {
+        let slow = match &self.teacher {
             Some(_) => tch::no_grad(|| see(&all.select(1, 1), self.classifiers.get(1))),
             None => Vec::new(),
         };
@@ -328,30 +338,30 @@ impl Training {
             self.optimizer
                 .step(values, parameters, 1.0, rate, stretches);
         });
-        self.model.move_statistics(statistics, batches);
+        self.model.update_running_stats(statistics, batches);
         if let (Some(classifier), Some(gradient)) = (self.classifiers.first_mut(), gradients.get(1))
         {
             classifier.step(gradient, rate);
         }
-        self.follow(step);
+        self.ema_update(step);
         Ok(loss.double_value(&[]))
     }
 
     /// Updates the EMA teacher. The decay ramps up from 0.
-    fn follow(&mut self, step: u64) {
-        let Some(slow) = &mut self.slow else {
+    fn ema_update(&mut self, step: u64) {
+        let Some(slow) = &mut self.teacher else {
             return;
         };
         let keep = (1.0 - 1.0 / (step + 1) as f64).min(self.call.objective.ema_decay);
-        slow.follow(&self.model, keep as f32);
+        slow.ema_update(&self.model, keep as f32);
         if let [classifier, slow] = &mut self.classifiers[..] {
-            slow.follow(classifier, keep);
+            slow.ema_update(classifier, keep);
         }
     }
 }
 
 /// Returns progress metrics in percent.
-fn shown(found: &Found) -> Vec<(&'static str, f64)> {
+fn shown(found: &RetrievalEvaluation) -> Vec<(&'static str, f64)> {
     let Some(scores) = found.scores else {
         return Vec::new();
     };
@@ -395,7 +405,7 @@ impl Task for Training {
         let mut state = State::default();
         self.model.save("model", &mut state);
         self.optimizer.save("optimizer", &mut state);
-        if let Some(slow) = &self.slow {
+        if let Some(slow) = &self.teacher {
             slow.save("slow", &mut state);
         }
         for (name, classifier) in ["classifier", "slow_classifier"]
@@ -423,17 +433,17 @@ impl Task for Training {
                     self.call.skip_corrupt,
                     gang,
                 )?;
-                if let Some(slow) = &mut self.slow {
-                    slow.follow(&self.model, 0.0);
+                if let Some(slow) = &mut self.teacher {
+                    slow.ema_update(&self.model, 0.0);
                 }
             }
-            let found = self.look(false, gang)?;
+            let found = self.evaluate(false, gang)?;
             let values = shown(&found);
             self.rest.history.before = Some(found);
             return Ok(values);
         }
         if number > self.training_steps() {
-            let found = self.look(true, gang)?;
+            let found = self.evaluate(true, gang)?;
             let values = shown(&found);
             self.rest.history.after = Some(found);
             return Ok(values);
@@ -447,7 +457,7 @@ impl Task for Training {
         if !loss.is_finite() {
             let message =
                 format!("step {number}: the loss is {loss}; a lower train.learning_rate may help");
-            return Err(KernelError::Unfit(message));
+            return Err(KernelError::InvalidArgument(message));
         }
         let recipe = &self.call.recipe;
         let pictures = f64::from(recipe.num_identities * recipe.num_instances * recipe.num_views);
@@ -464,9 +474,9 @@ impl Task for Training {
     fn finish(self: Box<Self>, work: &Work<'_>) -> Result<Output, KernelError> {
         let mut files = work.output();
         let weights = files.write("encoder.safetensors", &self.model.weights().to_bytes()?)?;
-        let Rest { history, .. } = &self.rest;
-        let text =
-            serde_json::to_vec(history).map_err(|error| KernelError::Unfit(error.to_string()))?;
+        let TrainingState { history, .. } = &self.rest;
+        let text = serde_json::to_vec(history)
+            .map_err(|error| KernelError::InvalidArgument(error.to_string()))?;
         let scores = [&history.before, &history.after].map(|found| found.as_ref()?.scores);
         let history = files.write("history.json", &text)?;
         let gallery = self

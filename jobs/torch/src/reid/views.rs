@@ -1,8 +1,8 @@
 //! Batch sampling and augmentation, determined by seed, step and sample, never by rank.
 
-use super::pictures::Pictures;
-use evoring_jobs::kinds::reid::{Changes, Recipe};
-use evoring_jobs::network::{IMAGENET_DEVIATION, IMAGENET_MEAN};
+use super::pictures::ImageSet;
+use evoring_jobs::kinds::reid::{AugmentationConfig, Recipe};
+use evoring_jobs::network::{IMAGENET_MEAN, IMAGENET_STD};
 use evoring_jobs::random::{Purpose, Stream};
 use evoring_runtime::KernelError;
 use std::ops::Range;
@@ -15,7 +15,7 @@ const ERASED: [f64; 2] = [0.1, 0.5];
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Batch {
     /// Index of each image.
-    pub pictures: Vec<usize>,
+    pub image_indices: Vec<usize>,
     /// Label of each image.
     pub labels: Vec<i64>,
 }
@@ -38,7 +38,10 @@ pub fn batch(recipe: &Recipe, members: &[Vec<usize>], seed: u64, step: u64) -> B
     let (pictures, labels) = order
         .map(|(person, shot)| (drawn[person][shot], chosen[person] as i64))
         .unzip();
-    Batch { pictures, labels }
+    Batch {
+        image_indices: pictures,
+        labels,
+    }
 }
 
 /// Samples `count` indices below `all`, with replacement only if there are too few.
@@ -61,7 +64,7 @@ fn draw(stream: &mut Stream, all: usize, count: usize) -> Vec<usize> {
 ///
 /// # Errors
 /// Returns an error if the image cannot be read.
-pub fn plain(pictures: &Pictures, index: usize) -> Result<Vec<f32>, KernelError> {
+pub fn normalized_pixels(pictures: &ImageSet, index: usize) -> Result<Vec<f32>, KernelError> {
     let [_, height, width] = pictures.shape().map(|side| side as usize);
     let pixels = pictures.pixels(index)?;
     let planes = pixels.chunks_exact(height * width).enumerate();
@@ -75,23 +78,23 @@ pub fn plain(pictures: &Pictures, index: usize) -> Result<Vec<f32>, KernelError>
 }
 
 fn normalised(value: f32, channel: usize) -> f32 {
-    (value / 255.0 - IMAGENET_MEAN[channel]) / IMAGENET_DEVIATION[channel]
+    (value / 255.0 - IMAGENET_MEAN[channel]) / IMAGENET_STD[channel]
 }
 
 /// Generates augmented views of a batch.
 #[derive(Clone)]
-pub struct ViewMaker {
+pub struct Augmenter {
     /// Source images.
-    pub pictures: Arc<Pictures>,
+    pub pictures: Arc<ImageSet>,
     /// Augmentation settings.
-    pub changes: Changes,
+    pub augmentation: AugmentationConfig,
     /// Views per image.
     pub views: u32,
     /// Augmentation seed.
     pub seed: u64,
 }
 
-impl ViewMaker {
+impl Augmenter {
     /// Returns augmented, normalized pixels for the batch positions `places`, as
     /// `[view][image][channel][row][column]`.
     ///
@@ -106,22 +109,22 @@ impl ViewMaker {
         let mut values = Vec::new();
         for view in 0..u64::from(self.views) {
             for place in places.clone() {
-                let sample = view * batch.pictures.len() as u64 + place as u64;
+                let sample = view * batch.image_indices.len() as u64 + place as u64;
                 let mut stream = Stream::new(self.seed, Purpose::Augmentation, step, sample);
-                let pixels = self.pictures.pixels(batch.pictures[place])?;
-                self.change(&pixels, &mut stream, &mut values);
+                let pixels = self.pictures.pixels(batch.image_indices[place])?;
+                self.augment(&pixels, &mut stream, &mut values);
             }
         }
         Ok(values)
     }
 
-    fn change(&self, pixels: &[u8], stream: &mut Stream, values: &mut Vec<f32>) {
-        let Changes {
+    fn augment(&self, pixels: &[u8], stream: &mut Stream, values: &mut Vec<f32>) {
+        let AugmentationConfig {
             horizontal_flip,
             crop_padding,
             color_jitter,
             random_erasing_prob,
-        } = self.changes;
+        } = self.augmentation;
         let [_, height, width] = self.pictures.shape().map(|side| side as usize);
         let is_mirrored = stream.bits() & 1 == 1 && horizontal_flip;
         let mut shift =

@@ -3,5 +3,5 @@
 mod model;
 mod prefetch;
 
-pub use model::{Forward, Model, images_at_once};
+pub use model::{Forward, Model, eval_batch_size};
 pub use prefetch::Prefetch;

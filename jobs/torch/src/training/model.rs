@@ -23,26 +23,30 @@ const STATISTICS_MOMENTUM: f32 = 0.1;
 const MAX_SCRIPT_BYTES: u64 = 8 << 30;
 /// Maximum images and pixels per evaluation batch on a CPU. Larger tensors get freshly zeroed
 /// memory from the OS on every allocation.
-const AT_ONCE: u32 = 64;
-const PIXELS_AT_ONCE: u32 = 1 << 18;
+const MAX_EVAL_BATCH: u32 = 64;
+const MAX_EVAL_PIXELS: u32 = 1 << 18;
 /// Multiplier of the evaluation batch size on a GPU.
-const ON_GPU: u32 = 16;
+const GPU_BATCH_FACTOR: u32 = 16;
 
 /// Returns the evaluation batch size for images of this height and width.
-pub fn images_at_once([height, width]: [u32; 2]) -> usize {
+pub fn eval_batch_size([height, width]: [u32; 2]) -> usize {
     let pixels = height.saturating_mul(width).max(1);
-    let times = if device().is_cuda() { ON_GPU } else { 1 };
-    (times * PIXELS_AT_ONCE / pixels).clamp(1, times * AT_ONCE) as usize
+    let times = if device().is_cuda() {
+        GPU_BATCH_FACTOR
+    } else {
+        1
+    };
+    (times * MAX_EVAL_PIXELS / pixels).clamp(1, times * MAX_EVAL_BATCH) as usize
 }
 
 /// Values copied to libtorch per chunk, sized to fit the CPU cache.
-const SHOWN_AT_ONCE: usize = 1 << 16;
+const SYNC_CHUNK_LEN: usize = 1 << 16;
 
 /// A network with its parameters.
 #[derive(Debug)]
 pub struct Model {
     body: Body,
-    learned: Flat,
+    parameter_tensors: Flat,
     running: Flat,
 }
 
@@ -100,10 +104,10 @@ impl Flat {
     }
 
     /// Copies `values` to the libtorch mirror.
-    fn show(&mut self) {
+    fn sync_to_device(&mut self) {
         tch::no_grad(|| {
             let mut start = 0;
-            for part in self.values.chunks(SHOWN_AT_ONCE) {
+            for part in self.values.chunks(SYNC_CHUNK_LEN) {
                 let mut place = self.mirror.narrow(0, start, part.len() as i64);
                 place.copy_(&Tensor::from_slice(part));
                 start += part.len() as i64;
@@ -123,16 +127,16 @@ impl Flat {
 
 fn run_script(script: &CModule, images: &Tensor) -> Result<Tensor, KernelError> {
     let output = script.forward_ts(&[images.to_device(device())]);
-    output.map(on_processor).map_err(|error| {
+    output.map(to_host).map_err(|error| {
         let size = images.size();
-        KernelError::Unfit(format!(
+        KernelError::InvalidArgument(format!(
             "the script (network.script) fails with images of size {size:?} (network.input_size): {error}"
         ))
     })
 }
 
 /// Moves a tensor to the host, preserving autograd history.
-fn on_processor(answer: Tensor) -> Tensor {
+fn to_host(answer: Tensor) -> Tensor {
     answer.to_device(Device::Cpu)
 }
 
@@ -144,7 +148,7 @@ impl Model {
             .partition(Described::is_parameter);
         Self {
             body: Body::Modules(modules),
-            learned: Flat::new(learned, weights, true),
+            parameter_tensors: Flat::new(learned, weights, true),
             running: Flat::new(running, weights, false),
         }
     }
@@ -186,25 +190,25 @@ impl Model {
         learned.tensors = parameters.into_iter().map(|(_, tensor)| tensor).collect();
         Ok(Self {
             body: Body::Script(script, Digest::of(&bytes)),
-            learned,
+            parameter_tensors: learned,
             running: Flat::of(Vec::new(), Vec::new(), false),
         })
     }
 
     /// Returns the number of values that [`Model::write_gradients`] writes: gradients and batch
     /// statistics.
-    pub fn exchanged(&self) -> usize {
-        self.learned.values.len() + self.running.values.len()
+    pub fn all_reduce_len(&self) -> usize {
+        self.parameter_tensors.values.len() + self.running.values.len()
     }
 
     /// Returns all parameters as a flat slice.
     pub fn parameters(&self) -> &[f32] {
-        &self.learned.values
+        &self.parameter_tensors.values
     }
 
     /// Returns the parameters in forward order: `f32`, shaped as in PyTorch's `state_dict`.
-    pub fn learned(&self) -> &[Tensor] {
-        &self.learned.tensors
+    pub fn parameter_tensors(&self) -> &[Tensor] {
+        &self.parameter_tensors.tensors
     }
 
     /// Returns all batch-norm running statistics as a flat slice.
@@ -214,7 +218,7 @@ impl Model {
 
     /// Starts a training-mode pass for a non-sequential network without dropout.
     pub fn pass(&self) -> Pass<'_> {
-        Pass::training(&self.learned.tensors, Vec::new())
+        Pass::training(&self.parameter_tensors.tensors, Vec::new())
     }
 
     /// Runs a forward pass in training mode. `streams` holds one dropout RNG per image.
@@ -232,9 +236,9 @@ impl Model {
                 return Ok(Forward { output, statistics });
             }
         };
-        let mut pass = Pass::training(&self.learned.tensors, streams);
+        let mut pass = Pass::training(&self.parameter_tensors.tensors, streams);
         Ok(Forward {
-            output: on_processor(pass.run(modules, &images.to_device(device()))),
+            output: to_host(pass.run(modules, &images.to_device(device()))),
             statistics: pass.into_statistics(),
         })
     }
@@ -247,7 +251,7 @@ impl Model {
     /// # Errors
     /// Returns an error if the TorchScript module fails.
     pub fn evaluate(&self, images: &Tensor) -> Result<Tensor, KernelError> {
-        tch::no_grad(|| self.respond(images))
+        tch::no_grad(|| self.evaluate_with_grad(images))
     }
 
     /// Runs a forward pass in eval mode with autograd enabled, for input gradients.
@@ -257,11 +261,11 @@ impl Model {
     ///
     /// # Errors
     /// Returns an error if the TorchScript module fails.
-    pub fn respond(&self, images: &Tensor) -> Result<Tensor, KernelError> {
+    pub fn evaluate_with_grad(&self, images: &Tensor) -> Result<Tensor, KernelError> {
         match &self.body {
             Body::Modules(modules) => {
                 let images = images.to_device(device());
-                Ok(on_processor(self.evaluation().run(modules, &images)))
+                Ok(to_host(self.evaluation().run(modules, &images)))
             }
             Body::Script(script, _) => run_script(script, images),
         }
@@ -282,7 +286,7 @@ impl Model {
 
     /// Starts an eval-mode pass.
     pub fn evaluation(&self) -> Pass<'_> {
-        Pass::evaluation(&self.learned.tensors, &self.running.tensors)
+        Pass::evaluation(&self.parameter_tensors.tensors, &self.running.tensors)
     }
 
     /// Writes the gradients of `loss`, then `statistics`, to the front of `buffer`, and returns the
@@ -298,7 +302,7 @@ impl Model {
         statistics: &[Tensor],
         buffer: &'b mut [f32],
     ) -> Result<&'b mut [f32], KernelError> {
-        let leaves: Vec<&Tensor> = self.learned.tensors.iter().collect();
+        let leaves: Vec<&Tensor> = self.parameter_tensors.tensors.iter().collect();
         let gradients =
             Tensor::f_run_backward(&[loss], &leaves, false, false).map_err(torch_error)?;
         let mut rest = buffer;
@@ -324,62 +328,64 @@ impl Model {
     /// groups, flagged `true` where weight decay applies (convolution and linear weights).
     pub fn update(&mut self, change: impl FnOnce(&mut [f32], &[(Range<usize>, bool)])) {
         let stretches: Vec<(Range<usize>, bool)> = self
-            .learned
+            .parameter_tensors
             .ranges()
             .map(|(tensor, range)| (range, tensor.shape.len() > 1))
             .collect();
-        change(&mut self.learned.values, &stretches);
-        self.learned.show();
+        change(&mut self.parameter_tensors.values, &stretches);
+        self.parameter_tensors.sync_to_device();
     }
 
     /// Updates the running statistics with momentum 0.1, from the summed statistics of `batches`
     /// batches.
-    pub fn move_statistics(&mut self, sums: &[f32], batches: u32) {
+    pub fn update_running_stats(&mut self, sums: &[f32], batches: u32) {
         let each = 1.0 / batches as f32;
         for (value, sum) in self.running.values.iter_mut().zip(sums) {
             *value = (1.0 - STATISTICS_MOMENTUM) * *value + STATISTICS_MOMENTUM * (sum * each);
         }
-        self.running.show();
+        self.running.sync_to_device();
     }
 
     /// Replaces the running statistics with a slice of the same length.
     pub fn set_statistics(&mut self, statistics: &[f32]) {
         self.running.values.copy_from_slice(statistics);
-        self.running.show();
+        self.running.sync_to_device();
     }
 
     /// Applies an EMA update to parameters and batch-norm buffers:
     /// `θ ← keep·θ + (1 − keep)·θ_other`.
     ///
     /// Mean Teacher, <https://arxiv.org/abs/1703.01780>.
-    pub fn follow(&mut self, other: &Self, keep: f32) {
+    pub fn ema_update(&mut self, other: &Self, keep: f32) {
         for (own, other) in [
-            (&mut self.learned, &other.learned),
+            (&mut self.parameter_tensors, &other.parameter_tensors),
             (&mut self.running, &other.running),
         ] {
             for (value, other) in own.values.iter_mut().zip(&other.values) {
                 *value = keep * *value + (1.0 - keep) * other;
             }
-            own.show();
+            own.sync_to_device();
         }
     }
 
     /// Returns the first infinite or NaN value and the name of its tensor.
-    pub fn not_finite(&self) -> Option<(&str, f32)> {
-        [&self.learned, &self.running].into_iter().find_map(|flat| {
-            flat.ranges().find_map(|(tensor, range)| {
-                let value = flat.values[range].iter().find(|value| !value.is_finite())?;
-                Some((tensor.name.as_str(), *value))
+    pub fn find_non_finite(&self) -> Option<(&str, f32)> {
+        [&self.parameter_tensors, &self.running]
+            .into_iter()
+            .find_map(|flat| {
+                flat.ranges().find_map(|(tensor, range)| {
+                    let value = flat.values[range].iter().find(|value| !value.is_finite())?;
+                    Some((tensor.name.as_str(), *value))
+                })
             })
-        })
     }
 
     /// Returns a host copy of the current weights.
     pub fn weights(&self) -> Weights {
         let mut tensors = BTreeMap::new();
-        for flat in [&self.learned, &self.running] {
+        for flat in [&self.parameter_tensors, &self.running] {
             for (described, tensor) in flat.described.iter().zip(&flat.tensors) {
-                let tensor = on_processor(tensor.detach()).copy();
+                let tensor = to_host(tensor.detach()).copy();
                 tensors.insert(described.name.clone(), tensor);
             }
         }
@@ -411,7 +417,10 @@ impl Model {
 
     /// Adds the parameters and running statistics to a checkpoint under `name`.
     pub fn save(&self, name: &str, state: &mut State) {
-        state.insert(&format!("{name}.parameters"), &self.learned.values);
+        state.insert(
+            &format!("{name}.parameters"),
+            &self.parameter_tensors.values,
+        );
         state.insert(&format!("{name}.statistics"), &self.running.values);
         if let Body::Script(_, digest) = &self.body {
             state.insert(&format!("{name}.script"), &digest.0);
@@ -424,18 +433,18 @@ impl Model {
     /// Returns an error if the checkpoint belongs to a different model.
     pub fn restore(&mut self, name: &str, state: &mut State) -> Result<(), KernelError> {
         for (part, flat) in [
-            ("parameters", &mut self.learned),
+            ("parameters", &mut self.parameter_tensors),
             ("statistics", &mut self.running),
         ] {
             flat.values = state.take(&format!("{name}.{part}"), flat.values.len())?;
-            flat.show();
+            flat.sync_to_device();
         }
         if let Body::Script(_, digest) = &self.body
             && state.take_bytes(&format!("{name}.script"))? != digest.0
         {
             let message =
                 "the TorchScript file was changed since the training began: submit the job again";
-            return Err(KernelError::Unfit(message.to_owned()));
+            return Err(KernelError::InvalidArgument(message.to_owned()));
         }
         Ok(())
     }
@@ -453,7 +462,7 @@ mod tests {
     /// channel (windows as rows) and a network with five, against autograd on [`evaluate_layers`].
     #[test]
     fn gradients_are_those_of_ordinary_convolutions() {
-        crate::initialise();
+        crate::initialize();
         let mut five = NetworkSpec::lenet(10);
         five.input[0] = 5;
         for spec in [NetworkSpec::lenet(10), five] {
@@ -470,7 +479,7 @@ mod tests {
             let weights = Weights::initial(&spec, 1);
             let model = Model::new(layers(&spec), &weights);
             let Forward { output, statistics } = model.forward(&images, Vec::new()).unwrap();
-            let mut buffer = vec![0.0; model.exchanged()];
+            let mut buffer = vec![0.0; model.all_reduce_len()];
             let loss = output.cross_entropy_for_logits(&labels);
             model
                 .write_gradients(&loss, &statistics, &mut buffer)
@@ -504,7 +513,7 @@ mod tests {
     /// Running statistics use momentum 0.1, only weights are decayed, and checkpoints round-trip.
     #[test]
     fn statistics_move_and_come_back() {
-        crate::initialise();
+        crate::initialize();
         let spec = NetworkSpec {
             name: "x".to_owned(),
             input: [1, 1, 1],
@@ -519,7 +528,7 @@ mod tests {
             );
             values[3] = 7.0;
         });
-        model.move_statistics(&[4.0, 8.0, 12.0, 16.0], 4);
+        model.update_running_stats(&[4.0, 8.0, 12.0, 16.0], 4);
         let expected = [0.1, 0.2, 0.9 + 0.3, 0.9 + 0.4];
         for (value, expected) in model.statistics().iter().zip(expected) {
             assert!((value - expected).abs() < 1e-6, "{value} {expected}");

@@ -38,7 +38,7 @@ impl<T: Send + 'static> Prefetch<T> {
     /// # Errors
     /// Returns an error if preparing the batch failed or all steps have been consumed.
     pub fn take(&mut self) -> Result<T, KernelError> {
-        let ended = |_| KernelError::Unfit("the prefetch thread has exited".to_owned());
+        let ended = |_| KernelError::InvalidArgument("the prefetch thread has exited".to_owned());
         self.ready.recv().map_err(ended)?
     }
 }
@@ -52,7 +52,7 @@ mod tests {
     #[test]
     fn steps_come_in_order() {
         let mut batches = Prefetch::new(3..9, |step| match step {
-            7 => Err(KernelError::Unfit("step 7".to_owned())),
+            7 => Err(KernelError::InvalidArgument("step 7".to_owned())),
             _ => Ok(step),
         });
         let taken: Vec<u64> = (0..4).map(|_| batches.take().unwrap()).collect();

@@ -3,7 +3,7 @@
 use super::*;
 use crate::client::{ClientReply, ClientRequest};
 use crate::join::{JoinReply, JoinRequest, Secret, Token};
-use crate::transport::{AUTHORITY_LIFETIME, CONNECT_TIMEOUT, Newcomer, renew, tls};
+use crate::transport::{AUTHORITY_LIFETIME, CONNECT_TIMEOUT, JoinClient, renew, tls};
 use std::net::UdpSocket;
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,7 +66,7 @@ async fn certificates_are_renewed() {
 
 /// A certificate of another cluster is rejected, with an explanatory error on both sides.
 #[tokio::test]
-async fn another_cluster_is_refused_and_told_so() {
+async fn other_cluster_is_rejected() {
     let (mut listener, _) = coordinator();
     let foreigner = issue(&authority(OTHER_CLUSTER), Role::Worker, "w1");
     let (accepted, connected) = attempt(&mut listener, &foreigner).await;
@@ -92,7 +92,7 @@ async fn another_cluster_is_refused_and_told_so() {
 /// A different CA with the same cluster ID is not trusted. Each side rejects it independently of
 /// the other.
 #[tokio::test]
-async fn the_key_counts_not_the_number() {
+async fn same_cluster_id_with_other_ca_is_rejected() {
     let (mut listener, real) = coordinator();
     let fake = authority(CLUSTER);
 
@@ -173,7 +173,7 @@ async fn no_certificate_no_connection() {
 /// A valid token yields a certificate for the requested name. The client rejects a server whose CA
 /// differs from the token's, even with the same cluster ID. Workers do not accept join requests.
 #[tokio::test]
-async fn newcomers_know_the_cluster_by_its_token() {
+async fn join_token_pins_the_ca() {
     let (mut listener, authority) = coordinator();
     let addresses = [listener.local_addr()];
     let token = |authority: &Authority| Token {
@@ -183,10 +183,10 @@ async fn newcomers_know_the_cluster_by_its_token() {
             .unwrap(),
         secret: Secret([7; 16]),
     };
-    let newcomer = Newcomer::new(&token(&authority)).unwrap();
+    let newcomer = JoinClient::new(&token(&authority)).unwrap();
     let admit = async {
         let connection = listener.accept().await.unwrap().unwrap();
-        assert_eq!(connection.peer().role, Role::Newcomer);
+        assert_eq!(connection.peer().role, Role::Unauthenticated);
         let (mut sender, mut receiver) = connection.accept().await.unwrap();
         let request: JoinRequest = receiver.receive().await.unwrap().unwrap();
         assert_eq!(request.secret, Secret([7; 16]));
@@ -200,7 +200,7 @@ async fn newcomers_know_the_cluster_by_its_token() {
         sender.send(&reply).await.unwrap();
         sender.finish_and_wait().await.unwrap();
     };
-    let (reply, ()) = tokio::join!(newcomer.ask(&addresses, Role::Worker, "w9"), admit);
+    let (reply, ()) = tokio::join!(newcomer.join(&addresses, Role::Worker, "w9"), admit);
     let JoinReply::Joined { certificate, .. } = reply.unwrap() else {
         panic!("not joined")
     };
@@ -212,8 +212,8 @@ async fn newcomers_know_the_cluster_by_its_token() {
     assert_eq!(accepted.unwrap().peer().name, "w9");
     connected.unwrap();
 
-    let fake = Newcomer::new(&token(&super::authority(CLUSTER))).unwrap();
-    let asking = fake.ask(&addresses, Role::Worker, "w9");
+    let fake = JoinClient::new(&token(&super::authority(CLUSTER))).unwrap();
+    let asking = fake.join(&addresses, Role::Worker, "w9");
     let (refused, _) = tokio::join!(asking, listener.accept());
     let error = refused.unwrap_err().remove(0);
     assert!(
@@ -223,7 +223,7 @@ async fn newcomers_know_the_cluster_by_its_token() {
 
     let mut worker = Listener::bind(ANY_PORT, &identity).unwrap();
     let addresses = [worker.local_addr()];
-    let asking = newcomer.ask(&addresses, Role::Worker, "w7");
+    let asking = newcomer.join(&addresses, Role::Worker, "w7");
     let (refused, _) = tokio::join!(asking, worker.accept());
     refused.unwrap_err();
 }
@@ -283,7 +283,7 @@ async fn expired_certificates_are_refused() {
 
 /// A submitter's identity cannot be used to listen.
 #[tokio::test]
-async fn people_do_not_listen() {
+async fn submitters_cannot_listen() {
     let identity = issue(&authority(CLUSTER), Role::Submitter, "me");
     let error = Listener::bind(ANY_PORT, &identity).unwrap_err().to_string();
     assert!(
@@ -312,12 +312,12 @@ async fn taken_port_is_named() {
 
 /// Connecting to an unresponsive socket times out with a retryable error.
 #[tokio::test]
-async fn silence_ends() {
+async fn connect_times_out() {
     let silent = UdpSocket::bind(ANY_PORT).unwrap();
     let identity = issue(&authority(CLUSTER), Role::Worker, "w1");
     let error = Connector::new(&identity)
         .unwrap()
-        .connect_within(
+        .connect_timeout(
             Duration::from_millis(100),
             silent.local_addr().unwrap(),
             Role::Coordinator,
@@ -325,7 +325,7 @@ async fn silence_ends() {
         .await
         .unwrap_err();
     assert!(
-        matches!(error, TransportError::NoAnswer { .. }) && error.can_retry(),
+        matches!(error, TransportError::ConnectTimeout { .. }) && error.can_retry(),
         "{error}"
     );
 }
@@ -333,7 +333,7 @@ async fn silence_ends() {
 /// A hundred clients that stall after their first packet do not delay the next client. They live in
 /// a runtime that only runs while the listener's is blocked, so they never see a response.
 #[tokio::test]
-async fn hanging_handshakes_delay_nobody() {
+async fn stalled_handshakes_do_not_block_others() {
     let (mut listener, authority) = coordinator();
     let address = listener.local_addr();
     let identity = issue(&authority, Role::Worker, "w1");
@@ -424,7 +424,7 @@ fn restart_is_noticed_before_the_idle_timeout() {
 
 /// Closing a listener sends the reason to all peers and stops accepting.
 #[tokio::test]
-async fn closing_listener_tells_everybody() {
+async fn closing_listener_notifies_peers() {
     let pair = Pair::new().await;
     pair.listener.close("going down for an update").await;
     let error = pair.worker.closed().await;

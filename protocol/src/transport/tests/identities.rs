@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::transport::{
-    AUTHORITY_FILE, AUTHORITY_LIFETIME, BACKDATING, CERTIFICATE_FILE, IdentityError, KEY_FILE,
-    LIFETIME,
+    AUTHORITY_FILE, AUTHORITY_LIFETIME, BACKDATING, CERTIFICATE_FILE, CERTIFICATE_LIFETIME,
+    IdentityError, KEY_FILE,
 };
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
@@ -28,7 +28,7 @@ fn certificate_names_its_holder() {
 
 /// Names that are not DNS labels, and could alter the certificate's DNS names, are rejected.
 #[test]
-fn unfit_names_are_refused() {
+fn invalid_names_are_rejected() {
     let authority = authority(CLUSTER);
     let too_long = "n".repeat(64);
     for name in [
@@ -59,7 +59,7 @@ fn lifetime_is_what_is_documented() {
     let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_800_000_000);
     let authority = Authority::create(CLUSTER, now).unwrap();
     for (role, lifetime) in [
-        (Role::Worker, LIFETIME),
+        (Role::Worker, CERTIFICATE_LIFETIME),
         (Role::Coordinator, AUTHORITY_LIFETIME),
     ] {
         let identity = authority.issue(role, "c1", now).unwrap();
@@ -89,7 +89,7 @@ fn clocks_may_differ_by_hours() {
 #[test]
 fn identity_ends_with_its_authority() {
     let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_800_000_000);
-    let later = now + AUTHORITY_LIFETIME - LIFETIME / 2;
+    let later = now + AUTHORITY_LIFETIME - CERTIFICATE_LIFETIME / 2;
     let authority = Authority::create(CLUSTER, now).unwrap();
     let identity = authority.issue(Role::Worker, "w1", later).unwrap();
     let end = now + AUTHORITY_LIFETIME;
@@ -100,11 +100,11 @@ fn identity_ends_with_its_authority() {
 /// A CA reloaded from its directory is the same CA: identities issued before and after a restart
 /// trust each other. Another directory gives another CA.
 #[test]
-fn kept_authority_stays() {
+fn reloaded_authority_is_trusted() {
     let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let issued = |folder: &tempfile::TempDir, day: u64| {
         let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_800_000_000 + 86_400 * day);
-        let authority = Authority::keep(folder.path(), CLUSTER, now).unwrap();
+        let authority = Authority::load_or_create(folder.path(), CLUSTER, now).unwrap();
         authority.issue(Role::Coordinator, "c1", now).unwrap()
     };
     let [before, after, other] =

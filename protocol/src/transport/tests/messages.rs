@@ -209,7 +209,10 @@ async fn dropped_queue_stops_the_sender() {
             break error;
         }
     };
-    assert!(matches!(error, TransportError::Abandoned { .. }), "{error}");
+    assert!(
+        matches!(error, TransportError::StreamAborted { .. }),
+        "{error}"
+    );
 }
 
 /// A receive queue closes after its first error.
@@ -243,7 +246,7 @@ async fn close_ends_everything() {
     assert!(error.can_retry());
     let error = pair.coordinator.open().await.unwrap_err();
     assert!(
-        matches!(error, TransportError::ClosedHere { .. }) && !error.can_retry(),
+        matches!(error, TransportError::ClosedLocally { .. }) && !error.can_retry(),
         "{error}"
     );
 }

@@ -1,7 +1,7 @@
 //! Tests of connecting to a service with several addresses.
 
 use super::*;
-use crate::transport::{IDLE_TIMEOUT, WATCHED_IDLE_TIMEOUT};
+use crate::transport::{FAILOVER_IDLE_TIMEOUT, IDLE_TIMEOUT};
 use std::time::{Duration, Instant};
 
 /// Connect timeout, far longer than any of these tests should take.
@@ -17,7 +17,7 @@ fn silent() -> (std::net::UdpSocket, SocketAddr) {
 /// Each dead address costs only the stagger delay instead of the full timeout, and the first
 /// responsive address wins.
 #[tokio::test]
-async fn the_first_that_answers_is_taken() {
+async fn first_responsive_address_wins() {
     let (mut listener, authority) = coordinator();
     let ((_first, first), (_second, second)) = (silent(), silent());
     let connector = Connector::new(&issue(&authority, Role::Worker, "w1")).unwrap();
@@ -35,7 +35,7 @@ async fn the_first_that_answers_is_taken() {
 
 /// If no address responds, there is one error per address.
 #[tokio::test]
-async fn every_failure_is_told() {
+async fn every_failure_is_reported() {
     let authority = authority(CLUSTER);
     let connector = Connector::new(&issue(&authority, Role::Worker, "w1")).unwrap();
     let ((_first, first), (_second, second)) = (silent(), silent());
@@ -45,7 +45,7 @@ async fn every_failure_is_told() {
         .await
         .unwrap_err();
     let addresses = failures.iter().map(|failure| match failure {
-        TransportError::NoAnswer { address, .. } => *address,
+        TransportError::ConnectTimeout { address, .. } => *address,
         other => panic!("{other}"),
     });
     assert_eq!(addresses.collect::<Vec<_>>(), [first, second]);
@@ -59,7 +59,7 @@ async fn every_failure_is_told() {
 /// With fast failover, a frozen coordinator is detected before the default idle timeout. The test
 /// freezes it by no longer driving its runtime.
 #[tokio::test]
-async fn a_frozen_coordinator_is_left() {
+async fn frozen_coordinator_times_out() {
     let authority = authority(CLUSTER);
     let identity = issue(&authority, Role::Coordinator, "c1");
     let worker = issue(&authority, Role::Worker, "w1");
@@ -80,12 +80,12 @@ async fn a_frozen_coordinator_is_left() {
         });
         let _ = ended.recv();
     });
-    let connector = Connector::new(&worker).unwrap().watchful();
+    let connector = Connector::new(&worker).unwrap().with_fast_failover();
     let address = address.await.unwrap();
     let connection = connector.connect(address, Role::Coordinator).await.unwrap();
     assert!(!connection.is_closed());
     freeze.send(()).unwrap();
-    let lost = tokio::time::timeout(IDLE_TIMEOUT - WATCHED_IDLE_TIMEOUT, connection.closed());
+    let lost = tokio::time::timeout(IDLE_TIMEOUT - FAILOVER_IDLE_TIMEOUT, connection.closed());
     let reason = lost
         .await
         .expect("the connection times out early")

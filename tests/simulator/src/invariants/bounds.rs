@@ -1,7 +1,7 @@
 //! Invariant 13: queue lengths are bounded.
 
 use super::super::world::World;
-use super::{Checked, Violation};
+use super::{CheckResult, Violation};
 
 const NAME: &str = "bounds";
 /// Maximum pending disk writes per coordinator. Pending writes are batched, so only a stalled disk
@@ -13,7 +13,7 @@ const UNACKNOWLEDGED: usize = 4_096;
 const TICKETS: usize = 4_096;
 
 /// Checks the length of every queue against its bound.
-pub(in super::super) fn now(world: &World) -> Checked {
+pub(in super::super) fn check(world: &World) -> CheckResult {
     for (index, host) in world.hosts.iter().enumerate() {
         let Some(process) = &host.process else {
             continue;
@@ -29,7 +29,7 @@ pub(in super::super) fn now(world: &World) -> Checked {
     Ok(())
 }
 
-fn within(what: &str, who: usize, length: usize, bound: usize) -> Checked {
+fn within(what: &str, who: usize, length: usize, bound: usize) -> CheckResult {
     if length <= bound {
         return Ok(());
     }

@@ -3,8 +3,8 @@
 //! checkpoint.
 
 use super::rosters::Gang;
-use super::{Checked, Violation};
-use evoring_coordinator::state::{Applied, Command, Effect};
+use super::{CheckResult, Violation};
+use evoring_coordinator::state::{ApplyResult, Command, Effect};
 use evoring_protocol::event::EventKind;
 use evoring_protocol::work::{Checkpoint, Roster};
 use evoring_protocol::{Digest, RosterNumber, Step};
@@ -38,7 +38,7 @@ impl Checkpoints {
     }
 
     /// Checks a log entry when it is first applied.
-    pub(super) fn applied(&mut self, commands: &[Command], applied: &Applied) -> Checked {
+    pub(super) fn applied(&mut self, commands: &[Command], applied: &ApplyResult) -> CheckResult {
         for effect in &applied.effects {
             let Effect::Event(event) = effect else {
                 continue;
@@ -46,7 +46,7 @@ impl Checkpoints {
             match event {
                 EventKind::Checkpointed {
                     job, demand, step, ..
-                } => self.counts((*job, *demand), Step(*step), commands)?,
+                } => self.check_commit((*job, *demand), Step(*step), commands)?,
                 EventKind::RosterCommitted {
                     job,
                     demand,
@@ -71,7 +71,7 @@ impl Checkpoints {
         Ok(())
     }
 
-    fn counts(&mut self, gang: Gang, step: Step, commands: &[Command]) -> Checked {
+    fn check_commit(&mut self, gang: Gang, step: Step, commands: &[Command]) -> CheckResult {
         let named = commands.iter().find_map(|command| match command {
             Command::Checkpoint {
                 job,
@@ -95,7 +95,7 @@ impl Checkpoints {
     }
 
     /// Checks that a roster sent to a worker resumes from the committed checkpoint.
-    pub(in super::super) fn resumes(&self, gang: Gang, roster: &Roster) -> Checked {
+    pub(in super::super) fn resumes(&self, gang: Gang, roster: &Roster) -> CheckResult {
         let committed = self.resumes.get(&(gang, roster.number));
         if committed == Some(&roster.resume) {
             return Ok(());
@@ -115,7 +115,7 @@ mod tests {
 
     const GANG: Gang = (JobId(1), DemandId(1));
 
-    fn commits(checkpoints: &mut Checkpoints, step: u64, digest: Digest) -> Checked {
+    fn commits(checkpoints: &mut Checkpoints, step: u64, digest: Digest) -> CheckResult {
         let command = Command::Checkpoint {
             job: GANG.0,
             demand: GANG.1,
@@ -134,14 +134,14 @@ mod tests {
         checkpoints.applied(&[command], &told(event))
     }
 
-    fn told(event: EventKind) -> Applied {
-        Applied {
+    fn told(event: EventKind) -> ApplyResult {
+        ApplyResult {
             effects: vec![Effect::Event(event)],
-            ..Applied::default()
+            ..ApplyResult::default()
         }
     }
 
-    fn forms(checkpoints: &mut Checkpoints, resume_step: u64) -> Checked {
+    fn forms(checkpoints: &mut Checkpoints, resume_step: u64) -> CheckResult {
         let event = EventKind::RosterCommitted {
             job: GANG.0,
             demand: GANG.1,

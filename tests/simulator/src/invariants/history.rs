@@ -1,7 +1,7 @@
 //! Invariant 9: the client history is linearizable, so no read is stale.
 
 use super::super::clients::Request;
-use super::{Checked, Violation};
+use super::{CheckResult, Violation};
 use crate::linearizability::{
     Handle, History as Operations, JobInput, JobModel, JobOutput, JobStatus, LabelInput,
     LabelModel, LabelOutput, Verdict, check,
@@ -32,7 +32,7 @@ struct Open {
 
 impl History {
     /// Records the invocation of a request and returns its operation ID.
-    pub(in super::super) fn asks(&mut self, client: usize, request: &Request, now: u64) -> usize {
+    pub(in super::super) fn invoke(&mut self, client: usize, request: &Request, now: u64) -> usize {
         self.asked += 1;
         let client = client as u64;
         let mut open = Open::default();
@@ -77,7 +77,7 @@ impl History {
         operation: usize,
         outcome: &Outcome,
         now: u64,
-    ) -> Checked {
+    ) -> CheckResult {
         let open = self.open.remove(&operation).unwrap_or_default();
         if let Some(handle) = open.job {
             let output = match outcome {
@@ -112,7 +112,7 @@ impl History {
         view: &JobView,
         label: &str,
         now: u64,
-    ) -> Checked {
+    ) -> CheckResult {
         let open = self.open.remove(&operation).unwrap_or_default();
         let status = match view.status {
             client::JobStatus::Queued | client::JobStatus::Running => JobStatus::Active,
@@ -132,16 +132,16 @@ impl History {
     }
 
     /// Checks at the end of a run that the job and label histories are linearizable.
-    pub(in super::super) fn explained(&self) -> Checked {
+    pub(in super::super) fn check_linearizable(&self) -> CheckResult {
         let model = JobModel {
             clients_resend: false,
         };
-        judged(check(&self.jobs, &model, STEPS))?;
-        judged(check(&self.labels, &LabelModel, STEPS))
+        require_linearizable(check(&self.jobs, &model, STEPS))?;
+        require_linearizable(check(&self.labels, &LabelModel, STEPS))
     }
 }
 
-fn judged<K: std::fmt::Debug>(verdict: Verdict<K>) -> Checked {
+fn require_linearizable<K: std::fmt::Debug>(verdict: Verdict<K>) -> CheckResult {
     match verdict {
         Verdict::Linearizable => Ok(()),
         // An undecided history proves nothing, so it also counts as a violation.

@@ -2,9 +2,9 @@
 //! a completed item is not granted again.
 
 use super::super::counters::{Counters, Sometimes};
-use super::super::trace::of_bytes;
-use super::{Checked, Violation};
-use evoring_coordinator::state::{Applied, Command, Effect, ItemState, State};
+use super::super::trace::hash_bytes;
+use super::{CheckResult, Violation};
+use evoring_coordinator::state::{ApplyResult, Command, Effect, ItemState, State};
 use evoring_protocol::event::EventKind;
 use evoring_protocol::worker::WorkerCommand;
 use evoring_protocol::{DemandId, ItemIndex, JobId};
@@ -23,7 +23,7 @@ pub(in super::super) struct Items {
 fn result(state: &State, (job, demand, item): Item) -> Option<u64> {
     let map = state.demand(job, demand)?.map()?;
     match map.states.get(item.0 as usize)? {
-        ItemState::Done(result) => Some(of_bytes(result)),
+        ItemState::Done(result) => Some(hash_bytes(result)),
         _ => None,
     }
 }
@@ -33,12 +33,12 @@ impl Items {
     pub(super) fn applied(
         &mut self,
         commands: &[Command],
-        applied: &Applied,
+        applied: &ApplyResult,
         state: &State,
         counters: &mut Counters,
-    ) -> Checked {
+    ) -> CheckResult {
         for command in commands {
-            let Command::Record {
+            let Command::RecordItems {
                 job,
                 demand,
                 outcomes,
@@ -85,7 +85,7 @@ impl Items {
                     self.recorded.remove(&(*job, *demand, *index));
                 }
             }
-            if matches!(effect, Effect::ItemsWait { .. }) {
+            if matches!(effect, Effect::ItemsPending { .. }) {
                 counters.hit(Sometimes::ItemRetried);
             }
             let Effect::ItemsRecorded { job, demand, items } = effect else {
@@ -104,7 +104,7 @@ impl Items {
     }
 
     /// Checks that a coordinator in `state` does not grant a completed item.
-    pub(super) fn commands(&self, command: &WorkerCommand, state: &State) -> Checked {
+    pub(super) fn commands(&self, command: &WorkerCommand, state: &State) -> CheckResult {
         let WorkerCommand::Grant { lease, .. } = command else {
             return Ok(());
         };

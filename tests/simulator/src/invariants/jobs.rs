@@ -3,7 +3,7 @@
 
 use super::super::counters::{Counters, Sometimes};
 use super::super::made_up::submission_key;
-use super::{Checked, Violation};
+use super::{CheckResult, Violation};
 use evoring_coordinator::state::{Phase, State};
 use evoring_protocol::JobId;
 use std::collections::BTreeMap;
@@ -27,7 +27,7 @@ fn end_of(phase: &Phase) -> Option<&'static str> {
 }
 
 impl Jobs {
-    pub(in super::super) fn acknowledged(&mut self, key: u64, job: JobId) -> Checked {
+    pub(in super::super) fn acknowledged(&mut self, key: u64, job: JobId) -> CheckResult {
         let known = *self.acknowledged.entry(key).or_insert(job);
         if known == job {
             return Ok(());
@@ -37,7 +37,7 @@ impl Jobs {
     }
 
     /// Checks the invariant after the committed state has changed.
-    pub(super) fn changed(&mut self, state: &State, counters: &mut Counters) -> Checked {
+    pub(super) fn changed(&mut self, state: &State, counters: &mut Counters) -> CheckResult {
         for (key, job) in &self.acknowledged {
             let found = state.submission(&submission_key(*key));
             if found != Some(*job) || !state.jobs().contains_key(job) {

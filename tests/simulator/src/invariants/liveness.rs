@@ -1,26 +1,26 @@
 //! Invariant 14 (liveness): once faults stop, a leader is elected, all members catch up, and all
 //! work completes.
 
-use super::super::hosts::Absence;
+use super::super::hosts::DownReason;
 use super::super::process::Process;
 use super::super::world::{SECOND, World};
-use super::{Checked, Violation};
+use super::{CheckResult, Violation};
 
 const NAME: &str = "liveness";
 /// Maximum time that a client request may stay pending during the recovery phase.
 const TIMEOUT_US: u64 = 30 * SECOND;
 
-fn fails(what: String) -> Checked {
+fn fails(what: String) -> CheckResult {
     Err(Violation::new(NAME, what))
 }
 
 /// Formats the Raft and storage status of every process for diagnostics.
-fn standing(world: &World) -> String {
+fn format_status(world: &World) -> String {
     let line = |process: &Process| {
         let consensus = &process.consensus;
         format!(
             "\n  member {}: term {}, last index {}, committed {}, applied {}, leader {}, membership {:?}, store {:?}, {} pending writes",
-            process.birth.id,
+            process.config.id,
             consensus.term(),
             consensus.last_index(),
             consensus.committed(),
@@ -37,7 +37,7 @@ fn standing(world: &World) -> String {
 
 /// Checks that the leader's scheduler tracks every active demand. This runs periodically because a
 /// new leader rebuilds its scheduler, which would hide the bug by the end of the run.
-pub(in super::super) fn now(world: &World) -> Checked {
+pub(in super::super) fn check(world: &World) -> CheckResult {
     let processes = world.hosts.iter().filter_map(|host| host.process.as_ref());
     let leaders = processes.filter_map(|it| Some((it.leader.scheduler()?, it.leader.state())));
     for (scheduler, state) in leaders {
@@ -53,17 +53,17 @@ pub(in super::super) fn now(world: &World) -> Checked {
 }
 
 /// Checks liveness at the end of the recovery phase.
-pub(super) fn at_end(world: &World) -> Checked {
-    let state = world.watch.log.reference();
+pub(super) fn at_end(world: &World) -> CheckResult {
+    let state = world.checker.log.reference();
     let processes = || world.hosts.iter().filter_map(|host| host.process.as_ref());
     let leaders: Vec<u64> = processes()
         .filter(|process| process.leader.scheduler().is_some())
-        .map(|process| process.birth.id)
+        .map(|process| process.config.id)
         .collect();
     if leaders.len() != 1 {
         return fails(format!(
             "expected exactly one leader, found {leaders:?}:{}",
-            standing(world)
+            format_status(world)
         ));
     }
     for (&id, member) in state.members() {
@@ -76,8 +76,8 @@ pub(super) fn at_end(world: &World) -> Checked {
             .as_ref()
             .map_or(0, |p| p.leader.state().applied());
         // The last few entries may still be in flight.
-        if applied + 8 < world.watch.log.last() {
-            let last = world.watch.log.last();
+        if applied + 8 < world.checker.log.last() {
+            let last = world.checker.log.last();
             return fails(format!(
                 "member {id} has applied {applied} of {last} entries"
             ));
@@ -91,7 +91,7 @@ pub(super) fn at_end(world: &World) -> Checked {
     }
     let corrupt = |host: &&super::super::hosts::Host| {
         let is_member = host.id.is_some_and(|id| state.members().contains_key(&id));
-        host.absence == Absence::Corrupt && is_member
+        host.absence == DownReason::Corrupt && is_member
     };
     if let Some(host) = world.hosts.iter().find(corrupt) {
         return fails(format!("{} is corrupt and was not replaced", host.name));
@@ -124,8 +124,8 @@ pub(super) fn at_end(world: &World) -> Checked {
         }
         let waits_us = world
             .now
-            .saturating_sub(client.since_us.max(world.plan.calm_us));
-        if let Some((request, _)) = client.asking.as_ref().filter(|_| waits_us > TIMEOUT_US) {
+            .saturating_sub(client.since_us.max(world.plan.recovery_start_us));
+        if let Some((request, _)) = client.in_flight.as_ref().filter(|_| waits_us > TIMEOUT_US) {
             return fails(format!(
                 "request {request:?} has been pending for {} s",
                 waits_us / SECOND

@@ -2,11 +2,11 @@
 //! committed, and a snapshot plus the entries after it yields the same state as replaying the full
 //! log.
 
-use super::super::trace::of_bytes;
-use super::{Checked, Violation};
-use evoring_coordinator::consensus::{Committed, Consensus};
-use evoring_coordinator::state::{Applied, State};
-use evoring_coordinator::storage::{SnapshotRecord, Stored};
+use super::super::trace::hash_bytes;
+use super::{CheckResult, Violation};
+use evoring_coordinator::consensus::{CommittedEntry, Consensus};
+use evoring_coordinator::state::{ApplyResult, State};
+use evoring_coordinator::storage::{SnapshotRecord, StoredLog};
 use evoring_protocol::Digest;
 use std::collections::BTreeMap;
 
@@ -34,12 +34,12 @@ pub(in super::super) struct AppliedLog {
     /// Applied entries, starting at [`FIRST_INDEX`].
     entries: Vec<AppliedEntry>,
     /// Hash of the encoded state at selected log indices.
-    whole: BTreeMap<u64, u64>,
+    encoding_hashes: BTreeMap<u64, u64>,
     reference: State,
     /// Commit index of each host's process.
     committed: BTreeMap<usize, u64>,
     /// Index, data and effects of newly applied entries that the other checkers have not seen yet.
-    pub news: Vec<(u64, Vec<u8>, Applied)>,
+    pub newly_applied: Vec<(u64, Vec<u8>, ApplyResult)>,
 }
 
 impl AppliedLog {
@@ -51,10 +51,10 @@ impl AppliedLog {
                 state: first.hash(),
                 committed_in: 1,
             }],
-            whole: BTreeMap::new(),
+            encoding_hashes: BTreeMap::new(),
             reference: first,
             committed: BTreeMap::new(),
-            news: Vec::new(),
+            newly_applied: Vec::new(),
         }
     }
 
@@ -72,7 +72,12 @@ impl AppliedLog {
         usize::try_from(index.checked_sub(FIRST_INDEX)?).ok()
     }
 
-    pub(super) fn started(&mut self, host: usize, stored: &Stored, state: &State) -> Checked {
+    pub(super) fn started(
+        &mut self,
+        host: usize,
+        stored: &StoredLog,
+        state: &State,
+    ) -> CheckResult {
         self.committed.remove(&host);
         match stored.snapshot {
             Some(_) => self.state(host, state),
@@ -80,7 +85,7 @@ impl AppliedLog {
         }
     }
 
-    pub(super) fn committed(&mut self, host: usize, index: u64) -> Checked {
+    pub(super) fn committed(&mut self, host: usize, index: u64) -> CheckResult {
         let known = self.committed.entry(host).or_default();
         if index < *known {
             let what = format!("commit index of host {host} went back from {known} to {index}");
@@ -96,9 +101,9 @@ impl AppliedLog {
         &mut self,
         host: usize,
         term: u64,
-        entry: &Committed,
+        entry: &CommittedEntry,
     ) -> Result<u64, Violation> {
-        let digest = of_bytes(&entry.data);
+        let digest = hash_bytes(&entry.data);
         let known = Self::position(entry.index).map(|position| self.entries.get(position));
         match known {
             Some(Some(known)) if (known.term, known.digest) == (entry.term, digest) => Ok(digest),
@@ -111,10 +116,11 @@ impl AppliedLog {
                     state: self.reference.hash(),
                     committed_in: term,
                 });
-                self.news.push((entry.index, entry.data.clone(), applied));
+                self.newly_applied
+                    .push((entry.index, entry.data.clone(), applied));
                 if entry.index.is_multiple_of(COMPARED_EVERY) {
-                    self.whole
-                        .insert(entry.index, of_bytes(&self.reference.encode()));
+                    self.encoding_hashes
+                        .insert(entry.index, hash_bytes(&self.reference.encode()));
                 }
                 Ok(digest)
             }
@@ -137,7 +143,7 @@ impl AppliedLog {
     }
 
     /// Checks a process's state against the reference state at the same index.
-    pub(super) fn state(&mut self, host: usize, state: &State) -> Checked {
+    pub(super) fn state(&mut self, host: usize, state: &State) -> CheckResult {
         let index = state.applied();
         let known = Self::position(index).and_then(|position| self.entries.get(position));
         if known.is_none_or(|known| known.state != state.hash()) {
@@ -150,12 +156,12 @@ impl AppliedLog {
         Ok(())
     }
 
-    pub(super) fn snapshot(&mut self, host: usize, index: u64, data: &[u8]) -> Checked {
+    pub(super) fn snapshot(&mut self, host: usize, index: u64, data: &[u8]) -> CheckResult {
         self.encoding(host, index, data)
     }
 
     /// Checks that a stored snapshot has the term of the log entry at its index.
-    pub(super) fn stored(&self, host: usize, snapshot: &SnapshotRecord) -> Checked {
+    pub(super) fn stored(&self, host: usize, snapshot: &SnapshotRecord) -> CheckResult {
         let position = Self::position(snapshot.index);
         let known = position.and_then(|position| self.entries.get(position));
         if known.is_none_or(|known| known.term == snapshot.term) {
@@ -170,9 +176,9 @@ impl AppliedLog {
 
     /// Checks that all hosts encode the state at `index` identically. The first encoding is the
     /// reference, since its state hash was already verified.
-    fn encoding(&mut self, host: usize, index: u64, data: &[u8]) -> Checked {
-        let digest = of_bytes(data);
-        if *self.whole.entry(index).or_insert(digest) == digest {
+    fn encoding(&mut self, host: usize, index: u64, data: &[u8]) -> CheckResult {
+        let digest = hash_bytes(data);
+        if *self.encoding_hashes.entry(index).or_insert(digest) == digest {
             return Ok(());
         }
         let what = format!("state encoding of host {host} diverged at index {index}");
@@ -181,7 +187,7 @@ impl AppliedLog {
 
     /// Checks leader completeness: a new leader has every entry committed in earlier terms. Entries
     /// committed in later terms are excluded, because a delayed leader may already be deposed.
-    pub(super) fn elected(&mut self, host: usize, consensus: &Consensus) -> Checked {
+    pub(super) fn elected(&mut self, host: usize, consensus: &Consensus) -> CheckResult {
         let is_earlier = |entry: &AppliedEntry| entry.committed_in < consensus.term();
         let last = self.entries.iter().rposition(is_earlier);
         let last = last.map_or(0, |position| FIRST_INDEX + position as u64);
@@ -197,7 +203,7 @@ impl AppliedLog {
     }
 
     /// Checks at the end of a run that a fully caught-up state equals the reference state.
-    pub(in super::super) fn equals(&self, host: usize, state: &State) -> Checked {
+    pub(in super::super) fn equals(&self, host: usize, state: &State) -> CheckResult {
         // Also compare fields directly: a field missing from the encoding would be missing on both
         // sides.
         let is_equal = state.encode() == self.reference.encode()

@@ -3,9 +3,9 @@
 //! joint.
 
 use super::super::counters::{Counters, Sometimes};
-use super::super::process::Birth;
+use super::super::process::ProcessConfig;
 use super::super::world::World;
-use super::{Checked, Violation};
+use super::{CheckResult, Violation};
 use raft::eraftpb::ConfState;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ const NAME: &str = "membership";
 /// Checker that tracks the Raft configurations seen by each process.
 #[derive(Debug, Default)]
 pub(in super::super) struct Membership {
-    seen: BTreeMap<usize, Seen>,
+    seen: BTreeMap<usize, MembershipView>,
     /// Voter sets of every configuration that any process has reached.
     known: BTreeSet<Vec<BTreeSet<u64>>>,
     /// Member IDs that hosts have claimed.
@@ -24,7 +24,7 @@ pub(in super::super) struct Membership {
 }
 
 #[derive(Debug, Default)]
-struct Seen {
+struct MembershipView {
     boot: u64,
     present: BTreeSet<u64>,
     learners: BTreeSet<u64>,
@@ -60,7 +60,7 @@ fn overlap(before: &[BTreeSet<u64>], after: &[BTreeSet<u64>]) -> bool {
 
 impl Membership {
     /// Checks that the ID claimed by a host with an empty disk has never been used.
-    pub(in super::super) fn taken(&mut self, id: u64) -> Checked {
+    pub(in super::super) fn taken(&mut self, id: u64) -> CheckResult {
         match self.taken.insert(id) {
             true => Ok(()),
             false => Err(Violation::new(NAME, format!("member ID {id} was reused"))),
@@ -78,7 +78,7 @@ impl Membership {
     /// [`Membership::changed`].
     pub(super) fn led(
         &mut self,
-        birth: &Birth,
+        birth: &ProcessConfig,
         term: u64,
         membership: &ConfState,
         counters: &mut Counters,
@@ -94,12 +94,12 @@ impl Membership {
         }
     }
 
-    pub(super) fn changed(&mut self, birth: &Birth, membership: &ConfState) -> Checked {
+    pub(super) fn changed(&mut self, birth: &ProcessConfig, membership: &ConfState) -> CheckResult {
         let seen = self.seen.entry(birth.host).or_default();
         if seen.boot != birth.boot {
-            *seen = Seen {
+            *seen = MembershipView {
                 boot: birth.boot,
-                ..Seen::default()
+                ..MembershipView::default()
             };
         }
         let present = nodes(membership);
@@ -131,8 +131,8 @@ impl Membership {
 }
 
 /// Checks at the end of a run that the active configuration is the requested one.
-pub(super) fn at_end(world: &World) -> Checked {
-    let members = world.watch.log.reference().members();
+pub(super) fn at_end(world: &World) -> CheckResult {
+    let members = world.checker.log.reference().members();
     let wanted: BTreeSet<u64> = members.keys().copied().collect();
     for host in &world.hosts {
         // A member removed before it ever participated is never notified.
@@ -146,7 +146,7 @@ pub(super) fn at_end(world: &World) -> Checked {
         if is_joint || voters != wanted || !membership.learners.is_empty() {
             let what = format!(
                 "member {} ended with configuration {membership:?}, expected voters {wanted:?}",
-                process.birth.id
+                process.config.id
             );
             return Err(Violation::new(NAME, what));
         }

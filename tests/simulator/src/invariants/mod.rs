@@ -22,13 +22,13 @@ pub(super) mod trust;
 pub(super) use log::FIRST_INDEX;
 
 use super::counters::{Counters, Sometimes};
-use super::process::Birth;
+use super::process::ProcessConfig;
 use super::trace::Trace;
 use super::world::World;
-use evoring_coordinator::consensus::{Consensus, Refusal, Rejection};
+use evoring_coordinator::consensus::{Consensus, ProposeError, Rejection};
 use evoring_coordinator::leader;
 use evoring_coordinator::state::{Batch, State, TEST_NEXT_RECORDS};
-use evoring_coordinator::storage::{LogWrite, Stored};
+use evoring_coordinator::storage::{LogWrite, StoredLog};
 use evoring_protocol::worker::WorkerCommand;
 use raft::eraftpb::{ConfState, Message};
 
@@ -49,10 +49,10 @@ impl Violation {
 }
 
 /// Result of an invariant check.
-pub(super) type Checked = Result<(), Violation>;
+pub(super) type CheckResult = Result<(), Violation>;
 
 /// All invariant checkers, plus the trace hash and coverage counters.
-pub(super) struct Watch {
+pub(super) struct InvariantChecker {
     pub trace: Trace,
     pub counters: Counters,
     pub terms: terms::Terms,
@@ -71,7 +71,7 @@ pub(super) struct Watch {
     time: time::Time,
 }
 
-impl Watch {
+impl InvariantChecker {
     pub(super) fn new(first: State, has_rogue: bool) -> Self {
         Self {
             trace: Trace::default(),
@@ -92,13 +92,22 @@ impl Watch {
         }
     }
 
-    pub(super) fn started(&mut self, birth: &Birth, stored: &Stored, state: &State) -> Checked {
+    pub(super) fn started(
+        &mut self,
+        birth: &ProcessConfig,
+        stored: &StoredLog,
+        state: &State,
+    ) -> CheckResult {
         self.stores.opened(birth.host, stored)?;
         self.log.started(birth.host, stored, state)
     }
 
-    pub(super) fn after_consensus(&mut self, birth: &Birth, consensus: &Consensus) -> Checked {
-        self.terms.stands(birth.id, consensus)?;
+    pub(super) fn after_consensus(
+        &mut self,
+        birth: &ProcessConfig,
+        consensus: &Consensus,
+    ) -> CheckResult {
+        self.terms.check_role(birth.id, consensus)?;
         self.log.committed(birth.host, consensus.committed())
     }
 
@@ -106,7 +115,7 @@ impl Watch {
     /// state.
     pub(super) fn before_leader(
         &mut self,
-        birth: &Birth,
+        birth: &ProcessConfig,
         term: u64,
         event: &leader::Event,
     ) -> Result<bool, Violation> {
@@ -114,7 +123,7 @@ impl Watch {
             leader::Event::Committed(entries) => {
                 for entry in entries {
                     let digest = self.log.applies(birth.host, term, entry)?;
-                    self.trace.note([birth.id, entry.index, digest]);
+                    self.trace.record([birth.id, entry.index, digest]);
                 }
             }
             leader::Event::Installed { .. } => self.counters.hit(Sometimes::SnapshotInstalled),
@@ -124,8 +133,8 @@ impl Watch {
             }
             leader::Event::Refused { reason, .. } => {
                 self.counters.hit(match reason {
-                    Refusal::NotLeader => Sometimes::ProposalRefused,
-                    Refusal::NotNow => Sometimes::ProposalPutOff,
+                    ProposeError::NotLeader => Sometimes::ProposalRefused,
+                    ProposeError::Busy => Sometimes::ProposalPutOff,
                 });
                 return Ok(false);
             }
@@ -142,33 +151,33 @@ impl Watch {
         Ok(true)
     }
 
-    pub(super) fn after_apply(&mut self, birth: &Birth, state: &State) -> Checked {
+    pub(super) fn after_apply(&mut self, birth: &ProcessConfig, state: &State) -> CheckResult {
         self.log.state(birth.host, state)
     }
 
-    pub(super) fn elected(&mut self, birth: &Birth, consensus: &Consensus) -> Checked {
+    pub(super) fn elected(&mut self, birth: &ProcessConfig, consensus: &Consensus) -> CheckResult {
         self.counters.hit(Sometimes::Elected);
         self.membership
             .elected(consensus.term(), consensus.membership());
         self.log.elected(birth.host, consensus)
     }
 
-    pub(super) fn sends(&mut self, birth: &Birth, message: &Message) -> Checked {
+    pub(super) fn sends(&mut self, birth: &ProcessConfig, message: &Message) -> CheckResult {
         self.terms.sends(birth.id, message)?;
         self.stores.sends(birth.host, message)
     }
 
-    pub(super) fn rejected(&mut self, birth: &Birth, rejection: &Rejection) -> Checked {
+    pub(super) fn rejected(&mut self, birth: &ProcessConfig, rejection: &Rejection) -> CheckResult {
         let what = format!("member {} rejected a Raft message: {rejection}", birth.id);
         Err(Violation::new("rejected", what))
     }
 
     pub(super) fn membership(
         &mut self,
-        birth: &Birth,
+        birth: &ProcessConfig,
         consensus: &Consensus,
         membership: &ConfState,
-    ) -> Checked {
+    ) -> CheckResult {
         if consensus.is_leader() {
             let term = consensus.term();
             self.membership
@@ -182,11 +191,11 @@ impl Watch {
         self.stores.ended(host, written);
     }
 
-    pub(super) fn durable(&mut self, birth: &Birth, write: &LogWrite) -> Checked {
-        if write.snapshot.is_some() && !write.installs {
+    pub(super) fn durable(&mut self, birth: &ProcessConfig, write: &LogWrite) -> CheckResult {
+        if write.snapshot.is_some() && !write.replaces_log {
             self.counters.hit(Sometimes::SnapshotTaken);
         }
-        if self.stores.is_replaced_by(birth.host, write) {
+        if self.stores.overwrites_entries(birth.host, write) {
             self.counters.hit(Sometimes::TailOverwritten);
         }
         if let Some(snapshot) = &write.snapshot {
@@ -195,26 +204,31 @@ impl Watch {
         self.stores.durable(birth.host, write)
     }
 
-    pub(super) fn snapshot(&mut self, birth: &Birth, index: u64, data: &[u8]) -> Checked {
+    pub(super) fn snapshot(
+        &mut self,
+        birth: &ProcessConfig,
+        index: u64,
+        data: &[u8],
+    ) -> CheckResult {
         self.log.snapshot(birth.host, index, data)
     }
 
     pub(super) fn commands(
         &mut self,
-        _: &Birth,
+        _: &ProcessConfig,
         command: &WorkerCommand,
         state: &State,
-    ) -> Checked {
+    ) -> CheckResult {
         self.items.commands(command, state)
     }
 
     /// Runs the checkers on entries that were just applied for the first time.
-    pub(super) fn news(&mut self) -> Checked {
-        if self.log.news.is_empty() {
+    pub(super) fn check_new_entries(&mut self) -> CheckResult {
+        if self.log.newly_applied.is_empty() {
             return Ok(());
         }
         let counters = &mut self.counters;
-        for (index, data, applied) in std::mem::take(&mut self.log.news) {
+        for (index, data, applied) in std::mem::take(&mut self.log.newly_applied) {
             if data.is_empty() {
                 continue;
             }
@@ -246,14 +260,14 @@ impl Watch {
 }
 
 /// Runs the end-of-run checks.
-pub(super) fn at_end(world: &World) -> Checked {
+pub(super) fn at_end(world: &World) -> CheckResult {
     for (index, host) in world.hosts.iter().enumerate() {
         if let Some(process) = &host.process {
-            world.watch.log.equals(index, process.leader.state())?;
+            world.checker.log.equals(index, process.leader.state())?;
         }
     }
-    bounds::now(world)?;
-    world.watch.history.explained()?;
+    bounds::check(world)?;
+    world.checker.history.check_linearizable()?;
     liveness::at_end(world)?;
     membership::at_end(world)
 }

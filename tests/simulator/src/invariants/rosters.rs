@@ -3,8 +3,8 @@
 
 use super::super::counters::{Counters, Sometimes};
 use super::super::world::MS;
-use super::{Checked, Violation};
-use evoring_coordinator::state::{Applied, Command, Effect, State};
+use super::{CheckResult, Violation};
+use evoring_coordinator::state::{ApplyResult, Command, Effect, State};
 use evoring_protocol::event::{EventKind, RosterEnd};
 use evoring_protocol::{DemandId, JobId, Rank, RosterNumber, WorkerId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,11 +16,11 @@ pub(in super::super) type Gang = (JobId, DemandId);
 
 /// Deadline for a worker to stop old ranks after receiving a newer roster. A stop escalates to a
 /// kill after two seconds.
-const STOPS_US: u64 = 2_500 * MS;
+const STOP_DEADLINE_US: u64 = 2_500 * MS;
 
 /// A training step taken by a rank.
 #[derive(Debug)]
-pub(in super::super) struct RankSteps<'a> {
+pub(in super::super) struct RankStep<'a> {
     pub worker: &'a WorkerId,
     pub gang: Gang,
     pub roster: RosterNumber,
@@ -47,9 +47,9 @@ impl Rosters {
     pub(super) fn applied(
         &mut self,
         commands: &[Command],
-        applied: &Applied,
+        applied: &ApplyResult,
         counters: &mut Counters,
-    ) -> Checked {
+    ) -> CheckResult {
         let before = self.newest.clone();
         let broken = self.broken.clone();
         for effect in &applied.effects {
@@ -93,7 +93,7 @@ impl Rosters {
         commands: &[Command],
         before: &BTreeMap<Gang, RosterNumber>,
         counters: &mut Counters,
-    ) -> Checked {
+    ) -> CheckResult {
         match event {
             EventKind::RosterCommitted {
                 job,
@@ -161,10 +161,10 @@ impl Rosters {
     /// that have not received it may continue; their reports are ignored.
     pub(in super::super) fn steps(
         &mut self,
-        step: &RankSteps<'_>,
+        step: &RankStep<'_>,
         counters: &mut Counters,
-    ) -> Checked {
-        let RankSteps {
+    ) -> CheckResult {
+        let RankStep {
             worker,
             gang,
             roster,
@@ -177,7 +177,7 @@ impl Rosters {
         }
         *newest = (*newest).max(*roster);
         let is_late =
-            |(newer, since): &(RosterNumber, u64)| newer > roster && now - since > STOPS_US;
+            |(newer, since): &(RosterNumber, u64)| newer > roster && now - since > STOP_DEADLINE_US;
         let Some((newer, since)) = told.filter(is_late) else {
             return Ok(());
         };
@@ -189,7 +189,7 @@ impl Rosters {
     }
 
     /// Checks that every rank result in the state was reported by the gang's current roster.
-    pub(super) fn results(&self, state: &State) -> Checked {
+    pub(super) fn results(&self, state: &State) -> CheckResult {
         for (job, _, work) in state.active_jobs() {
             for (&demand, body) in &work.demands {
                 let Some(gang) = body.gang() else { continue };

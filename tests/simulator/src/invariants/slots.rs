@@ -1,16 +1,16 @@
 //! Invariant 6: an executor runs at most one task at a time.
 
-use super::super::executors::Order;
-use super::{Checked, Violation};
+use super::super::executors::ExecutorTask;
+use super::{CheckResult, Violation};
 use evoring_protocol::{SlotIndex, WorkerId};
 
 /// Checks that an executor is idle when it receives a task.
-pub(in super::super) fn given(
+pub(in super::super) fn check_idle(
     worker: &WorkerId,
     slot: SlotIndex,
-    running: Option<&Order>,
-    order: &Order,
-) -> Checked {
+    running: Option<&ExecutorTask>,
+    order: &ExecutorTask,
+) -> CheckResult {
     let Some(running) = running else {
         return Ok(());
     };

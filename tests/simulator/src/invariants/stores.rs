@@ -2,8 +2,8 @@
 //! corruption. State that a message depends on is durable before it is sent (`RAFT-1`), and the
 //! stored commit index covers the stored snapshot (`RAFT-2`).
 
-use super::{Checked, Violation};
-use evoring_coordinator::storage::{LogWrite, Stored};
+use super::{CheckResult, Violation};
+use evoring_coordinator::storage::{LogWrite, StoredLog};
 use raft::eraftpb::{Message, MessageType};
 use std::collections::BTreeMap;
 
@@ -17,39 +17,39 @@ pub(in super::super) struct Stores {
 
 #[derive(Debug, Default)]
 struct Mirror {
-    confirmed: Stored,
+    confirmed: StoredLog,
     /// Write that was in flight when the process exited.
     maybe: Option<LogWrite>,
 }
 
 impl Stores {
     /// Sets the initial contents of a host's disk.
-    pub(in super::super) fn begins(&mut self, host: usize, write: &LogWrite) -> Checked {
+    pub(in super::super) fn initialize(&mut self, host: usize, write: &LogWrite) -> CheckResult {
         let mirror = self.mirrors.entry(host).or_default();
         *mirror = Mirror::default();
-        taken(&mut mirror.confirmed, write)
+        apply_write(&mut mirror.confirmed, write)
     }
 
     /// Records that a host's disk was replaced with an empty one.
-    pub(in super::super) fn is_empty(&mut self, host: usize) {
+    pub(in super::super) fn wiped(&mut self, host: usize) {
         self.mirrors.insert(host, Mirror::default());
     }
 
     /// Returns whether `write` overwrites existing log entries on the host's disk.
-    pub(super) fn is_replaced_by(&self, host: usize, write: &LogWrite) -> bool {
+    pub(super) fn overwrites_entries(&self, host: usize, write: &LogWrite) -> bool {
         let last = self
             .mirrors
             .get(&host)
             .map(|mirror| mirror.confirmed.last_index());
         let first = write.entries.first().map(|entry| entry.index);
-        !write.installs && first.is_some_and(|first| last.is_some_and(|last| first <= last))
+        !write.replaces_log && first.is_some_and(|first| last.is_some_and(|last| first <= last))
     }
 
-    pub(super) fn durable(&mut self, host: usize, write: &LogWrite) -> Checked {
+    pub(super) fn durable(&mut self, host: usize, write: &LogWrite) -> CheckResult {
         let Some(Mirror { confirmed, .. }) = self.mirrors.get_mut(&host) else {
             return Ok(());
         };
-        taken(confirmed, write)?;
+        apply_write(confirmed, write)?;
         let commit = confirmed
             .hard_state
             .as_ref()
@@ -64,7 +64,7 @@ impl Stores {
     }
 
     /// Checks that a vote or append acknowledgment is durable before it is sent.
-    pub(super) fn sends(&self, host: usize, message: &Message) -> Checked {
+    pub(super) fn sends(&self, host: usize, message: &Message) -> CheckResult {
         let Some(Mirror { confirmed, .. }) = self.mirrors.get(&host) else {
             return Ok(());
         };
@@ -101,14 +101,14 @@ impl Stores {
         }
     }
 
-    pub(super) fn opened(&mut self, host: usize, stored: &Stored) -> Checked {
+    pub(super) fn opened(&mut self, host: usize, stored: &StoredLog) -> CheckResult {
         let Some(mirror) = self.mirrors.get_mut(&host) else {
             return Ok(());
         };
         if let Some(write) = mirror.maybe.take()
             && mirror.confirmed != *stored
         {
-            taken(&mut mirror.confirmed, &write)?;
+            apply_write(&mut mirror.confirmed, &write)?;
         }
         if mirror.confirmed == *stored {
             return Ok(());
@@ -127,7 +127,7 @@ impl Stores {
     }
 }
 
-fn taken(stored: &mut Stored, write: &LogWrite) -> Checked {
-    let outcome = stored.take(write);
+fn apply_write(stored: &mut StoredLog, write: &LogWrite) -> CheckResult {
+    let outcome = stored.apply(write);
     outcome.map_err(|error| Violation::new(NAME, error.to_string()))
 }

@@ -1,7 +1,7 @@
 //! Invariant 1: each term has at most one leader, and a member votes at most once per term, even
 //! across restarts.
 
-use super::{Checked, Violation};
+use super::{CheckResult, Violation};
 use evoring_coordinator::consensus::Consensus;
 use raft::eraftpb::{Message, MessageType};
 use std::collections::BTreeMap;
@@ -16,14 +16,14 @@ pub(in super::super) struct Terms {
 }
 
 impl Terms {
-    pub(super) fn stands(&mut self, id: u64, consensus: &Consensus) -> Checked {
+    pub(super) fn check_role(&mut self, id: u64, consensus: &Consensus) -> CheckResult {
         match consensus.is_leader() {
             true => self.leads(id, consensus.term()),
             false => Ok(()),
         }
     }
 
-    fn leads(&mut self, id: u64, term: u64) -> Checked {
+    fn leads(&mut self, id: u64, term: u64) -> CheckResult {
         let leader = *self.leaders.entry(term).or_insert(id);
         if leader != id {
             let what = format!("members {leader} and {id} are both leader in term {term}");
@@ -33,7 +33,7 @@ impl Terms {
     }
 
     /// Checks a vote at the moment it is sent.
-    pub(super) fn sends(&mut self, id: u64, message: &Message) -> Checked {
+    pub(super) fn sends(&mut self, id: u64, message: &Message) -> CheckResult {
         let vote = match message.msg_type() {
             MessageType::MsgRequestVoteResponse if !message.reject => message.to,
             MessageType::MsgRequestVote => id,

@@ -1,6 +1,6 @@
 //! Invariant: replicated time is monotonic.
 
-use super::{Checked, Violation};
+use super::{CheckResult, Violation};
 use evoring_coordinator::state::State;
 
 /// Latest replicated time observed, in milliseconds.
@@ -12,7 +12,7 @@ impl Time {
     }
 
     /// Checks that newly applied entries did not move replicated time backward.
-    pub(super) fn passed(&mut self, state: &State) -> Checked {
+    pub(super) fn passed(&mut self, state: &State) -> CheckResult {
         let before = std::mem::replace(&mut self.0, state.time_ms());
         if self.0 < before {
             let what = format!("replicated time went back to {} from {before}", self.0);

@@ -1,7 +1,7 @@
 //! Invariant 15: only workers that return wrong results are distrusted, and distrusted workers
 //! receive no more items.
 
-use super::{Checked, Violation};
+use super::{CheckResult, Violation};
 use evoring_coordinator::leader::Action;
 use evoring_coordinator::state::State;
 use evoring_protocol::WorkerId;
@@ -17,7 +17,7 @@ pub(in super::super) struct Trust {
 
 impl Trust {
     /// Checks that the committed state distrusts no honest worker.
-    pub(super) fn changed(&self, state: &State) -> Checked {
+    pub(super) fn changed(&self, state: &State) -> CheckResult {
         let mut distrusted = state.distrusted().iter();
         match distrusted.find(|worker| Some(*worker) != self.liar.as_ref()) {
             Some(worker) => {
@@ -36,7 +36,7 @@ impl Trust {
 ///
 /// Within one batch, an entry may cause a grant and a later entry may distrust its worker. That is
 /// allowed if the same actions also stop the lease.
-pub(in super::super) fn acts(actions: &[Action], state: &State) -> Checked {
+pub(in super::super) fn check_actions(actions: &[Action], state: &State) -> CheckResult {
     let commands = actions.iter().filter_map(|action| match action {
         Action::Send { command, .. } => Some(command),
         _ => None,

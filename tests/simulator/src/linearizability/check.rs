@@ -1,6 +1,6 @@
 //! Entry point and verdict of the linearizability checker.
 
-use super::search::{Found, Search, Task};
+use super::search::{Search, SearchOutcome, Task};
 use super::{History, Model};
 use std::fmt::{self, Debug, Display};
 
@@ -99,9 +99,9 @@ where
     for (key, operations) in history.by_key() {
         let mut search = Search::new(model, &operations);
         match search.run(most_steps) {
-            Found::Order => {}
-            Found::Nothing => return not_linearizable(key.clone(), model, &search),
-            Found::TooLong => undecided = undecided.or_else(|| Some(key.clone())),
+            SearchOutcome::Linearizable => {}
+            SearchOutcome::NotLinearizable => return not_linearizable(key.clone(), model, &search),
+            SearchOutcome::StepLimitReached => undecided = undecided.or_else(|| Some(key.clone())),
         }
     }
     match undecided {

@@ -27,7 +27,7 @@ impl Entries {
         let mut order: Vec<(u64, bool, Entry)> = Vec::new();
         for (operation, &(call, answer)) in answered.iter().enumerate() {
             order.push((call, false, call_of(operation)));
-            order.push((answer, true, answer_of(operation)));
+            order.push((answer, true, response_of(operation)));
         }
         for (index, &call) in unanswered.iter().enumerate() {
             order.push((call, false, call_of(answered.len() + index)));
@@ -78,19 +78,19 @@ impl Entries {
     pub(super) fn urgent(&self) -> Option<usize> {
         let first = self.first_answered();
         let mut entries = self.walk(first);
-        entries.find(|&entry| is_answer(entry)).map(operation_of)
+        entries.find(|&entry| is_response(entry)).map(operation_of)
     }
 
     /// Returns the completed operations called before the earliest remaining response.
     pub(super) fn pending_answered(&self) -> impl Iterator<Item = usize> {
         let entries = self.walk(self.first_answered());
-        let calls = entries.take_while(|&entry| !is_answer(entry));
+        let calls = entries.take_while(|&entry| !is_response(entry));
         calls.map(operation_of)
     }
 
     /// Returns the indeterminate operations called before the response of `urgent`.
     pub(super) fn pending_unanswered(&self, urgent: usize) -> impl Iterator<Item = usize> {
-        let answer = self.position[answer_of(urgent)];
+        let answer = self.position[response_of(urgent)];
         let entries = self.walk(self.next[self.unanswered_head()]);
         let calls = entries.take_while(move |&entry| self.position[entry] < answer);
         calls.map(operation_of)
@@ -124,14 +124,14 @@ impl Entries {
     pub(super) fn lift(&mut self, operation: usize) {
         self.remove(call_of(operation));
         if self.is_answered(operation) {
-            self.remove(answer_of(operation));
+            self.remove(response_of(operation));
         }
     }
 
     /// Restores the most recently lifted operation.
     pub(super) fn unlift(&mut self, operation: usize) {
         if self.is_answered(operation) {
-            self.restore(answer_of(operation));
+            self.restore(response_of(operation));
         }
         self.restore(call_of(operation));
     }
@@ -155,7 +155,7 @@ pub(super) fn operation_of(entry: Entry) -> usize {
 }
 
 /// Returns whether an entry is a response. The entry must not be a list head.
-pub(super) fn is_answer(entry: Entry) -> bool {
+pub(super) fn is_response(entry: Entry) -> bool {
     entry % 2 == 1
 }
 
@@ -163,6 +163,6 @@ fn call_of(operation: usize) -> Entry {
     2 * operation
 }
 
-fn answer_of(operation: usize) -> Entry {
+fn response_of(operation: usize) -> Entry {
     2 * operation + 1
 }

@@ -29,7 +29,7 @@ pub(super) struct Operation<K, I, O> {
 /// Outcome of a recorded operation.
 #[derive(Debug, Clone)]
 pub(super) enum Outcome<O> {
-    Answered { output: O, at: u64 },
+    Completed { output: O, at: u64 },
     Unknown,
     NotExecuted,
 }
@@ -84,7 +84,7 @@ impl<K, I, O> History<K, I, O> {
             "operation {} returned at {time}, before its call at {called}",
             handle.0
         );
-        operation.outcome = Outcome::Answered { output, at: time };
+        operation.outcome = Outcome::Completed { output, at: time };
     }
 
     /// Marks the operation as indeterminate, for example after a timeout or client crash. It may

@@ -2,20 +2,20 @@
 
 use super::Model;
 use super::cache::{BitSet, Cache};
-use super::entries::{Entries, is_answer, operation_of};
+use super::entries::{Entries, is_response, operation_of};
 use super::history::{Operation, Outcome};
 use std::cmp::Reverse;
 use std::collections::HashMap;
 
 /// Outcome of a search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Found {
+pub(super) enum SearchOutcome {
     /// The model accepts some order of the operations.
-    Order,
+    Linearizable,
     /// No linearization exists.
-    Nothing,
+    NotLinearizable,
     /// The step limit was reached before a decision.
-    TooLong,
+    StepLimitReached,
 }
 
 /// State of the backtracking search.
@@ -30,7 +30,7 @@ pub(super) struct Search<'a, M: Model> {
     cache: Cache<M::State>,
     /// Model state after `path`.
     state: M::State,
-    path: Vec<Placed<M::State>>,
+    path: Vec<PathEntry<M::State>>,
     /// Set of completed operations in `path`. The next two fields are its size and highest index.
     placed: BitSet,
     placed_count: usize,
@@ -43,7 +43,7 @@ pub(super) struct Search<'a, M: Model> {
     choice: Choice,
     /// Number of attempts to linearize an operation so far.
     steps: u64,
-    longest: Longest,
+    longest: LongestPrefix,
 }
 
 /// An operation prepared for the search.
@@ -59,7 +59,7 @@ pub(super) struct Task<'a, M: Model> {
 }
 
 /// A linearized operation with the data needed to backtrack over it.
-struct Placed<S> {
+struct PathEntry<S> {
     operation: usize,
     state: S,
     highest: usize,
@@ -132,34 +132,34 @@ impl<'a, M: Model> Search<'a, M> {
             highest: 0,
             used: BitSet::new(open.len()),
             steps: 0,
-            longest: Longest::default(),
+            longest: LongestPrefix::default(),
             tasks,
         }
     }
 
     /// Searches for a linearization in at most `most_steps` attempts to linearize an operation.
-    pub(super) fn run(&mut self, most_steps: u64) -> Found {
-        self.settle();
+    pub(super) fn run(&mut self, most_steps: u64) -> SearchOutcome {
+        self.linearize_observations();
         self.is_new();
         while self.placed_count < self.answered {
             let Some(operation) = self.next_choice() else {
-                if !self.take_back() {
-                    return Found::Nothing;
+                if !self.backtrack() {
+                    return SearchOutcome::NotLinearizable;
                 }
                 continue;
             };
             if self.steps >= most_steps {
-                return Found::TooLong;
+                return SearchOutcome::StepLimitReached;
             }
             if let Some(state) = self.state_after(operation) {
                 self.place(operation, state, Some(self.choice));
-                self.settle();
+                self.linearize_observations();
                 if !self.is_new() {
-                    self.take_back();
+                    self.backtrack();
                 }
             }
         }
-        Found::Order
+        SearchOutcome::Linearizable
     }
 
     /// Returns the next candidate for the current position, or `None` if all have been tried.
@@ -223,7 +223,7 @@ impl<'a, M: Model> Search<'a, M> {
     }
 
     fn place(&mut self, operation: usize, state: M::State, choice: Option<Choice>) {
-        self.path.push(Placed {
+        self.path.push(PathEntry {
             operation,
             state: std::mem::replace(&mut self.state, state),
             highest: self.highest,
@@ -242,9 +242,9 @@ impl<'a, M: Model> Search<'a, M> {
 
     /// Linearizes every eligible read-only operation that the model accepts. The state does not
     /// change, so one pass suffices.
-    fn settle(&mut self) {
+    fn linearize_observations(&mut self) {
         let mut entry = self.entries.first_answered();
-        while !self.entries.is_end(entry) && !is_answer(entry) {
+        while !self.entries.is_end(entry) && !is_response(entry) {
             let operation = operation_of(entry);
             let before = self.entries.before(entry);
             let task = &self.tasks[operation];
@@ -271,9 +271,9 @@ impl<'a, M: Model> Search<'a, M> {
 
     /// Backtracks to the latest position that may have alternatives. Returns `false` if there is
     /// none.
-    fn take_back(&mut self) -> bool {
+    fn backtrack(&mut self) -> bool {
         self.longest
-            .see(&self.path, self.placed_count, self.answered);
+            .record(&self.path, self.placed_count, self.answered);
         while let Some(last) = self.path.pop() {
             self.entries.unlift(last.operation);
             if last.operation < self.answered {
@@ -321,7 +321,7 @@ impl<'a, M: Model> Search<'a, M> {
 
 /// The partial linearization with the most completed operations so far.
 #[derive(Default)]
-struct Longest {
+struct LongestPrefix {
     order: Vec<usize>,
     /// Number of completed operations in `order`, or `None` if no path has been recorded.
     answered: Option<usize>,
@@ -329,10 +329,10 @@ struct Longest {
     shared: usize,
 }
 
-impl Longest {
+impl LongestPrefix {
     /// Records `path` if it is the longest so far. It contains `placed` of the `answered` completed
     /// operations.
-    fn see<S>(&mut self, path: &[Placed<S>], placed: usize, answered: usize) {
+    fn record<S>(&mut self, path: &[PathEntry<S>], placed: usize, answered: usize) {
         if self.answered.is_some_and(|most| placed <= most) {
             return;
         }
@@ -359,7 +359,7 @@ fn tasks<'a, K, M: Model>(
     let mut tasks: Vec<Task<'a, M>> = Vec::with_capacity(operations.len());
     tasks.extend(operations.iter().map(|operation| {
         let answer = match &operation.outcome {
-            Outcome::Answered { output, at } => Some((output, *at)),
+            Outcome::Completed { output, at } => Some((output, *at)),
             Outcome::Unknown | Outcome::NotExecuted => None,
         };
         let looks = |(output, _)| model.is_observation(&operation.input, output);

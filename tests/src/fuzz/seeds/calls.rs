@@ -6,7 +6,7 @@ use evoring_jobs::calls::{
     self, Classifier, EvaluateCall, EvaluateItem, EvaluateResult, Recipe, Score, TrainCall,
     TrainResult,
 };
-use evoring_jobs::data::{DataFacts, DataSource, DataSpec, LeftOut, Part};
+use evoring_jobs::data::{DataSource, DataSpec, DatasetMetadata, InferredSettings, Part};
 use evoring_jobs::evolution::Chromosome;
 use evoring_jobs::kinds::prune::calls::{PruneEvaluateCall, RankCall, RankItem};
 use evoring_jobs::network::NetworkSpec;
@@ -40,7 +40,7 @@ fn train(network: &NetworkSpec, chromosome: &Chromosome) -> TrainCall {
         network: Classifier::Layers(network.clone()),
         chromosome: Some(chromosome.clone()),
         data: data(network),
-        left_out: Some(LeftOut::default()),
+        left_out: Some(InferredSettings::default()),
         recipe,
         seed: 7,
         shards: 4,
@@ -58,7 +58,7 @@ pub fn calls() -> Vec<Seed> {
         steps: 42,
         final_loss: 0.25,
         data: Digest([2; 32]),
-        found: Some(DataFacts {
+        found: Some(DatasetMetadata {
             classes: 10,
             channels: 1,
             images: 60_000,

@@ -6,7 +6,7 @@ use super::parts::{bodies, class, leader, progress, worker};
 use super::peers::health;
 use evoring_coordinator::state::NEWEST_RECORDS;
 use evoring_protocol::client::{
-    ClientReply, ClientRequest, ClusterView, CoordinatorView, EventsPlace, JobStatus, JobView,
+    ClientReply, ClientRequest, ClusterView, CoordinatorView, EventCursor, JobStatus, JobView,
     LogLine, MemberRole, MemberView, OwnerView, WorkerView,
 };
 use evoring_protocol::codec;
@@ -38,7 +38,7 @@ pub fn client_requests() -> Vec<Seed> {
             ClientRequest::Events {
                 from: 1 << 40,
                 follow: false,
-                of: Some(EventsPlace {
+                cursor: Some(EventCursor {
                     coordinator: "c1".to_owned(),
                     after: 300,
                 }),
@@ -69,26 +69,26 @@ pub fn client_requests() -> Vec<Seed> {
         ),
         (
             "tell",
-            ClientRequest::Tell {
+            ClientRequest::SendToJob {
                 job: JobId(300),
                 message: vec![1, 0, 0, 1, 2, 0x5b, 0x5d, 0, 0],
             },
         ),
         (
             "listen",
-            ClientRequest::Listen {
+            ClientRequest::Subscribe {
                 job: JobId(300),
                 after: 4,
             },
         ),
         (
             "store",
-            ClientRequest::Store {
+            ClientRequest::Upload {
                 digest: Digest::of(b"blob"),
                 bytes: 4,
             },
         ),
-        ("piece", ClientRequest::Piece(b"blob".to_vec())),
+        ("piece", ClientRequest::UploadChunk(b"blob".to_vec())),
         ("cluster", ClientRequest::Cluster),
         (
             "add",
@@ -101,7 +101,7 @@ pub fn client_requests() -> Vec<Seed> {
         ("transfer", ClientRequest::TransferLeadership),
         (
             "token",
-            ClientRequest::MakeToken {
+            ClientRequest::CreateToken {
                 secret: Digest([0xdd; 32]),
                 role: Role::Worker,
                 uses: Some(3),
@@ -262,12 +262,12 @@ pub fn client_replies() -> Vec<Seed> {
         ("added", ClientReply::MemberAdded { id: 3 }),
         (
             "answers",
-            ClientReply::Answers {
+            ClientReply::JobResponses {
                 first: 3,
-                answers: vec![b"one".to_vec(), Vec::new()],
+                responses: vec![b"one".to_vec(), Vec::new()],
             },
         ),
-        ("wanted", ClientReply::Wanted),
+        ("wanted", ClientReply::ContinueUpload),
         ("owners", ClientReply::Owners(vec![owner])),
     ])
 }

@@ -4,7 +4,7 @@ use super::Seed;
 use super::parts::{checkpoint, class, work_error, worker};
 use crate::fuzz::driver::JOB;
 use evoring_coordinator::state::{
-    Admission, Batch, Command, ItemReport, NEWEST_RECORDS, OwnerCommand, State, Submission,
+    Batch, Command, ItemReport, NEWEST_RECORDS, OwnerCommand, State, Submission, WorkerRegistration,
 };
 use evoring_jobs::driver::UncheckedResult;
 use evoring_jobs::job_file;
@@ -28,7 +28,7 @@ fn submission(key: u8, owner: Option<String>) -> Box<Submission> {
 }
 
 fn job_begins() -> Vec<Command> {
-    let admission = Admission {
+    let admission = WorkerRegistration {
         host: "host".to_owned(),
         slots: 2,
         numerics: class(),
@@ -71,7 +71,7 @@ fn work_is_done() -> Vec<Command> {
             number,
             checkpoint: checkpoint(),
         },
-        Command::Record {
+        Command::RecordItems {
             job,
             demand,
             outcomes: vec![report(0, Ok(vec![1])), report(1, Err(work_error()))],
@@ -163,7 +163,7 @@ pub fn batches() -> Vec<Seed> {
 
 pub fn states() -> Vec<Seed> {
     let group = GroupId([0xbb; 16]);
-    let mut state = State::of_new_group(group, "c1".to_owned(), "127.0.0.1:7000".to_owned());
+    let mut state = State::bootstrap(group, "c1".to_owned(), "127.0.0.1:7000".to_owned());
     let empty = state.encode();
     let mut commands = commands();
     commands.pop();

@@ -89,7 +89,7 @@ ranks = "0..9"
 }
 
 /// Returns seeds for the `driver` target. The job succeeds for all but the last.
-pub fn answers() -> Vec<Seed> {
+pub fn driver_responses() -> Vec<Seed> {
     let rising: Vec<u8> = (0..200).collect();
     let mut wrong = rising.clone();
     wrong[40] = 245;
@@ -314,7 +314,7 @@ pub fn idx() -> Vec<Seed> {
     ]
 }
 
-pub fn pictures() -> Vec<Seed> {
+pub fn images() -> Vec<Seed> {
     let [_, height, width] = SHAPE;
     let encoded = |width: u32, format| {
         let pixel = |x, y| image::Rgb([x as u8 * 40, y as u8 * 90, 7]);

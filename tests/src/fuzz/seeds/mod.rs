@@ -22,7 +22,7 @@ pub const PREFIX: &str = "seed-";
 pub type Seed = (&'static str, Vec<u8>);
 
 /// Generates the seeds of a target.
-pub fn of(target: &str) -> Vec<Seed> {
+pub fn for_target(target: &str) -> Vec<Seed> {
     match target {
         "worker_report" => workers::worker_reports(),
         "worker_command" => workers::worker_commands(),
@@ -42,7 +42,7 @@ pub fn of(target: &str) -> Vec<Seed> {
         "event" => events::events(),
         "call" => calls::calls(),
         "job_file" => files::job_files(),
-        "driver" => files::answers(),
+        "driver" => files::driver_responses(),
         "text" => files::texts(),
         "cluster_file" => files::cluster_files(),
         "report_file" => files::report_files(),
@@ -51,7 +51,7 @@ pub fn of(target: &str) -> Vec<Seed> {
         "npy" => files::arrays(),
         "npz" => files::archives(),
         "idx" => files::idx(),
-        "picture" => files::pictures(),
+        "picture" => files::images(),
         "weights" => files::weights(),
         "checkpoint" => files::checkpoints(),
         _ => Vec::new(),

@@ -94,7 +94,7 @@ pub(super) fn progress() -> Progress {
 pub(super) fn work_error() -> WorkError {
     WorkError {
         message: "train-images: at byte 16: truncated".to_owned(),
-        cause: FailureCause::Final,
+        cause: FailureCause::Permanent,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::Seed;
 use super::parts::bodies;
-use crate::fuzz::pieces::{FITS, IS_GENUINE};
+use crate::fuzz::pieces::{FIX_DIGEST, FIX_SIZE};
 use evoring_coordinator::state::NEWEST_RECORDS;
 use evoring_protocol::Digest;
 use evoring_protocol::codec::encode;
@@ -55,7 +55,7 @@ pub fn peer_replies() -> Vec<Seed> {
     bodies([
         ("welcome", PeerReply::Welcome),
         ("refused", refused),
-        ("taken", PeerReply::SnapshotTaken),
+        ("taken", PeerReply::SnapshotReceived),
     ])
 }
 
@@ -97,9 +97,9 @@ pub fn snapshots() -> Vec<Seed> {
     let pieces: [&[u8]; 3] = [&[1, 2, 3], &[4; 20], &[5]];
     vec![
         ("whole", stream(0, 24, &pieces)),
-        ("free", stream(FITS | IS_GENUINE, 24, &pieces)),
-        ("fits", stream(FITS, 24, &pieces)),
-        ("genuine", stream(IS_GENUINE, 24, &pieces)),
+        ("free", stream(FIX_SIZE | FIX_DIGEST, 24, &pieces)),
+        ("fits", stream(FIX_SIZE, 24, &pieces)),
+        ("genuine", stream(FIX_DIGEST, 24, &pieces)),
         ("short", stream(0, 25, &pieces)),
         ("long", stream(0, 23, &pieces)),
         ("empty", stream(0, 0, &[])),

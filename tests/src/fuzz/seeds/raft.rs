@@ -2,7 +2,7 @@
 
 use super::Seed;
 use crate::fuzz::consensus::{LAGS, NODE, STALLS, Step};
-use crate::fuzz::storage::{self, Holds};
+use crate::fuzz::storage::{self, InputKind};
 use prost::Message as _;
 use raft::eraftpb::{
     ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState, Entry, EntryType, Message,
@@ -27,7 +27,7 @@ fn step(step: Step) -> Vec<u8> {
 }
 
 /// Sets flags in a step's first byte.
-fn and(mut step: Vec<u8>, flags: u8) -> Vec<u8> {
+fn with_flags(mut step: Vec<u8>, flags: u8) -> Vec<u8> {
     step[0] |= flags;
     step
 }
@@ -131,14 +131,14 @@ pub fn raft_messages() -> Vec<Seed> {
     let hands_over = [leads.clone(), step(Step::HandOver), step(Step::Ticks)];
     let installs = [
         append(&entries, 2),
-        and(snapshot(9), LAGS),
-        and(step(Step::Ticks), LAGS),
-        and(message(MessageType::MsgTimeoutNow, |_| {}), LAGS),
+        with_flags(snapshot(9), LAGS),
+        with_flags(step(Step::Ticks), LAGS),
+        with_flags(message(MessageType::MsgTimeoutNow, |_| {}), LAGS),
         append(&[entry(10)], 10),
     ];
     let stalls = [
-        and(append(&entries, 3), STALLS),
-        and(message(MessageType::MsgTimeoutNow, |_| {}), STALLS),
+        with_flags(append(&entries, 3), STALLS),
+        with_flags(message(MessageType::MsgTimeoutNow, |_| {}), STALLS),
         message(MessageType::MsgRequestVoteResponse, |_| {}),
         step(Step::Unreachable),
     ];
@@ -159,7 +159,7 @@ pub fn raft_messages() -> Vec<Seed> {
 pub fn logs() -> Vec<Seed> {
     // Corrupt the bit that selects redb's active commit slot, and bytes in its pages.
     let changes = [
-        vec![Holds::Changes as u8],
+        vec![InputKind::Changes as u8],
         vec![9, 0, 0, 1, 1],
         vec![0, 0x10, 0, 4, 1, 2, 3, 4],
         vec![0, 0x20, 0, 2, 0xff, 0xff],

@@ -5,7 +5,7 @@ use super::parts::{
     assignment, bodies, checkpoint, class, held, kernel, leader, lease, outcomes, progress, worker,
 };
 use evoring_protocol::work::{GangHost, Member, Roster};
-use evoring_protocol::worker::{Hello, Ran, RankEvent, WorkerCommand, WorkerReport};
+use evoring_protocol::worker::{Hello, RankEvent, RunningWork, WorkerCommand, WorkerReport};
 use evoring_protocol::{ErrorCode, JobId, RemoteError, RosterNumber, SlotIndex, Term};
 
 pub fn worker_reports() -> Vec<Seed> {
@@ -60,7 +60,7 @@ pub fn worker_reports() -> Vec<Seed> {
                 process: 2,
                 status: "signal 9".to_owned(),
                 last_lines: "killed\n".to_owned(),
-                ran: Some(Ran::Rank(held())),
+                running: Some(RunningWork::Rank(held())),
             },
         ),
         (

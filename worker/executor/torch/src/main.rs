@@ -9,7 +9,7 @@ fn main() -> ExitCode {
     evoring_executor::serve(Backend {
         kernels: &[evoring_runtime::KERNELS, evoring_torch::KERNELS],
         initialize: || {
-            evoring_torch::initialise();
+            evoring_torch::initialize();
             evoring_torch::device::device().is_cuda()
         },
         gpu_all_reduce: Some(&nccl::Nccl),

@@ -10,7 +10,7 @@ use cudarc::nccl::{Comm, Id, ReduceOp, result::NcclError};
 use evoring_executor::GpuAllReduce;
 use evoring_protocol::tree::tree_sum;
 use evoring_protocol::work::FailureCause;
-use evoring_runtime::process_group::{Lost, Place, ProcessGroup};
+use evoring_runtime::process_group::{ProcessGroup, ProcessGroupError, RankTopology};
 use evoring_torch::device::device;
 use std::ffi::c_char;
 use std::ops::Range;
@@ -19,11 +19,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// Minimum buffer length for NCCL; smaller buffers are reduced faster on the CPU.
-const LEAST_VALUES: usize = 1 << 16;
+const MIN_VALUES: usize = 1 << 16;
 /// Size of an NCCL communicator ID, in bytes.
 const ID_BYTES: usize = 128;
 /// Polling interval for all-reduce completion; a fraction of a typical all-reduce.
-const LOOK: Duration = Duration::from_micros(20);
+const POLL_INTERVAL: Duration = Duration::from_micros(20);
 
 /// A gang that uses NCCL for all-reduce.
 pub struct NcclGang {
@@ -45,7 +45,7 @@ impl GpuAllReduce for Nccl {
     /// buffer.
     fn is_used(&self, ranks: u32, values: usize) -> bool {
         // The NCCL library ships with CUDA builds of libtorch.
-        device().is_cuda() && ranks > 1 && values >= LEAST_VALUES
+        device().is_cuda() && ranks > 1 && values >= MIN_VALUES
     }
 
     /// Wraps `inner` so that all-reduce uses NCCL.
@@ -58,7 +58,7 @@ impl GpuAllReduce for Nccl {
         ranks: u32,
         values: usize,
         stop: &Arc<AtomicBool>,
-    ) -> Result<Box<dyn ProcessGroup>, Lost> {
+    ) -> Result<Box<dyn ProcessGroup>, ProcessGroupError> {
         let mut id = [0.0; ID_BYTES];
         if inner.rank() == 0 {
             let made = Id::new().map_err(|error| failed(&error))?;
@@ -72,8 +72,8 @@ impl GpuAllReduce for Nccl {
 }
 
 /// Converts a GPU error to a retryable failure, since it may be transient.
-fn failed(error: &dyn std::fmt::Debug) -> Lost {
-    Lost {
+fn failed(error: &dyn std::fmt::Debug) -> ProcessGroupError {
+    ProcessGroupError {
         message: format!(
             "NCCL: {error:?} (set NCCL_DEBUG=WARN in the worker's environment for details)"
         ),
@@ -139,7 +139,7 @@ impl NcclGang {
             if self.stop.load(Ordering::Relaxed) {
                 return Ok(false);
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
         self.stream.memcpy_dtoh(&self.on_gpu, &mut self.sum)?;
         self.stream.synchronize()?;
@@ -152,7 +152,7 @@ impl ProcessGroup for NcclGang {
         self.inner.rank()
     }
 
-    fn place(&self) -> Place {
+    fn place(&self) -> RankTopology {
         self.inner.place()
     }
 
@@ -168,10 +168,10 @@ impl ProcessGroup for NcclGang {
         &mut self.parts[(shard - self.inner.shards().start) as usize]
     }
 
-    fn all_reduce(&mut self) -> Result<&[f32], Lost> {
+    fn all_reduce(&mut self) -> Result<&[f32], ProcessGroupError> {
         match self.reduce_on_gpu() {
             Ok(true) => Ok(&self.sum),
-            Ok(false) => Err(Lost {
+            Ok(false) => Err(ProcessGroupError {
                 message: "stop requested during all-reduce".to_owned(),
                 cause: FailureCause::Lost,
             }),
@@ -179,11 +179,11 @@ impl ProcessGroup for NcclGang {
         }
     }
 
-    fn gather(&mut self, own: &[Vec<f32>]) -> Result<Vec<Vec<f32>>, Lost> {
+    fn gather(&mut self, own: &[Vec<f32>]) -> Result<Vec<Vec<f32>>, ProcessGroupError> {
         self.inner.gather(own)
     }
 
-    fn broadcast(&mut self, from: u32, values: &mut [f32]) -> Result<(), Lost> {
+    fn broadcast(&mut self, from: u32, values: &mut [f32]) -> Result<(), ProcessGroupError> {
         self.inner.broadcast(from, values)
     }
 }

@@ -284,7 +284,7 @@ fn trains_and_evaluates() {
 /// When one is killed, the other fails promptly with a retryable error and can serve the next
 /// roster.
 #[test]
-fn two_ranks_give_the_bits_of_one_and_notice_a_death() {
+fn two_ranks_match_one_and_detect_a_lost_peer() {
     let (mut first, mut second) = (Executor::start(), Executor::start());
     let call = train_call(1000);
     first.send(&run_rank(&call, 1, 0, 1, 1, None));
@@ -325,7 +325,7 @@ fn two_ranks_give_the_bits_of_one_and_notice_a_death() {
 /// A stop command affects only the named task, even while a rank waits for its peers, and the
 /// stopped task's files are removed.
 #[test]
-fn stops_what_it_is_told_to_stop() {
+fn stops_only_the_named_task() {
     let mut executor = Executor::start();
     let call = train_call(1000);
     // The second rank never joins.
@@ -355,7 +355,7 @@ fn stops_what_it_is_told_to_stop() {
 
 /// An executor exits when its lifeline closes, even in mid-training with the socket still open.
 #[test]
-fn ends_with_its_agent() {
+fn exits_with_its_agent() {
     let mut executor = Executor::start();
     let mut call = train_call(1000);
     call.recipe.epochs = 1000;

@@ -1,10 +1,10 @@
 //! Handles executor reports, executor exits and the files that executors produce.
 
-use super::reports::fitting;
+use super::reports::check_result_size;
 use super::{Core, Slot};
-use crate::agent::describe::{describe_exit, missing_library, restart_wait};
-use crate::agent::work::{Action, Counter, Purpose, Running, Work};
-use crate::text::{bounded, cut};
+use crate::agent::describe::{describe_exit, missing_library, restart_backoff};
+use crate::agent::work::{Action, Counter, RunningTask, UploadPurpose, Work};
+use crate::text::{truncate_error, truncate_text};
 use evoring_protocol::executor::{ExecutorCommand, ExecutorReport};
 use evoring_protocol::numerics::NumericsClass;
 use evoring_protocol::work::{
@@ -18,7 +18,7 @@ use std::time::Duration;
 /// Number of deaths of one slot's executor within [`DEATH_WINDOW`], without becoming ready in
 /// between, at which the agent exits. An executor that becomes ready is functional, so its death is
 /// due to its work or an external signal.
-const DEATHS: usize = 5;
+const MAX_DEATHS: usize = 5;
 const DEATH_WINDOW: Duration = Duration::from_secs(60);
 
 /// Details of an executor's exit.
@@ -46,14 +46,19 @@ fn task_of(report: &ExecutorReport) -> Option<u64> {
 }
 
 impl Core {
-    pub(super) fn report(&mut self, index: SlotIndex, report: ExecutorReport, now: Duration) {
+    pub(super) fn on_executor_report(
+        &mut self,
+        index: SlotIndex,
+        report: ExecutorReport,
+        now: Duration,
+    ) {
         let Some(slot) = self.slots.get_mut(index.0 as usize) else {
             return;
         };
         if let ExecutorReport::Ready { numerics, kernels } = report {
             slot.is_ready = true;
             slot.deaths.clear();
-            self.ready(index, (numerics, kernels));
+            self.on_executor_ready(index, (numerics, kernels));
             return;
         }
         let Some(running) = &mut slot.running else {
@@ -66,12 +71,12 @@ impl Core {
         let is_stopping = running.stopping_since.is_some();
         let is_error = matches!(&report, ExecutorReport::Items { outcomes, .. }
             if outcomes.iter().any(|outcome| outcome.result.is_err()));
-        running.has_told_panic |= running.has_panicked && is_error;
+        running.has_reported_panic |= running.has_panicked && is_error;
         match (report, &mut running.work) {
             (ExecutorReport::Items { mut outcomes, .. }, Work::Items { lease, pending, .. }) => {
                 outcomes.retain(|outcome| pending.remove(&outcome.index));
                 let lease = lease.clone();
-                self.results(lease, outcomes);
+                self.report_results(lease, outcomes);
             }
             (
                 ExecutorReport::ItemFiles {
@@ -83,7 +88,7 @@ impl Core {
                 if results.is_empty() {
                     return;
                 }
-                let purpose = Purpose::Items(lease.clone(), results);
+                let purpose = UploadPurpose::Items(lease.clone(), results);
                 self.actions.push(Action::Store { purpose, files });
             }
             (ExecutorReport::ItemsDone { .. }, Work::Items { .. }) => {
@@ -92,28 +97,28 @@ impl Core {
                 let message =
                     "the executor finished the batch without reporting these items".to_owned();
                 let cause = FailureCause::Failed;
-                self.ended(index, Some(WorkError { message, cause }));
+                self.finish_task(index, Some(WorkError { message, cause }));
             }
             (ExecutorReport::Progress { progress, .. }, Work::Rank { held, .. }) => {
                 let held = held.clone();
-                self.send_soft(WorkerReport::Progress { held, progress });
+                self.send_best_effort(WorkerReport::Progress { held, progress });
             }
             (ExecutorReport::Checkpoint { step, path, .. }, Work::Rank { held, .. }) => {
-                let purpose = Purpose::Checkpoint(held.clone(), step);
+                let purpose = UploadPurpose::Checkpoint(held.clone(), step);
                 let files = vec![path];
                 self.actions.push(Action::Store { purpose, files });
             }
             (ExecutorReport::RankFinished { result, blobs, .. }, Work::Rank { held, .. }) => {
                 let held = held.clone();
-                match fitting(result) {
+                match check_result_size(result) {
                     Ok(result) if !is_stopping => self.store_result(held, result, blobs),
                     Ok(_) => {}
-                    Err(error) => return self.ended(index, Some(error)),
+                    Err(error) => return self.finish_task(index, Some(error)),
                 }
-                self.ended(index, None);
+                self.finish_task(index, None);
             }
             (ExecutorReport::RankFailed { error, .. }, Work::Rank { .. }) => {
-                self.ended(index, Some(error));
+                self.finish_task(index, Some(error));
             }
             (ExecutorReport::Panicked { .. }, _) => {
                 running.has_panicked = true;
@@ -121,8 +126,8 @@ impl Core {
                 slot.dying_since = Some(now);
             }
             (ExecutorReport::Log { line, .. }, work) => {
-                let (job, lines) = (work.job(), vec![cut(line)]);
-                self.send_soft(WorkerReport::Log { job, lines });
+                let (job, lines) = (work.job(), vec![truncate_text(line)]);
+                self.send_best_effort(WorkerReport::Log { job, lines });
             }
             // Ignore reports that do not match the kind of work.
             _ => {}
@@ -132,13 +137,13 @@ impl Core {
     /// Completes the slot's task, failing its unfinished part with `error` unless it was stopped. A
     /// stopped rank still reports its own failure, which may be the root cause if a peer's report
     /// arrived first.
-    fn ended(&mut self, index: SlotIndex, error: Option<WorkError>) {
+    fn finish_task(&mut self, index: SlotIndex, error: Option<WorkError>) {
         let Some(slot) = self.slots.get_mut(index.0 as usize) else {
             return;
         };
         let finished = slot.running.take();
         if let (
-            Some(Running {
+            Some(RunningTask {
                 work,
                 stopping_since,
                 ..
@@ -156,12 +161,12 @@ impl Core {
 
     fn store_result(&mut self, held: HeldRank, result: Vec<u8>, files: Vec<PathBuf>) {
         self.storing.push(held.clone());
-        let purpose = Purpose::Result(held, result);
+        let purpose = UploadPurpose::Result(held, result);
         self.actions.push(Action::Store { purpose, files });
     }
 
-    fn ready(&mut self, index: SlotIndex, abilities: (NumericsClass, Vec<KernelName>)) {
-        match &self.abilities {
+    fn on_executor_ready(&mut self, index: SlotIndex, abilities: (NumericsClass, Vec<KernelName>)) {
+        match &self.capabilities {
             Some(known) if *known != abilities => {
                 let message = format!(
                     "executors on this host come from different builds (numerics classes {} and {}, with {} and {} kernels); rebuild Evoring",
@@ -175,7 +180,7 @@ impl Core {
                     is_config_error: true,
                 });
             }
-            _ => self.abilities = Some(abilities),
+            _ => self.capabilities = Some(abilities),
         }
         self.heartbeat_now();
         self.start_next(index);
@@ -199,7 +204,7 @@ impl Core {
             .retain(|death| now.saturating_sub(*death) < DEATH_WINDOW);
         let deaths = slot.deaths.len();
         let running = slot.running.take();
-        let status = cut(describe_exit(status, &last_lines));
+        let status = truncate_text(describe_exit(status, &last_lines));
         let message = format!(
             "worker {}: the executor of slot {index} exited: {status}",
             self.profile.worker
@@ -210,23 +215,23 @@ impl Core {
         // twice.
         let given = running
             .as_ref()
-            .filter(|running| running.is_delivered && !running.has_told_panic);
-        self.send_soft(WorkerReport::ExecutorExited {
+            .filter(|running| running.is_delivered && !running.has_reported_panic);
+        self.send_best_effort(WorkerReport::ExecutorExited {
             slot: index,
             process,
             status,
-            last_lines: cut(last_lines.clone()),
-            ran: given.map(|running| running.work.ran()),
+            last_lines: truncate_text(last_lines.clone()),
+            running: given.map(|running| running.work.id()),
         });
         if let Some(running) = running.filter(|running| running.stopping_since.is_none()) {
-            self.died(running, &message);
+            self.report_crashed_work(running, &message);
         }
         if missing_library(&last_lines).is_some() {
             self.actions.push(Action::Exit {
                 message,
                 is_config_error: true,
             });
-        } else if deaths >= DEATHS {
+        } else if deaths >= MAX_DEATHS {
             let message = format!(
                 "{message}; exited {deaths} times within a minute. Last output:\n{last_lines}"
             );
@@ -237,7 +242,7 @@ impl Core {
         } else {
             self.actions.push(Action::Start {
                 slot: index,
-                wait: restart_wait(deaths),
+                wait: restart_backoff(deaths),
             });
         }
     }
@@ -245,12 +250,12 @@ impl Core {
     /// Reports the work of a dead executor (`AGENT-3`). Items run in lease order, so the first
     /// pending one counts as failed and the rest as lost. After a reported panic all count as lost,
     /// because the failing item was already reported.
-    fn died(&mut self, running: Running, message: &str) {
+    fn report_crashed_work(&mut self, running: RunningTask, message: &str) {
         let error = |cause| WorkError {
-            message: cut(message.to_owned()),
+            message: truncate_text(message.to_owned()),
             cause,
         };
-        let cause = if running.is_delivered && !running.has_told_panic {
+        let cause = if running.is_delivered && !running.has_reported_panic {
             FailureCause::Failed
         } else {
             FailureCause::Lost
@@ -265,11 +270,11 @@ impl Core {
             result: Err(error(cause)),
         });
         let outcomes = outcomes.collect();
-        self.results(lease, outcomes);
+        self.report_results(lease, outcomes);
     }
 
     /// Sends prepared work to the executor, unless it was stopped in the meantime.
-    pub(super) fn prepared(
+    pub(super) fn on_prepared(
         &mut self,
         index: SlotIndex,
         process: u32,
@@ -293,25 +298,29 @@ impl Core {
         }
     }
 
-    pub(super) fn not_prepared(&mut self, task: u64, error: WorkError) {
+    pub(super) fn on_prepare_failed(&mut self, task: u64, error: WorkError) {
         let has_task = |slot: &Slot| slot.running.as_ref().is_some_and(|r| r.task == task);
         if let Some(place) = self.slots.iter().position(has_task) {
             // Name the worker, because this message appears in the job's log.
             let message = format!("worker {}: {}", self.profile.worker, error.message);
-            self.ended(
+            self.finish_task(
                 SlotIndex(place as u32),
                 Some(WorkError { message, ..error }),
             );
         }
     }
 
-    pub(super) fn stored(&mut self, purpose: Purpose, outcome: Result<Option<Digest>, WorkError>) {
+    pub(super) fn on_stored(
+        &mut self,
+        purpose: UploadPurpose,
+        outcome: Result<Option<Digest>, WorkError>,
+    ) {
         match (purpose, outcome) {
-            (Purpose::Checkpoint(held, step), Ok(Some(digest))) => {
+            (UploadPurpose::Checkpoint(held, step), Ok(Some(digest))) => {
                 self.rank_event(held, RankEvent::Checkpointed(Checkpoint { step, digest }));
             }
             // Training continues without this checkpoint; the next one may succeed.
-            (Purpose::Checkpoint(held, step), outcome) => {
+            (UploadPurpose::Checkpoint(held, step), outcome) => {
                 let why = outcome
                     .err()
                     .map_or_else(|| "no checkpoint file".to_owned(), |error| error.message);
@@ -320,21 +329,21 @@ impl Core {
                     held.job
                 )));
             }
-            (Purpose::Result(held, result), Ok(_)) => {
+            (UploadPurpose::Result(held, result), Ok(_)) => {
                 self.storing.retain(|storing| *storing != held);
                 self.actions.push(Action::Count(Counter::RankDone));
                 self.rank_event(held, RankEvent::Finished { result });
             }
-            (Purpose::Result(held, _), Err(error)) => {
+            (UploadPurpose::Result(held, _), Err(error)) => {
                 self.storing.retain(|storing| *storing != held);
                 self.actions.push(Action::Count(Counter::RankFailed));
                 let error = WorkError {
                     message: format!("the result cannot be stored: {}", error.message),
                     cause: error.cause,
                 };
-                self.rank_event(held, RankEvent::Failed(bounded(error)));
+                self.rank_event(held, RankEvent::Failed(truncate_error(error)));
             }
-            (Purpose::Items(lease, results), outcome) => {
+            (UploadPurpose::Items(lease, results), outcome) => {
                 let error = outcome.err();
                 let outcomes = results.into_iter().map(|(index, result)| {
                     let result = match &error {
@@ -349,7 +358,7 @@ impl Core {
                     };
                     ItemOutcome { index, result }
                 });
-                self.results(lease, outcomes.collect());
+                self.report_results(lease, outcomes.collect());
             }
         }
     }

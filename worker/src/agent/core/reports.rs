@@ -1,15 +1,15 @@
 //! Builds size-limited reports for the coordinator and retains them until acknowledged.
 
 use super::{Core, Slot};
-use crate::agent::outbox::in_reports;
+use crate::agent::outbox::split_into_reports;
 use crate::agent::work::{Action, Counter, Work};
-use crate::text::bounded;
+use crate::text::truncate_error;
 use evoring_protocol::limits::RESULT_BYTES;
 use evoring_protocol::work::{FailureCause, HeldRank, ItemOutcome, Lease, WorkError};
 use evoring_protocol::worker::{RankEvent, WorkerReport};
 
 /// Returns `result`, or a permanent error if it exceeds the size limit.
-pub(super) fn fitting(result: Vec<u8>) -> Result<Vec<u8>, WorkError> {
+pub(super) fn check_result_size(result: Vec<u8>) -> Result<Vec<u8>, WorkError> {
     if result.len() <= RESULT_BYTES {
         return Ok(result);
     }
@@ -18,7 +18,7 @@ pub(super) fn fitting(result: Vec<u8>) -> Result<Vec<u8>, WorkError> {
             "result of {} bytes exceeds the limit of {RESULT_BYTES}",
             result.len()
         ),
-        cause: FailureCause::Final,
+        cause: FailureCause::Permanent,
     })
 }
 
@@ -26,7 +26,7 @@ impl Core {
     pub(super) fn heartbeat_now(&mut self) {
         let process = |slot: &Slot| if slot.is_ready { slot.process } else { 0 };
         let executors = self.slots.iter().map(process).collect();
-        self.send_soft(WorkerReport::Heartbeat { executors });
+        self.send_best_effort(WorkerReport::Heartbeat { executors });
     }
 
     /// Reports the unfinished part of `work` as failed with `error`.
@@ -37,16 +37,16 @@ impl Core {
                     index,
                     result: Err(error.clone()),
                 };
-                self.results(lease, pending.into_iter().map(outcome).collect());
+                self.report_results(lease, pending.into_iter().map(outcome).collect());
             }
             Work::Rank { held, .. } => {
                 self.actions.push(Action::Count(Counter::RankFailed));
-                self.rank_event(held, RankEvent::Failed(bounded(error)));
+                self.rank_event(held, RankEvent::Failed(truncate_error(error)));
             }
         }
     }
 
-    pub(super) fn results(&mut self, lease: Lease, outcomes: Vec<ItemOutcome>) {
+    pub(super) fn report_results(&mut self, lease: Lease, outcomes: Vec<ItemOutcome>) {
         if outcomes.is_empty() {
             return;
         }
@@ -62,12 +62,15 @@ impl Core {
                 .push(Action::Count(Counter::ItemsFailed(failed)));
         }
         let outcomes = outcomes.into_iter().map(|outcome| ItemOutcome {
-            result: outcome.result.and_then(fitting).map_err(bounded),
+            result: outcome
+                .result
+                .and_then(check_result_size)
+                .map_err(truncate_error),
             ..outcome
         });
-        for outcomes in in_reports(outcomes.collect()) {
+        for outcomes in split_into_reports(outcomes.collect()) {
             let lease = lease.clone();
-            self.send_kept(|sequence| WorkerReport::Results {
+            self.send_reliable(|sequence| WorkerReport::Results {
                 sequence,
                 lease,
                 outcomes,
@@ -76,7 +79,7 @@ impl Core {
     }
 
     pub(super) fn rank_event(&mut self, held: HeldRank, event: RankEvent) {
-        self.send_kept(|sequence| WorkerReport::Rank {
+        self.send_reliable(|sequence| WorkerReport::Rank {
             sequence,
             held,
             event,
@@ -84,13 +87,13 @@ impl Core {
     }
 
     /// Sends a report and retains it until it is acknowledged (`AGENT-1`).
-    fn send_kept(&mut self, report: impl FnOnce(u64) -> WorkerReport) {
-        self.outbox.keep(report);
-        self.send_due();
+    fn send_reliable(&mut self, report: impl FnOnce(u64) -> WorkerReport) {
+        self.outbox.push(report);
+        self.flush_outbox();
     }
 
-    pub(super) fn send_due(&mut self) {
-        while self.is_welcome
+    pub(super) fn flush_outbox(&mut self) {
+        while self.has_session
             && let Some(report) = self.outbox.next_due()
         {
             self.send(report);
@@ -104,8 +107,8 @@ impl Core {
     }
 
     /// Sends a best-effort report, or drops it if there is no session.
-    pub(super) fn send_soft(&mut self, report: WorkerReport) {
-        if self.is_welcome {
+    pub(super) fn send_best_effort(&mut self, report: WorkerReport) {
+        if self.has_session {
             self.send(report);
         }
     }

@@ -1,11 +1,11 @@
 //! The agent's blob store client: uploads files by digest and verifies downloads.
 
-use super::cache::{Cache, Pin, digest_of};
+use super::cache::{Cache, CachePin, digest_of};
 use super::cluster::Cluster;
 use evoring_protocol::limits::BLOB_BYTES;
 use evoring_protocol::transport::TransferError;
 use evoring_protocol::work::{FailureCause, WorkError};
-use evoring_protocol::worker::BLOBS_BY_COORDINATORS;
+use evoring_protocol::worker::COORDINATOR_BLOB_STORE;
 use evoring_protocol::{Digest, blob_store};
 use futures::StreamExt as _;
 use object_store::path::Path as BlobPath;
@@ -17,7 +17,7 @@ use std::sync::{Arc, PoisonError, Weak};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 /// Part size for multipart uploads. One part is in memory at a time.
-const PIECE_BYTES: usize = 8 << 20;
+const UPLOAD_PART_BYTES: usize = 8 << 20;
 
 /// An error from storing or fetching a blob.
 #[derive(Debug, thiserror::Error)]
@@ -48,7 +48,7 @@ pub enum BlobError {
     },
     /// A blob's contents do not match its digest.
     #[error("blob store {url}: blob {expected} is corrupt: its contents have digest {got}")]
-    Damaged {
+    Corrupt {
         /// URL of the store.
         url: String,
         /// Digest that was requested.
@@ -71,7 +71,7 @@ impl BlobError {
     /// errors may succeed later or on another worker.
     pub fn cause(&self) -> FailureCause {
         match self {
-            Self::Damaged { .. } | Self::TooLarge { .. } => FailureCause::Final,
+            Self::Corrupt { .. } | Self::TooLarge { .. } => FailureCause::Permanent,
             Self::Transfer { source, .. } if source.can_retry() => FailureCause::Lost,
             Self::Store { .. } | Self::File { .. } | Self::Transfer { .. } => FailureCause::Failed,
         }
@@ -97,15 +97,15 @@ pub(super) fn file_error(path: &Path) -> impl FnOnce(std::io::Error) -> BlobErro
 #[derive(Debug, Clone)]
 enum Store {
     /// A directory or object store that all machines can access.
-    Common(CommonStore),
+    Shared(SharedStore),
     /// The coordinators' store. If a coordinator runs on this machine, its directory is read
     /// directly when possible.
-    Coordinators(Cluster, Option<CommonStore>),
+    Coordinators(Cluster, Option<SharedStore>),
 }
 
 /// A blob store addressed by URL.
 #[derive(Debug, Clone)]
-struct CommonStore {
+struct SharedStore {
     url: String,
     store: Arc<dyn ObjectStore>,
 }
@@ -116,11 +116,11 @@ pub struct Blobs {
     store: Store,
     cache: Cache,
     /// One lock per blob being downloaded, so that concurrent fetches share the download.
-    coming: Arc<std::sync::Mutex<BTreeMap<Digest, Weak<tokio::sync::Mutex<()>>>>>,
+    download_locks: Arc<std::sync::Mutex<BTreeMap<Digest, Weak<tokio::sync::Mutex<()>>>>>,
 }
 
 impl Blobs {
-    /// Opens the store at `url`, or the coordinators' store for [`BLOBS_BY_COORDINATORS`]. `near`
+    /// Opens the store at `url`, or the coordinators' store for [`COORDINATOR_BLOB_STORE`]. `near`
     /// is the store URL of a coordinator on this machine, if any.
     pub fn open(
         url: &str,
@@ -129,15 +129,15 @@ impl Blobs {
         cluster: &Cluster,
     ) -> Result<Self, BlobError> {
         let store = match url {
-            BLOBS_BY_COORDINATORS => {
-                Store::Coordinators(cluster.clone(), near.map(CommonStore::open).transpose()?)
+            COORDINATOR_BLOB_STORE => {
+                Store::Coordinators(cluster.clone(), near.map(SharedStore::open).transpose()?)
             }
-            url => Store::Common(CommonStore::open(url)?),
+            url => Store::Shared(SharedStore::open(url)?),
         };
         Ok(Self {
             store,
             cache,
-            coming: Arc::default(),
+            download_locks: Arc::default(),
         })
     }
 
@@ -158,7 +158,7 @@ impl Blobs {
             .unwrap_or_else(|error| Err(std::io::Error::other(error)))
             .map_err(file_error(path))?;
         match &self.store {
-            Store::Common(common) => common.put(digest, path).await?,
+            Store::Shared(common) => common.put(digest, path).await?,
             Store::Coordinators(cluster, _) => {
                 let stored = cluster.store(path, digest, bytes).await;
                 stored.map_err(|source| BlobError::Transfer { digest, source })?;
@@ -171,24 +171,24 @@ impl Blobs {
 
     /// Fetches a blob into the local cache. The file is not evicted while the returned pin is
     /// alive.
-    pub async fn fetch(&self, digest: Digest) -> Result<Pin, BlobError> {
+    pub async fn fetch(&self, digest: Digest) -> Result<CachePin, BlobError> {
         // Pin first, so that no concurrent fetch evicts the file.
         let pin = self.cache.pin(digest);
-        let turn = self.turn(digest);
+        let turn = self.download_lock(digest);
         let _turn = turn.lock().await;
         // Hashing a large file blocks, so it runs on another thread. Skip that hop for files that
         // are already verified.
-        let (is_cached, pin) = if self.cache.is_checked(&pin) {
-            (self.cache.has(&pin), pin)
+        let (is_cached, pin) = if self.cache.is_verified(&pin) {
+            (self.cache.contains(&pin), pin)
         } else {
             let cache = self.cache.clone();
-            let looked = tokio::task::spawn_blocking(move || (cache.has(&pin), pin)).await;
+            let looked = tokio::task::spawn_blocking(move || (cache.contains(&pin), pin)).await;
             looked.map_err(|error| file_error(Path::new("cache"))(std::io::Error::other(error)))?
         };
         if is_cached {
             return Ok(pin);
         }
-        let temporary = self.cache.temporary(digest);
+        let temporary = self.cache.temp_path(digest);
         let outcome = match self.download(digest, &temporary).await {
             Ok(()) => tokio::fs::rename(&temporary, pin.path())
                 .await
@@ -200,13 +200,16 @@ impl Blobs {
             let _ = tokio::fs::remove_file(&temporary).await;
             return Err(error);
         }
-        self.cache.note(&pin);
+        self.cache.mark_verified(&pin);
         Ok(pin)
     }
 
     /// Returns the lock that is held while downloading `digest`.
-    fn turn(&self, digest: Digest) -> Arc<tokio::sync::Mutex<()>> {
-        let mut coming = self.coming.lock().unwrap_or_else(PoisonError::into_inner);
+    fn download_lock(&self, digest: Digest) -> Arc<tokio::sync::Mutex<()>> {
+        let mut coming = self
+            .download_locks
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         coming.retain(|_, turn| turn.strong_count() > 0);
         let known = coming.get(&digest).and_then(Weak::upgrade);
         known.unwrap_or_else(|| {
@@ -219,7 +222,7 @@ impl Blobs {
     /// Downloads a blob to `path` and verifies its digest.
     async fn download(&self, digest: Digest, path: &Path) -> Result<(), BlobError> {
         match &self.store {
-            Store::Common(common) => common.copy(digest, path, &self.cache).await,
+            Store::Shared(common) => common.copy(digest, path, &self.cache).await,
             Store::Coordinators(cluster, near) => {
                 if let Some(near) = near
                     && near.copy(digest, path, &self.cache).await.is_ok()
@@ -227,7 +230,7 @@ impl Blobs {
                     return Ok(());
                 }
                 // The size is not known yet; any excess is evicted at the next fetch.
-                self.cache.shrink(0);
+                self.cache.make_room(0);
                 let fetched = cluster.fetch(digest, path).await;
                 fetched.map_err(|source| BlobError::Transfer { digest, source })
             }
@@ -235,7 +238,7 @@ impl Blobs {
     }
 }
 
-impl CommonStore {
+impl SharedStore {
     fn open(url: &str) -> Result<Self, BlobError> {
         let url = url.to_owned();
         match blob_store::open(&url) {
@@ -258,7 +261,7 @@ impl CommonStore {
         // Overwrite any existing blob: it may be corrupt, and rewriting the same bytes is harmless.
         let upload = self.store.put_multipart(&place).await;
         let mut upload = upload.map_err(self.error())?;
-        if let Err(error) = self.put_pieces(&mut *upload, path).await {
+        if let Err(error) = self.put_parts(&mut *upload, path).await {
             // Ignore abort errors: leftover parts are never read, and the first error is the one to
             // report.
             let _ = upload.abort().await;
@@ -269,7 +272,7 @@ impl CommonStore {
     }
 
     /// Uploads the parts sequentially; the file system backend serializes them anyway.
-    async fn put_pieces(
+    async fn put_parts(
         &self,
         upload: &mut dyn MultipartUpload,
         path: &Path,
@@ -278,9 +281,9 @@ impl CommonStore {
             .await
             .map_err(file_error(path))?;
         loop {
-            let mut piece = Vec::with_capacity(PIECE_BYTES);
+            let mut piece = Vec::with_capacity(UPLOAD_PART_BYTES);
             (&mut file)
-                .take(PIECE_BYTES as u64)
+                .take(UPLOAD_PART_BYTES as u64)
                 .read_to_end(&mut piece)
                 .await
                 .map_err(file_error(path))?;
@@ -297,12 +300,12 @@ impl CommonStore {
         let place = BlobPath::from(digest.blob_path());
         let found = self.store.get(&place).await.map_err(self.error())?;
         check_size(digest, found.meta.size)?;
-        cache.shrink(found.meta.size);
+        cache.make_room(found.meta.size);
         let mut file = tokio::fs::File::create(path)
             .await
             .map_err(file_error(path))?;
         let (mut hasher, mut bytes) = (Sha256::new(), 0);
-        let mut pieces = blob_store::pieces(found);
+        let mut pieces = blob_store::chunk_stream(found);
         while let Some(piece) = pieces.next().await {
             let piece = piece.map_err(self.error())?;
             bytes += piece.len() as u64;
@@ -314,7 +317,7 @@ impl CommonStore {
         let got = Digest(hasher.finalize().into());
         match got == digest {
             true => Ok(()),
-            false => Err(BlobError::Damaged {
+            false => Err(BlobError::Corrupt {
                 url: self.url.clone(),
                 expected: digest,
                 got,
@@ -334,13 +337,13 @@ fn check_size(digest: Digest, bytes: u64) -> Result<(), BlobError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::agent::shell::cache::Bounds;
+    use crate::agent::shell::cache::CacheLimits;
     use evoring_protocol::ClusterId;
     use evoring_protocol::transport::{Authority, Connector, Role};
     use tempfile::TempDir;
 
-    fn bounds(files: usize) -> Bounds {
-        Bounds {
+    fn bounds(files: usize) -> CacheLimits {
+        CacheLimits {
             files,
             bytes: 1 << 30,
         }
@@ -350,12 +353,12 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let cache = Cache::open(&folder.path().join("cache"), bounds(files)).unwrap();
         let url = format!("file://{}", folder.path().join("blobs").display());
-        let store = Store::Common(CommonStore::open(&url).unwrap());
+        let store = Store::Shared(SharedStore::open(&url).unwrap());
         let coming = Arc::default();
         let blobs = Blobs {
             store,
             cache,
-            coming,
+            download_locks: coming,
         };
         (folder, blobs)
     }
@@ -371,7 +374,7 @@ mod tests {
     #[tokio::test]
     async fn large_files_pass_in_pieces() {
         let (folder, blobs) = open(4);
-        let bytes: Vec<u8> = (0..2 * PIECE_BYTES + 77)
+        let bytes: Vec<u8> = (0..2 * UPLOAD_PART_BYTES + 77)
             .map(|k| ((k * k) >> 7) as u8)
             .collect();
         let digest = stored(&folder, &blobs, &bytes).await;
@@ -416,19 +419,19 @@ mod tests {
     /// Corrupt and oversized blobs are permanent errors and leave nothing in the cache. A missing
     /// blob is retryable. An oversized file is not uploaded.
     #[tokio::test]
-    async fn errors_know_their_cause() {
+    async fn errors_are_classified() {
         let (folder, blobs) = open(2);
         let digest = stored(&folder, &blobs, b"bytes").await;
         let place = folder.path().join("blobs").join(digest.blob_path());
         std::fs::write(&place, b"other").unwrap();
         let error = blobs.fetch(digest).await.unwrap_err();
-        assert!(matches!(error, BlobError::Damaged { .. }), "{error}");
-        assert_eq!(error.cause(), FailureCause::Final);
+        assert!(matches!(error, BlobError::Corrupt { .. }), "{error}");
+        assert_eq!(error.cause(), FailureCause::Permanent);
         let file = std::fs::File::create(&place).unwrap();
         file.set_len(BLOB_BYTES + 1).unwrap();
         let error = blobs.fetch(digest).await.unwrap_err();
         assert!(matches!(error, BlobError::TooLarge { .. }), "{error}");
-        assert_eq!(error.cause(), FailureCause::Final);
+        assert_eq!(error.cause(), FailureCause::Permanent);
         let error = blobs.store(&place).await.unwrap_err();
         assert!(matches!(error, BlobError::TooLarge { .. }), "{error}");
         std::fs::remove_file(&place).unwrap();
@@ -441,7 +444,7 @@ mod tests {
     /// Blobs of a coordinator on this machine are read from its directory, without any network
     /// transfer.
     #[tokio::test]
-    async fn near_blobs_are_read() {
+    async fn local_coordinator_blobs_are_read_directly() {
         let (folder, common) = open(2);
         let digest = stored(&folder, &common, b"bytes").await;
         let now = std::time::SystemTime::now();
@@ -449,7 +452,7 @@ mod tests {
         let identity = authority.issue(Role::Worker, "w1", now).unwrap();
         let cluster = Cluster::new(Connector::new(&identity).unwrap(), Vec::new());
         let url = format!("file://{}", folder.path().join("blobs").display());
-        let blobs = Blobs::open(BLOBS_BY_COORDINATORS, Some(&url), common.cache, &cluster);
+        let blobs = Blobs::open(COORDINATOR_BLOB_STORE, Some(&url), common.cache, &cluster);
         let pin = blobs.unwrap().fetch(digest).await.unwrap();
         assert_eq!(std::fs::read(pin.path()).unwrap(), b"bytes");
     }

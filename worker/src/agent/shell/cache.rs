@@ -14,13 +14,13 @@ use std::time::SystemTime;
 #[derive(Debug, Clone)]
 pub struct Cache {
     folder: PathBuf,
-    bounds: Bounds,
+    bounds: CacheLimits,
     inner: Arc<Mutex<Inner>>,
 }
 
 /// Capacity of a cache, beyond which the least recently used files are evicted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Bounds {
+pub struct CacheLimits {
     /// Maximum number of files.
     pub files: usize,
     /// Maximum total size, in bytes.
@@ -37,20 +37,20 @@ struct Inner {
 
 /// Guard that protects a cached blob from eviction.
 #[derive(Debug)]
-pub struct Pin {
+pub struct CachePin {
     digest: Digest,
     path: PathBuf,
     inner: Arc<Mutex<Inner>>,
 }
 
-impl Pin {
+impl CachePin {
     /// Returns the path of the cached file.
     pub fn path(&self) -> &Path {
         &self.path
     }
 }
 
-impl Drop for Pin {
+impl Drop for CachePin {
     fn drop(&mut self) {
         let mut inner = lock(&self.inner);
         if let Some(count) = inner.pins.get_mut(&self.digest) {
@@ -68,7 +68,7 @@ fn lock(inner: &Mutex<Inner>) -> MutexGuard<'_, Inner> {
 
 impl Cache {
     /// Opens the cache directory and removes partial downloads left by an earlier process.
-    pub fn open(folder: &Path, bounds: Bounds) -> io::Result<Self> {
+    pub fn open(folder: &Path, bounds: CacheLimits) -> io::Result<Self> {
         std::fs::create_dir_all(folder)?;
         let cache = Self {
             folder: folder.to_owned(),
@@ -85,9 +85,9 @@ impl Cache {
     }
 
     /// Pins a blob's cache entry, whether or not its file exists yet.
-    pub fn pin(&self, digest: Digest) -> Pin {
+    pub fn pin(&self, digest: Digest) -> CachePin {
         *lock(&self.inner).pins.entry(digest).or_default() += 1;
-        Pin {
+        CachePin {
             digest,
             path: self.folder.join(digest.to_string()),
             inner: Arc::clone(&self.inner),
@@ -95,28 +95,28 @@ impl Cache {
     }
 
     /// Returns a unique temporary path for a download; two slots may fetch the same blob at once.
-    pub fn temporary(&self, digest: Digest) -> PathBuf {
+    pub fn temp_path(&self, digest: Digest) -> PathBuf {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         self.folder.join(format!("{digest}.part-{number}"))
     }
 
     /// Returns whether this process has already written or verified the pinned file.
-    pub fn is_checked(&self, pin: &Pin) -> bool {
+    pub fn is_verified(&self, pin: &CachePin) -> bool {
         lock(&self.inner).checked.contains(&pin.digest)
     }
 
     /// Returns whether the pinned file exists and is intact, and if so marks it as most recently
     /// used. Files from an earlier process are hashed once, because a power failure may have
     /// corrupted them.
-    pub fn has(&self, pin: &Pin) -> bool {
-        let is_whole = if self.is_checked(pin) {
+    pub fn contains(&self, pin: &CachePin) -> bool {
+        let is_whole = if self.is_verified(pin) {
             pin.path.exists()
         } else {
             digest_of(&pin.path).is_ok_and(|digest| digest == pin.digest)
         };
         if is_whole {
-            self.note(pin);
+            self.mark_verified(pin);
             // If this fails, the file is merely evicted early and fetched again.
             let _ = File::open(&pin.path).and_then(|f| f.set_modified(SystemTime::now()));
         }
@@ -124,7 +124,7 @@ impl Cache {
     }
 
     /// Records that the pinned file has the correct contents.
-    pub fn note(&self, pin: &Pin) {
+    pub fn mark_verified(&self, pin: &CachePin) {
         let mut inner = lock(&self.inner);
         // Bound the set's size; forgotten files are verified again on their next use.
         if inner.checked.len() >= 16 * self.bounds.files {
@@ -135,7 +135,7 @@ impl Cache {
 
     /// Evicts files to make room for one more of size `bytes`. Pinned files are kept even if the
     /// limits are exceeded.
-    pub fn shrink(&self, bytes: u64) {
+    pub fn make_room(&self, bytes: u64) {
         let Ok(entries) = std::fs::read_dir(&self.folder) else {
             return;
         };
@@ -194,11 +194,11 @@ mod tests {
 
     const ROOMY: u64 = 1 << 20;
 
-    fn bounds(files: usize, bytes: u64) -> Bounds {
-        Bounds { files, bytes }
+    fn bounds(files: usize, bytes: u64) -> CacheLimits {
+        CacheLimits { files, bytes }
     }
 
-    fn put(cache: &Cache, number: u64) -> Pin {
+    fn put(cache: &Cache, number: u64) -> CachePin {
         let text = number.to_string();
         let pin = cache.pin(Digest::of(text.as_bytes()));
         std::fs::write(pin.path(), text).unwrap();
@@ -207,7 +207,7 @@ mod tests {
         File::open(pin.path())
             .and_then(|f| f.set_modified(time))
             .unwrap();
-        cache.note(&pin);
+        cache.mark_verified(&pin);
         pin
     }
 
@@ -221,16 +221,16 @@ mod tests {
         let recent = put(&cache, 2).path().to_owned();
         let old = put(&cache, 3).path().to_owned();
         let pin = cache.pin(Digest::of(b"2"));
-        assert!(cache.has(&pin));
+        assert!(cache.contains(&pin));
         drop(pin);
-        cache.shrink(1);
+        cache.make_room(1);
         assert!(pinned.path().exists() && recent.exists() && !old.exists());
-        let also: Vec<Pin> = (4..9).map(|number| put(&cache, number)).collect();
-        cache.shrink(1);
+        let also: Vec<CachePin> = (4..9).map(|number| put(&cache, number)).collect();
+        cache.make_room(1);
         assert!(also.iter().all(|pin| pin.path().exists()) && !recent.exists());
         let (first, rest) = (pinned.path().to_owned(), also[4].path().to_owned());
         drop((pinned, also));
-        cache.shrink(1);
+        cache.make_room(1);
         assert!(!first.exists() && rest.exists());
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 2);
     }
@@ -243,7 +243,7 @@ mod tests {
         (1..5).for_each(|number| drop(put(&cache, number)));
         let count = || std::fs::read_dir(folder.path()).unwrap().count();
         for (bytes, left) in [(2, 4), (3, 3), (7, 0)] {
-            cache.shrink(bytes);
+            cache.make_room(bytes);
             assert_eq!(count(), left, "{bytes} incoming bytes");
         }
     }
@@ -256,7 +256,7 @@ mod tests {
         let first = put(&cache, 1);
         let second = cache.pin(Digest::of(b"1"));
         drop(first);
-        cache.shrink(1);
+        cache.make_room(1);
         assert!(second.path().exists());
     }
 
@@ -271,8 +271,8 @@ mod tests {
         let half = folder.path().join(format!("{whole}.part-7"));
         std::fs::write(&half, b"who").unwrap();
         let cache = Cache::open(folder.path(), bounds(9, ROOMY)).unwrap();
-        assert!(cache.has(&cache.pin(whole)));
-        assert!(!cache.has(&cache.pin(damaged)));
+        assert!(cache.contains(&cache.pin(whole)));
+        assert!(!cache.contains(&cache.pin(damaged)));
         assert!(!half.exists());
     }
 }

@@ -18,9 +18,9 @@ use tokio::sync::{Mutex, watch};
 /// Time for which a failing transfer is retried; enough for an election or a coordinator restart.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay between transfer attempts.
-const RETRY: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Interval between checks of the certificate's age and the list of coordinators.
-const UPKEEP: Duration = Duration::from_secs(60);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 /// File in the agent's directory that lists discovered coordinators, so that the agent can
 /// reconnect even if all the configured ones are gone.
 const COORDINATORS_FILE: &str = "coordinators";
@@ -63,7 +63,7 @@ pub struct Cluster {
     addresses: watch::Sender<Vec<Address>>,
     /// Address of the coordinator that this agent has a session with.
     leader: watch::Sender<Option<SocketAddr>>,
-    for_blobs: Arc<Mutex<Option<Connection>>>,
+    blob_connection: Arc<Mutex<Option<Connection>>>,
 }
 
 impl Cluster {
@@ -74,7 +74,7 @@ impl Cluster {
             renewed: watch::Sender::new(None),
             addresses: watch::Sender::new(addresses),
             leader: watch::Sender::new(None),
-            for_blobs: Arc::default(),
+            blob_connection: Arc::default(),
         }
     }
 
@@ -92,7 +92,7 @@ impl Cluster {
         self.addresses.borrow().clone()
     }
 
-    pub(super) fn found_leader(&self, address: SocketAddr) {
+    pub(super) fn set_leader(&self, address: SocketAddr) {
         self.leader.send_replace(Some(address));
     }
 
@@ -104,7 +104,7 @@ impl Cluster {
             // The sender lives as long as `self`, so this does not happen.
             return std::future::pending().await;
         };
-        let mut current = self.for_blobs.lock().await;
+        let mut current = self.blob_connection.lock().await;
         let is_good = |connection: &&Connection| {
             !connection.is_closed() && connection.remote_address() == address
         };
@@ -116,7 +116,10 @@ impl Cluster {
     }
 
     /// Runs `attempt` with retries, to ride out a leader change.
-    async fn retried<T, F>(&self, attempt: impl Fn(Connection) -> F) -> Result<T, TransferError>
+    async fn with_retries<T, F>(
+        &self,
+        attempt: impl Fn(Connection) -> F,
+    ) -> Result<T, TransferError>
     where
         F: Future<Output = Result<T, TransferError>>,
     {
@@ -133,7 +136,7 @@ impl Cluster {
                             < TRANSFER_TIMEOUT => {}
                 outcome => return outcome,
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
@@ -144,7 +147,7 @@ impl Cluster {
         digest: Digest,
         bytes: u64,
     ) -> Result<(), TransferError> {
-        self.retried(|connection| {
+        self.with_retries(|connection| {
             let path = path.to_owned();
             async move { send_blob(&connection, digest, bytes, File::open(path)?).await }
         })
@@ -153,7 +156,7 @@ impl Cluster {
 
     /// Downloads a blob from the coordinators to `path`.
     pub(super) async fn fetch(&self, digest: Digest, path: &Path) -> Result<(), TransferError> {
-        self.retried(|connection| {
+        self.with_retries(|connection| {
             let path = path.to_owned();
             async move {
                 receive_blob(&connection, digest, File::create(path)?).await?;
@@ -163,7 +166,10 @@ impl Cluster {
         .await
     }
 
-    async fn ask(&self, request: &ClientRequest) -> Result<Option<ClientReply>, TransportError> {
+    async fn request(
+        &self,
+        request: &ClientRequest,
+    ) -> Result<Option<ClientReply>, TransportError> {
         let connection = self.connection().await?;
         let (mut sender, mut receiver) = connection.open().await?;
         sender.send(request).await?;
@@ -173,10 +179,10 @@ impl Cluster {
 
     /// Periodically renews the certificate in `identity` and discovers new coordinators. Never
     /// returns.
-    pub(super) async fn keep_up(self, identity: PathBuf, folder: PathBuf) {
+    pub(super) async fn refresh_forever(self, identity: PathBuf, folder: PathBuf) {
         let file = folder.join(COORDINATORS_FILE);
         let given = self.addresses();
-        self.learn(&given, known(&file));
+        self.update_addresses(&given, saved_coordinators(&file));
         let mut seen = modified(&identity);
         loop {
             // Failures are retried in the next round; half of the certificate's lifetime remains.
@@ -185,23 +191,25 @@ impl Cluster {
                 Ok(false) => {}
                 Err(error) => tracing::warn!(%error, "certificate renewal failed; will retry"),
             }
-            if let Ok(Some(ClientReply::Cluster(view))) = self.ask(&ClientRequest::Cluster).await {
+            if let Ok(Some(ClientReply::Cluster(view))) =
+                self.request(&ClientRequest::Cluster).await
+            {
                 let members = view.members.into_iter().map(|member| member.address);
                 let members: Vec<String> = members.filter(|address| !address.is_empty()).collect();
-                if !members.is_empty() && known(&file) != members {
+                if !members.is_empty() && saved_coordinators(&file) != members {
                     let written = std::fs::write(&file, members.join("\n"));
                     if let Err(error) = written {
                         tracing::warn!(%error, file = %file.display(), "failed to save coordinator addresses");
                     }
                 }
-                self.learn(&given, members);
+                self.update_addresses(&given, members);
             }
-            tokio::time::sleep(UPKEEP).await;
+            tokio::time::sleep(REFRESH_INTERVAL).await;
         }
     }
 
     /// Sets the coordinator list to the configured addresses plus the discovered ones.
-    fn learn(&self, given: &[Address], heard: Vec<String>) {
+    fn update_addresses(&self, given: &[Address], heard: Vec<String>) {
         // Announced coordinators publish their own addresses, which can change.
         if given
             .iter()
@@ -251,8 +259,8 @@ fn modified(identity: &Path) -> Option<SystemTime> {
 }
 
 /// Reads the saved coordinator addresses. Returns an empty list if the file is unreadable.
-fn known(file: &Path) -> Vec<String> {
-    let text = evoring_protocol::transport::small_file(file, FILE_BYTES).unwrap_or_default();
+fn saved_coordinators(file: &Path) -> Vec<String> {
+    let text = evoring_protocol::transport::read_small_file(file, FILE_BYTES).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
     let addresses = text
         .lines()

@@ -6,12 +6,12 @@
 
 use super::executor_binary::ExecutorBinary;
 use super::gpus::SlotGpu;
-use crate::agent::describe::{CLOSED, library_folders, missing_library};
+use crate::agent::describe::{INACCESSIBLE_SUFFIX, library_dirs, missing_library};
 use crate::agent::work::Event;
 use command_fds::{CommandFdExt, FdMapping};
 use evoring_protocol::SlotIndex;
 use evoring_protocol::codec::{read_frame, write_frame};
-use evoring_protocol::executor::{ExecutorCommand, ExecutorReport, SILENCE};
+use evoring_protocol::executor::{EXECUTOR_TIMEOUT, ExecutorCommand, ExecutorReport};
 use evoring_protocol::numerics::{EXECUTOR_ENVIRONMENT, MEMORY_ENVIRONMENT};
 use rustix::process::{
     Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, waitpid,
@@ -30,16 +30,16 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// Number of trailing lines of an executor's standard error that are kept for reports.
-const KEPT_LINES: usize = 20;
+const STDERR_TAIL_LINES: usize = 20;
 /// Maximum length of one standard error line.
 const LINE_BYTES: u64 = 500;
 /// Maximum number of passes when killing orphans, one per generation of descendants.
-const ORPHANS: usize = 100;
+const MAX_ORPHAN_PASSES: usize = 100;
 /// Timeout for an executor's first report. Loading libtorch from a slow disk can take long.
-const START_TIME: Duration = Duration::from_secs(300);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(300);
 /// Timeout for draining a dead executor's standard error, which one of its children may hold open
 /// indefinitely.
-const LAST_LINES_TIME: Duration = Duration::from_secs(1);
+const STDERR_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Manages the executor processes of all slots.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ pub struct Executors {
     events: mpsc::Sender<Event>,
     slots: Vec<Option<Handle>>,
     gpus: Vec<SlotGpu>,
-    living: Living,
+    living: LivePids,
 }
 
 /// Handle to an executor, which may have exited.
@@ -64,11 +64,11 @@ struct Handle {
     /// The child process. It tracks whether it was reaped, after which the PID may be reused.
     child: Arc<Mutex<Child>>,
     commands: std::sync::mpsc::Sender<ExecutorCommand>,
-    attendant: JoinHandle<()>,
+    monitor: JoinHandle<()>,
 }
 
 /// Returns the scratch directory of a slot's executor.
-fn scratch_folder(scratch: &Path, slot: SlotIndex) -> PathBuf {
+fn scratch_dir(scratch: &Path, slot: SlotIndex) -> PathBuf {
     scratch.join(format!("slot-{slot}"))
 }
 
@@ -87,7 +87,7 @@ impl Executors {
         // Not fatal: without it, orphans of user programs are just not cleaned up.
         let _ = set_child_subreaper(Some(getpid()));
         let scratch = folder.join("scratch");
-        end_programs_of(&scratch);
+        kill_leftover_programs(&scratch);
         Self {
             program,
             folder,
@@ -97,7 +97,7 @@ impl Executors {
             events,
             slots: (0..slots).map(|_| None).collect(),
             gpus,
-            living: Living::default(),
+            living: LivePids::default(),
         }
     }
 
@@ -114,7 +114,7 @@ impl Executors {
             program: self.program.path().to_owned(),
             folder: self.folder.clone(),
             sandbox: self.sandbox.clone(),
-            scratch: scratch_folder(&self.scratch, slot),
+            scratch: scratch_dir(&self.scratch, slot),
             slot,
             gpu: self.gpus.get(slot.0 as usize).cloned(),
             lifeline,
@@ -126,14 +126,14 @@ impl Executors {
                 Ok((child, socket)) => {
                     let process = child.id();
                     let child = Arc::new(Mutex::new(child));
-                    let attendant = launch.attend(process, Arc::clone(&child), socket, inbox);
+                    let attendant = launch.monitor(process, Arc::clone(&child), socket, inbox);
                     if let Some(place) = self.slots.get_mut(slot.0 as usize) {
                         *place = Some(Handle {
                             program: self.program.path().to_owned(),
                             process,
                             child,
                             commands,
-                            attendant,
+                            monitor: attendant,
                         });
                     }
                     return Some(Event::ExecutorStarted { slot, process });
@@ -231,7 +231,7 @@ impl Executors {
         (0..self.slots.len() as u32).for_each(|slot| self.kill(SlotIndex(slot)));
         for handle in self.slots.iter_mut().filter_map(Option::take) {
             // A monitor thread's panic has already been logged.
-            let _ = handle.attendant.join();
+            let _ = handle.monitor.join();
         }
     }
 }
@@ -246,7 +246,7 @@ struct Launch {
     gpu: Option<SlotGpu>,
     lifeline: PipeReader,
     events: mpsc::Sender<Event>,
-    living: Living,
+    living: LivePids,
 }
 
 impl Launch {
@@ -296,7 +296,7 @@ impl Launch {
     /// Spawns the threads that write commands, read reports, capture standard error and wait for
     /// the exit. They stop with the executor, except the standard error thread, which runs until
     /// its last writer exits.
-    fn attend(
+    fn monitor(
         self,
         process: u32,
         child: Arc<Mutex<Child>>,
@@ -326,14 +326,14 @@ impl Launch {
             // Dropped when this thread exits, even on a panic.
             let _all_read = all_read;
             if let Some(errors) = errors {
-                keep_lines(BufReader::new(errors), &kept);
+                capture_stderr(BufReader::new(errors), &kept);
             }
         });
         std::thread::spawn(move || {
-            let is_silent = forward_reports(socket, slot, &events, SILENCE);
+            let is_silent = forward_reports(socket, slot, &events, EXECUTOR_TIMEOUT);
             // The socket closed, timed out or carried an invalid frame, so the executor is
             // unusable.
-            let status = match end(&child) {
+            let status = match kill_and_wait(&child) {
                 Ok(_) if is_silent => "killed after a heartbeat timeout".to_owned(),
                 Ok(status) => status.to_string(),
                 Err(error) => error.to_string(),
@@ -342,9 +342,9 @@ impl Launch {
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
                 .remove(&process);
-            end_orphans(&living);
+            kill_orphans(&living);
             // Wait until standard error is drained or the timeout expires.
-            let _ = end_of_lines.recv_timeout(LAST_LINES_TIME);
+            let _ = end_of_lines.recv_timeout(STDERR_DRAIN_TIMEOUT);
             let mut last_lines = lines
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
@@ -352,7 +352,7 @@ impl Launch {
                 .cloned()
                 .collect::<Vec<String>>();
             if missing_library(&last_lines.join("\n")).is_some() {
-                last_lines.extend(closed_folder(&program));
+                last_lines.extend(inaccessible_library_dir(&program));
             }
             let event = Event::ExecutorExited {
                 slot,
@@ -373,7 +373,7 @@ fn forward_reports(
     silence: Duration,
 ) -> bool {
     // Setting a timeout only fails for a zero duration.
-    let _ = socket.set_read_timeout(Some(START_TIME));
+    let _ = socket.set_read_timeout(Some(STARTUP_TIMEOUT));
     let mut reader = BufReader::new(socket);
     loop {
         let report = match read_frame::<ExecutorReport>(&mut reader) {
@@ -398,16 +398,16 @@ fn forward_reports(
 
 /// PIDs of running executors. Locked during a spawn so that a new executor is not mistaken for an
 /// orphan.
-type Living = Arc<Mutex<BTreeSet<u32>>>;
+type LivePids = Arc<Mutex<BTreeSet<u32>>>;
 
 /// Kills orphaned descendants of executors. They are reparented to this process, which
 /// [`Executors::new`] makes a subreaper.
-fn end_orphans(living: &Living) {
+fn kill_orphans(living: &LivePids) {
     let living = living.lock().unwrap_or_else(PoisonError::into_inner);
     let process = std::process::id();
     let path = format!("/proc/self/task/{process}/children");
     // Each pass reparents the next generation to this process.
-    for _ in 0..ORPHANS {
+    for _ in 0..MAX_ORPHAN_PASSES {
         let children = std::fs::read_to_string(&path).unwrap_or_default();
         let children = children.split_whitespace();
         let children = children.filter_map(|pid| pid.parse::<u32>().ok());
@@ -425,7 +425,7 @@ fn end_orphans(living: &Living) {
 
 /// Kills processes of user programs that outlived an earlier, killed agent in this directory and so
 /// had no subreaper. They are recognized by the directory in their environment.
-fn end_programs_of(scratch: &Path) {
+fn kill_leftover_programs(scratch: &Path) {
     let Ok(scratch) = std::path::absolute(scratch) else {
         return;
     };
@@ -441,7 +441,7 @@ fn end_programs_of(scratch: &Path) {
             .any(|each| each.starts_with(&variable))
     };
     // Repeat, because a process may fork during the scan.
-    for _ in 0..ORPHANS {
+    for _ in 0..MAX_ORPHAN_PASSES {
         let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
         let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         let left: Vec<Pid> = pids.filter_map(Pid::from_raw).filter(is_left).collect();
@@ -456,26 +456,26 @@ fn end_programs_of(scratch: &Path) {
 
 /// Returns a message if one of the program's library directories is inaccessible to this user,
 /// which the loader reports as a missing library.
-fn closed_folder(program: &Path) -> Option<String> {
-    let folders = library_folders(&std::fs::read(program).ok()?);
+fn inaccessible_library_dir(program: &Path) -> Option<String> {
+    let folders = library_dirs(&std::fs::read(program).ok()?);
     let is_closed = |folder: &&PathBuf| {
         let outcome = std::fs::metadata(folder);
         outcome.is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
     };
     let folder = folders.iter().find(is_closed)?;
-    Some(format!("{} {CLOSED}", folder.display()))
+    Some(format!("{} {INACCESSIBLE_SUFFIX}", folder.display()))
 }
 
 /// Kills and reaps a child. The lock is only ever held briefly, at most while a killed process
 /// exits.
-fn end(child: &Mutex<Child>) -> std::io::Result<ExitStatus> {
+fn kill_and_wait(child: &Mutex<Child>) -> std::io::Result<ExitStatus> {
     let mut child = child.lock().unwrap_or_else(PoisonError::into_inner);
     child.kill()?;
     child.wait()
 }
 
 /// Copies lines to the agent's standard error and keeps the last few.
-fn keep_lines(mut reader: impl BufRead, kept: &Mutex<VecDeque<String>>) {
+fn capture_stderr(mut reader: impl BufRead, kept: &Mutex<VecDeque<String>>) {
     let mut bytes = Vec::new();
     loop {
         bytes.clear();
@@ -493,7 +493,7 @@ fn keep_lines(mut reader: impl BufRead, kept: &Mutex<VecDeque<String>>) {
         eprintln!("{line}");
         let mut kept = kept.lock().unwrap_or_else(PoisonError::into_inner);
         kept.push_back(line);
-        if kept.len() > KEPT_LINES {
+        if kept.len() > STDERR_TAIL_LINES {
             kept.pop_front();
         }
     }
@@ -509,7 +509,7 @@ mod tests {
     /// An executor times out only after it stops sending heartbeats, and closing the socket is not
     /// a timeout.
     #[test]
-    fn silence_ends_an_executor() {
+    fn unresponsive_executor_times_out() {
         let silence = Duration::from_millis(300);
         let outcome = |reports: u32, closes: bool| {
             let (ours, mut theirs) = UnixStream::pair().unwrap();
@@ -548,7 +548,7 @@ mod tests {
         };
         let mut left = start("scratch/slot-0/output");
         let mut other = start("scratch-of-another/slot-0/output");
-        end_programs_of(&folder.path().join("scratch"));
+        kill_leftover_programs(&folder.path().join("scratch"));
         assert_eq!(left.wait().unwrap().signal(), Some(9));
         assert!(other.try_wait().unwrap().is_none());
         other.kill().unwrap();
@@ -558,7 +558,7 @@ mod tests {
     /// An executor's exit is reported with its status and last output even if a grandchild holds
     /// standard error open. The grandchild is killed too.
     #[test]
-    fn a_death_is_told_despite_a_grandchild() {
+    fn exit_is_reported_despite_grandchild() {
         let folder = tempfile::tempdir().unwrap();
         let program = folder.path().join("evoring-executor");
         let script = "#!/bin/sh\nsleep 600 3>&- 4>&- &\necho $! > \"$4/grandchild\"\necho last words >&2\nexit 3\n";
@@ -581,7 +581,7 @@ mod tests {
                 Err(_) => std::thread::yield_now(),
             }
         };
-        let path = scratch_folder(&scratch, SlotIndex(0)).join("grandchild");
+        let path = scratch_dir(&scratch, SlotIndex(0)).join("grandchild");
         let grandchild = std::fs::read_to_string(path).unwrap();
         let grandchild = rustix::process::Pid::from_raw(grandchild.trim().parse().unwrap());
         kill_process(grandchild.unwrap(), Signal::KILL).unwrap_err();

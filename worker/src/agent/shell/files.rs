@@ -1,13 +1,13 @@
 //! Files that users upload with their jobs: datasets, models and images.
 //!
-//! A job file refers to them by a path under [`FILES_FOLDER`], relative to the executors' working
+//! A job file refers to them by a path under [`JOB_FILES_DIR`], relative to the executors' working
 //! directory, that includes the digest of the containing tar archive. Kernels therefore open them
 //! like any other file. The agent finds the archives that a call needs by scanning its payload for
 //! such paths, as Nix finds the references of a package.
 
 use super::blobs::{BlobError, Blobs, file_error};
 use evoring_protocol::Digest;
-use evoring_protocol::limits::FILES_FOLDER;
+use evoring_protocol::limits::JOB_FILES_DIR;
 use evoring_protocol::named_files::stays_inside;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufReader, Read};
@@ -16,25 +16,25 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
 /// Total size of unpacked files, above which the least recently used archives are evicted.
-const KEPT_BYTES: u64 = 32 << 30;
+const MAX_CACHED_BYTES: u64 = 32 << 30;
 /// Length of a digest in hexadecimal digits.
 const DIGITS: usize = 64;
 
 /// Guard that protects an unpacked archive from eviction while a task uses it.
-pub(super) type FilesPin = Arc<Digest>;
+pub(super) type JobFilesPin = Arc<Digest>;
 
 /// The cache of unpacked archives. Clones share state.
 #[derive(Debug, Clone)]
-pub(super) struct Files {
+pub(super) struct JobFileCache {
     folder: PathBuf,
-    used: Arc<Mutex<BTreeMap<Digest, FilesPin>>>,
+    used: Arc<Mutex<BTreeMap<Digest, JobFilesPin>>>,
     /// Held while fetching and unpacking an archive.
-    turn: Arc<tokio::sync::Mutex<()>>,
+    unpack_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// Returns the digests of the tar archives that a call's payload refers to.
-pub(super) fn named_in(payload: &[u8]) -> BTreeSet<Digest> {
-    let marker = FILES_FOLDER.as_bytes();
+pub(super) fn referenced_archives(payload: &[u8]) -> BTreeSet<Digest> {
+    let marker = JOB_FILES_DIR.as_bytes();
     let places = payload.windows(marker.len()).enumerate();
     let found = places.filter(|(_, bytes)| *bytes == marker);
     let digest = |(at, _)| {
@@ -46,10 +46,10 @@ pub(super) fn named_in(payload: &[u8]) -> BTreeSet<Digest> {
     found.filter_map(digest).collect()
 }
 
-impl Files {
+impl JobFileCache {
     /// Opens the cache directory and removes archives that an earlier process left partly unpacked.
     pub(super) fn open(agent: &Path) -> std::io::Result<Self> {
-        let folder = agent.join(FILES_FOLDER);
+        let folder = agent.join(JOB_FILES_DIR);
         std::fs::create_dir_all(&folder)?;
         for entry in std::fs::read_dir(&folder)?.flatten() {
             if digest_of_name(&entry.path()).is_none() {
@@ -59,12 +59,16 @@ impl Files {
         Ok(Self {
             folder,
             used: Arc::default(),
-            turn: Arc::default(),
+            unpack_lock: Arc::default(),
         })
     }
 
     /// Fetches and unpacks a tar archive, unless it is already cached.
-    pub(super) async fn fetch(&self, blobs: &Blobs, digest: Digest) -> Result<FilesPin, BlobError> {
+    pub(super) async fn fetch(
+        &self,
+        blobs: &Blobs,
+        digest: Digest,
+    ) -> Result<JobFilesPin, BlobError> {
         let pin = self.pin(digest);
         let place = self.folder.join(digest.to_string());
         let is_here = || {
@@ -76,7 +80,7 @@ impl Files {
         if is_here() {
             return Ok(pin);
         }
-        let _turn = self.turn.lock().await;
+        let _turn = self.unpack_lock.lock().await;
         if is_here() {
             return Ok(pin);
         }
@@ -85,7 +89,7 @@ impl Files {
         let unpacked = tokio::task::spawn_blocking(move || {
             let partial = files.folder.join(format!("{digest}.part"));
             let unpack = || {
-                files.shrink(std::fs::metadata(packed.path())?.len());
+                files.make_room(std::fs::metadata(packed.path())?.len());
                 let archive = BufReader::new(std::fs::File::open(packed.path())?);
                 unpack_regular_files(archive, &partial)?;
                 // Sync before the rename: a directory with the final name must be complete, even
@@ -102,14 +106,14 @@ impl Files {
         Ok(pin)
     }
 
-    fn pin(&self, digest: Digest) -> FilesPin {
+    fn pin(&self, digest: Digest) -> JobFilesPin {
         let mut used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
         used.retain(|_, pin| Arc::strong_count(pin) > 1);
         Arc::clone(used.entry(digest).or_insert_with(|| Arc::new(digest)))
     }
 
     /// Evicts archives to make room for `bytes`, keeping those that tasks use.
-    fn shrink(&self, bytes: u64) {
+    fn make_room(&self, bytes: u64) {
         let used: BTreeSet<Digest> = {
             let used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
             used.keys().copied().collect()
@@ -126,7 +130,7 @@ impl Files {
         kept.sort();
         let mut total = bytes + kept.iter().map(|(_, _, size, _)| size).sum::<u64>();
         for (_, digest, size, path) in kept {
-            if total > KEPT_BYTES
+            if total > MAX_CACHED_BYTES
                 && !used.contains(&digest)
                 && std::fs::remove_dir_all(path).is_ok()
             {
@@ -204,19 +208,19 @@ mod tests {
         let [a, b] = [&b"a"[..], b"b"].map(Digest::of);
         let mut payload = vec![7, 0, 255];
         for text in [
-            format!("{FILES_FOLDER}/{a}/images"),
-            format!("{FILES_FOLDER}/{b}"),
-            format!("{FILES_FOLDER}/{a}/labels.csv"),
+            format!("{JOB_FILES_DIR}/{a}/images"),
+            format!("{JOB_FILES_DIR}/{b}"),
+            format!("{JOB_FILES_DIR}/{a}/labels.csv"),
             format!(
-                "{FILES_FOLDER}/not a digest, though it is long enough to be taken for one by somebody"
+                "{JOB_FILES_DIR}/not a digest, though it is long enough to be taken for one by somebody"
             ),
             format!("{b}"),
-            format!("{FILES_FOLDER}/{}", &b.to_string()[..60]),
+            format!("{JOB_FILES_DIR}/{}", &b.to_string()[..60]),
         ] {
             payload.push(text.len() as u8);
             payload.extend(text.as_bytes());
         }
-        assert_eq!(named_in(&payload), BTreeSet::from([a, b]));
-        assert!(named_in(b"").is_empty());
+        assert_eq!(referenced_archives(&payload), BTreeSet::from([a, b]));
+        assert!(referenced_archives(b"").is_empty());
     }
 }

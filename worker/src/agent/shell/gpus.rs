@@ -33,7 +33,7 @@ impl SlotGpu {
 
 /// A physical GPU in this machine.
 #[derive(Debug, Clone)]
-struct Card {
+struct PhysicalGpu {
     uuid: String,
     name: String,
     memory_mib: u32,
@@ -77,11 +77,11 @@ impl GpuMeter {
 ///
 /// # Errors
 /// Returns an error if NVML fails or the machine has no GPU.
-pub fn of_slots(slots: Option<u32>) -> Result<Vec<SlotGpu>, GpuError> {
+pub fn assign_to_slots(slots: Option<u32>) -> Result<Vec<SlotGpu>, GpuError> {
     let nvml = Nvml::init()?;
     let cards = (0..nvml.device_count()?).map(|index| {
         let device = nvml.device_by_index(index)?;
-        Ok(Card {
+        Ok(PhysicalGpu {
             uuid: device.uuid()?,
             name: device.name()?,
             memory_mib: (device.memory_info()?.total >> 20) as u32,
@@ -96,12 +96,12 @@ pub fn of_slots(slots: Option<u32>) -> Result<Vec<SlotGpu>, GpuError> {
             "found a GPU"
         );
     }
-    share(&cards, slots).ok_or(GpuError::None)
+    assign_round_robin(&cards, slots).ok_or(GpuError::None)
 }
 
 /// Assigns GPUs to slots round-robin. A worker's slots are interchangeable, so all advertise the
 /// smallest memory share.
-fn share(cards: &[Card], slots: Option<u32>) -> Option<Vec<SlotGpu>> {
+fn assign_round_robin(cards: &[PhysicalGpu], slots: Option<u32>) -> Option<Vec<SlotGpu>> {
     let slots = slots.map_or(cards.len(), |slots| slots as usize);
     let used = &cards[..cards.len().min(slots)];
     let first = used.first()?;
@@ -118,7 +118,7 @@ fn share(cards: &[Card], slots: Option<u32>) -> Option<Vec<SlotGpu>> {
         },
         memory_mib: memory.min()?,
     };
-    let slot = |(slot, card): (usize, &Card)| SlotGpu {
+    let slot = |(slot, card): (usize, &PhysicalGpu)| SlotGpu {
         uuid: card.uuid.clone(),
         gpu: gpu.clone(),
         sharing: (slots > used.len()).then_some(slot),
@@ -132,15 +132,15 @@ mod tests {
 
     /// GPUs are assigned round-robin, and every slot advertises the smallest memory share.
     #[test]
-    fn cards_are_dealt_out() {
-        let card = |uuid: &str, name: &str, memory_mib| Card {
+    fn gpus_are_assigned_round_robin() {
+        let card = |uuid: &str, name: &str, memory_mib| PhysicalGpu {
             uuid: uuid.to_owned(),
             name: name.to_owned(),
             memory_mib,
         };
         let cards = [card("a", "NVIDIA H200", 1_000), card("b", "Tesla T4", 600)];
         let dealt = |slots| {
-            let slots = share(&cards, slots).unwrap();
+            let slots = assign_round_robin(&cards, slots).unwrap();
             let uuids: String = slots.iter().map(|slot| &*slot.uuid).collect();
             (uuids, slots[0].gpu.to_string())
         };
@@ -148,6 +148,6 @@ mod tests {
         assert_eq!(dealt(None), expected("ab", "gpu-mixed-600MiB"));
         assert_eq!(dealt(Some(1)), expected("a", "gpu-NVIDIA-H200-1000MiB"));
         assert_eq!(dealt(Some(3)), expected("aba", "gpu-mixed-500MiB"));
-        assert_eq!(share(&[], None), None);
+        assert_eq!(assign_round_robin(&[], None), None);
     }
 }

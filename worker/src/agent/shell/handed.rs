@@ -8,16 +8,16 @@ use std::path::{Path, PathBuf};
 
 /// The agent's staging directory.
 #[derive(Debug)]
-pub struct HandedFiles {
+pub struct StagingArea {
     folder: PathBuf,
-    taken: u64,
+    next_id: u64,
 }
 
 /// A staged file, deleted on drop.
 #[derive(Debug)]
-pub struct HandedFile(PathBuf);
+pub struct StagedFile(PathBuf);
 
-impl HandedFiles {
+impl StagingArea {
     /// Opens the staging directory and clears files left by an earlier agent. It must be on the
     /// same file system as the executors' scratch directories.
     pub fn open(folder: PathBuf) -> std::io::Result<Self> {
@@ -26,33 +26,33 @@ impl HandedFiles {
             _ => {}
         }
         std::fs::create_dir_all(&folder)?;
-        Ok(Self { folder, taken: 0 })
+        Ok(Self { folder, next_id: 0 })
     }
 
     /// Moves `files` into the staging directory, preserving their order.
-    pub fn take(&mut self, files: &[PathBuf]) -> Result<Vec<HandedFile>, BlobError> {
-        files.iter().map(|file| self.take_one(file)).collect()
+    pub fn stage(&mut self, files: &[PathBuf]) -> Result<Vec<StagedFile>, BlobError> {
+        files.iter().map(|file| self.stage_one(file)).collect()
     }
 
-    fn take_one(&mut self, file: &Path) -> Result<HandedFile, BlobError> {
-        let path = self.folder.join(self.taken.to_string());
-        self.taken += 1;
+    fn stage_one(&mut self, file: &Path) -> Result<StagedFile, BlobError> {
+        let path = self.folder.join(self.next_id.to_string());
+        self.next_id += 1;
         std::fs::rename(file, &path).map_err(|source| BlobError::File {
             path: file.to_owned(),
             source,
         })?;
-        Ok(HandedFile(path))
+        Ok(StagedFile(path))
     }
 }
 
-impl HandedFile {
+impl StagedFile {
     /// Returns the path of the staged file.
     pub fn path(&self) -> &Path {
         &self.0
     }
 }
 
-impl Drop for HandedFile {
+impl Drop for StagedFile {
     fn drop(&mut self) {
         // The upload may already have removed it. A leftover only wastes space until the next
         // start.
@@ -73,14 +73,14 @@ mod tests {
         std::fs::create_dir(&scratch).unwrap();
         let (kept, missing) = (scratch.join("weights"), scratch.join("none"));
         std::fs::write(&kept, b"w").unwrap();
-        let mut handed = HandedFiles::open(room.path().join("handed")).unwrap();
-        let files = handed.take(std::slice::from_ref(&kept)).unwrap();
+        let mut handed = StagingArea::open(room.path().join("handed")).unwrap();
+        let files = handed.stage(std::slice::from_ref(&kept)).unwrap();
         std::fs::remove_dir_all(&scratch).unwrap();
         assert_eq!(std::fs::read(files[0].path()).unwrap(), b"w");
         let path = files[0].path().to_owned();
         drop(files);
         assert!(!path.exists());
-        let error = handed.take(&[missing]).unwrap_err().to_string();
+        let error = handed.stage(&[missing]).unwrap_err().to_string();
         assert!(error.contains("slot-0/none"), "{error}");
     }
 
@@ -91,7 +91,7 @@ mod tests {
         let folder = room.path().join("handed");
         std::fs::create_dir(&folder).unwrap();
         std::fs::write(folder.join("0"), b"old").unwrap();
-        HandedFiles::open(folder.clone()).unwrap();
+        StagingArea::open(folder.clone()).unwrap();
         assert_eq!(std::fs::read_dir(&folder).unwrap().count(), 0);
     }
 }

@@ -6,7 +6,7 @@
 
 use super::cluster::Cluster;
 use crate::agent::work::Event;
-use crate::collective::hosts::{LINK_HEADER, LINKED, NOT_LINKED, REASON};
+use crate::collective::hosts::{LINK_HEADER_BYTES, LINKED, MAX_REASON_CHARS, NOT_LINKED};
 use crate::collective::meeting::{Secret, link_name};
 use anyhow::Context as _;
 use evoring_protocol::transport::{Connection, Identity, Listener, Receiver, Role, Sender};
@@ -24,24 +24,24 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Notify, mpsc};
 
 /// Timeout for both ranks to arrive. One host may still be fetching inputs.
-const JOIN_TIME: Duration = Duration::from_secs(600);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(600);
 /// Timeout for delivering a rank's remaining data after it disconnects.
-const LAST_WORDS: Duration = Duration::from_secs(10);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before accepting rank connections again after an error.
-const RETRY: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Size of the relay buffer in each direction, in bytes.
-const BUFFER: usize = 1 << 20;
+const RELAY_BUFFER_BYTES: usize = 1 << 20;
 /// Number of gangs whose hosts are remembered; more than a worker can participate in at once.
-const GANGS: usize = 4_096;
+const MAX_GANGS: usize = 4_096;
 
 /// The connection and stream of a link to another agent.
-type Arrived = (Connection, Sender, Receiver);
+type LinkStream = (Connection, Sender, Receiver);
 
 #[derive(Debug, Default)]
 struct Inner {
     /// Hosts of the most recent gangs.
     gangs: VecDeque<(Digest, Vec<GangHost>)>,
-    arrived: BTreeMap<LinkRequest, Arrived>,
+    incoming: BTreeMap<LinkRequest, LinkStream>,
 }
 
 /// The agent's link relay. Clones share state.
@@ -74,14 +74,14 @@ impl Links {
         // Reuse the previous port if it is free.
         let file = folder.join("links");
         let listener = listen.map(|address| {
-            let last = kept_address::last(&file, address).unwrap_or(address);
+            let last = kept_address::load(&file, address).unwrap_or(address);
             Listener::bind(last, identity).or_else(|_| Listener::bind(address, identity))
         });
         let listener = listener.transpose().context("--listen")?;
         let address = listener.as_ref().map(Listener::local_addr);
         if let Some(address) = address {
             // If saving fails, the next start just picks another port.
-            let _ = kept_address::keep(&file, address);
+            let _ = kept_address::save(&file, address);
         }
         let links = Self {
             cluster,
@@ -113,9 +113,9 @@ impl Links {
     }
 
     /// Registers the host addresses of a roster.
-    pub(super) fn know(&self, secret: &Secret, hosts: &[GangHost]) {
+    pub(super) fn register_gang(&self, secret: &Secret, hosts: &[GangHost]) {
         let mut inner = self.lock();
-        if inner.gangs.len() >= GANGS {
+        if inner.gangs.len() >= MAX_GANGS {
             inner.gangs.pop_front();
         }
         inner.gangs.push_back((link_name(secret), hosts.to_vec()));
@@ -134,7 +134,7 @@ impl Links {
                 Ok((rank, _)) => rank,
                 Err(error) => {
                     tracing::warn!(%error, "failed to accept a connection from a rank");
-                    tokio::time::sleep(RETRY).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 }
             };
@@ -143,7 +143,10 @@ impl Links {
                 let mut rank = rank;
                 if let Err(error) = links.link(&mut rank).await {
                     tracing::warn!("failed to link a rank to another host: {error:#}");
-                    let reason: String = format!("{error:#}").chars().take(REASON).collect();
+                    let reason: String = format!("{error:#}")
+                        .chars()
+                        .take(MAX_REASON_CHARS)
+                        .collect();
                     // The rank may already have disconnected.
                     let _ = rank
                         .write_all(&[&[NOT_LINKED], reason.as_bytes()].concat())
@@ -183,23 +186,25 @@ impl Links {
                     Some((request, sender, receiver))
                 };
                 let Ok(Some((request, sender, receiver))) =
-                    tokio::time::timeout(JOIN_TIME, request).await
+                    tokio::time::timeout(JOIN_TIMEOUT, request).await
                 else {
                     return connection.close("no link request received");
                 };
-                links.arrive(request, (connection, sender, receiver)).await;
+                links
+                    .hold_incoming(request, (connection, sender, receiver))
+                    .await;
             });
         }
     }
 
     /// Holds an incoming link until its local rank claims it or it times out.
-    async fn arrive(&self, request: LinkRequest, arrived: Arrived) {
+    async fn hold_incoming(&self, request: LinkRequest, arrived: LinkStream) {
         let connection = arrived.0.clone();
-        self.lock().arrived.insert(request, arrived);
+        self.lock().incoming.insert(request, arrived);
         self.changed.notify_waiters();
         // Stop waiting early if the remote rank disconnects.
-        let _ = tokio::time::timeout(JOIN_TIME, connection.closed()).await;
-        if let Some((connection, ..)) = self.lock().arrived.remove(&request) {
+        let _ = tokio::time::timeout(JOIN_TIMEOUT, connection.closed()).await;
+        if let Some((connection, ..)) = self.lock().incoming.remove(&request) {
             connection.close("the local rank did not connect");
         }
     }
@@ -207,7 +212,7 @@ impl Links {
     /// Reads a rank's link request, connects to the requested host, and relays data until the link
     /// closes.
     async fn link(&self, rank: &mut UnixStream) -> anyhow::Result<()> {
-        let mut header = [0; LINK_HEADER];
+        let mut header = [0; LINK_HEADER_BYTES];
         rank.read_exact(&mut header).await?;
         let mut gang = Digest([0; 32]);
         gang.0.copy_from_slice(&header[..32]);
@@ -220,35 +225,42 @@ impl Links {
         let address = address.context("unknown gang")?;
         let linked = async {
             match from < to {
-                true => self.call(address, LinkRequest { gang, from, to }).await,
+                true => {
+                    self.connect_link(address, LinkRequest { gang, from, to })
+                        .await
+                }
                 false => {
                     // The host with the lower index initiates the connection.
                     let (from, to) = (to, from);
-                    self.called(LinkRequest { gang, from, to }).await
+                    self.accept_link(LinkRequest { gang, from, to }).await
                 }
             }
         };
         let mut said = [0];
         let (connection, sender, receiver) = tokio::select! {
-            linked = tokio::time::timeout(JOIN_TIME, linked) => linked
+            linked = tokio::time::timeout(JOIN_TIMEOUT, linked) => linked
                 .with_context(|| format!("timed out waiting for the rank behind the agent at {address}"))??,
             // A rank sends nothing before it is linked, so any read result means that it
             // disconnected.
             _ = rank.read(&mut said) => anyhow::bail!("the local rank disconnected"),
         };
         rank.write_all(&[LINKED]).await?;
-        pass_on(rank, sender, receiver).await;
+        relay(rank, sender, receiver).await;
         connection.close("a rank disconnected");
         Ok(())
     }
 
-    async fn call(&self, address: SocketAddr, request: LinkRequest) -> anyhow::Result<Arrived> {
+    async fn connect_link(
+        &self,
+        address: SocketAddr,
+        request: LinkRequest,
+    ) -> anyhow::Result<LinkStream> {
         let connector = self.cluster.connector();
         let connection = match connector.connect(address, Role::Worker).await {
             Ok(connection) => connection,
             Err(error) => {
                 // Notify the scheduler, or it would keep choosing the same hosts.
-                let _ = self.events.send(Event::Unreached { address }).await;
+                let _ = self.events.send(Event::PeerUnreachable { address }).await;
                 return Err(error.into());
             }
         };
@@ -259,10 +271,10 @@ impl Links {
         Ok((connection, sender, receiver))
     }
 
-    async fn called(&self, request: LinkRequest) -> anyhow::Result<Arrived> {
+    async fn accept_link(&self, request: LinkRequest) -> anyhow::Result<LinkStream> {
         loop {
             let changed = self.changed.notified();
-            let arrived = self.lock().arrived.remove(&request);
+            let arrived = self.lock().incoming.remove(&request);
             if let Some((connection, mut sender, receiver)) = arrived {
                 sender.send(&LinkReady).await?;
                 return Ok((connection, sender, receiver));
@@ -273,19 +285,19 @@ impl Links {
 }
 
 /// Relays bytes in both directions until both ends have closed.
-async fn pass_on(rank: &mut UnixStream, mut sender: Sender, mut receiver: Receiver) {
+async fn relay(rank: &mut UnixStream, mut sender: Sender, mut receiver: Receiver) {
     let (mut from_rank, mut to_rank) = rank.split();
     let out = async {
-        let mut buffer = vec![0; BUFFER];
+        let mut buffer = vec![0; RELAY_BUFFER_BYTES];
         while let Ok(count) = from_rank.read(&mut buffer).await
             && count > 0
             && sender.send_bytes(&buffer[..count]).await.is_ok()
         {}
         // Flush: the other host may still need this rank's last data.
-        let _ = tokio::time::timeout(LAST_WORDS, sender.finish_and_wait()).await;
+        let _ = tokio::time::timeout(FLUSH_TIMEOUT, sender.finish_and_wait()).await;
     };
     let back = async {
-        let mut buffer = vec![0; BUFFER];
+        let mut buffer = vec![0; RELAY_BUFFER_BYTES];
         while let Ok(Some(count)) = receiver.receive_bytes(&mut buffer).await
             && to_rank.write_all(&buffer[..count]).await.is_ok()
         {}
@@ -330,7 +342,7 @@ mod tests {
     /// Data that a rank sends before closing reaches the other host intact, followed by EOF. An
     /// unreachable agent is reported to both the rank and the agent's core.
     #[tokio::test]
-    async fn last_words_arrive() {
+    async fn final_data_is_delivered() {
         let authority = Authority::create(ClusterId([1; 8]), SystemTime::now()).unwrap();
         let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
         let (a, mut seen) = agent(&authority, "a", folders[0].path());
@@ -341,8 +353,8 @@ mod tests {
             address: links.address().unwrap(),
         };
         let hosts = [host(&a), host(&b)];
-        a.know(&secret, &hosts);
-        b.know(&secret, &hosts);
+        a.register_gang(&secret, &hosts);
+        b.register_gang(&secret, &hosts);
         let (mut first, mut second) =
             (rank(&a, &secret, 0, 1).await, rank(&b, &secret, 1, 0).await);
         for end in [&mut first, &mut second] {
@@ -363,7 +375,7 @@ mod tests {
             .unwrap()
             .local_addr()
             .unwrap();
-        a.know(
+        a.register_gang(
             &secret,
             &[
                 host(&a),
@@ -379,7 +391,7 @@ mod tests {
         alone.read_to_string(&mut reason).await.unwrap();
         assert!(reason.contains(&nobody.to_string()), "{reason}");
         assert!(
-            matches!(seen.recv().await, Some(Event::Unreached { address }) if address == nobody)
+            matches!(seen.recv().await, Some(Event::PeerUnreachable { address }) if address == nobody)
         );
     }
 }

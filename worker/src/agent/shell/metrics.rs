@@ -1,6 +1,6 @@
 //! Prometheus metrics of an agent.
 
-use evoring_protocol::http::Pages;
+use evoring_protocol::http::Monitoring;
 use evoring_protocol::version::build_id;
 use prometheus::core::Collector;
 use prometheus::process_collector::ProcessCollector;
@@ -24,9 +24,9 @@ pub struct Metrics {
     /// `evoring_worker_executor_exits_total`
     pub executor_deaths: IntCounter,
     /// `evoring_worker_busy_seconds_total{work="items"}`
-    pub seconds_of_items: Counter,
+    pub item_seconds: Counter,
     /// `evoring_worker_busy_seconds_total{work="rank"}`
-    pub seconds_of_ranks: Counter,
+    pub rank_seconds: Counter,
     /// `evoring_worker_executor_cpu_seconds_total`, by slot
     pub cpu_seconds: CounterVec,
     /// `evoring_worker_executor_resident_memory_bytes`, by slot
@@ -36,7 +36,7 @@ pub struct Metrics {
     /// `evoring_worker_gpu_memory_used_bytes`, by GPU
     pub gpu_memory: IntGaugeVec,
     /// `evoring_worker_certificate_expiration_timestamp_seconds`
-    pub certificate_ends: Gauge,
+    pub certificate_expiry: Gauge,
     /// `evoring_worker_slots`
     pub slots: IntGauge,
     /// `evoring_worker_slots_ready`
@@ -94,8 +94,8 @@ impl Metrics {
             "Expiration of this worker's certificate, in Unix time",
         )?;
         Ok(Self {
-            seconds_of_items: busy.with_label_values(&["items"]),
-            seconds_of_ranks: busy.with_label_values(&["rank"]),
+            item_seconds: busy.with_label_values(&["items"]),
+            rank_seconds: busy.with_label_values(&["rank"]),
             cpu_seconds: seconds(
                 "executor_cpu_seconds_total",
                 "CPU time of a slot's executors and of their exited child processes",
@@ -108,7 +108,7 @@ impl Metrics {
             )?,
             gpu_busy: registered(&registry, gpu_busy)?,
             gpu_memory: gauges("gpu_memory_used_bytes", "GPU memory in use", "gpu")?,
-            certificate_ends: registered(&registry, certificate_ends)?,
+            certificate_expiry: registered(&registry, certificate_ends)?,
             items: counter("items_succeeded_total", "Map items that succeeded")?,
             items_failed: counter(
                 "items_failed_total",
@@ -144,7 +144,7 @@ fn registered<M: Collector + Clone + 'static>(
     Ok(metric)
 }
 
-impl Pages for Metrics {
+impl Monitoring for Metrics {
     fn metrics(&self) -> String {
         TextEncoder::new()
             .encode_to_string(&self.registry.gather())

@@ -2,20 +2,20 @@
 //! coordinator.
 
 use super::blobs::Blobs;
-use super::cache::{Bounds, Cache, Pin};
+use super::cache::{Cache, CacheLimits, CachePin};
 use super::cluster::{Address, Cluster};
 use super::executor_binary::ExecutorBinary;
 use super::executors::Executors;
-use super::files::{Files, FilesPin, named_in};
+use super::files::{JobFileCache, JobFilesPin, referenced_archives};
 use super::gpus::SlotGpu;
-use super::handed::{HandedFile, HandedFiles};
+use super::handed::{StagedFile, StagingArea};
 use super::links::Links;
 use super::metrics::Metrics;
-use super::session::{self, Addressed};
+use super::session::{self, SessionReport};
 use super::spans::Spans;
-use super::usage::Usage;
+use super::usage::UsageSampler;
 use crate::agent::core::Core;
-use crate::agent::work::{Action, Counter, Event, Profile, Purpose, Work};
+use crate::agent::work::{Action, Counter, Event, Profile, UploadPurpose, Work};
 use anyhow::Context as _;
 use evoring_protocol::executor::ExecutorCommand;
 use evoring_protocol::http::{self, HttpServer};
@@ -35,9 +35,9 @@ use tracing::Instrument as _;
 /// Interval between tick events.
 const TICK: Duration = Duration::from_millis(50);
 /// Capacity of the report queue to the session task.
-const REPORTS: usize = 4 * crate::agent::outbox::WINDOW;
+const REPORT_QUEUE_CAPACITY: usize = 4 * crate::agent::outbox::WINDOW;
 /// Capacity of the local blob cache.
-const CACHED: Bounds = Bounds {
+const CACHE_LIMITS: CacheLimits = CacheLimits {
     files: 256,
     bytes: 16 << 30,
 };
@@ -48,7 +48,7 @@ pub struct Settings {
     /// Name of the worker, as in its certificate.
     pub worker: WorkerId,
     /// Working directory, used only by this agent.
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     /// Directory that holds the TLS identity.
     pub identity: PathBuf,
     /// Addresses of the coordinators.
@@ -62,7 +62,7 @@ pub struct Settings {
     /// Bind address for links from other agents. `None` disables multi-host gangs.
     pub listen: Option<SocketAddr>,
     /// URL of the blob store of a coordinator on this machine.
-    pub near_blobs: Option<String>,
+    pub local_blob_store: Option<String>,
     /// Sandbox policy for user programs: `auto`, `required` or `off`.
     pub sandbox: String,
     /// Memory limit per user program, in bytes.
@@ -78,10 +78,7 @@ impl Settings {
         let identities = self.identity.canonicalize().ok();
         let identities = identities.as_deref().and_then(Path::parent);
         // Use an absolute path, because executors have a different working directory.
-        let folder = self
-            .folder
-            .canonicalize()
-            .unwrap_or_else(|_| self.folder.clone());
+        let folder = self.dir.canonicalize().unwrap_or_else(|_| self.dir.clone());
         let machine = identities.filter(|folder| folder.ends_with("identity"));
         let machine = machine.and_then(Path::parent);
         // On a machine set up by `evoring`, one directory holds everything, including the
@@ -113,15 +110,15 @@ pub struct ConfigError(pub String);
 pub async fn run(settings: Settings, stop: impl Future<Output = ()>) -> anyhow::Result<()> {
     let identity = Identity::load(&settings.identity)?;
     let connector = Connector::new(&identity)?;
-    std::fs::create_dir_all(&settings.folder)
-        .with_context(|| format!("directory {}", settings.folder.display()))?;
+    std::fs::create_dir_all(&settings.dir)
+        .with_context(|| format!("directory {}", settings.dir.display()))?;
     // This becomes the executors' working directory, so make it absolute.
     let settings = Settings {
-        folder: settings.folder.canonicalize()?,
+        dir: settings.dir.canonicalize()?,
         ..settings
     };
     let metrics = Metrics::new()?;
-    let kept = settings.folder.join("http");
+    let kept = settings.dir.join("http");
     let pages = http::router(Arc::new(metrics.clone()));
     let server = HttpServer::start(settings.http, &kept, None, pages).await?;
     metrics.slots.set(i64::from(settings.slots));
@@ -132,7 +129,7 @@ pub async fn run(settings: Settings, stop: impl Future<Output = ()>) -> anyhow::
         cluster.clone(),
         &identity,
         settings.listen,
-        &settings.folder,
+        &settings.dir,
         incarnation,
         events.clone(),
     )?;
@@ -142,24 +139,24 @@ pub async fn run(settings: Settings, stop: impl Future<Output = ()>) -> anyhow::
         process: std::process::id(),
         host: host()?,
         slots: settings.slots,
-        metrics: Some(reached_at(server.address(), links.address())),
-        listens: links.address(),
+        metrics: Some(advertised_address(server.address(), links.address())),
+        link_address: links.address(),
     };
-    let folder = settings.folder.join("cache");
-    let cache =
-        Cache::open(&folder, CACHED).with_context(|| format!("directory {}", folder.display()))?;
-    let files = Files::open(&settings.folder)
-        .with_context(|| format!("directory {}", settings.folder.display()))?;
-    let folder = settings.folder.join("handed");
-    let handed = HandedFiles::open(folder.clone())
+    let folder = settings.dir.join("cache");
+    let cache = Cache::open(&folder, CACHE_LIMITS)
         .with_context(|| format!("directory {}", folder.display()))?;
-    let (reports, report_inbox) = mpsc::channel(REPORTS);
+    let files = JobFileCache::open(&settings.dir)
+        .with_context(|| format!("directory {}", settings.dir.display()))?;
+    let folder = settings.dir.join("handed");
+    let handed = StagingArea::open(folder.clone())
+        .with_context(|| format!("directory {}", folder.display()))?;
+    let (reports, report_inbox) = mpsc::channel(REPORT_QUEUE_CAPACITY);
     let (may_connect, gate) = watch::channel(false);
     let (lifeline, keep_alive) = std::io::pipe()?;
     let program = ExecutorBinary::next_to(&std::env::current_exe()?);
     let executors = Executors::new(
         program,
-        settings.folder.clone(),
+        settings.dir.clone(),
         (settings.slots, settings.gpus.clone()),
         settings.sandbox(),
         lifeline,
@@ -167,7 +164,7 @@ pub async fn run(settings: Settings, stop: impl Future<Output = ()>) -> anyhow::
     );
     let upkeep = cluster
         .clone()
-        .keep_up(settings.identity.clone(), settings.folder.clone());
+        .refresh_forever(settings.identity.clone(), settings.dir.clone());
     let upkeep = tokio::spawn(upkeep);
     let session = tokio::spawn(session::keep_connected(
         cluster.clone(),
@@ -175,7 +172,7 @@ pub async fn run(settings: Settings, stop: impl Future<Output = ()>) -> anyhow::
         report_inbox,
         events.clone(),
     ));
-    let usage = Usage::new(&settings.identity, !settings.gpus.is_empty());
+    let usage = UsageSampler::new(&settings.identity, !settings.gpus.is_empty());
     let mut agent = Agent {
         core: Core::new(profile),
         executors,
@@ -187,13 +184,13 @@ pub async fn run(settings: Settings, stop: impl Future<Output = ()>) -> anyhow::
         links,
         files,
         blobs: None,
-        near_blobs: settings.near_blobs,
+        local_blob_store: settings.local_blob_store,
         cache,
-        handed,
+        staging: handed,
         pins: Pins::default(),
         spans: Spans::default(),
         usage,
-        shown: Instant::now(),
+        metrics_updated_at: Instant::now(),
         begin: Instant::now(),
     };
     let outcome = agent.run(inbox, stop).await;
@@ -209,21 +206,21 @@ struct Agent {
     core: Core,
     executors: Executors,
     events: mpsc::Sender<Event>,
-    reports: mpsc::Sender<Addressed>,
+    reports: mpsc::Sender<SessionReport>,
     may_connect: watch::Sender<bool>,
     metrics: Metrics,
     cluster: Cluster,
     links: Links,
-    files: Files,
+    files: JobFileCache,
     blobs: Option<(String, Arc<Blobs>)>,
-    near_blobs: Option<String>,
+    local_blob_store: Option<String>,
     cache: Cache,
-    handed: HandedFiles,
+    staging: StagingArea,
     pins: Pins,
     spans: Spans,
-    usage: Usage,
+    usage: UsageSampler,
     /// Time of the last metrics update.
-    shown: Instant,
+    metrics_updated_at: Instant,
     begin: Instant,
 }
 
@@ -231,7 +228,7 @@ struct Agent {
 type Pins = Arc<Mutex<BTreeMap<u64, Inputs>>>;
 
 /// Pins for one task's input blobs and job files.
-type Inputs = (Vec<Pin>, Vec<FilesPin>);
+type Inputs = (Vec<CachePin>, Vec<JobFilesPin>);
 
 impl Agent {
     async fn run(
@@ -264,7 +261,7 @@ impl Agent {
                 self.may_connect
                     .send_if_modified(|ready| !std::mem::replace(ready, true));
             }
-            self.show();
+            self.update_metrics();
             if is_tick {
                 self.unpin();
             }
@@ -278,20 +275,21 @@ impl Agent {
     }
 
     /// Updates the metrics.
-    fn show(&mut self) {
+    fn update_metrics(&mut self) {
         let counts = self.core.slot_counts();
         let busy = counts.items + counts.ranks;
         self.metrics.slots_ready.set(counts.ready as i64);
         self.metrics.slots_busy.set(busy as i64);
-        let seconds = self.shown.elapsed().as_secs_f64();
-        self.shown = Instant::now();
+        let seconds = self.metrics_updated_at.elapsed().as_secs_f64();
+        self.metrics_updated_at = Instant::now();
         let (of_items, of_ranks) = (counts.items as f64, counts.ranks as f64);
-        self.metrics.seconds_of_items.inc_by(seconds * of_items);
-        self.metrics.seconds_of_ranks.inc_by(seconds * of_ranks);
-        self.usage.show(&self.metrics, self.executors.processes());
+        self.metrics.item_seconds.inc_by(seconds * of_items);
+        self.metrics.rank_seconds.inc_by(seconds * of_ranks);
+        self.usage
+            .update_metrics(&self.metrics, self.executors.processes());
         self.metrics
             .connected
-            .set(i64::from(self.core.is_welcome()));
+            .set(i64::from(self.core.has_session()));
         self.metrics
             .unacknowledged
             .set(self.core.outbox_len() as i64);
@@ -301,7 +299,7 @@ impl Agent {
     fn act(&mut self, action: Action) -> anyhow::Result<Option<Event>> {
         match action {
             Action::Send { session, report } => self.send(session, report),
-            Action::UseBlobs(url) => self.use_blobs(url)?,
+            Action::SetBlobStore(url) => self.use_blobs(url)?,
             Action::Start { slot, wait } => return Ok(self.executors.start(slot, wait)),
             Action::Run {
                 slot,
@@ -339,7 +337,7 @@ impl Agent {
             report,
             WorkerReport::Hello(_) | WorkerReport::Results { .. } | WorkerReport::Rank { .. }
         );
-        if is_kept || self.reports.capacity() > REPORTS / 2 {
+        if is_kept || self.reports.capacity() > REPORT_QUEUE_CAPACITY / 2 {
             drop(self.reports.try_send((session, report)));
         }
     }
@@ -356,7 +354,7 @@ impl Agent {
 
     fn use_blobs(&mut self, url: String) -> anyhow::Result<()> {
         if self.blobs.as_ref().is_none_or(|(known, _)| *known != url) {
-            let near = self.near_blobs.as_deref();
+            let near = self.local_blob_store.as_deref();
             let blobs = Blobs::open(&url, near, self.cache.clone(), &self.cluster)?;
             self.blobs = Some((url, Arc::new(blobs)));
         }
@@ -375,7 +373,7 @@ impl Agent {
         if let Work::Rank { roster, hosts, .. } = &work
             && !hosts.is_empty()
         {
-            self.links.know(&roster.secret, hosts);
+            self.links.register_gang(&roster.secret, hosts);
         }
         let (links, files) = (self.links.name(), self.files.clone());
         let prepare = async move {
@@ -391,7 +389,7 @@ impl Agent {
                 }
                 Err(error) => {
                     tracing::warn!(error = %error.message, "failed to fetch the task's inputs");
-                    Event::NotPrepared { task, error }
+                    Event::PrepareFailed { task, error }
                 }
             };
             let _ = events.send(event).await;
@@ -399,13 +397,13 @@ impl Agent {
         tokio::spawn(prepare.instrument(span));
     }
 
-    fn store(&mut self, purpose: Purpose, files: &[PathBuf]) {
+    fn store(&mut self, purpose: UploadPurpose, files: &[PathBuf]) {
         let (blobs, events) = (
             self.blobs.as_ref().map(|(_, blobs)| Arc::clone(blobs)),
             self.events.clone(),
         );
         // Stage the files now: the next event may restart the executor and clear its directory.
-        let files = self.handed.take(files);
+        let files = self.staging.stage(files);
         tokio::spawn(async move {
             let outcome = match files {
                 Ok(files) => store_files(blobs.as_deref(), &files).await,
@@ -420,7 +418,7 @@ impl Agent {
 /// returned pins are alive.
 async fn fetch_and_build(
     blobs: Option<&Blobs>,
-    files: &Files,
+    files: &JobFileCache,
     task: u64,
     work: Work,
     links: String,
@@ -429,7 +427,7 @@ async fn fetch_and_build(
     let (Work::Items { assignment, .. } | Work::Rank { assignment, .. }) = &work;
     let assignment = assignment.clone();
     let (mut pins, mut unpacked) = (Vec::new(), Vec::new());
-    for digest in named_in(&assignment.payload) {
+    for digest in referenced_archives(&assignment.payload) {
         unpacked.push(files.fetch(blobs, digest).await?);
     }
     for digest in &assignment.inputs {
@@ -480,7 +478,7 @@ async fn fetch_and_build(
 /// Uploads files in order and returns the digest of the first.
 async fn store_files(
     blobs: Option<&Blobs>,
-    files: &[HandedFile],
+    files: &[StagedFile],
 ) -> Result<Option<Digest>, WorkError> {
     let mut first = None;
     for file in files {
@@ -500,7 +498,7 @@ fn no_store() -> WorkError {
 
 /// Returns the metrics address to advertise. A wildcard IP is replaced with the IP of the link
 /// listener.
-fn reached_at(address: SocketAddr, listens: Option<SocketAddr>) -> SocketAddr {
+fn advertised_address(address: SocketAddr, listens: Option<SocketAddr>) -> SocketAddr {
     match listens {
         Some(own) if address.ip().is_unspecified() => SocketAddr::new(own.ip(), address.port()),
         _ => address,

@@ -3,36 +3,38 @@
 use super::cluster::{Address, Announced, Cluster};
 use crate::agent::work::Event;
 use evoring_protocol::client::LeaderHint;
-use evoring_protocol::transport::{Connection, Connector, Role, Search, TransportError, look_up};
-use evoring_protocol::worker::{CONNECT_MS, RECONNECT_MS, WorkerCommand, WorkerReport};
+use evoring_protocol::transport::{
+    Connection, Connector, LeaderDiscovery, Role, TransportError, look_up,
+};
+use evoring_protocol::worker::{CONNECT_TIMEOUT_MS, RECONNECT_MS, WorkerCommand, WorkerReport};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::Instrument as _;
 
 /// Initial reconnect backoff.
-const FIRST_WAIT: Duration = Duration::from_millis(50);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
 /// Interval at which the announcement file is polled during a session.
-const ANNOUNCEMENT_LOOK: Duration = Duration::from_millis(200);
+const ANNOUNCEMENT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout for connecting to one coordinator.
-const CONNECT: Duration = Duration::from_millis(CONNECT_MS);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(CONNECT_TIMEOUT_MS);
 /// Maximum reconnect backoff.
-const MAX_WAIT: Duration = Duration::from_millis(RECONNECT_MS);
+const MAX_BACKOFF: Duration = Duration::from_millis(RECONNECT_MS);
 /// Maximum backoff while coordinators respond but none is leader. An election takes about a second,
 /// and ten thousand retrying agents must not slow it down.
-const ELECTION_WAIT: Duration = Duration::from_millis(500);
+const ELECTION_BACKOFF: Duration = Duration::from_millis(500);
 /// Session duration after which the backoff is reset.
-const GOOD_SESSION: Duration = Duration::from_secs(5);
+const STABLE_SESSION: Duration = Duration::from_secs(5);
 /// Session duration after which the coordinator is assumed to be the leader.
-const FOUND: Duration = Duration::from_secs(1);
+const LEADER_SESSION: Duration = Duration::from_secs(1);
 /// Capacity of the message queue in each direction.
-const QUEUE: usize = 256;
+const QUEUE_CAPACITY: usize = 256;
 
 /// Reason given when the agent itself closes a session.
-const ENDING: &str = "the agent is shutting down";
+const SHUTDOWN_REASON: &str = "the agent is shutting down";
 
 /// A report tagged with the number of the session that it is meant for.
-pub type Addressed = (u64, WorkerReport);
+pub type SessionReport = (u64, WorkerReport);
 
 /// Connects to the leader, forwards its commands to the core, and reconnects whenever the session
 /// is lost.
@@ -42,22 +44,22 @@ pub type Addressed = (u64, WorkerReport);
 pub async fn keep_connected(
     cluster: Cluster,
     mut may_connect: watch::Receiver<bool>,
-    mut reports: mpsc::Receiver<Addressed>,
+    mut reports: mpsc::Receiver<SessionReport>,
     events: mpsc::Sender<Event>,
 ) {
     let mut session = 0;
-    let mut wait = FIRST_WAIT;
+    let mut wait = INITIAL_BACKOFF;
     let mut last_failure = String::new();
-    let mut search = Search::default();
+    let mut search = LeaderDiscovery::default();
     if may_connect.wait_for(|ready| *ready).await.is_err() {
         return;
     }
     loop {
-        let mut longest = MAX_WAIT;
+        let mut longest = MAX_BACKOFF;
         let addresses = cluster.addresses();
         let connector = match addresses.len() {
             1 => cluster.connector(),
-            _ => cluster.connector().watchful(),
+            _ => cluster.connector().with_fast_failover(),
         };
         match connect(&connector, &addresses, &search).await {
             Ok((connection, found)) => {
@@ -73,8 +75,8 @@ pub async fn keep_connected(
                 tracing::debug!(parent: &span, "connected");
                 let end = tokio::select! {
                     biased;
-                    end = talk(&connection, session, &mut reports, &events, &cluster, speaks).instrument(span.clone()) => end,
-                    () = moved(&addresses, &found, connection.remote_address(), spoke) => End::Lost("the coordinator restarted".to_owned()),
+                    end = run_session(&connection, session, &mut reports, &events, &cluster, speaks).instrument(span.clone()) => end,
+                    () = wait_for_restart(&addresses, &found, connection.remote_address(), spoke) => SessionEnd::Lost("the coordinator restarted".to_owned()),
                 };
                 connection.close("session closed");
                 if events.send(Event::Disconnected).await.is_err() {
@@ -82,38 +84,38 @@ pub async fn keep_connected(
                 }
                 // Reset the backoff only after a stable session, to avoid hammering a coordinator
                 // that rejects us.
-                if begin.elapsed() >= GOOD_SESSION {
-                    wait = FIRST_WAIT;
+                if begin.elapsed() >= STABLE_SESSION {
+                    wait = INITIAL_BACKOFF;
                     last_failure.clear();
                 }
-                if begin.elapsed() >= FOUND {
-                    search.found();
+                if begin.elapsed() >= LEADER_SESSION {
+                    search.on_leader_found();
                 }
                 let hinted = match &end {
-                    End::NotLeader(leader) => {
-                        longest = ELECTION_WAIT;
+                    SessionEnd::NotLeader(leader) => {
+                        longest = ELECTION_BACKOFF;
                         addresses_of(leader.as_ref()).await
                     }
-                    End::Lost(_) => Vec::new(),
+                    SessionEnd::Lost(_) => Vec::new(),
                 };
-                span.in_scope(|| tell(&end.to_string(), &mut last_failure));
-                if search.elsewhere(at, hinted, addresses.len()) {
+                span.in_scope(|| warn_once(&end.to_string(), &mut last_failure));
+                if search.on_not_leader(at, hinted, addresses.len()) {
                     continue;
                 }
             }
             Err(failure) => {
-                search.nobody();
-                tell(&failure, &mut last_failure);
+                search.on_unreachable();
+                warn_once(&failure, &mut last_failure);
             }
         }
         tokio::time::sleep(wait.min(longest)).await;
-        wait = (wait * 2).min(MAX_WAIT);
+        wait = (wait * 2).min(MAX_BACKOFF);
     }
 }
 
 /// Logs `failure` unless it repeats the previous one, so that an unreachable coordinator does not
 /// flood the log.
-fn tell(failure: &str, last_failure: &mut String) {
+fn warn_once(failure: &str, last_failure: &mut String) {
     if failure != last_failure {
         tracing::warn!("{failure}");
         failure.clone_into(last_failure);
@@ -125,7 +127,7 @@ fn tell(failure: &str, last_failure: &mut String) {
 async fn connect(
     connector: &Connector,
     addresses: &[Address],
-    search: &Search,
+    search: &LeaderDiscovery,
 ) -> Result<(Connection, Vec<Option<Announced>>), String> {
     let (mut found, mut known, mut failures) = (Vec::new(), Vec::new(), Vec::new());
     for address in addresses {
@@ -151,7 +153,7 @@ async fn connect(
     }
     let order = search.order(&known);
     match connector
-        .connect_first(CONNECT, &order, Role::Coordinator)
+        .connect_first(ATTEMPT_TIMEOUT, &order, Role::Coordinator)
         .await
     {
         Ok(connection) => Ok((connection, found)),
@@ -168,7 +170,7 @@ async fn connect(
 /// `found` holds the announcements read before connecting. A starting coordinator accepts
 /// connections at its old address, then announces itself, then sends commands. Until `spoke` fires,
 /// a new announcement may thus be its own, so it gets one connect timeout to send a command.
-async fn moved(
+async fn wait_for_restart(
     addresses: &[Address],
     found: &[Option<Announced>],
     at: SocketAddr,
@@ -193,11 +195,11 @@ async fn moved(
                 let now = address.announced().ok();
                 found = now.filter(|(announced, _)| *announced == at).unwrap_or(found);
             }
-            () = tokio::time::sleep(ANNOUNCEMENT_LOOK) => {}
+            () = tokio::time::sleep(ANNOUNCEMENT_POLL_INTERVAL) => {}
         }
         if address.announced().is_ok_and(|now| now != found) {
             let since = *changed.get_or_insert_with(Instant::now);
-            if has_spoken || since.elapsed() >= CONNECT {
+            if has_spoken || since.elapsed() >= ATTEMPT_TIMEOUT {
                 return;
             }
         }
@@ -215,14 +217,14 @@ async fn addresses_of(leader: Option<&LeaderHint>) -> Vec<SocketAddr> {
 
 /// Reason why a session closed.
 #[derive(Debug)]
-enum End {
+enum SessionEnd {
     /// The coordinator is not the leader.
     NotLeader(Option<LeaderHint>),
     /// Any other reason, as a message.
     Lost(String),
 }
 
-impl std::fmt::Display for End {
+impl std::fmt::Display for SessionEnd {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::NotLeader(Some(leader)) => {
@@ -240,21 +242,21 @@ impl std::fmt::Display for End {
 
 /// Runs a session until the connection closes or the coordinator replies that it is not the leader.
 /// Signals `speaks` on the first command.
-async fn talk(
+async fn run_session(
     connection: &Connection,
     session: u64,
-    reports: &mut mpsc::Receiver<Addressed>,
+    reports: &mut mpsc::Receiver<SessionReport>,
     events: &mpsc::Sender<Event>,
     cluster: &Cluster,
     speaks: oneshot::Sender<()>,
-) -> End {
+) -> SessionEnd {
     let mut speaks = Some(speaks);
     let (sender, receiver) = match connection.open().await {
         Ok(stream) => stream,
-        Err(error) => return End::Lost(error.to_string()),
+        Err(error) => return SessionEnd::Lost(error.to_string()),
     };
-    let (outgoing, mut writer) = sender.into_queue::<WorkerReport>(QUEUE);
-    let mut commands = receiver.into_queue::<WorkerCommand>(QUEUE);
+    let (outgoing, mut writer) = sender.into_queue::<WorkerReport>(QUEUE_CAPACITY);
+    let mut commands = receiver.into_queue::<WorkerCommand>(QUEUE_CAPACITY);
     let ended = |result: Option<Result<WorkerCommand, TransportError>>| match result {
         Some(Err(error)) => error.to_string(),
         _ => "the coordinator closed the stream".to_owned(),
@@ -265,34 +267,34 @@ async fn talk(
             // Poll commands first, so that a coordinator's last message before closing is not
             // missed.
             command = commands.recv() => match command {
-                Some(Ok(WorkerCommand::NotLeader { leader })) => break End::NotLeader(leader),
+                Some(Ok(WorkerCommand::NotLeader { leader })) => break SessionEnd::NotLeader(leader),
                 Some(Ok(command)) => {
                     if let Some(speaks) = speaks.take() {
-                        cluster.found_leader(connection.remote_address());
+                        cluster.set_leader(connection.remote_address());
                         // Fails only if the receiver is gone.
                         let _ = speaks.send(());
                     }
                     if events.send(Event::Command(command)).await.is_err() {
-                        break End::Lost(ENDING.to_owned());
+                        break SessionEnd::Lost(SHUTDOWN_REASON.to_owned());
                     }
                 }
-                other => break End::Lost(ended(other)),
+                other => break SessionEnd::Lost(ended(other)),
             },
             outcome = &mut writer => {
-                let end = last_words(connection, &mut commands).await;
-                return end.unwrap_or_else(|| End::Lost(writer_ended(outcome)));
+                let end = pending_redirect(connection, &mut commands).await;
+                return end.unwrap_or_else(|| SessionEnd::Lost(describe_writer_exit(outcome)));
             }
             report = reports.recv() => match report {
                 Some((meant_for, report)) => {
                     if meant_for == session && outgoing.send(report).await.is_err() {
-                        let end = last_words(connection, &mut commands).await;
+                        let end = pending_redirect(connection, &mut commands).await;
                         return match end {
                             Some(end) => end,
-                            None => End::Lost(writer_ended(writer.await)),
+                            None => SessionEnd::Lost(describe_writer_exit(writer.await)),
                         };
                     }
                 }
-                None => break End::Lost(ENDING.to_owned()),
+                None => break SessionEnd::Lost(SHUTDOWN_REASON.to_owned()),
             },
         }
     };
@@ -301,24 +303,26 @@ async fn talk(
 }
 
 /// Drains the commands of a closed connection, looking for a leader redirect.
-async fn last_words(
+async fn pending_redirect(
     connection: &Connection,
     commands: &mut mpsc::Receiver<Result<WorkerCommand, TransportError>>,
-) -> Option<End> {
+) -> Option<SessionEnd> {
     // On an open connection, the queue might never close.
     if !connection.is_closed() {
         return None;
     }
     while let Some(Ok(command)) = commands.recv().await {
         if let WorkerCommand::NotLeader { leader } = command {
-            return Some(End::NotLeader(leader));
+            return Some(SessionEnd::NotLeader(leader));
         }
     }
     None
 }
 
 /// Describes why the writer task stopped: an oversized report or a connection failure.
-fn writer_ended(outcome: Result<Result<(), TransportError>, tokio::task::JoinError>) -> String {
+fn describe_writer_exit(
+    outcome: Result<Result<(), TransportError>, tokio::task::JoinError>,
+) -> String {
     match outcome {
         Ok(Ok(())) => "the stream to the coordinator closed".to_owned(),
         Ok(Err(error)) => format!("cannot send a report: {error}"),

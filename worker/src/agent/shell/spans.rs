@@ -2,7 +2,7 @@
 //!
 //! The core does no IO, so the shell enters the span that an event belongs to while the core handles it.
 
-use crate::agent::work::{Event, Purpose, Work};
+use crate::agent::work::{Event, UploadPurpose, Work};
 use evoring_protocol::work::{HeldRank, Lease};
 use evoring_protocol::{JobId, SlotIndex};
 use std::collections::BTreeMap;
@@ -42,13 +42,15 @@ impl Spans {
                 let task = self.tasks.get(slot).filter(|(task, _)| is_running(*task));
                 task.map(|(_, span)| span.clone())
             }
-            Event::NotPrepared { task, .. } => {
+            Event::PrepareFailed { task, .. } => {
                 let found = self.tasks.values().find(|(id, _)| id == task);
                 found.map(|(_, span)| span.clone())
             }
             Event::Stored { purpose, .. } => Some(match purpose {
-                Purpose::Checkpoint(held, _) | Purpose::Result(held, _) => rank_span(held),
-                Purpose::Items(lease, _) => lease_span(lease),
+                UploadPurpose::Checkpoint(held, _) | UploadPurpose::Result(held, _) => {
+                    rank_span(held)
+                }
+                UploadPurpose::Items(lease, _) => lease_span(lease),
             }),
             _ => None,
         };
@@ -89,7 +91,7 @@ mod tests {
             slot: SlotIndex(1),
         };
         let stored = Event::Stored {
-            purpose: Purpose::Checkpoint(held, Step(0)),
+            purpose: UploadPurpose::Checkpoint(held, Step(0)),
             outcome: Ok(None),
         };
         tracing::subscriber::with_default(subscriber.finish(), || {

@@ -3,18 +3,18 @@
 
 use super::gpus::GpuMeter;
 use super::metrics::Metrics;
-use evoring_protocol::transport::{CERTIFICATE_FILE, LIFETIME};
+use evoring_protocol::transport::{CERTIFICATE_FILE, CERTIFICATE_LIFETIME};
 use procfs::process::Process;
 use procfs::{WithCurrentSystemInfo as _, ticks_per_second};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 /// Interval between samples.
-const LOOK: Duration = Duration::from_secs(2);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Periodic sampler of resource usage.
 #[derive(Debug)]
-pub(super) struct Usage {
+pub(super) struct UsageSampler {
     next: Instant,
     certificate: PathBuf,
     gpus: Option<GpuMeter>,
@@ -22,7 +22,7 @@ pub(super) struct Usage {
     last: Vec<(u32, f64)>,
 }
 
-impl Usage {
+impl UsageSampler {
     /// Creates a sampler for the worker whose identity is in the directory `identity`.
     pub(super) fn new(identity: &Path, has_gpus: bool) -> Self {
         Self {
@@ -34,13 +34,17 @@ impl Usage {
     }
 
     /// Updates the metrics if a sample is due. `executors` yields the PIDs by slot.
-    pub(super) fn show(&mut self, metrics: &Metrics, executors: impl Iterator<Item = Option<u32>>) {
+    pub(super) fn update_metrics(
+        &mut self,
+        metrics: &Metrics,
+        executors: impl Iterator<Item = Option<u32>>,
+    ) {
         if Instant::now() < self.next {
             return;
         }
-        self.next = Instant::now() + LOOK;
+        self.next = Instant::now() + SAMPLE_INTERVAL;
         for (slot, process) in executors.enumerate() {
-            let used = process.and_then(|process| Some((process, used(process)?)));
+            let used = process.and_then(|process| Some((process, process_usage(process)?)));
             let label = [slot.to_string()];
             let memory = used.map_or(0, |(_, (bytes, _))| bytes);
             let memory = i64::try_from(memory).unwrap_or(i64::MAX);
@@ -63,16 +67,16 @@ impl Usage {
         }
         let made = std::fs::metadata(&self.certificate).and_then(|file| file.modified());
         if let Ok(made) = made {
-            let ends = (made + LIFETIME).duration_since(UNIX_EPOCH);
+            let ends = (made + CERTIFICATE_LIFETIME).duration_since(UNIX_EPOCH);
             let ends = ends.unwrap_or_default().as_secs_f64();
-            metrics.certificate_ends.set(ends);
+            metrics.certificate_expiry.set(ends);
         }
     }
 }
 
 /// Returns the resident memory in bytes and the CPU time in seconds of a process, if it still
 /// exists.
-fn used(process: u32) -> Option<(u64, f64)> {
+fn process_usage(process: u32) -> Option<(u64, f64)> {
     let stat = Process::new(i32::try_from(process).ok()?)
         .ok()?
         .stat()

@@ -1,13 +1,13 @@
 //! Early stopping by the median stopping rule (Golovin et al., *Google Vizier*, 2017, §3.2.2).
 
-use crate::kinds::program::{INTERMEDIATE_VALUES, Watch};
+use crate::kinds::program::{INTERMEDIATE_VALUES, StopRule};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 
 /// Number of recent evaluations in the median; older ones are dropped because the search improves.
-const COMPARED: usize = 100;
+const WINDOW: usize = 100;
 /// Minimum number of evaluations before the rule applies.
-const FEWEST: usize = 10;
+const MIN_SAMPLES: usize = 10;
 
 /// Intermediate values of recently completed evaluations.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -36,7 +36,7 @@ impl EarlyStop {
                 self.values.push(VecDeque::new());
             }
             let values = &mut self.values[place];
-            if values.len() == COMPARED {
+            if values.len() == WINDOW {
                 values.pop_front();
             }
             values.push_back(*value);
@@ -49,19 +49,19 @@ impl EarlyStop {
     }
 
     /// Returns the stopping rule for new evaluations, with the per-step medians as thresholds.
-    pub(super) fn watch(&self) -> Watch {
+    pub(super) fn watch(&self) -> StopRule {
         let unlimited = if self.is_max { f32::MIN } else { f32::MAX };
         let median = |(place, values): (u32, &VecDeque<f32>)| {
             let mut sorted = Vec::from_iter(values.iter().copied());
             sorted.sort_by(f32::total_cmp);
-            match place < self.from || sorted.len() < FEWEST {
+            match place < self.from || sorted.len() < MIN_SAMPLES {
                 true => unlimited,
                 false => sorted[sorted.len() / 2],
             }
         };
-        Watch {
-            is_max: self.is_max,
-            is_told: true,
+        StopRule {
+            maximize: self.is_max,
+            report_values: true,
             limits: (1..).zip(&self.values).map(median).collect(),
         }
     }

@@ -64,12 +64,12 @@ impl Space {
         };
         let table = field.value.as_table_like();
         let Some(table) = table.filter(|table| (1..=PARTS).contains(&table.len())) else {
-            file.wrong("genome", field, &expected);
+            file.invalid("genome", field, &expected);
             return None;
         };
         let part = |(name, item): (&str, &toml_edit::Item)| {
             let Some(table) = item.as_table_like().filter(|_| name.len() <= WORD) else {
-                file.wrong("genome", field, "parts as x = { real = [-5, 5] }");
+                file.invalid("genome", field, "parts as x = { real = [-5, 5] }");
                 return None;
             };
             let section = file.element(table, format!("genome.{name}"), field.line);
@@ -82,12 +82,12 @@ impl Space {
             let expected = format!(
                 "values that take at most {TEXT} characters together, these take up to {characters}"
             );
-            file.wrong("genome", field, &expected);
+            file.invalid("genome", field, &expected);
             return None;
         }
         if space.values() > f64::from(VALUES) {
             let expected = format!("at most {VALUES} values in all parts together");
-            file.wrong("genome", field, &expected);
+            file.invalid("genome", field, &expected);
             return None;
         }
         Some(space)
@@ -167,8 +167,10 @@ impl Space {
             for value in 0..part.count as usize {
                 let values = genomes.clone().map(|genome| genome[at][value]);
                 match part.part {
-                    Part::Choice(_) | Part::Permutation => diversity.add_things(values, high + 1.0),
-                    _ => diversity.add_numbers(values, low, high),
+                    Part::Choice(_) | Part::Permutation => {
+                        diversity.add_categorical(values, high + 1.0)
+                    }
+                    _ => diversity.add_numeric(values, low, high),
                 }
             }
         }
@@ -209,7 +211,7 @@ impl Space {
 }
 
 fn read_part(mut section: Section<'_>, name: &str) -> Option<NamedPart> {
-    let count = section.count_if_given("count", 1..=VALUES);
+    let count = section.optional_count("count", 1..=VALUES);
     let is_logarithmic = section.boolean("log", false);
     let expected = "one of real = [LOW, HIGH], integer = [LOW, HIGH], choice = [\"A\", \"B\"], permutation = N, bits = N";
     let kinds = ["real", "integer", "choice", "permutation", "bits"];
@@ -282,7 +284,7 @@ fn choices(section: &mut Section<'_>) -> Option<Vec<String>> {
     };
     let words = words.filter(is_valid);
     if words.is_none() {
-        section.wrong(
+        section.invalid(
             "choice",
             field,
             "a list of strings, as [\"relu\", \"gelu\"]",

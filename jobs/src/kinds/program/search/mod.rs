@@ -6,10 +6,10 @@ mod genome;
 mod report;
 mod selection;
 
-use super::call::{Answer, AnswerKind, INTERMEDIATE_VALUES, Start, Text};
+use super::call::{INTERMEDIATE_VALUES, ProgramResult, ProgramResultKind, Start, Text};
 use super::job_file::ProgramSection;
 use super::map::FIRST_FAILURES;
-use super::pieces::Pieces;
+use super::pieces::ResultWriter;
 use crate::calls::encode;
 use crate::driver::{
     Driver, DriverAction, DriverError, DriverEvent, ResultStatus, UncheckedResult,
@@ -31,7 +31,7 @@ use std::collections::BTreeMap;
 
 const STAGE: &str = "search";
 /// Maximum number of objectives: as many numbers as always fit in an inline result.
-const GOALS: usize = 6;
+const MAX_OBJECTIVES: usize = 6;
 /// Crossover probability; other offspring are mutated copies of one parent.
 const CROSSOVER: f64 = 0.9;
 /// Maximum attempts to generate an offspring that is not a duplicate.
@@ -97,20 +97,20 @@ pub struct SearchDriver {
     /// Unused second offspring of the last crossover.
     sibling: Option<Genome>,
     made: u64,
-    asked: u32,
+    submitted: u32,
     failed: u32,
     stopped_early: u32,
     first_failure: String,
     /// Evaluation count and the best and mean of the first objective, recorded every
     /// `population_size` evaluations.
     history: Vec<(u32, f64, f64)>,
-    pieces: Pieces,
+    pieces: ResultWriter,
     is_over: bool,
 }
 
 impl SearchDriver {
     fn evaluated(&self) -> u32 {
-        self.asked - self.open.len() as u32
+        self.submitted - self.open.len() as u32
     }
 
     /// Returns the next genome to evaluate.
@@ -133,7 +133,7 @@ impl SearchDriver {
     }
 
     fn draw(&mut self, stream: &mut Stream) -> Genome {
-        if self.asked < self.settings.population_size || self.population.is_empty() {
+        if self.submitted < self.settings.population_size || self.population.is_empty() {
             return self.space.random(stream);
         }
         if let Some(sibling) = self.sibling.take() {
@@ -157,15 +157,15 @@ impl SearchDriver {
 
     /// Generates up to `count` items, within the remaining evaluation budget.
     fn ask(&mut self, count: u32) -> Vec<Vec<u8>> {
-        let count = count.min(self.settings.evaluations - self.asked);
+        let count = count.min(self.settings.evaluations - self.submitted);
         // Intermediate values are always accepted; without thresholds they never stop an item.
         let watch = self.early_stop.as_ref().map(EarlyStop::watch);
         let watch = watch.unwrap_or_default();
         let ask = |_| {
             let genome = self.next_genome();
             let text = self.space.json(&genome).to_string().into_bytes();
-            self.open.insert(ItemIndex(self.asked), genome);
-            self.asked += 1;
+            self.open.insert(ItemIndex(self.submitted), genome);
+            self.submitted += 1;
             let watch = watch.clone();
             encode(&Item::Watched { text, watch })
         };
@@ -186,17 +186,17 @@ impl SearchDriver {
     }
 
     /// Records the result of an evaluation.
-    fn tell(
+    fn record_result(
         &mut self,
         index: ItemIndex,
         bytes: &[u8],
     ) -> Result<Option<DriverAction>, DriverError> {
         let genome = self.open.remove(&index);
         let genome = genome.ok_or_else(|| error(format!("unexpected result for item {index}")))?;
-        let mut said = Answer::read(bytes)?;
-        if said.kind == AnswerKind::Value {
+        let mut said = ProgramResult::read(bytes)?;
+        if said.kind == ProgramResultKind::Value {
             let values = match &said.text {
-                Text::Here(text) => self.settings.values(text),
+                Text::Inline(text) => self.settings.values(text),
                 Text::Stored { .. } => Err("expected numbers, got an oversized result".to_owned()),
             };
             match values {
@@ -210,11 +210,14 @@ impl SearchDriver {
                     let intermediate = std::mem::take(&mut said.intermediate);
                     self.children.insert(index, (member, intermediate));
                 }
-                Err(message) => said = Answer::failed(&message),
+                Err(message) => said = ProgramResult::failed(&message),
             }
         }
-        self.stopped_early += u32::from(said.kind == AnswerKind::EndedEarly);
-        if !matches!(said.kind, AnswerKind::Value | AnswerKind::EndedEarly) {
+        self.stopped_early += u32::from(said.kind == ProgramResultKind::StoppedEarly);
+        if !matches!(
+            said.kind,
+            ProgramResultKind::Value | ProgramResultKind::StoppedEarly
+        ) {
             self.failed += 1;
             if self.first_failure.is_empty() {
                 self.first_failure = said.failure().unwrap_or_default();
@@ -232,7 +235,7 @@ impl SearchDriver {
         let mut actions = Vec::new();
         let rounds = self.evaluated() / self.settings.population_size;
         for (index, bytes) in results {
-            actions.extend(self.tell(*index, bytes)?);
+            actions.extend(self.record_result(*index, bytes)?);
         }
         let is_complete = self.open.is_empty();
         if self.settings.asynchronous || is_complete {
@@ -331,7 +334,7 @@ impl SearchDriver {
         }
         let file = report::ResultFile::new(self);
         let metrics = file.metrics();
-        let mut actions = Vec::from_iter(self.pieces.last());
+        let mut actions = Vec::from_iter(self.pieces.flush());
         actions.push(DriverAction::Store {
             name: "result.json".to_owned(),
             // Compact JSON: pretty-printing would put each value of a large genome on its own line.
@@ -358,7 +361,7 @@ impl Kind for SearchDriver {
             population_size,
             evaluations: section.count("evaluations", 10_000, 1..=MAP_ITEMS as u32),
             asynchronous: section.boolean("asynchronous", false),
-            maximize: goals(&mut section),
+            maximize: directions(&mut section),
             seed,
         };
         let early_stop = early_stop(&mut section, &settings.maximize);
@@ -379,12 +382,12 @@ impl Kind for SearchDriver {
             open: BTreeMap::new(),
             sibling: None,
             made: 0,
-            asked: 0,
+            submitted: 0,
             failed: 0,
             stopped_early: 0,
             first_failure: String::new(),
             history: Vec::new(),
-            pieces: Pieces::default(),
+            pieces: ResultWriter::default(),
             is_over: false,
         })
     }
@@ -395,7 +398,7 @@ impl Kind for SearchDriver {
 }
 
 /// Parses `directions` into whether each objective is maximized.
-fn goals(section: &mut Section<'_>) -> Vec<bool> {
+fn directions(section: &mut Section<'_>) -> Vec<bool> {
     let Some(field) = section.field("directions") else {
         return vec![false];
     };
@@ -407,19 +410,19 @@ fn goals(section: &mut Section<'_>) -> Vec<bool> {
     let goals = field.value.as_array();
     let goals = goals.and_then(|goals| goals.iter().map(goal).collect::<Option<Vec<bool>>>());
     goals
-        .filter(|goals| (1..=GOALS).contains(&goals.len()))
+        .filter(|goals| (1..=MAX_OBJECTIVES).contains(&goals.len()))
         .unwrap_or_else(|| {
             let expected = format!(
-                "\"minimize\" or \"maximize\" for each of 1 to {GOALS} values, as [\"minimize\", \"maximize\"]"
+                "\"minimize\" or \"maximize\" for each of 1 to {MAX_OBJECTIVES} values, as [\"minimize\", \"maximize\"]"
             );
-            section.wrong("directions", field, &expected);
+            section.invalid("directions", field, &expected);
             vec![false]
         })
 }
 
 /// Parses `early_stop`, the first step at which an evaluation may be stopped.
 fn early_stop(section: &mut Section<'_>, goals: &[bool]) -> Option<EarlyStop> {
-    let from = section.count_if_given("early_stop", 1..=INTERMEDIATE_VALUES as u32)?;
+    let from = section.optional_count("early_stop", 1..=INTERMEDIATE_VALUES as u32)?;
     if goals.len() > 1 {
         section.missing(
             "early_stop",
@@ -456,7 +459,7 @@ fn start(section: &mut Section<'_>, space: &Space, settings: &Settings) -> Optio
     let lines = text.lines();
     let Some(members) = lines.map(member).collect::<Option<Vec<Member>>>() else {
         let expected = "a file with a genome of this job on each line, as in results.jsonl";
-        section.wrong("warm_start", field, expected);
+        section.invalid("warm_start", field, expected);
         return None;
     };
     let best = survive(members, settings.population_size as usize);
@@ -469,11 +472,11 @@ impl Driver for SearchDriver {
     }
 
     fn sanitize_result(&self, result: Vec<u8>) -> Vec<u8> {
-        Answer::well_formed(result)
+        ProgramResult::well_formed(result)
     }
 
     fn result_status(&self, result: &[u8]) -> ResultStatus {
-        Answer::status_of(result)
+        ProgramResult::status_of(result)
     }
 
     fn on(&mut self, event: &DriverEvent) -> Result<Vec<DriverAction>, DriverError> {

@@ -3,7 +3,7 @@
 use super::SearchDriver;
 use super::selection::Member;
 use crate::report::{
-    Axis, Chart, Drawing, Files, Picture, Report, ReportError, Scale, Series, Style, Table,
+    Axis, Chart, Drawing, Figure, Files, Report, ReportError, Scale, Series, Style, Table,
     read_json, thousands,
 };
 use serde::{Deserialize, Serialize};
@@ -129,7 +129,7 @@ pub(super) fn report(title: &str, files: &dyn Files) -> Result<Report, ReportErr
     }
     Ok(Report {
         tables: vec![table],
-        pictures,
+        figures: pictures,
     })
 }
 
@@ -152,7 +152,7 @@ fn chart(x: &'static str, scale: Scale, y: &'static str, series: Vec<Series>) ->
 }
 
 /// Plots the best and mean value against the number of evaluations.
-fn values(title: &str, result: &ResultFile) -> Picture {
+fn values(title: &str, result: &ResultFile) -> Figure {
     let curve = |value: fn(&(u32, f64, f64)) -> f64| {
         let points = result.history.iter();
         points.map(|each| (each.0.into(), value(each))).collect()
@@ -165,21 +165,21 @@ fn values(title: &str, result: &ResultFile) -> Picture {
         ),
         series("best of the population", Style::Line, curve(|each| each.1)),
     ];
-    Picture {
+    Figure {
         name: "convergence",
         title: format!("{title}: convergence"),
         subtitle: "first objective".to_owned(),
-        drawing: chart("evaluations", Scale::Whole, "value", drawn),
+        drawing: chart("evaluations", Scale::Integer, "value", drawn),
     }
 }
 
 /// Plots the Pareto front of two objectives.
-fn front(title: &str, result: &ResultFile) -> Picture {
+fn front(title: &str, result: &ResultFile) -> Figure {
     let points = result.best.iter();
     let points = points
         .map(|solution| (solution.values[0], solution.values[1]))
         .collect();
-    Picture {
+    Figure {
         name: "pareto",
         title: format!("{title}: Pareto front"),
         subtitle: "non-dominated solutions".to_owned(),

@@ -1,7 +1,7 @@
 use super::*;
 use crate::driver::{Demand, ProgramOutcome};
 use crate::job_file::parse;
-use crate::kinds::program::{Answer, Watch};
+use crate::kinds::program::{ProgramResult, StopRule};
 use serde_json::Value;
 use std::f64::consts::PI;
 
@@ -13,16 +13,19 @@ fn job(genome: &str, search: &str) -> String {
 
 /// Runs a job with `score` as its program, delivering results one at a time, newest first.
 fn run(job: &str, score: impl Fn(&Value) -> String) -> (Vec<DriverAction>, Value) {
-    run_watched(job, |genome, _| Answer {
-        kind: AnswerKind::Value,
-        text: Text::Here(score(genome).into_bytes()),
+    run_watched(job, |genome, _| ProgramResult {
+        kind: ProgramResultKind::Value,
+        text: Text::Inline(score(genome).into_bytes()),
         files: None,
         intermediate: Vec::new(),
     })
 }
 
 /// Like [`run`], with a program that receives the early-stopping rule.
-fn run_watched(job: &str, answer: impl Fn(&Value, &Watch) -> Answer) -> (Vec<DriverAction>, Value) {
+fn run_watched(
+    job: &str,
+    answer: impl Fn(&Value, &StopRule) -> ProgramResult,
+) -> (Vec<DriverAction>, Value) {
     run_in_order(job, answer, |_| 0)
 }
 
@@ -30,7 +33,7 @@ fn run_watched(job: &str, answer: impl Fn(&Value, &Watch) -> Answer) -> (Vec<Dri
 /// counted from the newest.
 fn run_in_order(
     job: &str,
-    answer: impl Fn(&Value, &Watch) -> Answer,
+    answer: impl Fn(&Value, &StopRule) -> ProgramResult,
     next: impl Fn(usize) -> usize,
 ) -> (Vec<DriverAction>, Value) {
     let mut driver = parse("job.toml", job)
@@ -69,7 +72,7 @@ fn run_in_order(
         }
         let place = waiting.len() - 1 - next(waiting.len());
         let (index, answer) = waiting.remove(place);
-        let outcome = ProgramOutcome::Answered(encode(&answer));
+        let outcome = ProgramOutcome::Completed(encode(&answer));
         actions = driver
             .on(&DriverEvent::Results {
                 demand: DemandId(1),
@@ -212,17 +215,17 @@ fn bad_genomes_end_early() {
                     .map(|limit| f64::from(*limit));
                 if limit.is_some_and(|limit| sign * so_far > sign * limit) {
                     assert!(step >= 2, "{step}");
-                    return Answer {
-                        kind: AnswerKind::EndedEarly,
-                        text: Text::Here(so_far.to_string().into_bytes()),
+                    return ProgramResult {
+                        kind: ProgramResultKind::StoppedEarly,
+                        text: Text::Inline(so_far.to_string().into_bytes()),
                         files: None,
                         intermediate,
                     };
                 }
             }
-            Answer {
-                kind: AnswerKind::Value,
-                text: Text::Here((sign * value).to_string().into_bytes()),
+            ProgramResult {
+                kind: ProgramResultKind::Value,
+                text: Text::Inline((sign * value).to_string().into_bytes()),
                 files: None,
                 intermediate,
             }
@@ -251,7 +254,7 @@ fn order_of_results_changes_nothing() {
     for more in [goals, "early_stop = 1"] {
         let search = format!("population_size = 20\nevaluations = 400\n{more}");
         let text = job("x = { real = [-5, 5], count = 2 }", &search);
-        let answer = |genome: &Value, watch: &Watch| {
+        let answer = |genome: &Value, watch: &StopRule| {
             let x = numbers(genome);
             let value = (x[0] * x[0] + x[1] * x[1]).round();
             let is_bad = watch
@@ -262,12 +265,12 @@ fn order_of_results_changes_nothing() {
                 true => format!("[{value}, {}]", (x[0] - x[1]).abs().round()),
                 false => value.to_string(),
             };
-            Answer {
+            ProgramResult {
                 kind: match is_bad {
-                    true => AnswerKind::EndedEarly,
-                    false => AnswerKind::Value,
+                    true => ProgramResultKind::StoppedEarly,
+                    false => ProgramResultKind::Value,
                 },
-                text: Text::Here(text.into_bytes()),
+                text: Text::Inline(text.into_bytes()),
                 files: None,
                 intermediate: vec![value as f32],
             }
@@ -317,15 +320,15 @@ fn retracted_values_do_not_win() {
                 let event = DriverEvent::Retracted { demand, results };
                 driver.on(&event).and_then(|_| driver.on(&event)).unwrap();
             }
-            let text = Text::Here(if index < wrong { "-1" } else { "1" }.into());
-            let answer = Answer {
-                kind: AnswerKind::Value,
+            let text = Text::Inline(if index < wrong { "-1" } else { "1" }.into());
+            let answer = ProgramResult {
+                kind: ProgramResultKind::Value,
                 text,
-                ..Answer::failed("")
+                ..ProgramResult::failed("")
             };
             let results = vec![(
                 ItemIndex(index),
-                encode(&ProgramOutcome::Answered(encode(&answer))),
+                encode(&ProgramOutcome::Completed(encode(&answer))),
             )];
             match driver
                 .on(&DriverEvent::Results { demand, results })

@@ -75,7 +75,7 @@ fn elites_keep_their_scores() {
     let job = driver
         .downcast::<PruneKind>()
         .unwrap()
-        .as_cut()
+        .one_shot()
         .unwrap()
         .job();
     let l1: Vec<Vec<u32>> = [12, 16, 110].map(|filters| (0..filters).collect()).to_vec();

@@ -7,7 +7,7 @@ use crate::driver::DriverError;
 use crate::evolution::Chromosome;
 use crate::network::NetworkSpec;
 use crate::report::{
-    Axis, Chart, Drawing, Files, Picture, Report, ReportError, Scale, Series, Style, Table,
+    Axis, Chart, Drawing, Figure, Files, Report, ReportError, Scale, Series, Style, Table,
     read_json, thousands,
 };
 use crate::step::error;
@@ -159,7 +159,7 @@ pub(in super::super) fn report(
     }
     Ok(Some(Report {
         tables: vec![table(&curve)],
-        pictures,
+        figures: pictures,
     }))
 }
 
@@ -205,7 +205,7 @@ fn table(curve: &Curve) -> Table {
 }
 
 /// Size against accuracy after so many steps.
-fn picture(name: &'static str, title: &str, curve: &Curve, steps: u32) -> Picture {
+fn picture(name: &'static str, title: &str, curve: &Curve, steps: u32) -> Figure {
     let points = |is_wanted: &dyn Fn(&Row) -> bool| {
         let rows = curve.rows.iter().rev().filter(|row| is_wanted(row));
         rows.map(|row| (row.parameters as f64, 100.0 * row.accuracy))
@@ -231,7 +231,7 @@ fn picture(name: &'static str, title: &str, curve: &Curve, steps: u32) -> Pictur
 }
 
 /// Plots the best loss of the search and of random widths for the smallest size.
-fn losses(title: &str, curve: &Curve) -> Picture {
+fn losses(title: &str, curve: &Curve) -> Figure {
     let losses = curve.losses.last().map_or(&[][..], Vec::as_slice);
     let points = |which: usize| {
         let numbered = (0..).zip(losses);
@@ -243,7 +243,7 @@ fn losses(title: &str, curve: &Curve) -> Picture {
         series("L1, random widths", Style::Dashes, points(1)),
         series("evolved", Style::Line, points(0)),
     ];
-    Picture {
+    Figure {
         name: "fitness",
         title: format!("{title}: fitness"),
         subtitle: format!(
@@ -253,7 +253,7 @@ fn losses(title: &str, curve: &Curve) -> Picture {
         drawing: Drawing::Chart(Chart {
             x: Axis {
                 title: "generation",
-                scale: Scale::Whole,
+                scale: Scale::Integer,
             },
             y: Axis {
                 title: "loss",

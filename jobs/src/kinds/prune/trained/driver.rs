@@ -1,6 +1,6 @@
 //! The state machine: train, rank, breed and train, choose, fine-tune.
 
-use super::super::calls::{RANK, RankCall, TUNE, TuneItem, TuneResult, Tuned};
+use super::super::calls::{RANK, RankCall, TUNE, TuneItem, TuneResult, TunedScore};
 use super::super::ranking::{l1_order, rank_items};
 use super::candidate::Space;
 use super::curve::{Curve, Net, Row};
@@ -154,7 +154,7 @@ fn on_full(job: &mut TrainedJob, bytes: &[u8], step: &mut Step<'_>) -> Result<Ph
     step.artifact("full.safetensors", trained.weights);
     step.artifact("classes.json", found.class_names);
     // All later calls carry the dataset digest.
-    if let Err(error) = job.train.enter(found) {
+    if let Err(error) = job.train.apply_metadata(found) {
         return Ok(fail(error, step));
     }
     step.finish_stage("train");
@@ -221,10 +221,10 @@ fn on_map(
 }
 
 /// Decodes `count` results with one score each.
-fn tuned(what: &str, bytes: &[Vec<u8>], count: usize) -> Result<Vec<Tuned>, DriverError> {
+fn tuned(what: &str, bytes: &[Vec<u8>], count: usize) -> Result<Vec<TunedScore>, DriverError> {
     let results: Vec<TuneResult> = results(what, bytes, count)?;
     let first = |result: &TuneResult| result.scores.first().copied();
-    let scores: Option<Vec<Tuned>> = results.iter().map(first).collect();
+    let scores: Option<Vec<TunedScore>> = results.iter().map(first).collect();
     scores.ok_or_else(|| error(format!("{what}: a training without a score")))
 }
 
@@ -460,7 +460,7 @@ fn finish(
     };
     for (size, (_, at, weights)) in sizes.iter().zip(given) {
         rows[at].is_selected = true;
-        give(network, size, &trainings[at], [weights, full.classes], step);
+        emit_model(network, size, &trainings[at], [weights, full.classes], step);
     }
     rows.sort_by(|a, b| {
         a.order()
@@ -481,7 +481,7 @@ fn finish(
 }
 
 /// Emits the model artifacts for one size.
-fn give(
+fn emit_model(
     network: &NetworkSpec,
     size: &SizeSearch,
     training: &FinalTraining,

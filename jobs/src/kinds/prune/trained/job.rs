@@ -2,7 +2,7 @@
 
 use super::super::job_file::{ALLOCATION_LAYERS, FullNet};
 use crate::calls::{Classifier, Recipe, TrainCall, Training};
-use crate::data::LeftOut;
+use crate::data::InferredSettings;
 use crate::driver::DriverError;
 use crate::job_file::{Section, training};
 use crate::network::NetworkSpec;
@@ -110,7 +110,7 @@ pub(in super::super) fn read(
         network: Classifier::Layers(full.network?),
         chromosome: None,
         data: data.spec,
-        left_out: Some(LeftOut {
+        left_out: Some(InferredSettings {
             batch_size: full.has_usual_batch,
             finetune_batch_size: Some(tune.recipe.batch_size),
             ..data.left_out

@@ -1,6 +1,6 @@
 //! The search for one size, beside as many L1-norm prunings at random widths.
 
-use super::super::calls::Tuned;
+use super::super::calls::TunedScore;
 use super::candidate::{Candidate, Space};
 use super::job::TrainedSearch;
 use crate::evolution::Chromosome;
@@ -92,11 +92,11 @@ impl SizeSearch {
     }
 
     /// Records the generation's losses.
-    pub(super) fn enter(&mut self, search: &TrainedSearch, tuned: &[Tuned]) {
+    pub(super) fn enter(&mut self, search: &TrainedSearch, tuned: &[TunedScore]) {
         let is_first = self.history.is_empty();
         let size = search.num_parents.max(search.num_finalists) as usize;
         let tried = std::mem::take(&mut self.tried).into_iter().zip(tuned);
-        for (at, (candidate, Tuned { loss, .. })) in tried.enumerate() {
+        for (at, (candidate, TunedScore { loss, .. })) in tried.enumerate() {
             let is_bred = at < search.num_offspring as usize;
             for (best, is_own) in self.best.iter_mut().zip([is_bred, !is_bred]) {
                 if is_first || is_own {

@@ -1,6 +1,6 @@
 //! End-to-end tests with fake kernels. The driver is serialized between steps.
 
-use super::super::calls::{TUNE, TuneResult, Tuned};
+use super::super::calls::{TUNE, TuneResult, TunedScore};
 use super::{Curve, Net};
 use crate::calls::{decode, encode};
 use crate::driver::{Demand, Driver, DriverAction, DriverEvent};
@@ -135,7 +135,7 @@ fn a_net_for_each_size() {
 #[test]
 fn trainings_that_diverge() {
     let diverged = |mut result: TuneResult| {
-        let infinite = |tuned: &mut Tuned| tuned.loss = f64::INFINITY;
+        let infinite = |tuned: &mut TunedScore| tuned.loss = f64::INFINITY;
         result.scores.iter_mut().for_each(infinite);
         result
     };

@@ -1,7 +1,7 @@
 //! Backbones and scripts, scored.
 
 use super::*;
-use evoring_jobs::kinds::classify::{Answers, Epoch, PREDICT, PredictCall, Prediction};
+use evoring_jobs::kinds::classify::{Epoch, PREDICT, PredictCall, Prediction, TestPredictions};
 use evoring_jobs::network::Backbone;
 use evoring_runtime::kernel::gang_kernel;
 
@@ -58,7 +58,8 @@ fn any_network_is_trained_and_scored() {
         let history: Vec<Epoch> = serde_json::from_slice(&read("history.json")).unwrap();
         assert_eq!((history.len(), history[5].score), (6, scored.validation));
         assert!(history[5].loss < history[0].loss);
-        let answers: Answers = serde_json::from_slice(&read("test_predictions.json")).unwrap();
+        let answers: TestPredictions =
+            serde_json::from_slice(&read("test_predictions.json")).unwrap();
         let right = answers
             .confusion
             .iter()

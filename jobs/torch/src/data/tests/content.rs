@@ -10,25 +10,25 @@ use std::time::SystemTime;
 fn changed_files_are_read_again() {
     let (folder, spec) = idx_folder(false);
     let path = folder.path().join("train-labels-idx1-ubyte");
-    let first = load(&spec, Side::Train).unwrap();
-    let again = load(&spec, Side::Train).unwrap();
+    let first = load(&spec, Split::Train).unwrap();
+    let again = load(&spec, Split::Train).unwrap();
     assert!(std::sync::Arc::ptr_eq(&first.images, &again.images));
 
     std::fs::write(&path, idx(&[4], &[0, 1, 2, 2])).unwrap();
     let file = std::fs::File::options().write(true).open(&path).unwrap();
     file.set_modified(SystemTime::UNIX_EPOCH).unwrap();
-    let second = load(&spec, Side::Train).unwrap();
+    let second = load(&spec, Split::Train).unwrap();
     assert_eq!(second.images.labels, [0, 1, 2, 2]);
     assert_ne!(second.digest, first.digest);
 
     let new = folder.path().join("new");
     std::fs::write(&new, idx(&[4], &[0, 1, 2, 1])).unwrap();
     std::fs::rename(&new, &path).unwrap();
-    let third = load(&spec, Side::Train).unwrap();
+    let third = load(&spec, Split::Train).unwrap();
     assert_eq!((&third.images, third.digest), (&first.images, first.digest));
 
     std::fs::remove_file(&path).unwrap();
-    assert!(load(&spec, Side::Train).unwrap_err().can_retry());
+    assert!(load(&spec, Split::Train).unwrap_err().can_retry());
 }
 
 /// A call that names a content is rejected on other data, naming file, expected and got, and
@@ -36,27 +36,27 @@ fn changed_files_are_read_again() {
 #[test]
 fn data_of_other_content_are_refused() {
     let (folder, spec) = idx_folder(false);
-    let digest = load(&spec, Side::Train).unwrap().digest;
+    let digest = load(&spec, Split::Train).unwrap().digest;
     let named = |digest| DataSpec {
         digest: Some(digest),
         ..spec.clone()
     };
-    load(&named(digest), Side::Train).unwrap();
+    load(&named(digest), Split::Train).unwrap();
     let other = Digest::of(b"other");
-    let error = load(&named(other), Side::Train).unwrap_err();
+    let error = load(&named(other), Split::Train).unwrap_err();
     assert!(error.can_retry());
     let message = error.to_string();
     for part in [text(folder.path()), digest.to_string(), other.to_string()] {
         assert!(message.contains(&part), "{message} should contain {part}");
     }
-    load(&named(other), Side::Test).unwrap();
+    load(&named(other), Split::Test).unwrap();
 }
 
 /// The digest depends on images and labels, and not on the files that they came in. Method: plain
 /// and compressed IDX and `.npz`, channels first and last; every kind of change.
 #[test]
 fn the_digest_is_that_of_the_images() {
-    let digest = |spec: &DataSpec| load(spec, Side::Train).unwrap().digest;
+    let digest = |spec: &DataSpec| load(spec, Split::Train).unwrap().digest;
     let (_plain, plain) = idx_folder(false);
     let (_packed, packed) = idx_folder(true);
     let pixels: Vec<u8> = (0..24).collect();
@@ -108,7 +108,7 @@ fn sides_with_other_classes_are_refused() {
         picture(&folder.path().join(name).join("1.png"), 2, 2, [1, 1, 1]);
     }
     let spec = spec(DataSource::Folder(text(folder.path())), [1, 2, 2], 2);
-    for side in [Side::Train, Side::Test] {
+    for side in [Split::Train, Split::Test] {
         let error = read(&spec, side).unwrap_err();
         let expected = "got [\"bee\"] in train/ alone and [\"cat\"] in test/ alone";
         assert!(
@@ -121,11 +121,11 @@ fn sides_with_other_classes_are_refused() {
         folder.path().join("test/bee"),
     )
     .unwrap();
-    assert_eq!(read(&spec, Side::Test).unwrap().labels, [0, 1]);
+    assert_eq!(read(&spec, Split::Test).unwrap().labels, [0, 1]);
     for number in 0..9 {
         std::fs::create_dir(folder.path().join(format!("test/x{number}"))).unwrap();
     }
-    let message = read(&spec, Side::Train).unwrap_err().to_string();
+    let message = read(&spec, Split::Train).unwrap_err().to_string();
     let expected = "got [] in train/ alone and [\"x0\", \"x1\", \"x2\", \"x3\", \"x4\"] and 4 more in test/ alone";
     assert!(message.ends_with(expected), "{message}");
 }

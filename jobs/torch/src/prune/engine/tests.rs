@@ -18,7 +18,7 @@ struct Case {
 
 impl Case {
     fn new(spec: NetworkSpec, images: usize) -> Self {
-        crate::initialise();
+        crate::initialize();
         spec.validate().unwrap();
         let mut stream = Stream::new(5, Purpose::Order, 0, 0);
         let mut tensors = Weights::initial(&spec, 3).into_tensors();
@@ -72,7 +72,7 @@ impl Case {
     fn rebuilt(&self, chromosome: &Chromosome) -> Vec<f32> {
         let (small, cut) = (
             self.spec.pruned(chromosome),
-            self.weights.cut(&self.spec, chromosome),
+            self.weights.pruned(&self.spec, chromosome),
         );
         tch::no_grad(|| {
             float_values(&evaluate_layers(

@@ -15,7 +15,7 @@ type Next<S, I, O> = fn(S, &I, Option<&O>) -> Vec<S>;
 
 /// Returns the maximum number of remaining completed operations in any valid order, with
 /// indeterminate operations allowed in between.
-fn most_placed<S: Copy, I, O>(
+fn max_linearized<S: Copy, I, O>(
     lines: &[Line<I, O>],
     placed: u32,
     state: S,
@@ -34,7 +34,7 @@ fn most_placed<S: Copy, I, O>(
             continue;
         }
         for state in next(state, input, output.as_ref()) {
-            let more = most_placed(lines, placed | 1 << index, state, next);
+            let more = max_linearized(lines, placed | 1 << index, state, next);
             most = most.max(usize::from(output.is_some()) + more);
         }
     }
@@ -144,7 +144,7 @@ where
     prop::collection::vec(line, 1..=6)
 }
 
-/// Compares the checker with [`most_placed`] and requires both verdicts to be common.
+/// Compares the checker with [`max_linearized`] and requires both verdicts to be common.
 fn agree<M, S>(
     model: &M,
     lines: impl Strategy<Value = Vec<Line<M::Input, M::Output>>>,
@@ -163,7 +163,7 @@ fn agree<M, S>(
     let (right, wrong) = (Cell::new(0u32), Cell::new(0u32));
     let result = runner.run(&lines, |lines| {
         let answered = lines.iter().filter(|line| line.1.is_some()).count();
-        let most = most_placed(&lines, 0, initial, next);
+        let most = max_linearized(&lines, 0, initial, next);
         let count = if most == answered { &right } else { &wrong };
         count.set(count.get() + 1);
         let verdict = check(&history::<M>(lines.clone()), model, STEPS);

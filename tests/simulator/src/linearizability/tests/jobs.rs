@@ -6,7 +6,7 @@ use crate::linearizability::{JobInput, JobModel, JobOutput, JobStatus};
 type Line = (JobInput, Option<JobOutput>, u64, u64);
 
 /// Builds a history of sequential, non-overlapping operations.
-fn in_turn(operations: &[(JobInput, Option<JobOutput>)]) -> HistoryOf<JobModel> {
+fn sequential(operations: &[(JobInput, Option<JobOutput>)]) -> HistoryOf<JobModel> {
     let lines = operations.iter().zip(0u64..);
     history::<JobModel>(
         lines.map(|(&(input, output), turn)| (input, output, 2 * turn, 2 * turn + 1)),
@@ -27,14 +27,14 @@ const REFUSED: (JobInput, Option<JobOutput>) = (JobInput::Cancel, Some(JobOutput
 
 #[track_caller]
 fn accepted(operations: &[(JobInput, Option<JobOutput>)]) {
-    let verdict = check(&in_turn(operations), &JobModel::default(), STEPS);
+    let verdict = check(&sequential(operations), &JobModel::default(), STEPS);
     assert_eq!(verdict, Verdict::Linearizable, "{verdict}");
 }
 
 /// Asserts that the history becomes non-linearizable exactly at its last operation.
 #[track_caller]
 fn refused_at_last(operations: &[(JobInput, Option<JobOutput>)]) {
-    let verdict = check(&in_turn(operations), &JobModel::default(), STEPS);
+    let verdict = check(&sequential(operations), &JobModel::default(), STEPS);
     let last = operations.len() as u64 - 1;
     let Verdict::NotLinearizable { stuck, .. } = &verdict else {
         panic!("expected a non-linearizable history, got: {verdict}");
@@ -46,7 +46,7 @@ fn refused_at_last(operations: &[(JobInput, Option<JobOutput>)]) {
 /// Valid job lifecycles are accepted: repeated cancellation, and a finish or failure first observed
 /// by a read or a rejected cancellation.
 #[test]
-fn lives_of_jobs() {
+fn valid_job_lifecycles_are_accepted() {
     accepted(&[
         shown(JobStatus::Absent),
         REFUSED,
@@ -170,10 +170,10 @@ fn clients_that_send_again() {
         clients_resend: true,
     };
     let known = [submitted(7, true), submitted(7, true)];
-    assert!(check(&in_turn(&known), &model, STEPS).is_linearizable());
+    assert!(check(&sequential(&known), &model, STEPS).is_linearizable());
     refused_at_last(&known[..1]);
     let made = [submitted(7, true), submitted(7, false)];
-    refused(&check(&in_turn(&made), &model, STEPS), &[0], &[1]);
+    refused(&check(&sequential(&made), &model, STEPS), &[0], &[1]);
     let other = [submitted(7, true), submitted(8, true)];
-    refused(&check(&in_turn(&other), &model, STEPS), &[0], &[1]);
+    refused(&check(&sequential(&other), &model, STEPS), &[0], &[1]);
 }
