@@ -5,7 +5,7 @@
 //! - [`local`]: starting, supervising and stopping processes.
 //! - [`follow`]: progress display.
 //! - [`artifacts`]: downloading, verifying and assembling results.
-//! - [`picture`]: SVG plots.
+//! - [`plot`]: SVG plots.
 //! - [`upload`]: packing files to upload with a job.
 //! - [`kind_commands`]: commands provided by job kinds.
 //! - [`output`]: tables and JSON.
@@ -26,6 +26,6 @@ pub mod job_file;
 pub mod kind_commands;
 pub mod local;
 pub mod output;
-pub mod picture;
+pub mod plot;
 pub mod upload;
 pub mod web;

@@ -167,8 +167,8 @@ pub fn describe(event: &DriverEvent) -> String {
 mod tests {
     use super::*;
     use crate::driver::Demand;
+    use crate::fake::compute;
     use crate::job_file::parse;
-    use crate::made_up::compute;
     use evoring_protocol::DemandId;
 
     const JOB: &str = "name = \"x\"\nkind = \"evolve.function\"\n[function]\nname = \"sphere\"\n[search]\npopulation_size = 8\ngenerations = 5\n";

@@ -1,12 +1,12 @@
 //! Registry of job kinds. Each kind has a directory here and one in the kernels crate; see
 //! `CONTRIBUTING.md`.
 
+pub mod attribution;
+pub mod benchmark;
 pub mod classify;
 pub mod enrich;
-pub mod explain;
 pub mod function;
 pub mod graph;
-pub mod measure;
 pub mod program;
 pub mod prune;
 pub mod reid;
@@ -25,9 +25,9 @@ pub const KINDS: &[KindEntry] = &[
     KindEntry::of::<classify::PredictDriver>(),
     KindEntry::of::<enrich::EnrichDriver>(),
     KindEntry::of::<enrich::ProposeDriver>(),
-    KindEntry::of::<explain::AttributionDriver>(),
+    KindEntry::of::<attribution::AttributionDriver>(),
     KindEntry::of::<graph::GraphDriver>(),
-    KindEntry::of::<measure::AllReduceDriver>(),
+    KindEntry::of::<benchmark::AllReduceDriver>(),
     KindEntry::of::<program::MapDriver>(),
     KindEntry::of::<program::CallsDriver>(),
     KindEntry::of::<program::TrainDriver>(),

@@ -8,12 +8,12 @@
 pub mod calls;
 pub mod data;
 pub mod evolution;
+#[cfg(any(test, feature = "fake"))]
+pub mod fake;
 pub mod history;
 pub mod job_file;
 pub mod kind;
 pub mod kinds;
-#[cfg(any(test, feature = "made-up"))]
-pub mod made_up;
 pub mod network;
 pub mod random;
 mod step;

@@ -1,7 +1,7 @@
 //! The shared HTTP server, which only accepts requests whose `Host` header names this machine, and
 //! the read-only endpoints of coordinators and agents: `/metrics`, `/healthz`, `/readyz` and `/sd`.
 
-use crate::kept_address;
+use crate::saved_address;
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
 use axum::middleware::{self, Next};
@@ -99,7 +99,7 @@ impl HttpServer {
         router: Router,
     ) -> Result<Self, BindError> {
         let error = |source| BindError { address, source };
-        let last = match kept_address::load(kept, address) {
+        let last = match saved_address::load(kept, address) {
             Some(last) => TcpListener::bind(last).await.ok(),
             None => None,
         };
@@ -109,7 +109,7 @@ impl HttpServer {
         };
         let address = listener.local_addr().map_err(error)?;
         // If saving fails, the next start just picks another port.
-        let _ = kept_address::save(kept, address);
+        let _ = saved_address::save(kept, address);
         let own_name: Option<Arc<str>> = own_name.map(Arc::from);
         let router = router.layer(middleware::from_fn_with_state(own_name, known_host));
         let task = tokio::spawn(async move {

@@ -27,12 +27,12 @@ pub mod ids;
 pub mod injected_bugs;
 pub mod job;
 pub mod join;
-pub mod kept_address;
 pub mod limits;
 pub mod named_files;
 pub mod numerics;
 pub mod peer;
 mod role;
+pub mod saved_address;
 #[cfg(feature = "transport")]
 pub mod transport;
 pub mod version;

@@ -12,7 +12,7 @@
 
 use evoring_tests::fuzz::campaign::{self, Corpus, Fault, Finding, MemoryMeter, Plan};
 use evoring_tests::fuzz::seeds::{self, PREFIX};
-use evoring_tests::fuzz::{PER_BYTE, TARGETS, Target, crowds, target};
+use evoring_tests::fuzz::{PER_BYTE, TARGETS, Target, stress, target};
 use peak_alloc::PeakAlloc;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -242,7 +242,7 @@ fn seeds_are_current() {
 #[test]
 fn stress_inputs_stay_within_limits() {
     let _alone = serialize_tests();
-    for (name, what, input) in crowds::all() {
+    for (name, what, input) in stress::all() {
         let path = last_path(name);
         let last = File::create(&path).unwrap();
         let fault = campaign::attempt(&target(name).unwrap(), &input, &last, &Process).unwrap();

@@ -1,6 +1,5 @@
 //! End-to-end tests: the real binaries, driven through the command line.
 
-mod by_hand;
 mod classify;
 mod commands;
 mod coordinators;
@@ -11,6 +10,7 @@ mod gpus;
 mod kills;
 mod machine_failures;
 mod machines;
+mod manual_group;
 mod orphans;
 mod programs;
 mod refusals;

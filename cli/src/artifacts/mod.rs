@@ -1,21 +1,21 @@
 //! Downloading, verifying, assembling and plotting job artifacts.
 
-pub mod answers;
 pub mod download;
-pub mod folder;
+pub mod output_dir;
 pub mod population;
 pub mod report;
+pub mod results;
 
 use crate::client::Client;
 use crate::exit::{Exit, Failure};
 use crate::output::print_stderr;
-use crate::picture;
+use crate::plot;
 use evoring_jobs::kinds;
 use evoring_jobs::report::{Figure, Files, Report, Table};
 use evoring_protocol::Digest;
 use evoring_protocol::client::JobView;
 use evoring_protocol::limits::{BLOB_BYTES, DRIVER_BLOB_BYTES};
-use folder::REPORT;
+use output_dir::REPORT;
 use population::{PopulationWriter, generation_number};
 use report::RunMetadata;
 use std::collections::BTreeMap;
@@ -85,7 +85,7 @@ pub async fn fetch(
         fetch_population(client, view, usize::MAX, BufWriter::new(file)).await?;
         written.push("population.json".to_owned());
     }
-    written.extend(answers::write(client, view, to).await?);
+    written.extend(results::write(client, view, to).await?);
     for (name, digest) in others(view) {
         let path = to.join(name);
         let error = |error| Failure::local(path.display(), error);
@@ -107,7 +107,7 @@ pub async fn fetch(
         });
     for drawn in &shown.figures {
         let name = format!("{}.svg", drawn.name);
-        match picture::draw(drawn) {
+        match plot::draw(drawn) {
             Ok(svg) => {
                 save(to, &name, svg.as_bytes())?;
                 written.push(name);
@@ -206,7 +206,7 @@ fn is_plain(name: &str) -> bool {
 fn others(view: &JobView) -> impl Iterator<Item = (&str, Digest)> {
     let is_other = |name: &str| {
         // Search history is only used by `evoring replay`.
-        let is_piece = answers::is_piece(name) || evoring_jobs::history::is_piece(name);
+        let is_piece = results::is_piece(name) || evoring_jobs::history::is_piece(name);
         generation_number(name).is_none() && !IN_REPORT.contains(&name) && !is_piece
     };
     view.artifacts

@@ -10,8 +10,8 @@
 //! (`beside.rs`).
 
 mod access;
-mod beside;
 mod group;
+mod hedge;
 mod request_error;
 mod store;
 
@@ -129,7 +129,7 @@ impl Client {
         let (current, answer) = tokio::select! {
             biased;
             answer = self.request_on(current, request) => return answer,
-            answered = beside::hedge_request(&access, &asked, request) => answered,
+            answered = hedge::hedge_request(&access, &asked, request) => answered,
         };
         self.current = Some(current);
         if answer.is_ok() {

@@ -566,7 +566,7 @@ async fn non_idempotent_requests_are_not_hedged() {
     );
     let mut client = group.client();
     let answers = async {
-        tokio::time::sleep(2 * beside::HEDGE_DELAY).await;
+        tokio::time::sleep(2 * hedge::HEDGE_DELAY).await;
         slow.answers.send_replace(true);
     };
     let request = ClientRequest::TransferLeadership;

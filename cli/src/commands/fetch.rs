@@ -3,7 +3,7 @@
 use super::signals::Signals;
 use super::{Context, resolve};
 use crate::args::{FetchArgs, JobRef};
-use crate::artifacts::folder::OutputDir;
+use crate::artifacts::output_dir::OutputDir;
 use crate::artifacts::report::RunMetadata;
 use crate::artifacts::{FetchOutput, fetch as fetch_artifacts};
 use crate::client::{Client, unexpected};

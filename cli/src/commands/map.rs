@@ -7,7 +7,7 @@ use super::signals::Signals;
 use super::submit::{follow_until_signal, job_exit_code, send};
 use crate::args::MapArgs;
 use crate::artifacts::fetch as fetch_artifacts;
-use crate::artifacts::folder::OutputDir;
+use crate::artifacts::output_dir::OutputDir;
 use crate::artifacts::report::RunMetadata;
 use crate::exit::{Exit, Failure};
 use crate::job_file::JobFile;

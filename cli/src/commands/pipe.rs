@@ -13,7 +13,7 @@ use super::map::top_fields;
 use super::signals::Signals;
 use super::start::{StartTimeouts, form_group, wait_for_workers};
 use super::submit::send;
-use crate::artifacts::answers::ResultBlobCache;
+use crate::artifacts::results::ResultBlobCache;
 use crate::client::{Access, Client, LONG_TIMEOUT, RequestError, unexpected};
 use crate::exit::{Exit, Failure};
 use crate::job_file::JobFile;

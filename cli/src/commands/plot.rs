@@ -6,7 +6,7 @@ use crate::artifacts::{plots, plots_from_dir};
 use crate::client::unexpected;
 use crate::exit::{Exit, Failure};
 use crate::output::{print, print_json};
-use crate::picture;
+use crate::plot;
 use evoring_jobs::report::Figure;
 use evoring_protocol::client::{ClientReply, ClientRequest};
 use std::path::Path;
@@ -28,7 +28,7 @@ pub(super) async fn plot(context: &Context, arguments: PlotArgs) -> Result<Exit,
         PlotSource::Directory(folder) => plots_from_dir(&folder)?,
     };
     let chosen = choose(&pictures, arguments.what.as_deref(), &arguments.output)?;
-    let svg = picture::draw(chosen)?;
+    let svg = plot::draw(chosen)?;
     std::fs::write(&arguments.output, svg)
         .map_err(|error| Failure::local(arguments.output.display(), error))?;
     if context.style.json {

@@ -7,7 +7,7 @@ use super::start::{StartTimeouts, form_group, wait_for_workers};
 use super::submit::{job_exit_code, send};
 use super::{Context, suggest_dir_option};
 use crate::args::RunOptions;
-use crate::artifacts::folder::OutputDir;
+use crate::artifacts::output_dir::OutputDir;
 use crate::artifacts::report::RunMetadata;
 use crate::artifacts::{FetchOutput, fetch as fetch_artifacts};
 use crate::client::{Access, Client};

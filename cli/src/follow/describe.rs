@@ -1,6 +1,6 @@
 //! Text formatting of job progress.
 
-use super::pace::RateEstimator;
+use super::rate::RateEstimator;
 use crate::output::table::{count, thousands};
 use crate::output::time::duration;
 use evoring_protocol::client::JobView;

@@ -2,7 +2,7 @@
 
 use super::View;
 use super::describe;
-use super::pace::RateEstimator;
+use super::rate::RateEstimator;
 use crate::output::json::status_name;
 use crate::output::print_stderr;
 use evoring_protocol::client::{JobStatus, JobView};

@@ -3,7 +3,7 @@
 use super::View;
 use super::curves::Curves;
 use super::describe;
-use super::pace::RateEstimator;
+use super::rate::RateEstimator;
 use crate::output::json::status_name;
 use crate::output::table::{count, thousands};
 use crate::output::time::duration;

@@ -4,7 +4,7 @@ mod curves;
 pub(crate) mod describe;
 mod lines;
 mod live;
-mod pace;
+mod rate;
 mod warnings;
 
 use crate::client::{Client, RequestError, unexpected};

@@ -1,7 +1,7 @@
 //! Forms a Raft group from the coordinators of a local cluster: the first creates it, and the
 //! others are added one at a time.
 
-use super::folder::StateDir;
+use super::state_dir::StateDir;
 use crate::client::{Client, RequestError, is_from_leader, unexpected};
 use crate::exit::Failure;
 

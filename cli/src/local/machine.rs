@@ -3,8 +3,8 @@
 
 use super::binaries::Binaries;
 use super::child::ChildSpec;
-use super::folder::StateDir;
 use super::group::LocalCoordinator;
+use super::state_dir::StateDir;
 use super::{
     AUTHORITY, CLIENT, GPU_WORKER, HttpAddresses, LocalCluster, gpu_worker, known_cluster, random,
 };

@@ -3,19 +3,19 @@
 
 mod binaries;
 mod child;
-mod folder;
 pub mod group;
 mod lines;
 mod log;
 mod machine;
 pub mod registry;
 mod restart;
+mod state_dir;
 
 pub use binaries::Binaries;
 pub use child::{ChildEvent, Stop};
-pub use folder::{CLUSTER_FILE, StateDir};
 pub use group::LocalCoordinator;
 pub use machine::{Machine, own_address};
+pub use state_dir::{CLUSTER_FILE, StateDir};
 
 use crate::client::{Access, ClusterFile};
 use crate::exit::Failure;
@@ -141,7 +141,7 @@ pub enum ClusterEvent {
 }
 
 impl LocalCluster {
-    /// Creates the authority, identities and cluster file in `folder`, and starts all processes.
+    /// Creates the authority, identities and cluster file in `state_dir`, and starts all processes.
     /// `http` is the first coordinator's metrics address; the others use the following ports.
     pub fn start(
         binaries: &Binaries,

@@ -1,7 +1,7 @@
 //! Registry of running clusters: small files in the user's state directory, which let commands find
 //! a cluster without `--cluster`.
 
-use super::folder::StateDir;
+use super::state_dir::StateDir;
 use crate::exit::Failure;
 use crate::output::print_stderr;
 use serde::{Deserialize, Serialize};

@@ -13,7 +13,7 @@ use crate::artifacts::{fetch, generations_read, plots};
 use crate::client::{Access, Client, LONG_TIMEOUT, SHORT_TIMEOUT, unexpected};
 use crate::exit::{Exit, Failure};
 use crate::local::registry::now_ms;
-use crate::picture;
+use crate::plot;
 use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::extract::{Path, Query, Request, State};
@@ -185,7 +185,7 @@ async fn job_pictures(State(site): Shared, Path(job): Path<u64>) -> Result<Page,
     for each in &drawn {
         // The plotting library escapes all text.
         body.raw("<figure>")
-            .raw(&picture::draw(each)?)
+            .raw(&plot::draw(each)?)
             .raw("</figure>");
     }
     let title = format!("Plots of job {job}");

@@ -22,35 +22,37 @@
 //!   removed voter keeps responding for a while, because a node that loses the commit in a crash
 //!   needs the old quorum again.
 
-mod assembly;
 mod events;
 #[cfg(evoring_injected_bugs)]
 mod injected_bugs;
+mod log_view;
 mod logger;
 mod membership;
 mod reads;
 mod ready;
+mod snapshot_assembler;
 mod validate;
-mod view;
 
-pub use assembly::{AssemblyError, DecodeMessageError, SnapshotAssembler, decode_message};
 pub use events::{
     Action, CommittedEntry, ConsensusError, Event, NodeConfig, PeerProgress, ProposeError,
     StopReason,
 };
 pub use membership::DesiredMember;
+pub use snapshot_assembler::{
+    AssemblyError, DecodeMessageError, SnapshotAssembler, decode_message,
+};
 pub use validate::Rejection;
 
 use crate::storage::{LogWrite, SnapshotRecord, StoredLog};
 #[cfg(evoring_injected_bugs)]
 use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
+use log_view::LogView;
 use membership::{MembershipAction, ReplicaStatus};
 use raft::eraftpb::{ConfState, Entry, HardState, Message, MessageType};
 use raft::{Config, RawNode, ReadOnlyOption, SnapshotStatus, StateRole};
 use reads::ReadIndexQueue;
 use std::collections::BTreeMap;
 use validate::LocalState;
-use view::LogView;
 
 /// Interval between Raft ticks in milliseconds. All consensus timeouts are measured in ticks.
 pub const TICK_MS: u64 = 20;

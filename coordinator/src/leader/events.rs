@@ -1,7 +1,7 @@
 //! Input events and output actions of the coordinator core.
 
 use super::group::GroupReport;
-use super::questions::{Query, QueryResult};
+use super::queries::{Query, QueryResult};
 use crate::consensus::{CommittedEntry, ProposeError};
 use crate::scheduler::ConnectionId;
 use crate::state::{BatchError, Command, Member, Outcome, StateError, Submission};

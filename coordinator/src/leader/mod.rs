@@ -12,13 +12,13 @@
 mod events;
 mod group;
 mod proposals;
-mod questions;
+mod queries;
 mod secrets;
 
 pub use events::{Action, ApplyError, Denial, Event, LeaderConfig, Ticket};
 pub use group::GroupReport;
 pub use proposals::{BATCH_MS, MAX_IN_FLIGHT};
-pub use questions::{Query, QueryResult};
+pub use queries::{Query, QueryResult};
 pub use secrets::SecretGenerator;
 
 use crate::consensus::{CommittedEntry, ProposeError};
@@ -31,7 +31,7 @@ use evoring_protocol::worker::{Hello, WorkerCommand};
 use evoring_protocol::{Digest, ErrorCode, JobId, RemoteError, Term};
 use group::Group;
 use proposals::{Proposals, Waiter};
-use questions::PendingQueries;
+use queries::PendingQueries;
 use std::collections::BTreeMap;
 
 /// Number of entries after which a snapshot is taken, provided that they total an eighth of the

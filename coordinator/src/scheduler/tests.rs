@@ -7,7 +7,7 @@ mod trust;
 use super::{GRACE_MS, LOST_MS, Reason, Shortage};
 use crate::leader::sim::{Sim, Spec, name};
 use crate::state::{AccessCommand, Command};
-use evoring_jobs::made_up::JOB;
+use evoring_jobs::fake::JOB;
 use evoring_protocol::client::JobStatus;
 use evoring_protocol::event::{EventKind, RosterEnd};
 use evoring_protocol::numerics::NumericsClass;

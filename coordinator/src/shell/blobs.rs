@@ -1,6 +1,6 @@
 //! The coordinator's access to the blob store: uploads, downloads and replication.
 
-use super::copies::BlobReplicator;
+use super::blob_replicator::BlobReplicator;
 use anyhow::{Context as _, bail};
 use evoring_protocol::{Digest, blob_store};
 use futures::stream::BoxStream;

@@ -11,12 +11,13 @@
 )]
 
 mod blob_files;
+mod blob_gc;
+mod blob_replicator;
 mod blobs;
 mod clients;
-mod copies;
 mod curves;
+mod data_dir;
 mod event_file;
-mod folder;
 mod inbox;
 mod issuer;
 mod job_logs;
@@ -41,14 +42,14 @@ mod settings;
 mod spans;
 mod targets;
 mod timed_disk;
-mod unused_blobs;
 mod workers;
 
 pub use settings::Settings;
 
 use crate::consensus::StopReason;
 use anyhow::Context as _;
-use copies::BlobReplicator;
+use blob_gc::BlobCollector;
+use blob_replicator::BlobReplicator;
 use evoring_protocol::transport::Connector;
 use inbox::{Inbox, NodeStatus};
 use leader_thread::{LeaderThread, RunningLeader};
@@ -64,7 +65,6 @@ use std::sync::Arc;
 use std::time::SystemTime;
 use timed_disk::TimedDisk;
 use tokio::sync::{mpsc, oneshot, watch};
-use unused_blobs::BlobCollector;
 
 /// Capacity of the leader thread's message queue; senders wait when it is full.
 const INBOX_CAPACITY: usize = 4_096;

@@ -1,6 +1,6 @@
 //! Per-owner limits, summed over all of an owner's clients. Within a day, an owner may not upload
 //! more than the disk space that remains for everyone else. Blobs that no job references are
-//! deleted after that day ([`super::unused_blobs`]).
+//! deleted after that day ([`super::blob_gc`]).
 
 use evoring_protocol::{ErrorCode, RemoteError};
 use std::collections::BTreeMap;

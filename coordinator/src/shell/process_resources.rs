@@ -1,8 +1,8 @@
 //! Resources that a coordinator opens before it belongs to a group.
 
 use super::blobs::Blobs;
+use super::data_dir::DataDir;
 use super::event_file::EventFile;
-use super::folder::DataDir;
 use super::issuer::Issuer;
 use super::job_logs::JobLogs;
 use super::member_file::{self, Membership};

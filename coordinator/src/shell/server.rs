@@ -1,8 +1,8 @@
 //! The accept loop, which dispatches connections by role until shutdown.
 
 use super::clients::{self, Clients};
+use super::data_dir::DataDir;
 use super::event_file::EventFile;
-use super::folder::DataDir;
 use super::inbox::{Inbox, Message};
 use super::log_limit::LogLimit;
 use super::owner_limits::OwnerLimits;

@@ -1,7 +1,7 @@
 //! Tests of individual commands and their effects. Whole jobs are tested in `leader/tests.rs`.
 
 use super::*;
-use evoring_jobs::made_up::{JOB, compute, trained};
+use evoring_jobs::fake::{JOB, compute, trained};
 use evoring_protocol::event::RosterEnd;
 use evoring_protocol::limits::LABEL_REQUESTS;
 use evoring_protocol::numerics::NumericsClass;

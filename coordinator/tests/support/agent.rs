@@ -2,7 +2,7 @@
 //! results.
 
 use super::{Plan, hello};
-use evoring_jobs::made_up::{compute, trained};
+use evoring_jobs::fake::{compute, trained};
 use evoring_protocol::transport::{Connector, Role};
 use evoring_protocol::work::{
     Assignment, Checkpoint, HeldRank, ItemOutcome, Lease, Progress, Roster,

@@ -6,7 +6,7 @@
 mod agent;
 
 use agent::Agent;
-pub use evoring_jobs::made_up::JOB;
+pub use evoring_jobs::fake::JOB;
 
 use evoring_protocol::client::{ClientReply, ClientRequest, JobView};
 use evoring_protocol::event::Event;
@@ -397,7 +397,7 @@ pub fn hello(name: &str) -> Hello {
         host: "host".to_owned(),
         slots: 1,
         numerics: NumericsClass("made-up".to_owned()),
-        kernels: evoring_jobs::made_up::KERNELS.to_vec(),
+        kernels: evoring_jobs::fake::KERNELS.to_vec(),
         metrics: None,
         leases: Vec::new(),
         ranks: Vec::new(),

@@ -7,18 +7,18 @@
 
 mod breeding;
 mod chromosome;
-mod measures;
+mod init;
 mod selection;
 mod settings;
-mod start;
+mod statistics;
 mod variation;
 
 pub use breeding::{Individual, Operator, breed, order};
 pub use chromosome::Chromosome;
-pub use measures::{Diversity, hypervolume};
+pub use init::{first_generation, strongest};
 pub use selection::{Wheel, tournament};
 pub use settings::{Breeding, Crossover, Mutation, PopulationInit, Scaling, Selection};
-pub use start::{first_generation, strongest};
+pub use statistics::{Diversity, hypervolume};
 pub use variation::{
     BudgetRepair, exchange, fit, flip, invert_segment, repair, swap_segment, swap_uniformly,
 };

@@ -6,12 +6,12 @@
 //!
 //! Equal calls give equal bits on machines of one numerics class ([`evoring_runtime::numerics_class`]).
 
+pub mod attribution;
 pub mod classify;
 pub mod data;
 pub mod device;
 pub mod enrich;
 mod error;
-pub mod explain;
 pub mod graph;
 pub mod local;
 pub mod nn;

@@ -1,6 +1,6 @@
 //! The registry of kernels that need libtorch.
 
-use crate::{classify, enrich, explain, graph, prune, reid};
+use crate::{attribution, classify, enrich, graph, prune, reid};
 use evoring_runtime::kernel::Kernel;
 
 /// The kernels of the built-in methods.
@@ -13,7 +13,7 @@ pub const KERNELS: &[Kernel] = &[
     prune::TUNE,
     enrich::TRAIN,
     enrich::PROPOSE,
-    explain::EXPLAIN,
+    attribution::EXPLAIN,
     graph::DISTIL,
     reid::TRAIN,
     reid::SEARCH,

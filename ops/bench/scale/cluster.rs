@@ -8,8 +8,8 @@ use evoring_coordinator::leader::{
 };
 use evoring_coordinator::scheduler::{ConnectionId, Now};
 use evoring_coordinator::state::{State, Submission};
+use evoring_jobs::fake::{KERNELS, compute};
 use evoring_jobs::job_file::JobSpec;
-use evoring_jobs::made_up::{KERNELS, compute};
 use evoring_protocol::event::EventKind;
 use evoring_protocol::numerics::NumericsClass;
 use evoring_protocol::version::build_id;

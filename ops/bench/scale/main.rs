@@ -12,8 +12,8 @@ mod cluster;
 mod gangs;
 mod group;
 mod mixed;
-mod picture;
 mod placements;
+mod plot;
 mod slow;
 mod strangers;
 

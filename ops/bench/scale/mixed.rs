@@ -2,7 +2,7 @@
 //! evaluations queued. Compares one shared queue with two pools of half the slots each.
 
 use crate::cluster::{Cluster, Task, percentile};
-use crate::picture::{self, Minutes};
+use crate::plot::{self, Minutes};
 use evoring_coordinator::leader::{Query, QueryResult};
 use evoring_coordinator::scheduler::Now;
 use evoring_jobs::job_file::JobSpec;
@@ -152,7 +152,7 @@ pub fn measure() -> Value {
         ("trainer", "trainings (five users)", "#D55E00"),
         ("searcher", "searches (six users)", "#0072B2"),
     ];
-    let drawn = picture::draw(&shared[0].minutes, WORKERS as u32 * SLOTS, &groups);
+    let drawn = plot::draw(&shared[0].minutes, WORKERS as u32 * SLOTS, &groups);
     let to = concat!(env!("CARGO_TARGET_TMPDIR"), "/busy-day.svg");
     std::fs::write(to, drawn).unwrap();
     let mut apart = [Pool::new(WORKERS / 2), Pool::new(WORKERS / 2)];

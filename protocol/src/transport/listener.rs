@@ -1,6 +1,6 @@
 //! The server side of the transport.
 
-use super::addresses::AddressLimiter;
+use super::address_limiter::AddressLimiter;
 use super::connection::{CloseCode, Connection};
 use super::error::{IdentityError, TransportError};
 use super::identity::Identity;

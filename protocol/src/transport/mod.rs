@@ -107,7 +107,7 @@
 //! }
 //! ```
 
-mod addresses;
+mod address_limiter;
 mod alert;
 mod announcement;
 mod authority;
@@ -115,11 +115,11 @@ mod connection;
 mod connector;
 mod error;
 mod identity;
+mod join_client;
+mod leader_discovery;
 mod listener;
 mod look_up;
-mod newcomer;
 mod peer;
-mod search;
 mod settings;
 mod stream;
 mod tls;
@@ -133,11 +133,11 @@ pub use connection::Connection;
 pub use connector::Connector;
 pub use error::{IdentityError, TransportError};
 pub use identity::{AUTHORITY_FILE, CERTIFICATE_FILE, Identity, IdentityPart, KEY_FILE};
+pub use join_client::{JoinClient, is_renewal_due, renew};
+pub use leader_discovery::LeaderDiscovery;
 pub use listener::Listener;
 pub use look_up::look_up;
-pub use newcomer::{JoinClient, is_renewal_due, renew};
 pub use peer::{Peer, Remote};
-pub use search::LeaderDiscovery;
 pub use settings::{CONNECT_TIMEOUT, FAILOVER_IDLE_TIMEOUT, IDLE_TIMEOUT, KEEP_ALIVE};
 pub use stream::{Receiver, Sender};
 pub use transfer::{TransferError, receive_blob, send_blob};

@@ -1,9 +1,9 @@
 //! Transport tests with real endpoints on loopback.
 
 mod admission;
+mod failover;
 mod identities;
 mod messages;
-mod several;
 
 use super::{Authority, Connection, Connector, Identity, Listener, Role, TransportError};
 use crate::ClusterId;

@@ -7,7 +7,7 @@ use super::invariants::{CheckResult, Violation};
 use super::network::NodeAddress;
 use super::world::{MS, SECOND, SimEvent, World};
 use evoring_coordinator::scheduler::ConnectionId;
-use evoring_jobs::made_up::KERNELS;
+use evoring_jobs::fake::KERNELS;
 use evoring_protocol::executor::ExecutorCommand;
 use evoring_protocol::numerics::NumericsClass;
 use evoring_protocol::work::{FailureCause, WorkError};

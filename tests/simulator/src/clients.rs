@@ -3,9 +3,9 @@
 
 use super::counters::Sometimes;
 use super::invariants::{CheckResult, Violation};
-use super::made_up;
 use super::network::NodeAddress;
 use super::process::Input;
+use super::workload;
 use super::world::{MS, SECOND, SimEvent, World};
 use evoring_coordinator::leader::{self, Denial, Query, QueryResult, Ticket};
 use evoring_coordinator::state::{Command, Outcome, OwnerCommand};
@@ -290,7 +290,7 @@ impl World {
         let command = match request {
             Request::Submit { key } => {
                 let submission =
-                    made_up::submission(key, self.plan.load.is_heavy, owner(client as u64));
+                    workload::submission(key, self.plan.load.is_heavy, owner(client as u64));
                 let Some(mut submission) = submission else {
                     return Ok(());
                 };
@@ -316,7 +316,7 @@ impl World {
                 job,
                 key: LABEL.to_owned(),
                 value: value.to_string(),
-                request: made_up::request_key(value),
+                request: workload::request_key(value),
             },
             Request::RemoveMember { id } => Command::RemoveMember { id },
             Request::Quota { client, slots } => Command::Owners(OwnerCommand::SetQuota {

@@ -1,7 +1,7 @@
 //! Simulated disks that hold a coordinator's log across process restarts.
 
 use super::counters::Sometimes;
-use super::dice::SimRng;
+use super::rng::SimRng;
 use evoring_coordinator::storage::{
     DiskFaults, Fault, LogStore, LogWrite, MemoryStore, RedbStore, SimDisk, StorageError,
 };

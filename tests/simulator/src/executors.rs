@@ -7,7 +7,7 @@ use super::invariants::{CheckResult, slots};
 use super::trace::hash_bytes;
 use super::world::{MS, SECOND, SimEvent, World};
 use crate::random::mix;
-use evoring_jobs::made_up::{compute, falsified, trained};
+use evoring_jobs::fake::{compute, falsified, trained};
 use evoring_protocol::executor::{ExecutorCommand, ExecutorReport};
 use evoring_protocol::work::{Assignment, FailureCause, ItemOutcome, Progress, WorkError};
 use evoring_protocol::{DemandId, ItemIndex, JobId, Rank, RosterNumber, SlotIndex, Step};

@@ -2,12 +2,12 @@
 
 use super::agents::Downstream;
 use super::counters::Sometimes;
-use super::dice::SimRng;
 use super::disks::Disk;
 use super::invariants::{CheckResult, Violation};
 use super::peers::PeerPacket;
 use super::plan;
 use super::process::{Input, Output, Process, ProcessConfig, StoreFailure, Thread};
+use super::rng::SimRng;
 use super::world::{MS, ProcessEvent, SECOND, SimEvent, World};
 use evoring_coordinator::consensus::{self, StopReason};
 use evoring_coordinator::leader;

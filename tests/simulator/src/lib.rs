@@ -7,9 +7,9 @@
 //!
 //! | Modules | Contents |
 //! |---|---|
-//! | `world`, `plan`, `dice`, [`random`], `trace` | clock and event queue; per-seed configuration; PRNG; trace hash |
+//! | `world`, `plan`, `rng`, [`random`], `trace` | clock and event queue; per-seed configuration; PRNG; trace hash |
 //! | `hosts`, `process`, `disks` | coordinator machines; the cores of one process, wired as in production; log storage |
-//! | `agents`, `executors`, `made_up` | agent core; fake executors; synthetic jobs |
+//! | `agents`, `executors`, `workload` | agent core; fake executors; synthetic jobs |
 //! | `network`, `links`, `peers` | faulty network; agent connections; messages between coordinators |
 //! | `clients`, `rogue` | client workload and membership changes; a compromised worker |
 //! | `faults`, `outages` | fault injection and recovery |
@@ -20,7 +20,6 @@
 mod agents;
 mod clients;
 mod counters;
-mod dice;
 mod disks;
 mod executors;
 mod faults;
@@ -30,15 +29,16 @@ pub mod injected_bugs;
 pub mod invariants;
 pub mod linearizability;
 mod links;
-mod made_up;
 mod network;
 mod outages;
 mod peers;
 mod plan;
 mod process;
 pub mod random;
+mod rng;
 mod rogue;
 mod trace;
+mod workload;
 mod world;
 
 pub use counters::{Counters, Sometimes};

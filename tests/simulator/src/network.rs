@@ -1,7 +1,7 @@
 //! Simulated network with partitions, latency, and message loss, duplication and reordering.
 
 use super::counters::{Counters, Sometimes};
-use super::dice::SimRng;
+use super::rng::SimRng;
 use std::collections::BTreeMap;
 
 /// Network address of a simulated coordinator, agent or client.

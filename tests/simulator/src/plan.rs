@@ -2,8 +2,8 @@
 //! of faults.
 
 use super::Setup;
-use super::dice::SimRng;
 use super::invariants::Violation;
+use super::rng::SimRng;
 use super::world::{MS, SECOND};
 use evoring_coordinator::state::{Batch, Command, NEWEST_RECORDS, State, TEST_NEXT_RECORDS};
 use evoring_protocol::peer::GroupId;

@@ -6,7 +6,7 @@
 //! verification.
 
 use super::counters::Sometimes;
-use super::dice::SimRng;
+use super::rng::SimRng;
 use super::world::World;
 use evoring_protocol::work::{Checkpoint, FailureCause, HeldRank, ItemOutcome, Lease, WorkError};
 use evoring_protocol::worker::{RankEvent, RunningWork, WorkerReport};

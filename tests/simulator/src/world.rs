@@ -6,7 +6,6 @@
 use super::Setup;
 use super::agents::{Agent, AgentEvent, RendezvousMap};
 use super::clients::{Client, KnownJob, Request, Response};
-use super::dice::SimRng;
 use super::faults::{Fault, Faults};
 use super::hosts::Host;
 use super::invariants::{CheckResult, InvariantChecker, Violation};
@@ -15,6 +14,7 @@ use super::network::{Network, NodeAddress};
 use super::peers::PeerPacket;
 use super::plan::Plan;
 use super::process::{Output, Thread};
+use super::rng::SimRng;
 use super::rogue::Rogue;
 use evoring_coordinator::scheduler::ConnectionId;
 use evoring_protocol::Digest;

@@ -6,8 +6,8 @@
 
 use evoring_executor::Backend;
 use evoring_jobs::calls::{EVALUATE_CLASSIFY, TRAIN_CLASSIFY, TrainCall, TrainResult, decode};
+use evoring_jobs::fake;
 use evoring_jobs::kinds::prune::calls::{EVALUATE, RANK};
-use evoring_jobs::made_up;
 use evoring_protocol::Digest;
 use evoring_protocol::work::KernelName;
 use evoring_runtime::KernelError;
@@ -61,7 +61,7 @@ struct FakeMap {
 impl MapKernel for FakeMap {
     fn item(&mut self, work: &Work<'_>, item: &[u8]) -> Result<Output, KernelError> {
         delay(self.item_ms);
-        let value = made_up::compute(work.kernel, work.payload, item)
+        let value = fake::compute(work.kernel, work.payload, item)
             .map_err(|error| KernelError::InvalidArgument(error.message))?;
         let files = Vec::new();
         Ok(Output { value, files })
@@ -136,7 +136,7 @@ impl Task for FakeTask {
     }
 
     fn finish(self: Box<Self>, work: &Work<'_>) -> Result<Output, KernelError> {
-        let mut result: TrainResult = decode(&made_up::trained(work.payload))?;
+        let mut result: TrainResult = decode(&fake::trained(work.payload))?;
         let mut files = work.output();
         let weights = self.state()?.encode(self.steps())?;
         result.weights = files.write("model.safetensors", &weights)?;

@@ -1,11 +1,11 @@
 //! Fuzz targets for files that the CLI reads: the cluster file and job results.
 
-use super::texts::parts;
+use super::strings::parts;
 use evoring::artifacts::population::PopulationWriter;
 use evoring::artifacts::report;
 use evoring::client::ClusterFile;
 use evoring::output::table::Table;
-use evoring::picture;
+use evoring::plot;
 use evoring_jobs::kinds::{self, KINDS};
 use evoring_jobs::report::Files;
 use evoring_protocol::transport::Announcement;
@@ -95,7 +95,7 @@ pub fn pictures_of_results(data: &[u8]) {
             assert!(Table::from(table).render(false).ends_with('\n'));
         }
         for picture in &report.figures {
-            if let Ok(svg) = picture::draw(picture) {
+            if let Ok(svg) = plot::draw(picture) {
                 let is_whole = svg.trim_end().ends_with("</svg>");
                 assert!(is_whole, "SVG of {} is truncated", picture.name);
             }

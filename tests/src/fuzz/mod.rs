@@ -4,23 +4,23 @@
 //! A target accepts arbitrary bytes and must not panic or hang. Decoded values must round-trip, and
 //! [`TARGETS`] sets each target's memory limit. The same functions run under libFuzzer (`fuzz/`)
 //! and as ordinary tests (`tests/fuzz.rs`), where [`campaign`] feeds them the corpus and inputs
-//! from [`mutate`]. [`seeds`] generates the seed corpus, and [`crowds`] generates stress inputs too
+//! from [`mutate`]. [`seeds`] generates the seed corpus, and [`stress`] generates stress inputs too
 //! large to check in.
 
 mod artifacts;
 pub mod campaign;
 mod consensus;
 mod coordinator;
-pub mod crowds;
 mod driver;
 mod jobs;
 mod kernels;
 mod messages;
 pub mod mutate;
-mod pieces;
 pub mod seeds;
+mod snapshot_chunks;
 mod storage;
-mod texts;
+pub mod stress;
+mod strings;
 mod zip;
 
 pub use artifacts::{cluster_file, pictures_of_results, population, report_file};
@@ -33,9 +33,9 @@ pub use messages::{
     client_reply, client_request, executor_command, executor_report, frames, join_request,
     peer_message, peer_reply, worker_command, worker_report,
 };
-pub use pieces::snapshot_pieces;
+pub use snapshot_chunks::snapshot_pieces;
 pub use storage::log_record;
-pub use texts::{identity, text};
+pub use strings::{identity, text};
 
 /// Creates a temporary directory for one input. Uses tmpfs, because creating and removing it on
 /// disk takes longer than any decoder.

@@ -7,11 +7,11 @@
 //! fresh one.
 
 mod backend;
+mod compute_time;
 mod inbox;
 mod inherited;
 mod items;
 mod outbox;
-mod own_time;
 mod panic;
 mod rank;
 mod scratch;

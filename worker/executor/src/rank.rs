@@ -1,8 +1,8 @@
 //! Runs one rank of a gang.
 
 use crate::backend::Backend;
+use crate::compute_time::{ComputeTimer, TimedGang};
 use crate::outbox::Outbox;
-use crate::own_time::{ComputeTimer, TimedGang};
 use crate::panic;
 use crate::scratch::clean;
 use evoring_protocol::Step;

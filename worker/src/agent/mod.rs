@@ -2,7 +2,7 @@
 //! [`work`] defines the events and actions between them.
 
 pub mod core;
-mod describe;
+mod diagnostics;
 mod outbox;
 #[cfg(feature = "shell")]
 pub mod shell;

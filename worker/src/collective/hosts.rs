@@ -10,7 +10,7 @@
 use super::barrier::Barrier;
 use super::mapping::{as_bytes, as_bytes_mut};
 use super::shm::{Settings, ShmCollective};
-use super::{Collective, CollectiveError, meeting};
+use super::{Collective, CollectiveError, rendezvous};
 use evoring_protocol::tree::{blocks_of, shards_of};
 use std::io::{ErrorKind, Read, Write};
 use std::ops::Range;
@@ -136,7 +136,7 @@ impl MultiHostCollective {
             rank: rank - ranks[host].start,
             world_size: ranks[host].len() as u32,
             first_rank: ranks[host].start,
-            secret: meeting::host_secret(&settings.secret, host as u32),
+            secret: rendezvous::host_secret(&settings.secret, host as u32),
             ..settings.clone()
         })?;
         let wait = LinkIo {
@@ -170,7 +170,7 @@ impl MultiHostCollective {
 
     fn connect(
         &self,
-        secret: &meeting::Secret,
+        secret: &rendezvous::Secret,
         links: &str,
     ) -> Result<Vec<(usize, UnixStream)>, CollectiveError> {
         let what = "connect to the agent's link socket";
@@ -182,7 +182,7 @@ impl MultiHostCollective {
                 .set_read_timeout(Some(POLL_INTERVAL))
                 .and_then(|()| stream.set_write_timeout(Some(POLL_INTERVAL)))
                 .map_err(CollectiveError::io(what))?;
-            let mut header = meeting::link_name(secret).0.to_vec();
+            let mut header = rendezvous::link_name(secret).0.to_vec();
             header.extend((self.host as u32).to_le_bytes());
             header.extend((host as u32).to_le_bytes());
             self.wait.send(host, &stream, &header)?;

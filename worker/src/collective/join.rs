@@ -3,7 +3,7 @@
 use super::CollectiveError;
 use super::layout::{self, Layout};
 use super::mapping::Header;
-use super::meeting::{self, HELLO_BYTES, PROOF_BYTES};
+use super::rendezvous::{self, HELLO_BYTES, PROOF_BYTES};
 use super::shm::Settings;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{MemfdFlags, SealFlags};
@@ -143,7 +143,7 @@ fn admit_members(
 }
 
 fn listen(waiting: &JoinDeadline<'_>) -> Result<UnixListener, CollectiveError> {
-    let address = meeting::address(&waiting.settings.secret)?;
+    let address = rendezvous::address(&waiting.settings.secret)?;
     let what = "bind the gang's rendezvous socket";
     loop {
         match UnixListener::bind_addr(&address) {
@@ -228,13 +228,13 @@ impl MemberListener {
                     self.pending.push(stranger)
                 }
                 Ok(true) => {
-                    let rank = meeting::read_hello(&settings.secret, &stranger.hello);
+                    let rank = rendezvous::read_hello(&settings.secret, &stranger.hello);
                     let is_missing = |rank: &u32| {
                         (1..settings.world_size).contains(rank)
                             && self.members.iter().all(|(here, _)| here != rank)
                     };
                     if let Some(rank) = rank.filter(is_missing)
-                        && meeting::send_reply(&stranger.stream, &settings.secret, file.as_fd())
+                        && rendezvous::send_reply(&stranger.stream, &settings.secret, file.as_fd())
                             .is_ok()
                     {
                         self.members.push((rank, stranger.stream));
@@ -286,7 +286,7 @@ fn join_first_rank(
     let (secret, rank) = (&waiting.settings.secret, waiting.settings.rank);
     let mut stream = connect(waiting)?;
     stream
-        .write_all(&meeting::hello(secret, rank))
+        .write_all(&rendezvous::hello(secret, rank))
         .map_err(CollectiveError::io("send a hello to the gang's first rank"))?;
     let file = receive(waiting, &stream)?;
     let header = check(&file, layout)?;
@@ -298,7 +298,7 @@ fn join_first_rank(
 }
 
 fn connect(waiting: &JoinDeadline<'_>) -> Result<UnixStream, CollectiveError> {
-    let address = meeting::address(&waiting.settings.secret)?;
+    let address = rendezvous::address(&waiting.settings.secret)?;
     loop {
         match UnixStream::connect_addr(&address) {
             Ok(stream) => return Ok(stream),
@@ -335,7 +335,7 @@ fn receive(waiting: &JoinDeadline<'_>, stream: &UnixStream) -> Result<OwnedFd, C
             Ok(_) => {}
             Err(error) => return Err(CollectiveError::io(what)(error)),
         }
-        let received = meeting::receive_reply(stream, &mut proof[filled..])
+        let received = rendezvous::receive_reply(stream, &mut proof[filled..])
             .map_err(CollectiveError::io(what))?;
         let Some((count, sent)) = received else {
             let reason = "rank 0 disconnected or rejected this rank".to_owned();
@@ -344,7 +344,10 @@ fn receive(waiting: &JoinDeadline<'_>, stream: &UnixStream) -> Result<OwnedFd, C
         filled += count;
         file = file.or(sent);
     }
-    if !meeting::constant_time_eq(&proof, &meeting::first_rank_proof(&waiting.settings.secret)) {
+    if !rendezvous::constant_time_eq(
+        &proof,
+        &rendezvous::first_rank_proof(&waiting.settings.secret),
+    ) {
         return Err(CollectiveError::Refused(
             "the process at the gang's rendezvous socket failed to authenticate".to_owned(),
         ));

@@ -17,11 +17,11 @@ pub mod hosts;
 mod join;
 mod layout;
 mod mapping;
-pub(crate) mod meeting;
+mod peer_monitor;
+pub(crate) mod rendezvous;
 pub mod shm;
 #[cfg(test)]
 mod tests;
-mod watch;
 
 use std::ops::Range;
 use std::time::Duration;

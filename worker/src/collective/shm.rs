@@ -20,7 +20,7 @@ use super::barrier::{Barrier, abort};
 use super::join::{GangMemory, join};
 use super::layout::{Layout, WORD_OPERATIONS};
 use super::mapping::{DataArea, Header};
-use super::watch::PeerMonitor;
+use super::peer_monitor::PeerMonitor;
 use super::{Collective, CollectiveError};
 use evoring_protocol::tree::shards_of;
 use std::ops::Range;

@@ -3,7 +3,7 @@
 
 use super::layout::Layout;
 use super::shm::{Settings, ShmCollective};
-use super::{Collective, CollectiveError, hosts, meeting};
+use super::{Collective, CollectiveError, hosts, rendezvous};
 use evoring_protocol::tree::tree_sum;
 use std::io::{Read as _, Write as _};
 use std::os::linux::net::SocketAddrExt as _;
@@ -288,25 +288,25 @@ fn waits_time_out() {
 fn unauthenticated_client_is_rejected() {
     let (secret, wrong) = (secret(), secret());
     assert_ne!(
-        meeting::address(&secret).unwrap().as_abstract_name(),
-        meeting::address(&wrong).unwrap().as_abstract_name()
+        rendezvous::address(&secret).unwrap().as_abstract_name(),
+        rendezvous::address(&wrong).unwrap().as_abstract_name()
     );
     let first = thread::spawn(move || {
         ShmCollective::join(&settings(0, 2, 2, 10, secret)).map(|mut member| member.barrier())
     });
     let connect = || loop {
-        match UnixStream::connect_addr(&meeting::address(&secret).unwrap()) {
+        match UnixStream::connect_addr(&rendezvous::address(&secret).unwrap()) {
             Ok(stream) => return stream,
             Err(_) => thread::yield_now(),
         }
     };
     let _silent = connect();
-    let mut forged = meeting::hello(&secret, 0);
+    let mut forged = rendezvous::hello(&secret, 0);
     forged[4..8].copy_from_slice(&1u32.to_le_bytes());
     for bytes in [
-        meeting::hello(&wrong, 1),
+        rendezvous::hello(&wrong, 1),
         forged,
-        [0x5a; meeting::HELLO_BYTES],
+        [0x5a; rendezvous::HELLO_BYTES],
     ] {
         let mut stranger = connect();
         stranger.write_all(&bytes).unwrap();
@@ -327,12 +327,13 @@ fn unauthenticated_client_is_rejected() {
 fn a_false_first_rank_is_refused() {
     let secret = secret();
     let listener =
-        std::os::unix::net::UnixListener::bind_addr(&meeting::address(&secret).unwrap()).unwrap();
+        std::os::unix::net::UnixListener::bind_addr(&rendezvous::address(&secret).unwrap())
+            .unwrap();
     let member =
         thread::spawn(move || ShmCollective::join(&settings(1, 2, 2, 10, secret)).unwrap_err());
     let (stream, _) = listener.accept().unwrap();
     let file = rustix::fs::memfd_create("evoring-test", rustix::fs::MemfdFlags::CLOEXEC).unwrap();
-    meeting::send_reply(&stream, &[0; 32], std::os::fd::AsFd::as_fd(&file)).unwrap();
+    rendezvous::send_reply(&stream, &[0; 32], std::os::fd::AsFd::as_fd(&file)).unwrap();
     let error = member.join().unwrap();
     assert!(matches!(&error, CollectiveError::Refused(_)), "{error}");
 }

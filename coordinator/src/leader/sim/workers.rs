@@ -1,7 +1,7 @@
 //! Fake workers that compute synthetic results in simulated time.
 
 use crate::scheduler::ConnectionId;
-use evoring_jobs::made_up::{KERNELS, compute, falsified, trained};
+use evoring_jobs::fake::{KERNELS, compute, falsified, trained};
 use evoring_protocol::numerics::NumericsClass;
 use evoring_protocol::version::build_id;
 use evoring_protocol::work::{Assignment, HeldRank, ItemOutcome, Lease, WorkError};

@@ -8,14 +8,14 @@
 //! - `PEER-3`: a member's registered address is tried first. The address that it advertises is used
 //!   only if no coordinator with its name is found there.
 
-mod complaints;
 mod incoming;
 mod link;
 mod queue;
+mod warning_limiter;
 
-pub(super) use complaints::WarningLimiter;
 pub(super) use incoming::{PeerServer, first_message, serve};
 pub(super) use queue::Outgoing;
+pub(super) use warning_limiter::WarningLimiter;
 
 use super::inbox::{Inbox, NodeStatus};
 use super::raft_inbox::{Input, RaftSender};

@@ -1,7 +1,7 @@
 //! Builds a program's command: arguments, working directory, and an environment without the
 //! worker's secrets.
 
-use super::folder::ProgramDir;
+use super::directory::ProgramDir;
 use super::memory::MemoryLimit;
 use super::process::Process;
 use super::sandbox::contain;

@@ -1,19 +1,19 @@
 //! Runs user programs, either once per item or as a persistent process that reads one item per
 //! line.
 //!
-//! `process` handles I/O and termination of the process tree, `folder` the working directory,
+//! `process` handles I/O and termination of the process tree, `directory` the working directory,
 //! `sandbox` isolation, and `memory` and `cgroup` the memory limit. `run` processes a batch,
-//! `intermediate` implements early stopping, and `answers` buffers results. A persistent program
+//! `intermediate` implements early stopping, and `results` buffers results. A persistent program
 //! has one item in flight, so that stray output is detected; the Python package's server tags its
 //! lines and is pipelined.
 
-mod answers;
 mod cgroup;
 mod command;
-mod folder;
+mod directory;
 mod intermediate;
 mod memory;
 mod process;
+mod results;
 mod run;
 mod sandbox;
 #[cfg(test)]
@@ -25,10 +25,10 @@ pub use train::TRAIN;
 use crate::KernelError;
 use crate::device::GpuUse;
 use crate::kernel::{Batch, BatchKernel, Kernel, Run, Work};
+use directory::ProgramDir;
 use evoring_jobs::kinds::program::{self, Item, RunCall, Start};
 use evoring_jobs_api::payload::{decode, encode};
 use evoring_protocol::{Digest, ItemIndex};
-use folder::ProgramDir;
 use memory::MemoryLimit;
 use process::Process;
 use run::{BatchRun, InputItem};

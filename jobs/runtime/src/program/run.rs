@@ -1,10 +1,10 @@
 //! Runs one batch of items through a program.
 
 use super::ProgramInstance;
-use super::answers::ResultBuffer;
 use super::command::{command, launch};
 use super::intermediate::{Intermediate, intermediate_value};
 use super::process::{OUTPUT_BYTES, PollOutcome, Process};
+use super::results::ResultBuffer;
 use crate::KernelError;
 use crate::kernel::{Batch, Work};
 use evoring_jobs::kinds::program::{CALL_MARKS, Program, ProgramResultKind, Start, StopRule};

@@ -4,7 +4,7 @@
 //!
 //! [`RULE`] selects whether the sandbox is required. See `docs/security.md` for its limitations.
 
-use super::folder::ProgramDir;
+use super::directory::ProgramDir;
 use crate::KernelError;
 use evoring_jobs::kinds::program::NO_NETWORK;
 use rustix::process::{Resource, getrlimit};

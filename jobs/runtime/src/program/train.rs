@@ -1,7 +1,7 @@
 //! Runs a user program on each rank of a gang, with the environment that `torchrun` provides.
 
 use super::command::{command, launch};
-use super::folder::ProgramDir;
+use super::directory::ProgramDir;
 use super::memory::MemoryLimit;
 use super::process::{PollOutcome, Process};
 use super::{notices, sandbox};

@@ -129,7 +129,7 @@ impl Driver for ClassifyDriver {
 mod tests {
     use super::*;
     use crate::driver::Demand;
-    use crate::made_up;
+    use crate::fake;
     use evoring_protocol::DemandId;
 
     /// The job runs one gang and emits its artifacts and metrics; a result without scores is an
@@ -149,7 +149,7 @@ mod tests {
             demand: *demand,
             result,
         };
-        let unscored = crate::calls::decode::<TrainResult>(&made_up::trained(&call.payload));
+        let unscored = crate::calls::decode::<TrainResult>(&fake::trained(&call.payload));
         let unscored = TrainResult {
             scored: None,
             ..unscored.unwrap()
@@ -157,7 +157,7 @@ mod tests {
         let result = finished(crate::calls::encode(&unscored));
         assert!(driver.clone().on(&result).is_err());
 
-        let result = finished(made_up::trained(&call.payload));
+        let result = finished(fake::trained(&call.payload));
         let actions = driver.on(&result).unwrap();
         let names: Vec<&str> = actions.iter().filter_map(file_name).collect();
         assert_eq!(

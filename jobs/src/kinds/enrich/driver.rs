@@ -1,7 +1,7 @@
 //! Job file parser, driver and report of `enrich.gce`.
 
 use super::job::{Example, MethodScores, Scenes, Scores, TRAIN, TrainCall, TrainResult};
-use super::painting::paint;
+use super::layout::paint;
 use crate::driver::{Driver, DriverAction, DriverError, DriverEvent};
 use crate::job_file::{Section, training};
 use crate::kind::Kind;

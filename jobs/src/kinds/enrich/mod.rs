@@ -5,7 +5,7 @@
 
 mod driver;
 mod job;
-mod painting;
+mod layout;
 mod propose;
 
 pub use driver::EnrichDriver;

@@ -1,7 +1,7 @@
 //! `enrich.propose`: predicts missing objects for a scene description.
 
 use super::job::{EnrichedScene, PROPOSE, Proposal, ProposeCall, ProposeResult};
-use super::painting::paint;
+use super::layout::paint;
 use crate::command::{JobCommand, JobOption};
 use crate::driver::{Driver, DriverAction, DriverError, DriverEvent};
 use crate::job_file::Section;

@@ -3,7 +3,7 @@
 use super::call::{ProgramResult, ProgramResultKind, Start};
 use super::items::Items;
 use super::job_file::ProgramSection;
-use super::pieces::ResultWriter;
+use super::result_writer::ResultWriter;
 use crate::driver::{
     Driver, DriverAction, DriverError, DriverEvent, ResultStatus, UncheckedResult,
 };

@@ -11,7 +11,7 @@ mod calls;
 mod items;
 mod job_file;
 mod map;
-mod pieces;
+mod result_writer;
 mod search;
 mod train;
 

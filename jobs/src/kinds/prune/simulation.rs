@@ -8,9 +8,9 @@ use crate::calls::*;
 use crate::data::{DatasetMetadata, Part};
 use crate::driver::{Call, Demand, Driver, DriverAction, DriverEvent};
 use crate::evolution::Chromosome;
+use crate::fake::{self, TRAIN_DATA};
 use crate::job_file::parse;
 use crate::kind::JobDriver;
-use crate::made_up::{self, TRAIN_DATA};
 use evoring_protocol::work::{FailureCause, WorkError};
 use evoring_protocol::{DemandId, Digest, limits};
 use std::collections::{BTreeMap, BTreeSet};
@@ -74,7 +74,7 @@ struct Record {
 
 /// Result of an item; workers of the job "torn" have different test images.
 fn map_result(job: &PruneJob, call: &Call, item: &[u8]) -> Vec<u8> {
-    let result = made_up::compute(&call.kernel, &call.payload, item).unwrap();
+    let result = fake::compute(&call.kernel, &call.payload, item).unwrap();
     if call.kernel != EVALUATE_CLASSIFY {
         return result;
     }
@@ -152,7 +152,7 @@ fn run(text: &str, order: Order, fail: Option<&str>) -> Record {
             }
             Demand::Gang { call, .. } => DriverEvent::GangFinished {
                 demand,
-                result: made_up::trained(&call.payload),
+                result: fake::trained(&call.payload),
             },
             Demand::Map { items, call, .. } => {
                 let results: Vec<Vec<u8>> = items

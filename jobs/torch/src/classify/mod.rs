@@ -1,8 +1,8 @@
 //! Image classification kernels, shared by several job kinds.
 
-mod answers;
 mod batch;
 mod evaluate;
+mod inference;
 mod network;
 mod predict;
 #[cfg(test)]
@@ -10,7 +10,7 @@ mod tests;
 mod train;
 mod trained;
 
-pub(crate) use answers::check_output;
+pub(crate) use inference::check_output;
 pub(crate) use trained::TrainedClassifier;
 
 pub(crate) use train::train_single_rank;

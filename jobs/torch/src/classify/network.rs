@@ -1,7 +1,7 @@
 //! Construction and initialization of classifiers.
 
-use super::answers::check_output;
 use super::check_fits;
+use super::inference::check_output;
 use crate::nn::weights::{DEFAULT_INIT_GAIN, Weights, float_values, resolve_pretrained};
 use crate::nn::{Module, backbone, layers, tensors};
 use crate::training::Model;

@@ -1,9 +1,9 @@
 //! Kernel `predict.classify`: runs a trained classifier on a directory of images.
 
-use super::answers::classify;
+use super::inference::classify;
 use super::trained::TrainedClassifier;
+use crate::data::decoding::{decode as decode_picture, write_values};
 use crate::data::folder::find_images;
-use crate::data::picture::{decode as decode_picture, write_values};
 use crate::data::{check_size, normalize_pixel};
 use crate::training::eval_batch_size;
 use evoring_jobs::calls::{decode, encode};

@@ -4,8 +4,8 @@
 //! batch-norm statistics and loss to buffers, which are all-reduced along a fixed tree; all ranks
 //! then take the same step. Results are bitwise independent of rank count and interruptions.
 
-use super::answers::{ImagePrediction, check_output, predict_sharded, score, summary};
 use super::batch::{BatchMaker, MicroBatch};
+use super::inference::{ImagePrediction, check_output, predict_sharded, score, summary};
 use super::network;
 use crate::data::{self, Images, Split, image_names, load, part_indices};
 use crate::error::torch_error;

@@ -4,7 +4,7 @@
 //! are numbered by directory name and must match across splits. Images are converted to grayscale
 //! or RGB and resized to the network's input.
 
-use super::picture::{decode, write_values};
+use super::decoding::{decode, write_values};
 use super::{Images, Pixels, Split, check_size};
 use evoring_jobs::data::{DataSource, DataSpec};
 use evoring_runtime::KernelError;

@@ -3,21 +3,21 @@
 //! A job's first training run validates all images ([`find_out`]). The most recently used splits
 //! are cached for the process ([`load`]).
 
+mod cache;
 mod check;
+pub mod decoding;
 pub(crate) mod folder;
 mod idx;
-mod known;
 pub(crate) mod npy;
 mod npz;
-pub mod picture;
 pub(crate) mod shapes;
 #[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod zip;
 
+pub use cache::Loaded;
 pub(crate) use check::class_names;
 pub use check::{complete, inspect_dataset};
-pub use known::Loaded;
 
 use evoring_jobs::data::{DataSource, DataSpec, PIXEL_MEAN, PIXEL_STD, Part, SHAPES, STRIPES};
 use evoring_protocol::{Digest, named_files};
@@ -136,7 +136,7 @@ pub fn image_values(spec: &DataSpec) -> usize {
 /// Loads and validates a split, from the cache if its files are unchanged. The training split must
 /// match the digest in `spec`, if any.
 pub fn load(spec: &DataSpec, side: Split) -> Result<Loaded, KernelError> {
-    let loaded = known::load(spec, side)?;
+    let loaded = cache::load(spec, side)?;
     match spec.digest.filter(|_| side == Split::Train) {
         Some(expected) if expected != loaded.digest => Err(KernelError::DatasetMismatch {
             path: place(&spec.source)?,

@@ -5,7 +5,7 @@
 //! equivalent and needs one matrix product per layer. libtorch computes the products; edge
 //! operations are plain loops.
 
-use super::links::Adjacency;
+use super::adjacency::Adjacency;
 use crate::nn::weights::float_values;
 use tch::{Kind, Tensor};
 

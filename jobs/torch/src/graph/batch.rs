@@ -1,6 +1,6 @@
 //! Batches of graphs and point clouds.
 
-use super::links::Adjacency;
+use super::adjacency::Adjacency;
 use evoring_jobs::random::{Purpose, Stream};
 use tch::Tensor;
 

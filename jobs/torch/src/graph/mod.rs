@@ -6,16 +6,16 @@
 //! [`batch`] defines network inputs, which are generated or loaded by [`tables`] and [`meshes`].
 //! [`network`] defines the models and [`train`] the distillation losses.
 
+pub mod adjacency;
 pub mod attention;
 pub mod batch;
 pub mod clouds;
-pub mod drawn;
 #[cfg(test)]
 mod file_tests;
-pub mod links;
 pub mod meshes;
 pub mod network;
-pub mod picture;
+pub mod plot;
+pub mod synthetic;
 pub mod tables;
 #[cfg(test)]
 mod tests;
@@ -79,8 +79,8 @@ impl MapKernel for Distil {
 fn sides(call: &DistillCall, seed: u64) -> Result<Splits, KernelError> {
     let labelled = call.label_rate;
     match &call.source {
-        Source::Sbm => Ok(drawn::blocks(seed, labelled)),
-        Source::Solids => Ok(drawn::solids(seed, labelled)),
+        Source::Sbm => Ok(synthetic::blocks(seed, labelled)),
+        Source::Solids => Ok(synthetic::solids(seed, labelled)),
         Source::Npz(path) => tables::archive(path.as_ref(), seed, labelled),
         Source::Tables {
             edges,
@@ -161,7 +161,7 @@ fn keep(
         let index = method as usize;
         (METHODS[index].1, &networks[index])
     });
-    let picture = picture::plot_data(study, &networks[0], &shown, &sides.test[0]);
+    let picture = plot::plot_data(study, &networks[0], &shown, &sides.test[0]);
     let picture =
         serde_json::to_value(picture).map_err(|e| KernelError::InvalidArgument(e.to_string()))?;
     Ok(DistillArtifacts {

@@ -1,8 +1,8 @@
 //! Teachers and students: graph attention where edges are given, EdgeConv where nodes are points.
 
+use super::adjacency::Adjacency;
 use super::attention::{Attention, Trace};
 use super::batch::{Batch, Connectivity};
-use super::links::Adjacency;
 use crate::error::torch_error;
 use crate::nn::weights::{Weights, float_values};
 use crate::nn::{Module, Pass, tensors};

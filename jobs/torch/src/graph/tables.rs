@@ -1,7 +1,7 @@
 //! One graph from a user's arrays: edges, labels, and features if its nodes have some.
 
+use super::adjacency::Adjacency;
 use super::batch::{Batch, Connectivity, RngStream, Splits, sample_fraction, table, weights};
-use super::links::Adjacency;
 use crate::data::npy::{Array, Kind};
 use crate::data::zip::Archive;
 use crate::nn::weights::floats;

@@ -105,7 +105,7 @@ fn clouds_and_classes_are_learned() {
 #[test]
 fn gradients_of_attention_are_those_of_the_loss() {
     crate::initialize();
-    let sides = drawn::blocks(5, 0.5);
+    let sides = synthetic::blocks(5, 0.5);
     let batch = &sides.train[0];
     let size = evoring_jobs::kinds::graph::NetworkSize {
         hidden_channels: vec![3, 2],

@@ -1,7 +1,7 @@
 //! One seed: a teacher, its students, and their scores.
 
+use super::adjacency::Adjacency;
 use super::batch::{Batch, Connectivity, RngStream, Splits};
-use super::links::Adjacency;
 use super::network::{Network, NetworkOutput};
 use crate::nn::weights::float_values;
 use crate::optim::{Optimizer, learning_rate};

@@ -2,7 +2,7 @@
 //! Re-identification with k-reciprocal Encoding*, 2017, §3) and DBSCAN (Ester et al. 1996). Exact
 //! but sparse: pairs with disjoint neighbor sets have distance 1 and are never visited.
 
-use super::neighbours::NearestNeighbors;
+use super::neighbors::NearestNeighbors;
 use evoring_jobs::kinds::reid::Clusters;
 use evoring_runtime::KernelError;
 use evoring_runtime::process_group::{ProcessGroup, by_shard};

@@ -1,6 +1,6 @@
 //! Sharded embedding extraction.
 
-use super::pictures::ImageSet;
+use super::dataset::ImageSet;
 use super::views::normalized_pixels;
 use crate::error::torch_error;
 use crate::nn::weights::float_values;

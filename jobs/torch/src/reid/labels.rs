@@ -1,6 +1,6 @@
 //! Per-epoch ground-truth labels or pseudo-labels, and their quality.
 
-use super::pictures::ImageSet;
+use super::dataset::ImageSet;
 use evoring_jobs::kinds::reid::Labels;
 use evoring_jobs::random::{Purpose, Stream};
 use evoring_runtime::KernelError;

@@ -5,24 +5,24 @@
 
 mod classifier;
 mod clusters;
-mod drawn;
+mod dataset;
 mod encoder;
+mod evaluate;
+mod figure;
 mod labels;
-mod look;
-mod neighbours;
+mod neighbors;
 mod objective;
-mod pictures;
 mod ranking;
 mod search;
-mod sheet;
+mod synthetic;
 #[cfg(test)]
 mod tests;
 mod train;
 mod views;
 
 pub use clusters::cluster;
+pub use dataset::Person;
 pub use labels::adjusted_rand_index;
-pub use pictures::Person;
 pub use ranking::{Ranking, score};
 
 use evoring_jobs::kinds::reid;

@@ -5,7 +5,7 @@
 //! Nothing is sorted: the rank of a match is the number of closer images.
 
 use super::clusters::ReciprocalEncoding;
-use super::pictures::Person;
+use super::dataset::Person;
 use evoring_jobs::kinds::reid::{BIN, BINS, RetrievalEvaluation, Scores};
 use evoring_runtime::KernelError;
 use evoring_runtime::process_group::{ProcessGroup, by_shard};

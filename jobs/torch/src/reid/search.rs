@@ -1,8 +1,8 @@
 //! Kernel `reid.search`: ranks gallery images by similarity to a query.
 
+use super::dataset::ImageSet;
 use super::encoder::{extract_embeddings, l2_normalize, modules};
-use super::pictures::ImageSet;
-use super::sheet::{MatchStatus, Row, most_similar, sheet};
+use super::figure::{MatchStatus, Row, most_similar, sheet};
 use crate::nn::tensors;
 use crate::nn::weights::Weights;
 use crate::training::Model;

@@ -9,12 +9,12 @@
 
 use super::classifier::{Classifier, centroids};
 use super::clusters::cluster;
+use super::dataset::{ReidDataset, read};
 use super::encoder::{extract_embeddings, images, l2_normalize, modules, recalibrate};
+use super::evaluate::evaluate_retrieval;
+use super::figure::sheet;
 use super::labels::{self, Members};
-use super::look::evaluate_retrieval;
 use super::objective::{View, loss};
-use super::pictures::{ReidDataset, read};
-use super::sheet::sheet;
 use super::views::{Augmenter, Batch, batch};
 use crate::error::torch_error;
 use crate::nn::tensors;

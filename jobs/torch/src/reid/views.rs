@@ -1,6 +1,6 @@
 //! Batch sampling and augmentation, determined by seed, step and sample, never by rank.
 
-use super::pictures::ImageSet;
+use super::dataset::ImageSet;
 use evoring_jobs::kinds::reid::{AugmentationConfig, Recipe};
 use evoring_jobs::network::{IMAGENET_MEAN, IMAGENET_STD};
 use evoring_jobs::random::{Purpose, Stream};

@@ -2,7 +2,7 @@
 //! terminal status never changes.
 
 use super::super::counters::{Counters, Sometimes};
-use super::super::made_up::submission_key;
+use super::super::workload::submission_key;
 use super::{CheckResult, Violation};
 use evoring_coordinator::state::{Phase, State};
 use evoring_protocol::JobId;

@@ -2,7 +2,7 @@
 
 use super::Seed;
 use super::events::all_events;
-use super::parts::{bodies, class, leader, progress, worker};
+use super::fixtures::{bodies, class, leader, progress, worker};
 use super::peers::health;
 use evoring_coordinator::state::NEWEST_RECORDS;
 use evoring_protocol::client::{
@@ -203,7 +203,7 @@ fn worker_view() -> WorkerView {
         busy: 1,
         numerics: class().0,
         metrics: Some("127.0.0.1:9000".to_owned()),
-        kernels: vec![super::parts::kernel()],
+        kernels: vec![super::fixtures::kernel()],
     }
 }
 

@@ -1,7 +1,7 @@
 //! Seeds for log entries and the states that they produce.
 
 use super::Seed;
-use super::parts::{checkpoint, class, work_error, worker};
+use super::fixtures::{checkpoint, class, work_error, worker};
 use crate::fuzz::driver::JOB;
 use evoring_coordinator::state::{
     Batch, Command, ItemReport, NEWEST_RECORDS, OwnerCommand, State, Submission, WorkerRegistration,

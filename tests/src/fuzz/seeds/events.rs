@@ -1,7 +1,7 @@
 //! Seeds for events in the JSON format of the event file.
 
 use super::Seed;
-use super::parts::{progress, worker};
+use super::fixtures::{progress, worker};
 use evoring_protocol::event::{Event, EventKind};
 use evoring_protocol::{Attempt, DemandId, Digest, ItemIndex, JobId, RosterNumber, SlotIndex};
 

@@ -1,7 +1,7 @@
 //! Seeds for messages between agent and executor.
 
 use super::Seed;
-use super::parts::{assignment, bodies, class, kernel, outcomes, progress, work_error};
+use super::fixtures::{assignment, bodies, class, kernel, outcomes, progress, work_error};
 use evoring_protocol::executor::{ExecutorCommand, ExecutorReport};
 use evoring_protocol::work::GangHost;
 use evoring_protocol::{ItemIndex, Rank, Step};

@@ -3,7 +3,7 @@
 use super::Seed;
 use crate::fuzz::driver::JOB;
 use crate::fuzz::kernels::{SHAPE, STEP, network};
-use crate::fuzz::texts::CUT;
+use crate::fuzz::strings::CUT;
 use crate::fuzz::zip::zip;
 use evoring_protocol::Digest;
 use evoring_runtime::checkpoint::State;

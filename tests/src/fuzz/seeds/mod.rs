@@ -10,7 +10,7 @@ mod entries;
 mod events;
 mod executors;
 mod files;
-mod parts;
+mod fixtures;
 mod peers;
 mod raft;
 mod workers;

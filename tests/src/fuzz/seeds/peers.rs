@@ -1,8 +1,8 @@
 //! Seeds for messages between coordinators.
 
 use super::Seed;
-use super::parts::bodies;
-use crate::fuzz::pieces::{FIX_DIGEST, FIX_SIZE};
+use super::fixtures::bodies;
+use crate::fuzz::snapshot_chunks::{FIX_DIGEST, FIX_SIZE};
 use evoring_coordinator::state::NEWEST_RECORDS;
 use evoring_protocol::Digest;
 use evoring_protocol::codec::encode;

@@ -1,7 +1,7 @@
 //! Seeds for messages between agent and coordinator.
 
 use super::Seed;
-use super::parts::{
+use super::fixtures::{
     assignment, bodies, checkpoint, class, held, kernel, leader, lease, outcomes, progress, worker,
 };
 use evoring_protocol::work::{GangHost, Member, Roster};

@@ -2,7 +2,7 @@
 
 use super::reports::check_result_size;
 use super::{Core, Slot};
-use crate::agent::describe::{describe_exit, missing_library, restart_backoff};
+use crate::agent::diagnostics::{describe_exit, missing_library, restart_backoff};
 use crate::agent::work::{Action, Counter, RunningTask, UploadPurpose, Work};
 use crate::text::{truncate_error, truncate_text};
 use evoring_protocol::executor::{ExecutorCommand, ExecutorReport};

@@ -2,7 +2,7 @@
 //!
 //! The first start of the executors is the test. A separate probe would load libtorch once more on every node.
 
-use crate::agent::describe::describe_exit;
+use crate::agent::diagnostics::describe_exit;
 use std::path::{Path, PathBuf};
 
 const WITH_LIBTORCH: &str = "evoring-executor-torch";

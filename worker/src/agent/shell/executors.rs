@@ -6,7 +6,7 @@
 
 use super::executor_binary::ExecutorBinary;
 use super::gpus::SlotGpu;
-use crate::agent::describe::{INACCESSIBLE_SUFFIX, library_dirs, missing_library};
+use crate::agent::diagnostics::{INACCESSIBLE_SUFFIX, library_dirs, missing_library};
 use crate::agent::work::Event;
 use command_fds::{CommandFdExt, FdMapping};
 use evoring_protocol::SlotIndex;

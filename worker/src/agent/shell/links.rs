@@ -7,12 +7,12 @@
 use super::cluster::Cluster;
 use crate::agent::work::Event;
 use crate::collective::hosts::{LINK_HEADER_BYTES, LINKED, MAX_REASON_CHARS, NOT_LINKED};
-use crate::collective::meeting::{Secret, link_name};
+use crate::collective::rendezvous::{Secret, link_name};
 use anyhow::Context as _;
 use evoring_protocol::transport::{Connection, Identity, Listener, Receiver, Role, Sender};
 use evoring_protocol::work::GangHost;
 use evoring_protocol::worker::{LinkReady, LinkRequest};
-use evoring_protocol::{Digest, kept_address};
+use evoring_protocol::{Digest, saved_address};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::os::linux::net::SocketAddrExt as _;
@@ -74,14 +74,14 @@ impl Links {
         // Reuse the previous port if it is free.
         let file = folder.join("links");
         let listener = listen.map(|address| {
-            let last = kept_address::load(&file, address).unwrap_or(address);
+            let last = saved_address::load(&file, address).unwrap_or(address);
             Listener::bind(last, identity).or_else(|_| Listener::bind(address, identity))
         });
         let listener = listener.transpose().context("--listen")?;
         let address = listener.as_ref().map(Listener::local_addr);
         if let Some(address) = address {
             // If saving fails, the next start just picks another port.
-            let _ = kept_address::save(&file, address);
+            let _ = saved_address::save(&file, address);
         }
         let links = Self {
             cluster,

@@ -9,7 +9,7 @@ mod selection;
 use super::call::{INTERMEDIATE_VALUES, ProgramResult, ProgramResultKind, Start, Text};
 use super::job_file::ProgramSection;
 use super::map::FIRST_FAILURES;
-use super::pieces::ResultWriter;
+use super::result_writer::ResultWriter;
 use crate::calls::encode;
 use crate::driver::{
     Driver, DriverAction, DriverError, DriverEvent, ResultStatus, UncheckedResult,

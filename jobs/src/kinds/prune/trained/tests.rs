@@ -4,9 +4,9 @@ use super::super::calls::{TUNE, TuneResult, TunedScore};
 use super::{Curve, Net};
 use crate::calls::{decode, encode};
 use crate::driver::{Demand, Driver, DriverAction, DriverEvent};
+use crate::fake;
 use crate::job_file::parse;
 use crate::kind::JobDriver;
-use crate::made_up;
 use std::collections::BTreeMap;
 
 const JOB: &str = r#"
@@ -74,11 +74,11 @@ fn run(change: impl Fn(TuneResult) -> TuneResult) -> Record {
         event = match what {
             Demand::Gang { call, .. } => DriverEvent::GangFinished {
                 demand,
-                result: made_up::trained(&call.payload),
+                result: fake::trained(&call.payload),
             },
             Demand::Map { items, call, .. } => {
                 let result = |item: &Vec<u8>| {
-                    let result = made_up::compute(&call.kernel, &call.payload, item).unwrap();
+                    let result = fake::compute(&call.kernel, &call.payload, item).unwrap();
                     match call.kernel == TUNE {
                         true => encode(&change(decode(&result).unwrap())),
                         false => result,

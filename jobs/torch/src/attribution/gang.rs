@@ -4,14 +4,14 @@ use super::draw::{InputImage, png, sheet};
 use super::maps::{ExplainedBatch, values};
 use super::score::curves;
 use crate::classify::{TrainedClassifier, check_output};
+use crate::data::decoding::{decode as decode_picture, write_values};
 use crate::data::folder::find_images;
-use crate::data::picture::{decode as decode_picture, write_values};
 use crate::data::shapes::{self, ShapeImage};
 use crate::data::{Images, Loaded, Split, drawn, image_names, image_values, load, normalize_pixel};
 use crate::data::{npy, zip};
 use evoring_jobs::calls::{decode, encode};
 use evoring_jobs::job_file::Trust;
-use evoring_jobs::kinds::explain::{
+use evoring_jobs::kinds::attribution::{
     AttributionCall, AttributionMethod, AttributionResult, Curves, EXPLAIN_SHARDS, ImagePrediction,
     MapScores, ModelSource, Scores,
 };

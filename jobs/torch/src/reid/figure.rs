@@ -1,6 +1,6 @@
 //! Ranking visualization: one row per query, followed by its top matches.
 
-use super::pictures::{ImageSet, to_rgb_image};
+use super::dataset::{ImageSet, to_rgb_image};
 use crate::nn::weights::float_values;
 use evoring_runtime::KernelError;
 use image::{ImageFormat, Rgb, RgbImage, imageops};

@@ -1,9 +1,9 @@
 //! Encoder evaluation: retrieval metrics and example rankings.
 
+use super::dataset::{Person, ReidDataset};
 use super::encoder::{Embeddings, extract_embeddings, l2_normalize};
-use super::pictures::{Person, ReidDataset};
+use super::figure::{MatchStatus, Row, most_similar};
 use super::ranking::{Ranking, score};
-use super::sheet::{MatchStatus, Row, most_similar};
 use crate::training::Model;
 use evoring_jobs::kinds::reid::{RetrievalEvaluation, TrainCall};
 use evoring_runtime::KernelError;

@@ -2,7 +2,7 @@
 
 use super::maps::ExplainedBatch;
 use crate::nn::weights::float_values;
-use evoring_jobs::kinds::explain::Curves;
+use evoring_jobs::kinds::attribution::Curves;
 use evoring_runtime::KernelError;
 use tch::{Kind, Tensor};
 

@@ -209,8 +209,8 @@ mod tests {
     use super::*;
     use crate::calls::encode;
     use crate::driver::{Call, Demand};
+    use crate::fake;
     use crate::kind::JobDriver;
-    use crate::made_up;
     use evoring_protocol::DemandId;
 
     /// Returns the gang requested by the last action.
@@ -256,7 +256,7 @@ mod tests {
         let actions = driver.on(&DriverEvent::Start).unwrap();
         let (demand, call) = asked(&actions);
         assert_eq!(call.kernel, TRAIN_CLASSIFY);
-        let result = made_up::trained(&call.payload);
+        let result = fake::trained(&call.payload);
         let weights = crate::calls::decode::<TrainResult>(&result)
             .unwrap()
             .weights;

@@ -5,12 +5,12 @@ use crate::checkpoint::State;
 use crate::device::GpuUse;
 use crate::kernel::{BufferLayout, GangKernel, Kernel, Output, Run, Task, Work};
 use crate::process_group::ProcessGroup;
-use evoring_jobs::kinds::measure::{self, AllReduceCall, AllReduceTimings};
+use evoring_jobs::kinds::benchmark::{self, AllReduceCall, AllReduceTimings};
 use std::time::Instant;
 
 /// Kernel that measures all-reduce latency.
 pub const ALL_REDUCE: Kernel = Kernel {
-    name: measure::ALL_REDUCE,
+    name: benchmark::ALL_REDUCE,
     run: Run::Gang(&AllReduceBenchmark),
     gpu: GpuUse::Never,
 };

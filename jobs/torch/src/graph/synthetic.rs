@@ -1,7 +1,7 @@
 //! Synthetic graphs and point clouds.
 
+use super::adjacency::Adjacency;
 use super::batch::{Batch, Connectivity, RngStream, Splits, sample_fraction, table, weights};
-use super::links::Adjacency;
 use evoring_jobs::random::Stream;
 
 /// Communities, nodes of a graph, hidden features of a node, and its labels.

@@ -4,10 +4,10 @@
 //! the third field is the camera. Identity −1 is junk and is dropped; identity 0 is a distractor
 //! and stays in the gallery.
 
-use super::drawn::{self, SyntheticImage};
+use super::synthetic::{self, SyntheticImage};
 use crate::data::MAX_PIXEL_BYTES;
+use crate::data::decoding::{decode, write_values};
 use crate::data::folder::find_images;
-use crate::data::picture::{decode, write_values};
 use evoring_jobs::kinds::reid::{Encoder, ReidDataSource};
 use evoring_protocol::Digest;
 use evoring_protocol::limits::JOB_FILE_BYTES;
@@ -81,7 +81,7 @@ impl ImageSet {
 
     fn drawn(encoder: &Encoder, drawn: Vec<SyntheticImage>) -> Self {
         let shape = [3, encoder.height, encoder.width];
-        let [height, width] = drawn::SIZE.map(|side| side as u32);
+        let [height, width] = synthetic::SIZE.map(|side| side as u32);
         let people = drawn.iter().map(|drawn| drawn.person).collect();
         let values = |drawn: SyntheticImage| {
             if shape == [3, height, width] {
@@ -219,17 +219,20 @@ pub fn read(people: &ReidDataSource, encoder: &Encoder) -> Result<ReidDataset, K
     let none = || ImageSet::new(encoder, Vec::new());
     let folder = match people {
         ReidDataSource::Synthetic { world, seed } => {
-            let others = drawn::people(*world, *seed, false);
+            let others = synthetic::people(*world, *seed, false);
             let (query, gallery) = cut(others, |drawn| drawn.person);
             return Ok(ReidDataset {
-                train: Arc::new(ImageSet::drawn(encoder, drawn::people(*world, *seed, true))),
+                train: Arc::new(ImageSet::drawn(
+                    encoder,
+                    synthetic::people(*world, *seed, true),
+                )),
                 query: ImageSet::drawn(encoder, query),
                 gallery: ImageSet::drawn(encoder, gallery),
             });
         }
         ReidDataSource::Patterns { seed } => {
             return Ok(ReidDataset {
-                train: Arc::new(ImageSet::drawn(encoder, drawn::patterns(*seed))),
+                train: Arc::new(ImageSet::drawn(encoder, synthetic::patterns(*seed))),
                 query: none(),
                 gallery: none(),
             });

@@ -3,7 +3,7 @@
 //! An identity has a skin tone, a patterned shirt, trousers, an optional bag and a build. A camera
 //! has a color cast, brightness, blur, background and framing. Images are 32 × 16 RGB.
 
-use super::pictures::Person;
+use super::dataset::Person;
 use evoring_jobs::kinds::reid::SyntheticDomain;
 use evoring_jobs::random::{Purpose, Stream};
 use std::f64::consts::TAU;

@@ -6,7 +6,7 @@ use crate::error::torch_error;
 use crate::nn::Trace;
 use crate::nn::weights::float_values;
 use crate::training::Model;
-use evoring_jobs::kinds::explain::AttributionMethod;
+use evoring_jobs::kinds::attribution::AttributionMethod;
 use evoring_jobs::random::{Purpose, Stream};
 use evoring_runtime::KernelError;
 use tch::{Kind, Tensor};

@@ -1,7 +1,7 @@
 //! Plot data for a small test subgraph with a force-directed layout.
 
+use super::adjacency::Adjacency;
 use super::batch::{Batch, Connectivity, RngStream};
-use super::links::Adjacency;
 use super::network::Network;
 use super::train::{Study, evaluate};
 use crate::nn::weights::float_values;

@@ -1,7 +1,7 @@
 //! Stress inputs of maximum size with as many small elements as fit. They expose memory
 //! amplification and superlinear run time.
 
-use super::texts::CUT;
+use super::strings::CUT;
 use evoring_protocol::codec::encode;
 use evoring_protocol::peer::PeerMessage;
 

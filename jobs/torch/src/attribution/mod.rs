@@ -16,7 +16,7 @@ use evoring_runtime::kernel::{Kernel, Run};
 
 /// Computes attribution maps and compares methods.
 pub const EXPLAIN: Kernel = Kernel {
-    name: evoring_jobs::kinds::explain::EXPLAIN,
+    name: evoring_jobs::kinds::attribution::EXPLAIN,
     run: Run::Gang(&gang::Explain),
     gpu: GpuUse::Never,
 };

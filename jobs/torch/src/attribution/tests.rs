@@ -7,7 +7,7 @@ use crate::data::tests::picture;
 use crate::data::zip::Archive;
 use evoring_jobs::calls::{Classifier, TrainCall, decode, encode};
 use evoring_jobs::job_file::Trust;
-use evoring_jobs::kinds::explain::{
+use evoring_jobs::kinds::attribution::{
     AttributionCall, AttributionDriver, AttributionMethod, AttributionResult, EXPLAIN, ModelSource,
     Scores,
 };

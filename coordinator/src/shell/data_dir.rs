@@ -1,7 +1,7 @@
 //! The coordinator's data directory: exclusive lock, saved address and announcement file.
 
 use anyhow::{Context as _, bail};
-use evoring_protocol::kept_address;
+use evoring_protocol::saved_address;
 use evoring_protocol::transport::{Announcement, Identity, Listener, TransportError};
 use rustix::fs::{FlockOperation, flock};
 use std::fs::{self, File, OpenOptions};
@@ -51,13 +51,13 @@ impl DataDir {
         identity: &Identity,
     ) -> Result<Listener, TransportError> {
         let file = self.path.join("address");
-        let listener = match kept_address::load(&file, address) {
+        let listener = match saved_address::load(&file, address) {
             Some(last) => {
                 Listener::bind(last, identity).or_else(|_| Listener::bind(address, identity))
             }
             None => Listener::bind(address, identity),
         }?;
-        if let Err(error) = kept_address::save(&file, listener.local_addr()) {
+        if let Err(error) = saved_address::save(&file, listener.local_addr()) {
             // Not fatal: peers only reconnect more slowly after the next restart.
             tracing::warn!(%error, file = %file.display(), "cannot save the listen address");
         }
