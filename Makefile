@@ -26,7 +26,7 @@ SIMULATE := $(SIMULATOR)/simulator/evoring-simulate
 BENCH_RAFT := $(TARGET)/bench-raft-build
 
 help:
-	@echo 'make demo         set-up and the main job on this machine (examples/prune-fashion.toml)'
+	@echo 'make demo         set-up and the main job on this machine (examples/prune-demo.toml)'
 	@echo 'make test         set-up and the tests; ends with "N passed, 0 failed"'
 	@echo 'make verify       what CI runs: format, lints, docs, licences, dependency rules, simulations, injected bugs, tests'
 	@echo 'make images       images of a coordinator and of a worker, from programs built here'
@@ -56,9 +56,11 @@ setup:
 weights: setup
 	@python3 ops/setup/weights.py
 
+# The dev profile optimizes the numeric code, and `make test` reuses this build.
+DEMO_BINARIES := evoring evoring-coordinator evoring-worker evoring-executor evoring-executor-torch
 demo: setup
-	@$(GATE) "release build" $(CARGO) build --release --locked --workspace --bins
-	@$(GATE) "job examples/prune-fashion.toml" $(TARGET)/release/evoring run examples/prune-fashion.toml
+	@$(GATE) "build" $(CARGO) build --locked --workspace $(addprefix --bin ,$(DEMO_BINARIES))
+	@$(GATE) "job examples/prune-demo.toml" $(TARGET)/debug/evoring run examples/prune-demo.toml
 
 test: setup
 	@$(GATE) "test build" $(CARGO) test --workspace --locked --tests --no-run
