@@ -45,32 +45,17 @@ fn number() -> impl Strategy<Value = f64> {
         Just(f64::INFINITY)
     ]
 }
-fn job() -> impl Strategy<Value = JobId> {
-    any::<u64>().prop_map(JobId)
+/// Defines a strategy for each integer newtype.
+macro_rules! id_strategies {
+    ($($name:ident: $id:ident($int:ty)),*) => {
+        $(fn $name() -> impl Strategy<Value = $id> {
+            any::<$int>().prop_map($id)
+        })*
+    };
 }
-fn demand() -> impl Strategy<Value = DemandId> {
-    any::<u32>().prop_map(DemandId)
-}
-fn slot() -> impl Strategy<Value = SlotIndex> {
-    any::<u32>().prop_map(SlotIndex)
-}
-fn term() -> impl Strategy<Value = Term> {
-    any::<u64>().prop_map(Term)
-}
-fn item_index() -> impl Strategy<Value = ItemIndex> {
-    any::<u32>().prop_map(ItemIndex)
-}
-fn attempt() -> impl Strategy<Value = Attempt> {
-    any::<u32>().prop_map(Attempt)
-}
-fn rank() -> impl Strategy<Value = Rank> {
-    any::<u32>().prop_map(Rank)
-}
-fn roster_number() -> impl Strategy<Value = RosterNumber> {
-    any::<u32>().prop_map(RosterNumber)
-}
-fn step() -> impl Strategy<Value = Step> {
-    any::<u64>().prop_map(Step)
+id_strategies! {
+    job: JobId(u64), demand: DemandId(u32), slot: SlotIndex(u32), term: Term(u64), item_index: ItemIndex(u32),
+    attempt: Attempt(u32), rank: Rank(u32), roster_number: RosterNumber(u32), step: Step(u64)
 }
 fn numerics() -> impl Strategy<Value = NumericsClass> {
     text().prop_map(NumericsClass)
