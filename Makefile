@@ -1,11 +1,11 @@
-# What a user types. `make help` lists the targets.
+# Entry points for users and CI. `make help` lists the targets.
 
 CARGO ?= cargo
 export CARGO
 CACHE := $(or $(EVORING_CACHE),$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/evoring)
 DENY := $(CACHE)/cargo-deny/bin/cargo-deny
 TARGET := $(or $(CARGO_TARGET_DIR),target)
-# Where workers find data sets by name; `make setup` makes the link.
+# Directory in which workers look up datasets by name; `make setup` creates the link.
 export EVORING_DATA ?= $(CURDIR)/.evoring-data
 
 GATE := ops/gate.sh
@@ -16,39 +16,40 @@ TIDY := python3 ops/tidy
 .PHONY: help setup weights demo test test-compose images wheel verify gates simulate simulate-combined fuzz-seeded injected-bugs simulator soak fuzz audit completions
 .PHONY: bench-prune bench-reid bench-tasks bench-machines bench-scale bench-raft bench-failover bench-restart bench-raft-programs
 
-# Simulations: how many seeds, from which on, and how long each lasts.
+# Simulation: number of seeds, first seed, and simulated minutes per seed.
 SEEDS ?= 10000
 START ?= 1
 MINUTES ?= 10
 SIMULATOR := $(TARGET)/injected-bugs
 SIMULATE := $(SIMULATOR)/simulator/evoring-simulate
-# Programs of the benchmarks beside etcd, a package of its own.
+# Target directory of the Raft benchmarks, which are a separate package.
 BENCH_RAFT := $(TARGET)/bench-raft-build
 
 help:
-	@echo 'make demo         set-up and the main job on this machine (examples/prune-demo.toml)'
-	@echo 'make test         set-up and the tests; ends with "N passed, 0 failed"'
-	@echo 'make verify       what CI runs: format, lints, docs, licences, dependency rules, simulations, injected bugs, tests'
-	@echo 'make images       images of a coordinator and of a worker, from programs built here'
-	@echo 'make wheel        one Python package with all programs, for pip and uv'
-	@echo 'make test-compose a cluster by docker-compose.yml, its dashboards and alerts (part of make verify)'
-	@echo 'make setup        only fetch what building needs (into $(CACHE))'
-	@echo 'make weights      also fetch weights trained on ImageNet (MobileNetV2, 14 MB)'
-	@echo 'make simulate     simulated groups under faults: SEEDS=10000 START=1 MINUTES=10'
-	@echo 'make simulate-combined  the same, with membership, power cuts, two protocols and drifting clocks in every seed'
-	@echo 'make injected-bugs  whether the simulator finds injected bugs'
-	@echo 'make soak         100,000 seeds, longer ones, and the whole example; for a night'
-	@echo 'make fuzz         one fuzz target: TARGET_NAME=worker_report FUZZ_SECONDS=120 (needs nightly and cargo-fuzz)'
-	@echo 'make fuzz-seeded  all fuzz targets, for about two hours: START=1 ROUNDS=150'
-	@echo 'make bench-prune  how much faster an evaluation is than the full masked net'
-	@echo 'make bench-reid   clusters and rankings of re-identification, beside the usual code'
-	@echo 'make bench-tasks  small pieces of work, beside Ray and Dask'
-	@echo 'make bench-machines  trainings and data over two machines, beside the network and PyTorch (as root)'
-	@echo 'make bench-scale  10,000 workers, a million evaluations, 10,000 trainings in the queue'
-	@echo 'make bench-raft   durable commands a second, beside etcd (fetches the Debian package)'
-	@echo 'make bench-failover, make bench-restart   the leader is killed; all coordinators are'
-	@echo 'make audit        known vulnerabilities in dependencies (needs a network)'
-	@echo 'make completions  shell completions, into $(TARGET)/completions'
+	@echo 'make demo               set up and run a short pruning job locally (examples/prune-demo.toml)'
+	@echo 'make test               set up and run the tests; the last line is "N passed, 0 failed"'
+	@echo 'make verify             run all CI checks: format, lints, docs, licenses, dependency rules, simulation, injected bugs, tests'
+	@echo 'make images             build the coordinator and worker images from locally compiled binaries'
+	@echo 'make wheel              build a Python wheel with all binaries, for pip and uv'
+	@echo 'make test-compose       test docker-compose.yml, the dashboards and the alerts (part of make verify)'
+	@echo 'make setup              download the build dependencies (into $(CACHE))'
+	@echo 'make weights            also download ImageNet-pretrained weights (MobileNetV2, 14 MB)'
+	@echo 'make simulate           simulate clusters with fault injection: SEEDS=10000 START=1 MINUTES=10'
+	@echo 'make simulate-combined  simulate with membership changes, power cuts, upgrades and clock drift in every seed'
+	@echo 'make injected-bugs      check that the simulator detects injected bugs'
+	@echo 'make soak               run overnight: 100,000 seeds, longer simulations and the full example'
+	@echo 'make fuzz               run one fuzz target: TARGET_NAME=worker_report FUZZ_SECONDS=120 (needs nightly and cargo-fuzz)'
+	@echo 'make fuzz-seeded        run all fuzz targets for about two hours: START=1 ROUNDS=150'
+	@echo 'make bench-prune        benchmark pruned-network evaluation against the full masked network'
+	@echo 'make bench-reid         benchmark re-identification clustering and ranking against reference code'
+	@echo 'make bench-tasks        benchmark task throughput and latency against Ray and Dask'
+	@echo 'make bench-machines     benchmark two-node training and data transfer against raw streams and PyTorch (needs root)'
+	@echo 'make bench-scale        benchmark 10,000 workers, a million evaluations and 10,000 queued training jobs'
+	@echo 'make bench-raft         benchmark durable commands per second against etcd (downloads the Debian package)'
+	@echo 'make bench-failover     benchmark recovery after killing the leader'
+	@echo 'make bench-restart      benchmark recovery after killing all coordinators'
+	@echo 'make audit              check dependencies for known vulnerabilities (needs network access)'
+	@echo 'make completions        write shell completions to $(TARGET)/completions'
 
 setup:
 	@ops/setup/setup.sh
@@ -66,26 +67,26 @@ test: setup
 	@$(GATE) "test build" $(CARGO) test --workspace --locked --tests --no-run
 	@ops/test.py --fast
 
-# Nothing is compiled in the images, so that their first stage needs no compiler.
+# The binaries are compiled on the host, so the first image stage needs no compiler.
 images: setup
-	@$(GATE) "programs for images" ops/deploy/images/programs.sh release
+	@$(GATE) "image binaries" ops/deploy/images/programs.sh release
 	@$(GATE) "images" env BUILD=$${BASE:-debian:12-slim} $$(command -v docker-compose || echo docker compose) build
 
 wheel: setup
 	@$(GATE) "wheel" ops/deploy/wheel.sh
 
-# What needs Debian's packages is not run elsewhere.
+# Checks that need Debian packages are skipped on other systems.
 PROMETHEUS := $(CACHE)/prometheus/usr/bin
 test-compose:
 	@ops/setup/setup.sh --python --deploy
 	@test ! -x $(PROMETHEUS)/promtool || $(GATE) "alerts" $(PROMETHEUS)/promtool test rules ops/deploy/prometheus/alerts_test.yml
 	@$(GATE) "dashboards" $(CACHE)/python/bin/python ops/deploy/dashboards.py check
-	@test ! -x "$$(command -v kubectl)" || $(GATE) "Kubernetes' files" sh -ec \
+	@test ! -x "$$(command -v kubectl)" || $(GATE) "Kubernetes manifests" sh -ec \
 	  'mkdir -p $(TARGET); kubectl kustomize ops/deploy/kubernetes > $(TARGET)/kubernetes.yaml; $(CACHE)/python/bin/kubernetes-validate --strict --quiet $(TARGET)/kubernetes.yaml'
 	@$(GATE) "docker-compose.yml" ops/deploy/test_compose.py $(PROMETHEUS)/prometheus
 
-# One build for seeds and for injected bugs: unless one is asked for, none is injected. They are behind a
-# flag of the compiler that no other build has, hence the target folder of its own.
+# One build serves both simulation and injected bugs; a bug is only active on request. The bugs are behind
+# a cfg flag that no other build sets, hence the separate target directory.
 simulator: setup
 	@RUSTFLAGS='--cfg evoring_injected_bugs' $(GATE) "simulator" $(CARGO) build --profile simulator --locked --quiet -p evoring-simulator --target-dir $(SIMULATOR)
 
@@ -105,7 +106,7 @@ soak: setup
 	@$(MAKE) --no-print-directory fuzz-seeded
 	@EVORING_WHOLE_EXAMPLE=1 ops/test.py --test e2e example::
 	@ops/setup/setup.sh --deploy
-	@$(GATE) "ten minutes without an alert" ops/deploy/test_compose.py $(PROMETHEUS)/prometheus 600
+	@$(GATE) "ten-minute soak without alerts" ops/deploy/test_compose.py $(PROMETHEUS)/prometheus 600
 
 ROUNDS ?= 150
 fuzz-seeded: setup
@@ -113,31 +114,31 @@ fuzz-seeded: setup
 
 TARGET_NAME ?= worker_report
 FUZZ_SECONDS ?= 120
-# The targets' crate reaches libtorch through that of the tests, and cargo-fuzz sets no search path.
+# The fuzz crate links libtorch through the tests crate, and cargo-fuzz sets no library path.
 fuzz: setup
 	@cd fuzz && LD_LIBRARY_PATH="$(CURDIR)/.libtorch/lib" cargo +nightly fuzz run $(TARGET_NAME) -- -max_total_time=$(FUZZ_SECONDS)
 
 verify: setup
-	@$(GATE) "crates are here" $(CARGO) fetch --locked --quiet
+	@$(GATE) "fetch crates" $(CARGO) fetch --locked --quiet
 	@ops/overlap.py '$(MAKE) -s -o setup gates' '$(MAKE) -s -o setup simulate injected-bugs SEEDS=600'
 
-# The cheap gates come first; the tests last, so that their count is the last line. A test that cannot
-# run is a failure, unless EVORING_MUST_RUN is empty.
+# Cheap gates run first. The tests run last, so that their count is the last line. A skipped test
+# is a failure unless EVORING_MUST_RUN is empty.
 gates: setup
 	@$(GATE) "format" $(CARGO) fmt --all --check
-	@$(GATE) "tidy checks can fail" $(TIDY)/selftest.py
+	@$(GATE) "tidy self-tests" $(TIDY)/selftest.py
 	@$(GATE) "sources (sizes, paths, ignored tests)" $(TIDY)/sources.py
-	@$(GATE) "words with a usual term" $(TIDY)/words.py
+	@$(GATE) "terminology" $(TIDY)/words.py
 	@$(GATE) "dependency rules between crates" $(TIDY)/dependencies.py
 	@$(GATE) "clippy" $(CARGO) clippy --workspace --all-targets --locked --quiet -- -D warnings
 	@$(GATE) "jobs and kernels without the transport" $(CARGO) check --locked --quiet -p evoring-jobs -p evoring-runtime -p evoring-torch
 	@RUSTDOCFLAGS="-D warnings" $(GATE) "rustdoc" $(CARGO) doc --workspace --no-deps --document-private-items --locked --quiet
-	@$(GATE) "what only tests need is there" ops/setup/setup.sh --deny --pytorch --python
-	@$(GATE) "lock file of the benchmarks" $(CARGO) fetch --locked --quiet --manifest-path ops/bench/raft/Cargo.toml
-	@$(GATE) "lock file of the fuzz targets" $(CARGO) fetch --locked --quiet --manifest-path fuzz/Cargo.toml
-	@$(GATE) "bans, licences, sources" $(DENY) --offline --workspace --log-level warn check --hide-inclusion-graph bans licenses sources
+	@$(GATE) "test dependencies" ops/setup/setup.sh --deny --pytorch --python
+	@$(GATE) "benchmark lock file" $(CARGO) fetch --locked --quiet --manifest-path ops/bench/raft/Cargo.toml
+	@$(GATE) "fuzz lock file" $(CARGO) fetch --locked --quiet --manifest-path fuzz/Cargo.toml
+	@$(GATE) "bans, licenses, sources" $(DENY) --offline --workspace --log-level warn check --hide-inclusion-graph bans licenses sources
 	@$(GATE) "build" $(CARGO) build --workspace --locked --quiet
-	@$(GATE) "libtorch only in the executor" $(TIDY)/libtorch.py
+	@$(GATE) "libtorch only in evoring-executor-torch" $(TIDY)/libtorch.py
 	@$(GATE) "test build" $(CARGO) test --workspace --locked --no-run --quiet
 	@$(MAKE) --no-print-directory test-compose
 	@EVORING_MUST_RUN=$${EVORING_MUST_RUN-1} ops/test.py
@@ -145,22 +146,22 @@ gates: setup
 audit:
 	@ops/setup/setup.sh --deny
 	@$(GATE) "advisories" $(DENY) --workspace --log-level warn check advisories || \
-	  { echo 'If the advisory database could not be fetched, there is no network here; nothing was found or ruled out.' >&2; exit 1; }
+	  { echo 'If the advisory database could not be fetched, the audit did not run; check network access.' >&2; exit 1; }
 
 bench-prune: setup
 	@$(GATE) "bench-prune" $(CARGO) bench --locked -p evoring-torch --bench prune
 
-# Beside what other code does, in a virtual environment with its libraries.
+# The reference implementation runs in its own virtual environment.
 BENCH_REID := $(TARGET)/bench-reid
 bench-reid: setup
 	@mkdir -p $(BENCH_REID)
 	@test -x $(BENCH_REID)/python/bin/python || python3 -m venv $(BENCH_REID)/python
-	@$(GATE) "usual libraries" $(BENCH_REID)/python/bin/pip install --quiet numpy faiss-cpu scikit-learn
+	@$(GATE) "reference libraries" $(BENCH_REID)/python/bin/pip install --quiet numpy faiss-cpu scikit-learn
 	@$(GATE) "bench-reid" $(CARGO) bench --locked -p evoring-torch --bench reid --no-run
 	@$(BENCH_REID)/python/bin/python ops/bench/reid/usual.py $(BENCH_REID) 12936
 	@$(CARGO) bench --locked --quiet -p evoring-torch --bench reid -- $(abspath $(BENCH_REID))
 
-# Beside Ray and Dask, in a virtual environment with them.
+# Ray and Dask are installed in a virtual environment.
 BENCH_TASKS := $(TARGET)/bench-tasks
 bench-tasks: setup
 	@$(GATE) "release build" $(CARGO) build --release --locked --workspace --bins
@@ -169,7 +170,7 @@ bench-tasks: setup
 	@$(BENCH_TASKS)/bin/python ops/bench/tasks/uneven.py $(abspath $(TARGET))/release/evoring
 	@EVORING=$(abspath $(TARGET))/release/evoring PYTHONPATH=python $(BENCH_TASKS)/bin/python ops/bench/tasks/main.py $(abspath $(TARGET))/release/evoring
 
-# Beside PyTorch and plain streams, in namespaces of the network.
+# Compares with PyTorch and raw streams, across network namespaces.
 BENCH_MACHINES := $(TARGET)/bench-machines
 bench-machines: setup
 	@$(GATE) "release build" $(CARGO) build --release --locked --workspace --bins

@@ -1,8 +1,8 @@
-# A whole cluster on this machine, with its dashboards: `docker compose up`. See docs/deploy.md.
+# A complete local cluster with dashboards: `docker compose up`. See docs/deploy.md.
 #
 #   jobs        docker compose exec coordinator1 evoring submit /examples/machines.toml --follow
-#               or from this machine, after `evoring login` (docs/deploy.md)
-#   its page    http://localhost:8080
+#               or from the host, after `evoring login` (docs/deploy.md)
+#   web UI      http://localhost:8080
 #   dashboards  http://localhost:3000
 #   alerts      http://localhost:9090/alerts
 #   workers     docker compose up --scale worker=4
@@ -31,8 +31,8 @@ x-coordinator: &coordinator
     retries: 6
 
 services:
-  # The cluster begins here; later it can do without any one of the three. Each has a name and a port that also lead
-  # to it from this machine.
+  # coordinator1 bootstraps the cluster, which then tolerates the loss of any one coordinator. Each is reachable
+  # from the host under the same name and port.
   coordinator1:
     <<: *coordinator
     command: init --no-worker --name coordinator1 --address coordinator1.localhost:${EVORING_PORTS:-740}1 --http 0.0.0.0:9464 --tokens /tokens --logs
@@ -66,11 +66,11 @@ services:
       target: worker
     command: join coordinator1.localhost:${EVORING_PORTS:-740}1 --token /tokens/worker/token --slots ${EVORING_SLOTS:-1} --http 0.0.0.0:9464 --logs
     healthcheck: *healthcheck
-    # Ranks on one machine add up their gradients in shared memory.
+    # Ranks on the same host all-reduce their gradients through shared memory.
     shm_size: 1gb
     volumes: [worker-token:/tokens/worker:ro]
 
-  # Everybody who reaches the port may look.
+  # Read-only and unauthenticated.
   web:
     <<: *process
     image: ${EVORING_COORDINATOR_IMAGE:-evoring-coordinator}
@@ -78,7 +78,7 @@ services:
     command:
       - evoring jobs > /dev/null 2>&1 || evoring login coordinator1.localhost:${EVORING_PORTS:-740}1 --role viewer --name web --token /tokens/viewer/token;
         exec evoring ui --http 0.0.0.0:8080 --no-browser
-    # Where results are packed for a download.
+    # Scratch space for result archives.
     environment: {TMPDIR: /data}
     ports: ["127.0.0.1:${WEB_PORT:-8080}:8080"]
     volumes: [viewer-token:/tokens/viewer:ro]
@@ -92,7 +92,7 @@ services:
   grafana:
     <<: *process
     image: ${GRAFANA_IMAGE:-grafana/grafana:12.1.0}
-    # Whoever reaches the port may look, and nobody can log in: no password is needed.
+    # Anonymous read-only access. Login is disabled, so no password is needed.
     environment:
       GF_AUTH_ANONYMOUS_ENABLED: "true"
       GF_AUTH_BASIC_ENABLED: "false"

@@ -1,11 +1,11 @@
 #!/bin/sh
-# Runs one gate and says which one, whether it passed, and how long it took:
+# Runs one gate and prints its name, outcome and duration:
 #   ops/gate.sh "format" cargo fmt --check
 set -u
 name=$1
 shift
 began=$(date +%s)
-# Ctrl-C reaches the command as well; wait for it to clean up instead of leaving it behind.
+# The command also receives Ctrl-C; wait for it to clean up instead of orphaning it.
 trap : INT
 printf '== %s\n' "$name"
 "$@"

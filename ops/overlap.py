@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""Runs two shell commands at once, the second one only on cores that the first leaves idle:
+"""Runs two shell commands concurrently, the second at idle priority:
 
   ops/overlap.py FOREGROUND BACKGROUND
 
-Tests of clusters wait for a third of their time, and simulations do not depend on the real clock. The background's output
-is printed when the foreground has ended; if both succeed, the foreground's last line is repeated after it. If the
-foreground fails, the background is ended. The exit status is 0 only if both succeeded.
+Cluster tests are idle for a third of their time, and simulations do not depend on wall-clock time. The background output
+is printed after the foreground command exits; if both succeed, the foreground's last line is repeated after it. If the
+foreground command fails, the background command is terminated. The exit status is 0 only if both succeed.
 """
 
 import contextlib
@@ -18,15 +18,15 @@ import tempfile
 
 
 def lowest_priority():
-    """Where the kernel refuses this, the background competes for cores, and says so."""
+    """Switches to idle priority. If the kernel refuses, warns and continues at normal priority."""
     try:
         os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
-        # Linux may share cores between sessions first, whatever the priorities of their processes.
+        # With autogroups, Linux divides CPU time between sessions before it considers process priorities.
         session = pathlib.Path("/proc/self/autogroup")
         if session.exists():
             session.write_text("19")
     except OSError as error:
-        os.write(2, f"the background did not get the lowest priority: {error}\n".encode())
+        os.write(2, f"cannot lower the priority of the background command: {error}\n".encode())
 
 
 def show(line):
@@ -35,10 +35,10 @@ def show(line):
 
 
 def run_foreground(command):
-    """Gives its exit status and its last line."""
+    """Runs the command and returns its exit status and last output line."""
     line = b""
     with subprocess.Popen(command, shell=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as process:
-        # Ctrl-C reaches it as well; it needs its output to clean up.
+        # The child also receives Ctrl-C; keep reading its output while it cleans up.
         before = signal.signal(signal.SIGINT, signal.SIG_IGN)
         try:
             for line in process.stdout:
@@ -51,7 +51,7 @@ def run_foreground(command):
 
 
 def main(foreground, background):
-    # The background has a session of its own, which no signal of the terminal reaches.
+    # The background command runs in its own session and receives no terminal signals.
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda number, _: sys.exit(128 + number))
     with tempfile.TemporaryFile() as output:

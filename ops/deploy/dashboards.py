@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Grafana's dashboards, from a short description of each panel.
+"""Generates the Grafana dashboards from short panel specifications.
 
-  dashboards.py write    writes grafana/dashboards/*.json
-  dashboards.py check    whether they are current, keep Grafana's schema, and the rules of Grafana's dashboard linter
+  dashboards.py write    write grafana/dashboards/*.json
+  dashboards.py check    check that they are up to date and follow Grafana's schema and dashboard linter rules
 
 The check needs `grafana-foundation-sdk` (PyPI), whose types are generated from Grafana's own schema.
 """
@@ -21,12 +21,12 @@ LEADER = f"evoring_coordinator_is_leader{{{C}}}"
 
 
 def panel(title, description, unit, *queries, kind="timeseries", needs=None):
-    """One panel. Each query is a pair of PromQL and legend; `needs` says what a machine without data lacks."""
+    """Specifies a panel. Each query is a (PromQL, legend) pair; `needs` names hardware without which it has no data."""
     return {"title": title, "description": description, "unit": unit, "queries": queries, "kind": kind, "needs": needs}
 
 
 def progress(values, legend="{{job_id}} {{stage}}: {{metric}}"):
-    """What jobs tell under these names (a regular expression)."""
+    """Returns the query for job progress metrics whose names match the regular expression `values`."""
     query = f'max by (job_id, stage, metric) (evoring_coordinator_job_progress{{{C}, job_id=~"$id", metric=~"{values}"}})'
     return query, legend
 
@@ -116,7 +116,7 @@ DASHBOARDS = {
 
 
 def shown(spec, number, x, y):
-    """The panel as Grafana reads it."""
+    """Returns the Grafana JSON model of a panel."""
     kind = spec["kind"]
     is_stat = kind in ("stat", "name")
     targets = [
@@ -144,8 +144,8 @@ def variable(name, label, query):
     return {"type": "query", "name": name, "label": label, "datasource": SOURCE, "query": {"query": query, "refId": name}, "refresh": 2, "sort": 3, "multi": True, "includeAll": True, "allValue": ".*", "current": {"text": ["All"], "value": ["$__all"]}}
 
 
-def annotation(name, colour, query):
-    return {"name": name, "enable": True, "hide": False, "iconColor": colour, "datasource": SOURCE, "expr": query}
+def annotation(name, color, query):
+    return {"name": name, "enable": True, "hide": False, "iconColor": color, "datasource": SOURCE, "expr": query}
 
 
 def dashboard(name):
@@ -174,7 +174,7 @@ def text(name):
 
 
 def queries():
-    """Every query with the place where it is, and whether this machine must have data for it."""
+    """Yields each query's location, its text, and whether it must have data on any machine."""
     for name, (_, _, panels) in DASHBOARDS.items():
         for each in dashboard(name)["templating"]["list"][1:]:
             yield f"{name}, variable {each['name']}", each["query"]["query"], True
@@ -184,7 +184,7 @@ def queries():
 
 
 def lost(before, after, place=""):
-    """Where what Grafana's types kept differs from what was written."""
+    """Yields the fields that a round trip through Grafana's types dropped or changed."""
     if isinstance(before, dict) and isinstance(after, dict):
         for key, value in before.items():
             if key in after:
@@ -208,7 +208,7 @@ def check():
     for name in DASHBOARDS:
         path = FOLDER / f"{name}.json"
         if not path.is_file() or path.read_text() != text(name):
-            problems.append(f"{path} is not current: run {sys.argv[0]} write")
+            problems.append(f"{path} is out of date: run {sys.argv[0]} write")
         made = dashboard(name)
         kept = json.loads(json.dumps(Dashboard.from_json(made), cls=JSONEncoder))
         problems += [f"{name}{problem}" for problem in lost(made, kept)]

@@ -1,14 +1,15 @@
 #!/usr/bin/env python3
-"""`docker compose up`, for real: images are built, a job runs while the leader is killed and another one cut off, and
-gives the bytes of the undisturbed one; Prometheus sees every process by name; every panel's query has data; what is
-done to the cluster raises its alert, and nothing else does. Faults that are harder to make, or alerts that wait for long,
-are in prometheus/alerts_test.yml.
+"""End-to-end test of `docker compose up`.
 
-No registry is needed: the base image is made by debootstrap, Prometheus is Debian's. Grafana's image cannot be made so;
-its service is left out, and its files are checked by dashboards.py.
+Builds the images and checks that a job produces identical artifacts when the leader is killed or partitioned, that
+Prometheus discovers every process by name, that every panel's query has data, and that alerts fire only for injected
+faults. Faults that are hard to inject and alerts with long delays are covered by prometheus/alerts_test.yml.
 
-  test_compose.py PROMETHEUS            the test; PROMETHEUS is the program
-  test_compose.py PROMETHEUS SECONDS    jobs for so long on a cluster that nobody harms: no alert may fire
+No registry is needed: debootstrap builds the base image and Prometheus comes from Debian. Grafana's image cannot be built
+that way, so its service is not started; dashboards.py checks its files.
+
+  test_compose.py PROMETHEUS            run the test; PROMETHEUS is the path of the binary
+  test_compose.py PROMETHEUS SECONDS    run jobs for SECONDS without faults; no alert may fire
 """
 
 import contextlib
@@ -30,9 +31,9 @@ ROOT = pathlib.Path(__file__).resolve().parents[2]
 PROJECT = "evoring-test"
 PORT = 19090
 WEB_PORT = 18080
-# The coordinators' are 17401 to 17403.
+# The coordinators listen on ports 17401 to 17403.
 PORTS = "1740"
-# Bytes of the disk of one coordinator, which is filled.
+# Size in bytes of the coordinator disk that the test fills up.
 DISK = 512 << 20
 BASE = "evoring-test-base:bookworm"
 PROMETHEUS = "evoring-test-prometheus"
@@ -52,9 +53,9 @@ def example(name, epochs=""):
 
 
 PROGRAM = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "debug" / "evoring"
-# Ranks wait for each other in every step, so that a loss matters; some ten seconds on two slots.
+# Ranks synchronize in every step, so losing one has an effect. Takes about ten seconds on two slots.
 TRAINING = example("machines", 20)
-# Needs more slots than there are.
+# Requests more slots than the cluster has.
 WAITS = TRAINING.replace('"1..4"', "4")
 SEARCH = """
 [search]
@@ -68,7 +69,7 @@ random_search = false
 full_finetuned = false
 """
 PRUNING = example("machines", 1).replace("train.classify", "evolve.prune").replace('"shapes"\n\n', '"shapes"\nfitness_images = 100\nvalidation_images = 100\n\n') + SEARCH
-# Its program never says how good a genome is.
+# The program never reports a fitness.
 FAILS = """name = "fails"
 kind = "evolve.command"
 [program]
@@ -90,11 +91,11 @@ def said(*command):
 
 
 def until(what, condition, seconds=60):
-    """The first true value of the condition."""
+    """Polls `condition` and returns its first truthy value."""
     began = time.monotonic()
     while not (found := condition()):
         if time.monotonic() - began > seconds:
-            print(f"after {seconds} s still not: {what}", flush=True)
+            print(f"timed out after {seconds} s waiting for: {what}", flush=True)
             raise SystemExit(f"alerts: {firing()}")
         time.sleep(0.5)
     print(f"{time.strftime('%T')} {time.monotonic() - began:5.1f} s  {what}", flush=True)
@@ -102,7 +103,7 @@ def until(what, condition, seconds=60):
 
 
 def images(prometheus):
-    """The images that a registry would have."""
+    """Builds the images that would normally be pulled from a registry."""
     known = said("docker", "images", "--format", "{{.Repository}}:{{.Tag}}").split()
     if BASE not in known:
         with tempfile.TemporaryDirectory() as folder:
@@ -118,7 +119,7 @@ def images(prometheus):
 
 
 class Stack:
-    """The services of docker-compose.yml, but for Grafana. `folder` is for what this machine keeps of it."""
+    """The services of docker-compose.yml except Grafana. `folder` holds the host-side state."""
 
     def __init__(self, folder):
         self.folder = folder
@@ -134,7 +135,7 @@ class Stack:
         return said(*self.compose, "ps", "-q", service).split()
 
     def evoring(self, *arguments, at=COORDINATORS):
-        """What a command says as JSON, typed in the first of these containers where it works; None if in none."""
+        """Returns a command's JSON output from the first container of `at` in which it succeeds, or None."""
         for service in at:
             command = [*self.compose, "exec", "-T", service, "evoring", *arguments, "--json"]
             asked = subprocess.run(command, cwd=ROOT, env=ENVIRONMENT, text=True, capture_output=True)
@@ -143,7 +144,7 @@ class Stack:
         return None
 
     def here(self, *arguments, **options):
-        """What a command says that is typed on this machine."""
+        """Runs an `evoring` command on the host and captures its output."""
         environment = {**ENVIRONMENT, "XDG_STATE_HOME": str(self.folder)}
         return subprocess.run([PROGRAM, *arguments], env=environment, text=True, capture_output=True, **options)
 
@@ -156,7 +157,7 @@ class Stack:
         return (self.evoring("show", str(job), at=at) or [{}])[0]
 
     def ended(self, job, at=COORDINATORS):
-        view = until(f"job {job} has ended", lambda: (view := self.show(job, at)).get("ended_ms") and view, 180)
+        view = until(f"job {job} completed", lambda: (view := self.show(job, at)).get("ended_ms") and view, 180)
         assert view["status"] == "finished", view
         return view
 
@@ -166,7 +167,7 @@ class Stack:
         return next((member["name"] for member in members if member["id"] == status[0]["leader"]), None)
 
     def workers(self, at=COORDINATORS):
-        """Names of those that are connected."""
+        """Returns the names of the connected workers."""
         return [worker["worker"] for worker in (self.evoring("workers", at=at) or [[]])[0] if worker["connected"]]
 
 
@@ -177,7 +178,7 @@ def prometheus(path, **parameters):
 
 
 def value(query):
-    """Labels and value of each series."""
+    """Returns the labels and value of each series."""
     return [(each["metric"], float(each["value"][1])) for each in prometheus("query", query=query)["result"]]
 
 
@@ -186,7 +187,7 @@ def names():
 
 
 def browser(path):
-    """The page as Chromium shows it after a while."""
+    """Returns the DOM after Chromium has run the page's scripts."""
     url = f"http://127.0.0.1:{WEB_PORT}{path}"
     command = ["chromium", "--headless=new", "--no-sandbox", "--disable-gpu", "--virtual-time-budget=8000", "--dump-dom", url]
     return run(*command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL).stdout
@@ -201,7 +202,7 @@ def firing():
 
 
 def without_data(began):
-    """Panels and variables whose query has no data since then."""
+    """Yields the panels and variables whose query has no data since `began`."""
     replaced = {"$__rate_interval": "20s", "$__range": "10m", "$instance": ".*", "$id": ".*"}
     for place, query, needs_data in dashboards.queries():
         for name, text in replaced.items():
@@ -215,7 +216,7 @@ def without_data(began):
 
 @contextlib.contextmanager
 def stack():
-    """Removes everything afterwards."""
+    """Yields the stack and tears it down afterward."""
     with tempfile.TemporaryDirectory() as folder:
         folder = pathlib.Path(folder)
         disk = folder / "disk"
@@ -241,15 +242,15 @@ def comes_up(cluster):
     print(time.strftime("%T"), "docker compose up", flush=True)
     cluster.up(workers=1)
     is_whole = lambda: (status := cluster.evoring("cluster", "status")) and len(status[0]["members"]) == len(COORDINATORS)
-    until("three coordinators lead a cluster", is_whole)
+    until("three coordinators formed a cluster", is_whole)
     until("a worker has joined", lambda: len(cluster.workers()) == 1)
     cluster.up(workers=2)
-    until("another one by --scale", lambda: len(cluster.workers()) == 2)
-    until("Prometheus sees every process by its name", lambda: names() == {*COORDINATORS, *cluster.workers()})
+    until("a second worker joined after --scale", lambda: len(cluster.workers()) == 2)
+    until("Prometheus scrapes every process by name", lambda: names() == {*COORDINATORS, *cluster.workers()})
 
 
 def takes_jobs_from_here(cluster):
-    """By `evoring login`; whoever may only look submits nothing."""
+    """Submits from the host after `evoring login`; the viewer role is rejected."""
     job = cluster.folder / "job.toml"
     job.write_text(example("function"))
     for role, refusal in [("submitter", None), ("viewer", "is read-only and cannot make changes")]:
@@ -258,74 +259,74 @@ def takes_jobs_from_here(cluster):
         submitted = cluster.here("submit", str(job), "--follow")
         is_right = refusal in submitted.stderr if refusal else submitted.returncode == 0
         assert is_right, submitted
-    print(time.strftime("%T"), "a job from this machine has ended", flush=True)
+    print(time.strftime("%T"), "a job submitted from the host completed", flush=True)
 
 
 def runs_jobs(cluster):
-    """One of each sort; gives what the training made."""
+    """Runs one job of each kind and returns the training job's artifacts."""
     undisturbed = cluster.ended(cluster.submit(TRAINING))
     cluster.ended(cluster.submit(PRUNING))
     reid = cluster.submit(example("reid-tiny", 5))
     cluster.ended(reid)
     parts = ["finished", "mAP", "<polyline", "reid-tiny: clusters"]
-    until("the web page shows a job with curves and pictures", lambda: has(browser(f"/jobs/{reid}"), parts))
-    assert not firing(), f"nothing was wrong, but {firing()} fired"
+    until("the web UI shows a job with curves and plots", lambda: has(browser(f"/jobs/{reid}"), parts))
+    assert not firing(), f"alerts fired on a healthy cluster: {firing()}"
     return undisturbed["artifacts"]
 
 
 def loses_leaders(cluster, undisturbed):
-    """The leader is killed, the next one cut off, while a training runs, which makes the same."""
+    """Kills the leader, then partitions the next one, during training; the artifacts must not change."""
     network = f"{PROJECT}_default"
-    for what, harm, mend in [
+    for what, fault, heal in [
         ("killed", ["kill"], lambda _: ["start"]),
-        ("cut off", ["network", "disconnect", network], lambda name: ["network", "connect", "--alias", name, "--alias", f"{name}.localhost", network]),
+        ("partitioned", ["network", "disconnect", network], lambda name: ["network", "connect", "--alias", name, "--alias", f"{name}.localhost", network]),
     ]:
         job = cluster.submit(TRAINING)
-        until("the training runs", lambda: any(each["done"] for each in cluster.show(job)["progress"]))
-        leader = until("a leader", cluster.leader)
+        until("training is running", lambda: any(each["done"] for each in cluster.show(job)["progress"]))
+        leader = until("a leader is elected", cluster.leader)
         container = cluster.containers(leader)[0]
-        run("docker", *harm, container, stdout=subprocess.DEVNULL)
+        run("docker", *fault, container, stdout=subprocess.DEVNULL)
         others = [name for name in COORDINATORS if name != leader]
-        until(f"another leader, as {leader} is {what}", lambda: cluster.leader(others) not in (None, leader))
+        until(f"a new leader is elected after {leader} was {what}", lambda: cluster.leader(others) not in (None, leader))
         disturbed = cluster.ended(job, others)
         assert disturbed["artifacts"] == undisturbed, (disturbed, undisturbed)
-        until("the web page has found the new leader", lambda: has(browser("/cluster"), [*COORDINATORS, *cluster.workers(others)]), 10)
-        until("its alerts", lambda: firing() >= {"EvoringCoordinatorDown", "EvoringMajorityAtRisk"})
-        run("docker", *mend(leader), container, stdout=subprocess.DEVNULL)
-        until("no alert, as it is back", lambda: not firing())
+        until("the web UI reconnected to the new leader", lambda: has(browser("/cluster"), [*COORDINATORS, *cluster.workers(others)]), 10)
+        until("coordinator alerts fire", lambda: firing() >= {"EvoringCoordinatorDown", "EvoringMajorityAtRisk"})
+        run("docker", *heal(leader), container, stdout=subprocess.DEVNULL)
+        until("alerts resolve after the coordinator returns", lambda: not firing())
 
 
 def loses_majority(cluster):
-    """The leader outlives the others: it steps down, and has to go on naming the workers to Prometheus."""
-    leader = until("a leader", cluster.leader)
+    """Kills both followers. The leader must step down and keep serving service discovery to Prometheus."""
+    leader = until("a leader is elected", cluster.leader)
     containers = [cluster.containers(name)[0] for name in COORDINATORS if name != leader]
     run("docker", "kill", *containers, stdout=subprocess.DEVNULL)
     alerts = {"EvoringNoLeader", "EvoringMajorityAtRisk", "EvoringCoordinatorDown", "EvoringWorkerDisconnected"}
-    until("alerts, as nobody can lead", lambda: firing() == alerts)
+    until("quorum loss alerts fire", lambda: firing() == alerts)
     run("docker", "start", *containers, stdout=subprocess.DEVNULL)
-    until("no alert, as there is a leader", lambda: not firing())
+    until("alerts resolve after quorum is restored", lambda: not firing())
 
 
 def breaks_parts(cluster):
-    """A disk is full, executors are killed, a job fails."""
+    """Fills a disk, kills executors and submits a failing job."""
     fill = cluster.folder / "disk" / "fill"
     with contextlib.suppress(OSError), fill.open("wb", buffering=0) as file:
         while file.write(bytes(1 << 20)):
             pass
     worker = cluster.containers("worker")[0]
-    # After a fifth one the worker itself starts anew.
+    # A fifth kill would restart the worker itself.
     for _ in range(4):
-        processes = until("an executor runs", lambda: re.findall(r"^(\d+) +evoring-exec", said("docker", "top", worker, "-eo", "pid,comm"), re.M))
+        processes = until("an executor is running", lambda: re.findall(r"^(\d+) +evoring-exec", said("docker", "top", worker, "-eo", "pid,comm"), re.M))
         run("kill", "-9", *processes)
-        until("it is gone", lambda: processes[0] not in said("docker", "top", worker, "-eo", "pid").split())
+        until("the executor exited", lambda: processes[0] not in said("docker", "top", worker, "-eo", "pid").split())
     cluster.submit(FAILS)
-    until("their alerts", lambda: firing() == {"EvoringReadOnly", "EvoringExecutorCrashLooping", "EvoringJobFailed"})
+    until("disk, executor and job alerts fire", lambda: firing() == {"EvoringReadOnly", "EvoringExecutorCrashLooping", "EvoringJobFailed"})
     fill.unlink()
-    until("the disk is used again", lambda: "EvoringReadOnly" not in firing())
+    until("the disk is writable again", lambda: "EvoringReadOnly" not in firing())
 
 
 def shows_data(cluster, began):
-    """Every panel's query has data, once a job waits."""
+    """Checks that every panel's query has data once a job is pending."""
     waits = cluster.submit(WAITS)
     missing = []
 
@@ -344,7 +345,7 @@ def shows_data(cluster, began):
 def keeps_state(cluster, job, undisturbed):
     cluster.do("down")
     cluster.up(workers=1)
-    until("the jobs are still there after down and up", lambda: cluster.show(job).get("status") == "cancelled")
+    until("jobs persist across down and up", lambda: cluster.show(job).get("status") == "cancelled")
     until("a worker has joined", lambda: len(cluster.workers()) == 1)
     assert cluster.ended(cluster.submit(TRAINING))["artifacts"] == undisturbed
 
@@ -362,7 +363,7 @@ def test(cluster):
 
 
 def stays_quiet(cluster, seconds):
-    """Nothing is done to a cluster that works, and no alert fires."""
+    """Checks that no alert fires on a healthy cluster."""
     comes_up(cluster)
     end = time.monotonic() + seconds
     while time.monotonic() < end:
@@ -371,15 +372,15 @@ def stays_quiet(cluster, seconds):
 
 def main():
     if subprocess.run(["docker", "info"], capture_output=True).returncode != 0:
-        print("not run: a cluster by docker-compose.yml (no Docker engine answers)")
+        print("not run: docker-compose.yml test (Docker is not available)")
         return
     prometheus = pathlib.Path(sys.argv[1])
     if not prometheus.is_file():
-        print(f"not run: a cluster by docker-compose.yml ({prometheus} is not there: ops/setup/setup.sh --deploy)")
+        print(f"not run: docker-compose.yml test ({prometheus} is missing; run ops/setup/setup.sh --deploy)")
         return
     images(prometheus)
     if subprocess.run(["docker", "run", "--rm", BASE, "true"], capture_output=True).returncode != 0:
-        print("not run: a cluster by docker-compose.yml (the Docker engine here cannot run a container)")
+        print("not run: docker-compose.yml test (Docker cannot run containers here)")
         return
     run("ops/deploy/images/programs.sh", "dev", stdout=subprocess.DEVNULL)
     with stack() as cluster:

@@ -1,6 +1,6 @@
 #!/bin/sh
-# One wheel with the Python package and all programs: target/wheel/evoring-*.whl, with what each program is made of
-# (CycloneDX) and the digests of all of them beside it.
+# Builds target/wheel/evoring-*.whl with the Python package and all binaries, plus a CycloneDX SBOM
+# for each binary and a checksum file.
 set -eu
 cd "$(dirname "$0")/../.."
 cache=${EVORING_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/evoring}
@@ -36,13 +36,13 @@ evoring = "evoring._command:main"
 [project.optional-dependencies]
 worker = ["torch==$torch"]
 TOML
-# The same commit gives the same times in the archive.
+# Use the commit time for reproducible archive timestamps.
 SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
 export SOURCE_DATE_EPOCH
 "$wheel/tools/bin/python" -m build --wheel --outdir "$wheel" "$wheel/package" >"$wheel/build.log"
-# The oldest C library that the programs run with.
+# The minimum glibc version that the binaries require.
 glibc=$(readelf -V "$programs"/* | grep -o 'GLIBC_2\.[0-9]*' | sort -V | tail -n 1 | sed 's/GLIBC_2\.//')
-# It writes beside each package's manifest.
+# cargo-cyclonedx writes next to each package's manifest.
 "$tools/cargo-cyclonedx" cyclonedx --format json --describe binaries --quiet
 find cli coordinator worker -name '*_bin.cdx.json' -exec mv {} "$wheel/" \;
 find . -name '*.cdx.json' -not -path './target/*' -delete

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Trains the same networks on processors, on a GPU, and on two GPU slots whose sums are NCCL's, and compares them.
+"""Trains the same networks on the CPU, on one GPU, and on two GPU slots with NCCL all-reduce, and compares the results.
 
 Called by check.sh with the path of `evoring`. On a machine with one GPU both slots share it.
 """
@@ -11,10 +11,10 @@ import subprocess
 import sys
 import tempfile
 
-# A job whose workers cannot compute on their GPU waits for ever.
-MOST_SECONDS = 1800
-# Two trainings of one seed that differ only in rounding end this close to each other, in points of accuracy.
-NEAR = 1.5
+# A job stays pending forever if its workers cannot use their GPU.
+TIMEOUT_SECONDS = 1800
+# Accuracy tolerance, in percentage points, between runs with the same seed that differ only in rounding.
+TOLERANCE = 1.5
 JOB = """name = "check"
 kind = "train.classify"
 {top}
@@ -37,15 +37,15 @@ layers = [{ type = "flatten" }, { type = "dense", units = 4096 }, { type = "relu
 
 
 def run(evoring, folder, network, gpus, ranks):
-    """Accuracy on the test images, and seconds of the whole job."""
+    """Runs one job and returns its test accuracy and total duration in seconds."""
     file = folder / "job.toml"
     file.write_text(JOB.format(network=NETWORKS[network], ranks=ranks, top="gpus = 1" if gpus else ""))
     out = folder / f"{network}-{gpus}-{ranks}"
     environment = {**os.environ, "EVORING_CLUSTER": "", "XDG_STATE_HOME": str(folder / "state")}
     command = [evoring, "run", file, "--json", "--workers", "1", "--slots-per-worker", str(ranks), "--gpu-slots", "2", "--out", out]
-    done = subprocess.run(command, env=environment, stdout=subprocess.PIPE, text=True, timeout=MOST_SECONDS)
+    done = subprocess.run(command, env=environment, stdout=subprocess.PIPE, text=True, timeout=TIMEOUT_SECONDS)
     if done.returncode != 0:
-        sys.exit(f"{network}, gpus = {gpus}, ranks = {ranks}: failed (above)")
+        sys.exit(f"{network}, gpus = {gpus}, ranks = {ranks}: failed (see above)")
     lines = map(json.loads, done.stdout.splitlines())
     view = next(line["view"] for line in lines if line["type"] == "end")
     seconds = (view["ended_ms"] - view["started_ms"]) / 1e3
@@ -61,15 +61,15 @@ def main():
         folder = pathlib.Path(name)
         for network in NETWORKS:
             results = {
-                "processor": run(evoring, folder, network, 0, 1),
-                "a GPU": run(evoring, folder, network, 1, 1),
+                "CPU": run(evoring, folder, network, 0, 1),
+                "one GPU": run(evoring, folder, network, 1, 1),
                 "two GPU slots, NCCL": run(evoring, folder, network, 1, 2),
             }
             found[network] = results
             print(network, json.dumps(results), flush=True)
-            expected = results["processor"]["accuracy"]
-            wrong += [f"{network}: {where}" for where, result in results.items() if abs(result["accuracy"] - expected) > NEAR]
-    found["differ by more than rounding"] = wrong
+            expected = results["CPU"]["accuracy"]
+            wrong += [f"{network}: {where}" for where, result in results.items() if abs(result["accuracy"] - expected) > TOLERANCE]
+    found["outside tolerance"] = wrong
     print(json.dumps(found))
     sys.exit(bool(wrong))
 

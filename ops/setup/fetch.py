@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
 """Fetches libtorch and the Fashion-MNIST files into the cache and links them into the checkout.
 
-Called by setup.sh, which holds the lock on the cache and has checked the tools.
-Everything is downloaded into `<cache>/tmp`, compared with SHA256SUMS, unpacked
-there and renamed into place, so that an interruption leaves either the old
-state or the new one. Needs the standard library only.
+Called by setup.sh, which holds the cache lock and has checked the required tools.
+Files are downloaded to `<cache>/tmp`, verified against SHA256SUMS, unpacked
+there and renamed into place, so an interruption leaves either the old state
+or the new one. Uses only the standard library.
 """
 
 import argparse
@@ -20,13 +20,13 @@ import time
 import zipfile
 from pathlib import Path
 
-TORCH_VERSION = "2.13.0"  # what torch-sys 0.26 asks for
-# libtorch_cpu of this wheel is linked against these two, GPU or not.
+TORCH_VERSION = "2.13.0"  # required by torch-sys 0.26
+# The wheel's libtorch_cpu links against these two, even without a GPU.
 CUDA_WHEELS = {
     "nvidia-cuda-runtime": "13.0.96",
     "nvidia-cuda-cupti": "13.0.85",
 }
-# What its CUDA part needs beside them, as the wheel says.
+# Additional dependencies of the CUDA libraries, from the wheel's metadata.
 GPU_WHEELS = {
     "nvidia-cublas": "13.1.1.3",
     "nvidia-cuda-nvrtc": "13.0.88",
@@ -41,14 +41,14 @@ GPU_WHEELS = {
     "nvidia-nvjitlink": "13.5.79",
     "nvidia-nvshmem-cu13": "3.4.5",
 }
-# Wheels, unpacked copy and room to spare.
+# Space for the wheels, the unpacked copy and a margin.
 FREE_BYTES = {"cpu": 1_300_000_000, "cuda": 9_000_000_000}
 DOWNLOAD = {"cpu": "530 MB", "cuda": "3 GB"}
-# Any glibc from 2.28 on can load wheels made for an older one.
+# glibc 2.28 and newer can also load wheels built for older versions.
 PLATFORMS = [f"manylinux_2_{minor}_x86_64" for minor in range(28, 4, -1)] + ["manylinux2014_x86_64"]
 LIBRARIES = ["libtorch_cpu.so", "libc10.so", "libgomp.so.1"]
 CUDA_LIBRARIES = ["libcudart.so.13", "libcupti.so.13"]
-# Of the CUDA part too; the others are for Python.
+# Additional libraries for CUDA; the rest of the wheel is only needed by Python.
 GPU_LIBRARIES = ["libtorch.so", "libtorch_cuda.so", "libtorch_cuda_linalg.so", "libtorch_nvshmem.so", "libc10_cuda.so", "libcaffe2_nvrtc.so"]
 FASHION_PACKAGE = "dataset-fashion-mnist"
 FASHION_FILES = [
@@ -61,7 +61,7 @@ MANIFEST = "evoring-manifest"
 
 
 class SetupError(Exception):
-    """What failed, then what to do about it, one line each."""
+    """A setup failure. The arguments are output lines: the error, then how to fix it."""
 
 
 def say(text):
@@ -92,11 +92,11 @@ def check_digest(path, pins):
     expected = pins.get(path.name)
     if expected != got:
         raise SetupError(
-            f"{path.name} is not the file this release was made for",
-            f"sha256 expected {expected or '(no such name in ops/setup/SHA256SUMS)'}",
+            f"checksum mismatch for {path.name}",
+            f"sha256 expected {expected or '(not listed in ops/setup/SHA256SUMS)'}",
             f"sha256 got      {got}",
-            "The download was damaged or the package index serves another file. Run `make setup` again;",
-            "if it stays, tell whoever runs your package index.",
+            "The download is corrupt or the package index serves a different file. Run `make setup` again;",
+            "if the error persists, contact the administrator of your package index.",
         )
 
 
@@ -104,14 +104,14 @@ def run(command, what, hints, cwd=None):
     done = subprocess.run(command, cwd=cwd, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
     if done.returncode != 0:
         tail = [line for line in done.stdout.splitlines() if line.strip()][-4:]
-        raise SetupError(f"{what} failed (exit status {done.returncode}); the end of its output:", *tail, *hints)
+        raise SetupError(f"{what} failed (exit status {done.returncode}); last output:", *tail, *hints)
 
 
 # --- libtorch -----------------------------------------------------------------
 
 
 def pip_command():
-    """How pip is called here: as a module, or as a program of its own."""
+    """Returns the command that runs pip, as a module or as an executable."""
     for command in ([sys.executable, "-m", "pip"], ["pip3"], ["pip"]):
         try:
             if subprocess.run([*command, "--version"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL).returncode == 0:
@@ -130,7 +130,7 @@ def pip_download(pip, requirements, folder):
         f"pip download {' '.join(requirements)}",
         [
             "pip 20.3 or newer is needed (python3 -m pip install --upgrade pip), and access to a package index.",
-            "Without a network: put the wheels named in ops/setup/SHA256SUMS into a folder and set PIP_FIND_LINKS to it.",
+            "To install offline, put the wheels listed in ops/setup/SHA256SUMS in a directory and set PIP_FIND_LINKS to it.",
         ],
     )
 
@@ -142,7 +142,7 @@ def unpack_member(archive, member, target):
 
 
 def unpack_torch(wheel, layout, libraries):
-    """Some libraries, and the headers; Python modules stay behind."""
+    """Extracts `libraries` and the headers, skipping the Python modules."""
     with zipfile.ZipFile(wheel) as archive:
         for name in archive.namelist():
             if name.startswith("torch/include/") and not name.endswith("/"):
@@ -164,11 +164,11 @@ def unpack_cuda(wheel, layout, is_wanted):
 
 
 def link_stand_ins(layout):
-    """An empty libtorch.so: the real one pulls in CUDA."""
+    """Links an empty libtorch.so, because the real one depends on CUDA."""
     compiler = os.environ.get("CXX") or next(c for c in ("c++", "g++") if shutil.which(c))
     target = layout / "lib" / "libtorch.so"
     command = [compiler, "-shared", "-nostdlib", "-Wl,-soname,libtorch.so", "-x", "c++", os.devnull, "-o", str(target)]
-    run(command, "linking an empty libtorch.so", ["Is the C++ compiler complete (headers and linker)?"])
+    run(command, "linking an empty libtorch.so", ["Check that the C++ toolchain is complete (headers and linker)."])
 
 
 def write_manifest(layout):
@@ -193,7 +193,7 @@ def replace_folder(new, target, scratch):
 
 
 def fetch_libtorch(cache, scratch, pins, variant):
-    """Returns the libtorch folder of a variant (cpu or cuda) and whether anything had to be done."""
+    """Returns the libtorch directory of a variant (cpu or cuda) and whether it had to be downloaded."""
     target = cache / f"libtorch-{TORCH_VERSION}-{variant}"
     if layout_is_whole(target):
         return target, False
@@ -203,7 +203,7 @@ def fetch_libtorch(cache, scratch, pins, variant):
     if free < needed:
         raise SetupError(
             f"{cache} has {free // 1_000_000} MB free; libtorch needs {needed // 1_000_000} MB while it is unpacked",
-            "Make room, or set EVORING_CACHE to a folder on a larger disk.",
+            "Free some space, or set EVORING_CACHE to a directory on a larger disk.",
         )
     began = time.monotonic()
     say(f"downloading libtorch {TORCH_VERSION} for {variant} ({DOWNLOAD[variant]}, from the Python package index)")
@@ -211,7 +211,7 @@ def fetch_libtorch(cache, scratch, pins, variant):
     pip_download(pip, [f"torch=={TORCH_VERSION}"], wheels)
     others = CUDA_WHEELS if variant == "cpu" else {**CUDA_WHEELS, **GPU_WHEELS}
     pip_download(pip, [f"{name}=={version}" for name, version in others.items()], wheels)
-    say(f"checking and unpacking libtorch (download took {time.monotonic() - began:.0f} s)")
+    say(f"verifying and unpacking libtorch (download took {time.monotonic() - began:.0f} s)")
     began = time.monotonic()
     layout = scratch / "libtorch"
     libraries = LIBRARIES + (GPU_LIBRARIES if variant == "cuda" else [])
@@ -225,17 +225,17 @@ def fetch_libtorch(cache, scratch, pins, variant):
         wheel.unlink()
     absent = [name for name in libraries + CUDA_LIBRARIES if not (layout / "lib" / name).exists()]
     if absent:
-        raise SetupError(f"the wheels held no {', '.join(absent)}", "This is a bug in ops/setup/fetch.py.")
+        raise SetupError(f"the wheels do not contain {', '.join(absent)}", "This is a bug in ops/setup/fetch.py.")
     if variant == "cpu":
         link_stand_ins(layout)
     else:
-        # By this name the executor looks for it.
+        # The executor loads NCCL under this name.
         os.symlink("libnccl.so.2", layout / "lib" / "libnccl.so")
     os.symlink("libgomp.so.1", layout / "lib" / "libgomp.so")
     (layout / "build-version").write_text(f"{TORCH_VERSION}+{variant}\n")
     write_manifest(layout)
     replace_folder(layout, target, scratch)
-    say(f"libtorch is in place ({time.monotonic() - began:.0f} s)")
+    say(f"libtorch installed ({time.monotonic() - began:.0f} s)")
     return target, True
 
 
@@ -243,7 +243,7 @@ def fetch_libtorch(cache, scratch, pins, variant):
 
 
 def image_file_is_right(path, pins):
-    """Whether the file is the Debian package's, or holds the same images compressed differently."""
+    """Returns whether the file matches the Debian package, either as is or after decompression."""
     try:
         with open(path, "rb") as file:
             if sha256(file) == pins[path.name]:
@@ -259,33 +259,33 @@ def wrong_files(folder, pins):
 
 
 def by_hand(target, pins):
-    """What to do where apt cannot help."""
+    """Returns manual installation instructions for when apt is not usable."""
     return [
         f"Put these four files into {target} and run `make setup` again:",
-        *(f"  {pins[name[: -len('.gz')]]}  {name} (sha256 of its unpacked content)" for name in FASHION_FILES),
-        f"They are in the Debian package {FASHION_PACKAGE} and in the data/fashion folder of the",
+        *(f"  {pins[name[: -len('.gz')]]}  {name} (sha256 after decompression)" for name in FASHION_FILES),
+        f"They are in the Debian package {FASHION_PACKAGE} and in the data/fashion directory of the",
         "zalandoresearch/fashion-mnist repository on GitHub.",
     ]
 
 
 def apt_download(scratch, target, pins):
     if not (shutil.which("apt-get") and shutil.which("dpkg-deb")):
-        raise SetupError("Fashion-MNIST is missing and this system has no apt-get to fetch it with", *by_hand(target, pins))
+        raise SetupError("Fashion-MNIST is missing and apt-get is not available to download it", *by_hand(target, pins))
     folder = scratch / "deb"
     folder.mkdir()
     command = ["apt-get", "-q", "download", FASHION_PACKAGE]
     root = os.geteuid() == 0
     done = subprocess.run(command, cwd=folder, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     if done.returncode != 0 and root and os.environ.get("EVORING_APT_FRESH") != "yes":
-        say("reading the Debian package lists (apt-get update)")
+        say("updating the Debian package lists (apt-get update)")
         run(["apt-get", "-q", "update"], "apt-get update", by_hand(target, pins))
     if done.returncode != 0:
-        hint = [] if root else ["The package lists may be missing or old: sudo apt-get update"]
+        hint = [] if root else ["The package lists may be missing or outdated: sudo apt-get update"]
         run(command, " ".join(command), hint + by_hand(target, pins), cwd=folder)
     packages = list(folder.glob("*.deb"))
     if len(packages) != 1:
-        raise SetupError(f"apt-get download left {len(packages)} packages instead of one", *by_hand(target, pins))
-    # Another release may carry another build of it; then the four files decide.
+        raise SetupError(f"apt-get download produced {len(packages)} packages instead of one", *by_hand(target, pins))
+    # Other Debian releases may ship a different build; then only the four files are verified.
     if packages[0].name in pins:
         check_digest(packages[0], pins)
     run(["dpkg-deb", "-x", str(packages[0]), str(folder)], "dpkg-deb -x", by_hand(target, pins))
@@ -302,11 +302,11 @@ def fetch_fashion(cache, scratch, pins):
     source = share / "datasets" / "fashion-mnist"
     wrong = wrong_files(source, pins)
     if wrong:
-        raise SetupError(f"package {FASHION_PACKAGE} holds another {', '.join(wrong)} than expected", *by_hand(target, pins))
+        raise SetupError(f"package {FASHION_PACKAGE} has a checksum mismatch for {', '.join(wrong)}", *by_hand(target, pins))
     shutil.copy(share / "doc" / FASHION_PACKAGE / "copyright", source / "copyright")
     target.parent.mkdir(parents=True, exist_ok=True)
     replace_folder(source, target, scratch)
-    say(f"Fashion-MNIST is in place ({time.monotonic() - began:.0f} s)")
+    say(f"Fashion-MNIST installed ({time.monotonic() - began:.0f} s)")
     return True
 
 
@@ -314,13 +314,13 @@ def fetch_fashion(cache, scratch, pins):
 
 
 def link(root, name, target):
-    """Points `<root>/<name>` to `target`; something a person put there is left alone."""
+    """Symlinks `<root>/<name>` to `target`, unless a regular file or directory is already there."""
     path = root / name
     if path.is_symlink():
         if os.readlink(path) == str(target):
             return False
     elif path.exists():
-        say(f"{name} is not a link; left as it is")
+        say(f"{name} is not a symlink; leaving it unchanged")
         return False
     fresh = root / f"{name}.{os.getpid()}"
     os.symlink(target, fresh)
@@ -329,10 +329,10 @@ def link(root, name, target):
 
 
 def chosen_variant(root):
-    """What `make setup CUDA=1` or CUDA=0 asks for; without either the one that the checkout has."""
+    """Returns the variant selected by CUDA=1 or CUDA=0, defaulting to the one already linked."""
     asked = os.environ.get("CUDA")
     if asked not in (None, "", "0", "1"):
-        raise SetupError(f"CUDA={asked}: expected 1 for a libtorch that computes on GPUs, or 0 for one without")
+        raise SetupError(f"CUDA={asked}: expected 1 (libtorch with CUDA) or 0 (CPU only)")
     linked = os.path.basename(os.readlink(root / ".libtorch")) if (root / ".libtorch").is_symlink() else ""
     return "cuda" if asked == "1" or (not asked and linked.endswith("-cuda")) else "cpu"
 
@@ -341,14 +341,14 @@ def sync_from(arguments):
     cache, root = Path(arguments.cache), Path(arguments.root)
     pins = read_pins(root / "ops" / "setup" / "SHA256SUMS")
     tmp = cache / "tmp"
-    # The lock is ours, so whatever lies here was left by a set-up that died.
+    # We hold the lock, so any files here are left over from an interrupted setup.
     shutil.rmtree(tmp, ignore_errors=True)
     tmp.mkdir(parents=True)
     scratch = Path(tempfile.mkdtemp(dir=tmp))
     os.chmod(scratch, 0o755)  # apt downloads as its own user
     try:
         libtorch, changed = fetch_libtorch(cache, scratch, pins, chosen_variant(root))
-        # Linked before the data arrives: building needs no data.
+        # Link before downloading the dataset, which the build does not need.
         changed |= link(root, ".libtorch", libtorch)
         (cache / "data").mkdir(exist_ok=True)
         changed |= link(root, ".evoring-data", cache / "data")
@@ -363,8 +363,8 @@ def sync_from(arguments):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--root", required=True, help="the checkout")
-    parser.add_argument("--cache", required=True, help="the cache folder, absolute")
+    parser.add_argument("--root", required=True, help="root of the checkout")
+    parser.add_argument("--cache", required=True, help="absolute path of the cache directory")
     arguments = parser.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     try:
@@ -377,7 +377,7 @@ def main():
         return 1
     except OSError as error:
         print(f"setup: error: {error}", file=sys.stderr)
-        print("setup:        Is the disk full, or the cache folder not yours? EVORING_CACHE names another.", file=sys.stderr)
+        print("setup:        Check free space and permissions of the cache directory, or set EVORING_CACHE.", file=sys.stderr)
         return 1
     except KeyboardInterrupt:
         print("setup: interrupted; run it again to continue", file=sys.stderr)

@@ -2,18 +2,18 @@
 # Prepares a checkout for building: checks the tools, fetches libtorch and the
 # Fashion-MNIST files into a cache outside the checkout, and links them in.
 #
-#   ops/setup/setup.sh              what `make setup` runs
-#   ops/setup/setup.sh --deny       also gets cargo-deny (for `make verify`)
-#   ops/setup/setup.sh --pytorch    also installs PyTorch, where it is a Debian package (for `make verify`)
-#   ops/setup/setup.sh --python     also makes an environment with the Python package and the libraries that it
-#                                   is tested with (for `make verify`)
-#   ops/setup/setup.sh --deploy     also gets what the test of docker-compose.yml needs, on Debian (for `make verify`)
+#   ops/setup/setup.sh              same as `make setup`
+#   ops/setup/setup.sh --deny       also install cargo-deny (for `make verify`)
+#   ops/setup/setup.sh --pytorch    also install PyTorch, if Debian packages it (for `make verify`)
+#   ops/setup/setup.sh --python     also create a virtual environment with the Python package and its test
+#                                   dependencies (for `make verify`)
+#   ops/setup/setup.sh --deploy     also install the tools for the docker-compose.yml test, on Debian (for `make verify`)
 #
-# Safe to run again (does nothing), twice at once (one waits), and to interrupt
-# (everything is built beside its place, checked, and renamed into it).
+# The script is idempotent, safe to run concurrently (one instance waits) and safe to interrupt
+# (files are staged, verified and then renamed into place).
 #
-# EVORING_CACHE   where things go; default ${XDG_CACHE_HOME:-~/.cache}/evoring
-# PIP_FIND_LINKS  a folder with the wheels named in SHA256SUMS, where no package index is reachable
+# EVORING_CACHE   cache directory; default ${XDG_CACHE_HOME:-~/.cache}/evoring
+# PIP_FIND_LINKS  directory with the wheels listed in SHA256SUMS, for offline installation
 set -eu
 
 root=$(CDPATH='' cd -- "$(dirname -- "$0")/../.." && pwd)
@@ -22,7 +22,7 @@ case $cache in
 /*) ;;
 *) cache=$(pwd)/$cache ;;
 esac
-# A version that conda-forge has built, too.
+# This version is also available from conda-forge.
 deny_version=0.19.0
 
 say() { printf 'setup: %s\n' "$*"; }
@@ -45,7 +45,7 @@ for argument in "$@"; do
     --pytorch) want_pytorch=yes ;;
     --python) want_python=yes ;;
     --deploy) want_deploy=yes ;;
-    *) fail "unknown argument '$argument' (there are --deny, --pytorch, --python and --deploy)" ;;
+    *) fail "unknown argument '$argument' (expected --deny, --pytorch, --python or --deploy)" ;;
     esac
 done
 
@@ -53,10 +53,10 @@ done
 
 [ "$(uname -s)/$(uname -m)" = Linux/x86_64 ] || fail \
     "this machine is $(uname -s)/$(uname -m); Evoring builds on Linux/x86_64 only" \
-    "libtorch is fetched as a Linux x86-64 library. A container or a virtual machine will do."
+    "libtorch is fetched as a Linux x86-64 library. Use a container or a virtual machine."
 glibc=$(getconf GNU_LIBC_VERSION 2>/dev/null | awk '{ print $2 }')
 [ -n "$glibc" ] || fail \
-    "the C library here is not glibc; libtorch needs glibc 2.28 or newer" \
+    "the system C library is not glibc; libtorch needs glibc 2.28 or newer" \
     "Use Debian 10, Ubuntu 20.04, Fedora 29, RHEL 8, or anything newer (not Alpine)."
 echo "$glibc" | awk -F. '{ exit !($1 > 2 || ($1 == 2 && $2 >= 28)) }' || fail \
     "glibc is $glibc; libtorch needs 2.28 or newer" \
@@ -66,15 +66,15 @@ echo "$glibc" | awk -F. '{ exit !($1 > 2 || ($1 == 2 && $2 >= 28)) }' || fail \
 
 can_install() { [ "$(id -u)" = 0 ] && have apt-get; }
 
-# Prints one "what is missing|Debian package" line for each missing tool.
+# Prints a "description|Debian package" line for each missing tool.
 missing_tools() {
     have c++ || have g++ || echo "a C++ compiler (c++)|g++"
     have make || echo "make|make"
     have readelf || echo "readelf|binutils"
-    # One group of tests needs it, and says so; it is no reason to refuse the rest.
-    have ip || ! can_install || echo "ip (tests cut coordinators off in network namespaces)|iproute2"
-    # So that programs of jobs are contained, and that this is tested.
-    have bwrap || ! can_install || echo "bwrap (the sandbox of users' programs)|bubblewrap"
+    # Optional: the tests that need it report that they were skipped.
+    have ip || ! can_install || echo "ip (for network partition tests)|iproute2"
+    # Needed to sandbox user programs, and to test the sandbox.
+    have bwrap || ! can_install || echo "bwrap (sandbox for user programs)|bubblewrap"
     have protoc || echo "protoc, the Protocol Buffers compiler (the raft crate needs it)|protobuf-compiler"
     if ! have python3; then
         echo "python3 (3.8 or newer)|python3"
@@ -82,11 +82,11 @@ missing_tools() {
     elif ! python3 -c 'import sys; sys.exit(sys.version_info < (3, 8))' 2>/dev/null; then
         echo "python3 3.8 or newer ($(command -v python3) is $(python3 -V 2>&1))|python3"
     elif pip_needed && ! have_pip; then
-        echo "pip for $(command -v python3) (python3 -m ensurepip may bring it)|python3-pip"
+        echo "pip for $(command -v python3) (python3 -m ensurepip may install it)|python3-pip"
     fi
 }
 
-# pip fetches libtorch, once; looking for it every time would take longer than all the rest.
+# pip is only needed to download libtorch, and probing for it takes longer than the rest of the script.
 pip_needed() { ! ls "$cache"/libtorch-*/evoring-manifest >/dev/null 2>&1; }
 have_pip() {
     python3 -m pip --version >/dev/null 2>&1 || pip3 --version >/dev/null 2>&1 || pip --version >/dev/null 2>&1
@@ -95,20 +95,20 @@ have_pip() {
 apt_lists_updated=no
 apt_update() {
     [ "$apt_lists_updated" = no ] || return 0
-    say "reading the Debian package lists (apt-get update)"
+    say "updating the Debian package lists (apt-get update)"
     apt-get -q update >"$cache/apt.log" 2>&1 || fail \
-        "apt-get update failed; the end of its output:" "$(tail -n 3 "$cache/apt.log")"
+        "apt-get update failed; last output:" "$(tail -n 3 "$cache/apt.log")"
     apt_lists_updated=yes
 }
 
-# Installs the packages named; the caller has asked can_install.
+# Installs the given packages. The caller must check can_install first.
 install() {
     say "installing Debian packages: $*"
     began=$(date +%s)
     apt_update
     DEBIAN_FRONTEND=noninteractive apt-get -q -y install --no-install-recommends "$@" \
         >"$cache/apt.log" 2>&1 || fail \
-        "apt-get install $* failed; the end of its output:" "$(tail -n 5 "$cache/apt.log")"
+        "apt-get install $* failed; last output:" "$(tail -n 5 "$cache/apt.log")"
     say "installed in $(seconds "$began") s"
 }
 
@@ -126,15 +126,15 @@ check_rust() {
     done
 }
 
-mkdir -p "$cache" 2>/dev/null || fail "cannot create the cache folder $cache" \
-    "Set EVORING_CACHE to a folder you can write to."
-[ -w "$cache" ] || fail "cannot write to the cache folder $cache" \
-    "Set EVORING_CACHE to a folder you can write to."
+mkdir -p "$cache" 2>/dev/null || fail "cannot create the cache directory $cache" \
+    "Set EVORING_CACHE to a writable directory."
+[ -w "$cache" ] || fail "cannot write to the cache directory $cache" \
+    "Set EVORING_CACHE to a writable directory."
 
-# One set-up at a time per cache. The descriptor closes with the process.
+# One setup at a time per cache. The lock is released when the process exits.
 exec 9>"$cache/lock"
 if have flock && ! flock -n 9; then
-    say "another set-up is using $cache; waiting for it"
+    say "waiting for another setup that is using $cache"
     flock 9
 fi
 
@@ -165,36 +165,36 @@ has_pytorch() { "$1" -c 'import torch' >/dev/null 2>&1; }
 
 if [ "$want_pytorch" = yes ]; then
     if has_pytorch python3 || has_pytorch /usr/bin/python3; then
-        say "PyTorch is in place"
+        say "PyTorch is already installed"
     elif can_install && apt_update && apt-cache show python3-torch >/dev/null 2>&1; then
         install python3-torch
     else
-        say "no python3 imports PyTorch; the test of examples/load_model.py will not run"
-        say "for it: python3 -m pip install torch, or on Debian: sudo apt-get install python3-torch"
+        say "PyTorch not found; the test of examples/load_model.py will be skipped"
+        say "to enable it: python3 -m pip install torch, or on Debian: sudo apt-get install python3-torch"
     fi
 fi
 
-# --- the Python package with DEAP, pymoo and Nevergrad, and a server that speaks S3, for tests ---
+# --- Python test environment: DEAP, pymoo, Nevergrad and an S3 mock server ---
 
 if [ "$want_python" = yes ]; then
     environment=$cache/python
     libraries="deap==1.4.4 pymoo==0.6.2 nevergrad==1.0.12 moto[server]==5.2.7 grafana-foundation-sdk==1769699379!11.6.0 kubernetes-validate==1.37.0"
     if [ "$(cat "$environment/libraries" 2>/dev/null)" = "$libraries" ]; then
-        say "the Python environment is in place"
+        say "the Python environment is already installed"
     else
-        say "making a Python environment with DEAP, pymoo, Nevergrad, Moto, Grafana's types and Kubernetes' (once per machine, a minute)"
+        say "creating a Python environment with DEAP, pymoo, Nevergrad, Moto and the Grafana and Kubernetes schemas (once per machine, about a minute)"
         rm -rf "$environment"
         # shellcheck disable=SC2086
         if python3 -m venv "$environment" &&
             "$environment/bin/pip" install --quiet --disable-pip-version-check "$root/python" $libraries; then
             echo "$libraries" >"$environment/libraries"
         else
-            say "it cannot be made (see above); the tests with these libraries will not run"
+            say "cannot create the environment (see above); tests that need these libraries will be skipped"
         fi
     fi
 fi
 
-# --- Prometheus, and what makes, looks at and describes containers, for the test of docker-compose.yml ---
+# --- Prometheus and container tools, for the docker-compose.yml test ---
 
 if [ "$want_deploy" = yes ]; then
     if have apt-get && can_install; then
@@ -202,7 +202,7 @@ if [ "$want_deploy" = yes ]; then
         have debootstrap || needed="$needed debootstrap"
         have chromium || needed="$needed chromium fonts-dejavu-core"
         have kubectl || needed="$needed kubernetes-client"
-        # For a test with clocks that are off.
+        # For the clock skew test.
         have faketime || needed="$needed faketime"
         { have docker-compose || ! have docker || docker compose version >/dev/null 2>&1; } ||
             needed="$needed docker-compose"
@@ -210,7 +210,7 @@ if [ "$want_deploy" = yes ]; then
         [ -z "$needed" ] || install $needed
         if ! [ -x "$cache/prometheus/usr/bin/promtool" ]; then
             say "fetching Debian's Prometheus"
-            # Only unpacked: once installed it would start a service.
+            # Unpack only: installing the package would start a service.
             apt_update
             rm -rf "$cache/tmp" && mkdir "$cache/tmp"
             (cd "$cache/tmp" && apt-get -q download prometheus >"$cache/apt.log" 2>&1 &&
@@ -218,7 +218,7 @@ if [ "$want_deploy" = yes ]; then
             rm -rf "$cache/tmp"
         fi
     else
-        say "no apt-get, or not root: the test of docker-compose.yml will not run"
+        say "apt-get and root are required; the docker-compose.yml test will be skipped"
     fi
 fi
 
@@ -227,15 +227,15 @@ fi
 if [ "$want_deny" = yes ]; then
     deny=$cache/cargo-deny/bin/cargo-deny
     if [ "$("$deny" --version 2>/dev/null | awk '{ print $2 }')" = "$deny_version" ]; then
-        say "cargo-deny $deny_version is in place"
+        say "cargo-deny $deny_version is already installed"
     elif have micromamba && rm -rf "$cache/cargo-deny" && micromamba create --quiet --yes --prefix "$cache/cargo-deny" \
         --override-channels --channel conda-forge "cargo-deny=$deny_version"; then
         say "cargo-deny $deny_version is installed from conda-forge"
     else
-        say "building cargo-deny $deny_version (once per machine, some minutes)"
+        say "building cargo-deny $deny_version (once per machine, a few minutes)"
         began=$(date +%s)
-        # Not from inside the checkout, whose .cargo/config.toml is for Evoring; and without its
-        # release profile (fat LTO), which takes three times longer for a tool that runs a second.
+        # Build outside the checkout to avoid its .cargo/config.toml, and override cargo-deny's release
+        # profile (fat LTO), which triples the build time of a tool that runs for a second.
         (cd "$cache" && CARGO_PROFILE_RELEASE_OPT_LEVEL=0 CARGO_PROFILE_RELEASE_LTO=off \
             CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 CARGO_TARGET_DIR="$cache/tmp/cargo-deny" \
             cargo install cargo-deny --locked --version "$deny_version" \

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""The study of `attribution.maps`: the example job over seeds, and the same images told apart by their stripes.
+"""Study of `attribution.maps`: the example job across seeds, with images classified by shape and by stripe direction.
 
     python3 ops/study/attribution.py target/release/evoring OUT [--seeds 1,2,3,4,5]
 
-Runs what is missing in OUT, then prints the tables of docs/methods/attribution.md.
+Runs the jobs without results in OUT, then prints the tables of docs/methods/attribution.md.
 """
 
 import json
@@ -35,7 +35,7 @@ def main():
     for data in ("shapes", "stripes"):
         found = [maps(arguments, data, seed) for seed in arguments.seeds]
         values = {kind: {name: [run[kind][name] for run in found] for name in found[0][kind]} for kind in found[0]}
-        print(f"\n`{data}`\n\n| Map | Insertion − deletion | each seed | On shape, % | On stripes, % |\n|---|---|---|---|---|")
+        print(f"\n`{data}`\n\n| Map | Insertion − deletion | per seed | On shape, % | On stripes, % |\n|---|---|---|---|---|")
         for kind, scores in values.items():
             score, shape, stripes = (scores[name] for name in ("score", "shapes", "stripes"))
             print(f"| {kind} | {spread(score, 3)} | {each(score, 3)} | {spread(shape)} | {spread(stripes)} |")
@@ -44,7 +44,7 @@ def main():
         highest = [max(scores) for scores in zip(*(scores["score"] for scores in values.values()))]
         pairs = [(f"learned − {best}", learned["score"], values[best]["score"]), ("learned − best of each seed", learned["score"], highest)]
         compare("Insertion − deletion", pairs, 3)
-        compare(f"Energy on the {data}, points", [("learned − input-x-gradient", learned[data], values["input-x-gradient"][data])])
+        compare(f"Relevance mass on the {data}, points", [("learned − input-x-gradient", learned[data], values["input-x-gradient"][data])])
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""What the studies share: jobs that are run once, and comparisons over seeds."""
+"""Shared helpers for the studies: cached job runs and comparisons across seeds."""
 
 import argparse
 import itertools
@@ -13,16 +13,16 @@ EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
 
 
 def parser(document, seeds):
-    """The arguments that every study has."""
+    """Returns a parser with the arguments common to all studies."""
     parser = argparse.ArgumentParser(description=document, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("evoring", help="the program, built with --release")
-    parser.add_argument("out", type=Path, help="folder for results; what is in it is not run again")
+    parser.add_argument("evoring", help="path of a release build of evoring")
+    parser.add_argument("out", type=Path, help="output directory; jobs with existing results are skipped")
     parser.add_argument("--seeds", default=seeds, type=lambda text: [int(seed) for seed in text.split(",")])
     return parser
 
 
 def example(name, **fields):
-    """Text of an example job with other values of fields that it has."""
+    """Returns the text of an example job file with existing keys overridden."""
     text = (EXAMPLES / name).read_text()
     for field, value in fields.items():
         text, count = re.subn(rf"(?m)^{field} = .*$", f"{field} = {json.dumps(value)}", text, count=1)
@@ -31,7 +31,7 @@ def example(name, **fields):
 
 
 def run(arguments, name, text):
-    """Runs a job file unless its results are there; gives the folder and its `report.json`."""
+    """Runs a job file unless its results exist; returns the output directory and its parsed `report.json`."""
     folder = arguments.out / name
     if not (folder / "report.json").exists():
         arguments.out.mkdir(parents=True, exist_ok=True)
@@ -61,8 +61,8 @@ def sign_flip(differences):
 
 
 def compare(title, pairs, digits=1):
-    """A table of paired differences: name, our values, the others'."""
-    print(f"\n| {title} | Mean ± deviation | each seed | sign-flip p |\n|---|---|---|---|")
+    """Prints a table of paired differences. Each pair is (name, values, baseline values)."""
+    print(f"\n| {title} | Mean ± std | per seed | sign-flip p |\n|---|---|---|---|")
     for name, ours, theirs in pairs:
         gaps = [a - b for a, b in zip(ours, theirs)]
         print(f"| {name} | {spread(gaps, digits)} | {each(gaps, digits, '+')} | {sign_flip(gaps):.3f} |")

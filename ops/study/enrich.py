@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""The study of `enrich.gce`: the example job over seeds.
+"""Study of `enrich.gce`: the example job across seeds.
 
     python3 ops/study/enrich.py target/release/evoring OUT [--seeds 21,22,23,24,25]
 
-Runs what is missing in OUT, then prints the tables of docs/methods/enrich.md.
+Runs the jobs without results in OUT, then prints the tables of docs/methods/enrich.md.
 """
 
 import json
@@ -26,14 +26,14 @@ def main():
     def values(name, measure):
         return [100 * seed[name][measure] for seed in found]
 
-    for measure, title in (("recall", "Removed objects among the first three proposals, %"), ("room_accuracy", "Room recognised, %")):
-        print(f"\n| {title} | Mean ± deviation | each seed |\n|---|---|---|")
+    for measure, title in (("recall", "Recall@3 of removed objects, %"), ("room_accuracy", "Room accuracy, %")):
+        print(f"\n| {title} | Mean ± std | per seed |\n|---|---|---|")
         for name, row in found[0].items():
             if row[measure] is not None:
                 print(f"| {name} | {spread(values(name, measure))} | {each(values(name, measure))} |")
-    print(f"\nPossible among the proposed relations, %: {each(legal)}")
-    pairs = [(f"found, graph network − {COUNTED}", values(NETWORK, "recall"), values(COUNTED, "recall"))]
-    pairs += [(f"room, graph network − {GIVEN}", values(NETWORK, "room_accuracy"), values(GIVEN, "room_accuracy"))]
+    print(f"\nValid relations, %: {each(legal)}")
+    pairs = [(f"recall, graph network − {COUNTED}", values(NETWORK, "recall"), values(COUNTED, "recall"))]
+    pairs += [(f"room accuracy, graph network − {GIVEN}", values(NETWORK, "room_accuracy"), values(GIVEN, "room_accuracy"))]
     compare("Difference, points", pairs)
 
 

@@ -1,4 +1,4 @@
-"""Usual test functions, as a program that `evolve.command` starts once: `functions.py NAME`."""
+"""Standard benchmark functions, as a persistent program for `evolve.command`: `functions.py NAME`."""
 
 import json
 import math
@@ -36,7 +36,7 @@ def zdt3(x):
     return front(x, lambda first, part: 1 - math.sqrt(part) - part * math.sin(10 * math.pi * first))
 
 
-# Numbers of a point, and the range of each; with one goal the value to reach.
+# Dimensions, bounds and, for single-objective functions, the target value.
 ONE_GOAL = {"sphere": (10, (-5.12, 5.12), 1e-3), "rastrigin": (10, (-5.12, 5.12), 1.0), "ackley": (10, (-32.768, 32.768), 0.1)}
 TWO_GOALS = {"zdt1": (30, (0, 1)), "zdt2": (30, (0, 1)), "zdt3": (30, (0, 1))}
 

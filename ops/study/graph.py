@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""The study of `graph.lsp`: the example job, which has ten seeds, with few and with all labels, and on point clouds.
+"""Study of `graph.lsp`: the example job (ten seeds) with few labels, with all labels, and on point clouds.
 
     python3 ops/study/graph.py target/release/evoring OUT [--seeds 1]
 
-Runs what is missing in OUT, then prints the tables of docs/methods/graph.md. `--seeds` has the first seed of a job.
+Runs the jobs without results in OUT, then prints the tables of docs/methods/graph.md. `--seeds` lists each job's first seed.
 """
 
 import json

@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""The study of `evolve.prune`: five seeds of the example job for the rows `default` and `paper`.
+"""Study of `evolve.prune`: five seeds of the example job with the `default` and `paper` presets.
 
     python3 ops/study/prune.py target/release/evoring OUT [--presets default,paper] [--seeds 31,32,33,34,35]
 
-Runs what is missing in OUT, then prints the tables of docs/results.md. The seeds were used for
-nothing else; how the hyper-parameters were chosen is told there.
+Runs the jobs without results in OUT, then prints the tables of docs/results.md. The seeds were used for
+nothing else; that page describes how the hyperparameters were chosen.
 """
 
 import statistics
@@ -13,7 +13,7 @@ from common import compare, each, example, parser, run, spread
 
 PRESETS = {
     "default": {},
-    # The paper's row is reported, not compared after fine-tuning: no rivals.
+    # The `paper` preset is only reported, not compared after fine-tuning, so it runs no baselines.
     "paper": {"l1_same_widths": False, "l1_allocations": 0, "random_search": False, "full_finetuned": False},
 }
 
@@ -25,7 +25,7 @@ def rows(arguments, preset, seed):
 
 
 def table(preset, runs):
-    print(f"\n### `{preset}`\n\n| Net | Parameters | Times smaller | Test accuracy, % | each seed |\n|---|---|---|---|---|")
+    print(f"\n### `{preset}`\n\n| Net | Parameters | Compression | Test accuracy, % | per seed |\n|---|---|---|---|---|")
     for name in runs[0]:
         rows = [run[name] for run in runs]
         accuracies = [100 * row["accuracy"] for row in rows]

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""The study of `evolve.prune` with `fitness = "trained"`: the example job over seeds.
+"""Study of `evolve.prune` with `fitness = "trained"`: the example job across seeds.
 
     python3 ops/study/prune_trained.py target/release/evoring OUT [--seeds 1,2,3,4,5]
 
-Runs what is missing in OUT, then prints the tables of docs/methods/prune.md.
+Runs the jobs without results in OUT, then prints the tables of docs/methods/prune.md.
 """
 
 import json
@@ -20,14 +20,14 @@ def main():
         rows = json.loads((folder / "curve.json").read_text())["rows"]
         found.append({(row["steps"], row["net"]): 100 * row["accuracy"] for row in rows})
     values = {key: [run[key] for run in found] for key in found[0]}
-    print("\n| Steps of fine-tuning | Net | Test accuracy, % | each seed |\n|---|---|---|---|")
+    print("\n| Fine-tuning steps | Net | Test accuracy, % | per seed |\n|---|---|---|---|")
     for (steps, net), accuracies in values.items():
         print(f"| {steps} | {net} | {spread(accuracies, 2)} | {each(accuracies, 2)} |")
     for steps in sorted({steps for steps, _ in values if steps > 0}):
         evolved = values.get((steps, "evolved"))
-        rivals = [(net, other) for (other_steps, net), other in values.items() if other_steps == steps and net != "evolved"]
-        if evolved and rivals:
-            compare(f"After {steps} steps, points", [(f"evolved − {net}", evolved, other) for net, other in rivals], 2)
+        baselines = [(net, other) for (other_steps, net), other in values.items() if other_steps == steps and net != "evolved"]
+        if evolved and baselines:
+            compare(f"After {steps} steps, points", [(f"evolved − {net}", evolved, other) for net, other in baselines], 2)
 
 
 if __name__ == "__main__":

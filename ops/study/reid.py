@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""The study of `reid.train`: the methods on the drawn world, each over the same seeds.
+"""Study of `reid.train`: each method on the synthetic dataset, with the same seeds.
 
     python3 ops/study/reid.py target/release/evoring OUT [--seeds 21,22,23,24,25] [--folder DIR]
 
-Runs what is missing in OUT, then prints the tables of docs/methods/reid.md. With --folder, pictures come from
-DIR/SEED (Market-1501's layout) instead of being drawn, for the rows that need no source.
+Runs the jobs without results in OUT, then prints the tables of docs/methods/reid.md. With --folder, images are read from
+DIR/SEED (Market-1501 layout) instead, and methods that need a source dataset are skipped.
 """
 
 import json
@@ -13,26 +13,26 @@ from pathlib import Path
 
 from common import compare, each, parser, run, spread
 
-DRAWN = {"source": {"set": "synthetic"}}
+SYNTHETIC = {"source": {"set": "synthetic"}}
 NOISE = {"clusters": {"label_noise": 0.2}}
 HARD = {"objective": {"agreement_filter": False, "distill_weight": 0.0}}
-# Name, and what differs from the defaults.
+# Row name and its overrides of the defaults.
 ROWS = {
-    "clusters": {},
-    "clusters, half CE": {"objective": {"ce_weight": 0.5}},
+    "pseudo-label": {},
+    "pseudo-label, half CE": {"objective": {"ce_weight": 0.5}},
     "SCC": {"": {"method": "scc"}},
-    "given labels": {"": {"method": "supervised"}},
-    "SSKD": {"": {"method": "sskd"}, **DRAWN},
-    "SSKD, 20 % flipped": {"": {"method": "sskd"}, **DRAWN, **NOISE},
-    "source, then clusters": {"": {"method": "sskd"}, **DRAWN, **HARD},
-    "source, then clusters, 20 % flipped": {"": {"method": "sskd"}, **DRAWN, **HARD, **NOISE},
+    "supervised": {"": {"method": "supervised"}},
+    "SSKD": {"": {"method": "sskd"}, **SYNTHETIC},
+    "SSKD, 20 % label noise": {"": {"method": "sskd"}, **SYNTHETIC, **NOISE},
+    "source, then pseudo-label": {"": {"method": "sskd"}, **SYNTHETIC, **HARD},
+    "source, then pseudo-label, 20 % label noise": {"": {"method": "sskd"}, **SYNTHETIC, **HARD, **NOISE},
 }
 PAIRS = [
-    ("SCC", "clusters, half CE"),
-    ("SCC", "clusters"),
-    ("SSKD", "source, then clusters"),
-    ("SSKD, 20 % flipped", "SSKD"),
-    ("source, then clusters, 20 % flipped", "source, then clusters"),
+    ("SCC", "pseudo-label, half CE"),
+    ("SCC", "pseudo-label"),
+    ("SSKD", "source, then pseudo-label"),
+    ("SSKD, 20 % label noise", "SSKD"),
+    ("source, then pseudo-label, 20 % label noise", "source, then pseudo-label"),
 ]
 
 
@@ -64,7 +64,7 @@ def main():
     rows = [row for row in ROWS if not (arguments.folder and "source" in ROWS[row])]
     found = {row: [metrics(arguments, row, seed) for seed in arguments.seeds] for row in rows}
 
-    print("| Method | mAP before, % | mAP, % | each seed | rank-1, % | seconds |\n|---|---|---|---|---|---|")
+    print("| Method | mAP before, % | mAP, % | per seed | rank-1, % | seconds |\n|---|---|---|---|---|---|")
     for row, runs in found.items():
         before, after, first = ([run[name] for run in runs] for name in ("mAP before training", "mAP", "rank-1"))
         seconds = statistics.median(run["seconds"] for run in runs)

@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""The study of `evolve.command`: its search beside pymoo's NSGA-II and genetic algorithm, and beside a loop of DEAP's
-operators, which are the same, on usual functions.
+"""Study of `evolve.command` on standard benchmark functions. The baselines are pymoo's NSGA-II and genetic
+algorithm, and a DEAP loop that uses the same operators as Evoring.
 
     pip install pymoo deap
     python3 ops/study/search.py target/release/evoring OUT [--seeds 1,2,…]
 
-Runs what is missing in OUT, then prints the table.
+Runs the jobs without results in OUT, then prints the table.
 """
 
 import json
@@ -26,7 +26,7 @@ from common import parser, run
 
 POPULATION, EVALUATIONS = 100, 25_000
 HERE = pathlib.Path(__file__).parent
-# Beyond every solution of the three fronts.
+# Hypervolume reference point, dominated by every solution on the three fronts.
 WORST = np.array([1.1, 1.1])
 
 
@@ -43,12 +43,12 @@ x = {{ real = [{bounds[0]}, {bounds[1]}], count = {dimensions} }}
 [search]
 population_size = {POPULATION}
 evaluations = {EVALUATIONS}
-directions = {json.dumps(["min"] * goals)}
+directions = {json.dumps(["minimize"] * goals)}
 """
 
 
 def usual(name, dimensions, bounds, goals, seed):
-    """All values that pymoo's search sees, in order, and those of its last population."""
+    """Runs pymoo and returns all objective values in evaluation order, and those of its final result."""
     seen = []
 
     class Problem(ElementwiseProblem):
@@ -65,7 +65,7 @@ def usual(name, dimensions, bounds, goals, seed):
 
 
 def loop(name, dimensions, bounds, seed):
-    """All values that a search sees which is written with DEAP's operators, in order."""
+    """Runs a search built from DEAP's operators and returns all objective values in evaluation order."""
     random.seed(seed)
     function, seen = getattr(functions, name), []
 
@@ -91,13 +91,13 @@ def loop(name, dimensions, bounds, seed):
 
 
 def evaluations_to(target, values):
-    """How many evaluations it took; infinitely many if it never did."""
+    """Returns the number of evaluations needed to reach `target`, or infinity if it was not reached."""
     return next((number for number, value in enumerate(values, 1) if value <= target), float("inf"))
 
 
 def main():
     arguments = parser(__doc__, "1,2,3,4,5,6,7,8,9,10,11").parse_args()
-    print("| Function | What | Evoring | pymoo | DEAP | Evoring over pymoo |\n|---|---|---|---|---|---|")
+    print("| Function | Metric | Evoring | pymoo | DEAP | Evoring / pymoo |\n|---|---|---|---|---|---|")
     for name, (dimensions, bounds, target) in functions.ONE_GOAL.items():
         ours, theirs, loops = [], [], []
         for seed in arguments.seeds:

@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
-"""Fails on any dependency between crates, or from a crate to a guarded crate, that is not in the tables below."""
+"""Checks dependencies between workspace crates, and on restricted external crates, against the tables below."""
 
 import json
 import os
 import subprocess
 import sys
 
-# Who may depend on whom, tests of a package included. The tests package may depend on all.
+# Allowed dependencies, including dev-dependencies. The tests package may depend on any crate.
 ALLOWED = {
     "evoring-tree": set(),
     "evoring-protocol": {"evoring-tree"},
@@ -23,7 +23,7 @@ ALLOWED = {
 }
 TESTS = "evoring-tests"
 
-# External crates that only some of ours may use, but for tests and benchmarks.
+# External crates restricted to the listed members, except in tests and benchmarks.
 GUARDED = {
     "quinn": {"evoring-protocol"},
     "rustls": {"evoring-protocol"},
@@ -34,12 +34,12 @@ GUARDED = {
     "torch-sys": {"evoring-torch"},
 }
 
-# These stay pure: the transport and the HTTP server bring a runtime and sockets.
+# These must not enable the transport or the HTTP server, which pull in an async runtime and sockets.
 PURE = {"evoring-jobs-api", "evoring-jobs", "evoring-runtime", "evoring-torch"}
 
 
 def problems(metadata):
-    """One sentence for each forbidden dependency in the output of `cargo metadata --no-deps`."""
+    """Returns one message per forbidden dependency in the output of `cargo metadata --no-deps`."""
     packages = {package["name"]: package for package in metadata["packages"]}
     found = []
     for name, package in sorted(packages.items()):
@@ -49,7 +49,7 @@ def problems(metadata):
         for dependency in package["dependencies"]:
             other = dependency["name"]
             if other == TESTS:
-                found.append(f"{name} depends on {TESTS}; nothing may")
+                found.append(f"{name} depends on {TESTS}; no crate may depend on it")
             elif other in packages and name != TESTS and other not in ALLOWED[name]:
                 may = ", ".join(sorted(ALLOWED[name])) or "no member"
                 found.append(f"{name} depends on {other}; it may depend on {may}")
@@ -58,7 +58,7 @@ def problems(metadata):
                 found.append(f"{name} depends on {other}; only {', '.join(sorted(GUARDED[other]))} may")
             if other == "evoring-protocol" and name in PURE:
                 for feature in dependency["features"]:
-                    found.append(f"{name} takes evoring-protocol with its feature {feature}; it must stay without")
+                    found.append(f"{name} enables feature {feature} of evoring-protocol; it must not enable any")
     return found
 
 

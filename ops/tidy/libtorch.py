@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Fails if a program other than evoring-executor-torch links libtorch, read from its dynamic section.
+"""Checks that only evoring-executor-torch links libtorch, based on each binary's dynamic section.
 
-Looks into target/debug, or into the folder given; run it after a workspace build,
-since that is when Cargo unifies features.
+Inspects target/debug or the given directory. Run it after a workspace build,
+because that is when Cargo unifies features.
 """
 
 import os
@@ -13,13 +13,13 @@ import tempfile
 from pathlib import Path
 
 WITHOUT = ["evoring", "evoring-coordinator", "evoring-worker", "evoring-executor"]
-# Shows that the check can see libtorch where it is.
+# Positive control: the check must detect libtorch here.
 WITH = ["evoring-executor-torch"]
 LIBTORCH = re.compile(r"\(NEEDED\).*\[(lib(?:torch|c10)[^\]]*)\]")
 
 
 def linked(program):
-    """The libtorch libraries that `program` asks the loader for."""
+    """Returns the libtorch libraries that `program` links dynamically."""
     command = ["readelf", "--dynamic", "--wide", str(program)]
     done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
     if done.returncode != 0 or "Error" in done.stderr:
@@ -29,7 +29,7 @@ def linked(program):
 
 def problems(folder, without, required):
     found = [f"{name} links {', '.join(libraries)}" for name in without if (libraries := linked(folder / name))]
-    found += [f"{name} does not link libtorch; is this check still looking at the right thing?" for name in required if not linked(folder / name)]
+    found += [f"{name} does not link libtorch; this check may be out of date" for name in required if not linked(folder / name)]
     return found
 
 
@@ -50,7 +50,7 @@ def selftest():
             problems(folder, ["absent"], [])
         except OSError:
             return
-        raise AssertionError("a missing program passed")
+        raise AssertionError("a missing binary passed the check")
 
 
 def main():

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Shows that every tidy check fails on bad input: a check that cannot fail checks nothing."""
+"""Verifies that every tidy check fails on bad input."""
 
 import subprocess
 import sys
@@ -15,7 +15,7 @@ import words  # noqa: E402
 
 
 def overlap_fails():
-    """A failure of either command fails ops/overlap.py, and the count of tests is then not the last line."""
+    """Checks that ops/overlap.py fails if either command fails, and then does not end with the test count."""
     overlap = Path(__file__).resolve().parents[1] / "overlap.py"
     for commands, is_ok in [(["echo count", "echo seeds"], True), (["echo count", "false"], False), (["false", "true"], False)]:
         ran = subprocess.run([overlap, *commands], capture_output=True, text=True)

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Fails on source files that are too long, paths of one person's machine, and tests that are never run.
+"""Rejects overlong source files, machine-specific paths and ignored tests.
 
-Looks at every file that git tracks or would track.
+Checks all tracked files and all untracked files that are not ignored.
 """
 
 import re
@@ -9,9 +9,9 @@ import subprocess
 import sys
 from pathlib import Path
 
-MOST_LINES = 800  # style: split by concept past this; unit tests at a file's end do not count
+MAX_LINES = 800  # longer files must be split; trailing unit tests do not count
 NEAR_LINES = 700
-# Written in pieces, so that this file does not find itself.
+# Assembled from fragments so that this file does not match itself.
 MACHINE_PATH = re.compile("(?<![\\w.])/(?:" + "|".join(["ro" + "ot/", "wo" + "rk/", "ho" + "me/[a-z]", "Us" + "ers/[A-Za-z]"]) + ")")
 EXAMPLE_HOMES = ("/" + "home/you", "/" + "home/user")
 IGNORED = re.compile(r"^\s*#\[(?:ignore\b|cfg_attr\([^\]]*\bignore\b)")
@@ -21,7 +21,7 @@ SOURCE = {".rs", ".py", ".sh"}
 
 
 def code_lines(text):
-    """Lines before the unit tests, which stand at the end of a file."""
+    """Counts the lines before the unit test module at the end of a file."""
     lines = text.splitlines()
     for index, line in enumerate(lines):
         if TEST_MODULE.match(line) and index + 1 < len(lines) and re.match(r"(?:#|mod \w+ \{)", lines[index + 1]):
@@ -30,21 +30,21 @@ def code_lines(text):
 
 
 def problems(name, text):
-    """One sentence per problem, and one per remark, for the file `name`."""
+    """Returns the error and warning messages for the file `name`."""
     path = Path(name)
     found, remarks = [], []
     if path.suffix in SOURCE and path.parts[0] != "tests":
         count = code_lines(text)
-        if count > MOST_LINES:
-            found.append(f"{name}: {count} lines, at most {MOST_LINES}; split it by concept")
+        if count > MAX_LINES:
+            found.append(f"{name}: {count} lines, the limit is {MAX_LINES}; split it by concept")
         elif count > NEAR_LINES:
-            remarks.append(f"{name}: {count} lines, near the limit of {MOST_LINES}")
+            remarks.append(f"{name}: {count} lines, near the limit of {MAX_LINES}")
     for number, line in enumerate(text.splitlines(), 1):
         match = MACHINE_PATH.search(line)
         if match and not line[match.start() :].startswith(EXAMPLE_HOMES):
-            found.append(f"{name}:{number}: a path of one machine: {line[match.start():][:40]}")
+            found.append(f"{name}:{number}: machine-specific path: {line[match.start():][:40]}")
         if path.suffix == ".rs" and IGNORED.match(line):
-            found.append(f"{name}:{number}: an ignored test proves nothing; make it fast enough or remove it")
+            found.append(f"{name}:{number}: ignored tests are not allowed; make the test fast enough or remove it")
     return found, remarks
 
 
@@ -52,10 +52,10 @@ def selftest():
     def fails(name, text):
         return bool(problems(name, text)[0])
 
-    long = "// line\n" * (MOST_LINES + 1)
+    long = "// line\n" * (MAX_LINES + 1)
     assert fails("worker/src/agent.rs", long)
     assert not fails("tests/src/agent.rs", long)
-    assert not fails("worker/src/agent.rs", "// line\n" * MOST_LINES + "#[cfg(test)]\nmod tests {\n" + long + "}\n")
+    assert not fails("worker/src/agent.rs", "// line\n" * MAX_LINES + "#[cfg(test)]\nmod tests {\n" + long + "}\n")
     assert problems("worker/src/agent.rs", "// line\n" * (NEAR_LINES + 1))[1]
     assert fails("docs/guide.md", "see /" + "root/evoring\n")
     assert fails("docs/guide.md", "in `/" + "home/anna/evoring`\n")

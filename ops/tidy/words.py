@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
-"""Fails on words of our own where engineering has a usual term (`TERMS`)."""
+"""Rejects nonstandard terms that have an established equivalent (`TERMS`)."""
 
 import re
 import subprocess
 import sys
 from pathlib import Path
 
-# What must not come back, and what is written instead.
+# Banned patterns and their replacements.
 TERMS = [
     (r"(?<![A-Za-z])[Oo]ffice(?![a-z])", "becoming leader, leadership transferred"),
     (r"\bis_puzzling\b", "cause_unknown"),
@@ -34,13 +34,13 @@ COMPILED = [(re.compile(pattern), instead) for pattern, instead in TERMS]
 
 
 def problems(name, text):
-    """One sentence for each term in the file `name`."""
+    """Returns one message per banned term in the file `name`."""
     found = []
     for number, line in enumerate(text.splitlines(), 1):
         for pattern, instead in COMPILED:
             match = pattern.search(line)
             if match:
-                found.append(f"{name}:{number}: {match[0].strip()!r}: the usual term is {instead}")
+                found.append(f"{name}:{number}: {match[0].strip()!r}: the standard term is {instead}")
     return found
 
 

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Trainings and data over two machines, beside what the network and PyTorch can do: `make bench-machines`, as root.
+"""Benchmarks two-node training and data transfer against raw streams and PyTorch: `make bench-machines`, as root.
 
-The machines are network namespaces of this one, so all of them share its cores. The last line is one JSON object;
-times are in seconds where nothing else is said.
+The nodes are network namespaces on this host and share its cores. The last line is one JSON object;
+times are in seconds unless labeled otherwise.
 """
 
 import argparse
@@ -19,8 +19,8 @@ import time
 from network import ADDRESSES, WIRES, Cluster, network, received, start
 
 HERE = pathlib.Path(__file__).parent
-SUMS = 'name = "sums"\nkind = "benchmark.allreduce"\n[allreduce]\nsizes_mb = [1, 16, 100]\nranks = 2\n'
-# Long enough to be killed again and again.
+ALLREDUCE = 'name = "allreduce"\nkind = "benchmark.allreduce"\n[allreduce]\nsizes_mb = [1, 16, 100]\nranks = 2\n'
+# Runs long enough to be killed repeatedly.
 SHAPES = """name = "shapes"
 kind = "train.classify"
 [data]
@@ -48,12 +48,12 @@ epochs = 1
 
 
 def by_size(view):
-    """Milliseconds by megabytes, from the metrics of a job that measured sums."""
+    """Maps size in MB to time in ms, from the metrics of an all-reduce benchmark job."""
     return {name.split()[0]: value for name, value in view["metrics"].items()}
 
 
 def peer(what, machines):
-    """PyTorch's two processes: on machine 0, on both, or one process alone."""
+    """Runs the PyTorch baseline: two processes on one node, one on each node, or a single process."""
     places, address = {"one": ([0, 0], "127.0.0.1"), "two": ([0, 1], ADDRESSES[0]), "alone": ([0], "alone")}[machines]
     started = []
     for rank, place in enumerate(places):
@@ -65,7 +65,7 @@ def peer(what, machines):
 
 
 def streams(program, megabytes):
-    """Two plain streams, one each way."""
+    """Times two raw streams, one in each direction."""
     with tempfile.NamedTemporaryFile() as certificate:
         address = f"{ADDRESSES[0]}:7499"
         options = {"stdout": subprocess.PIPE, "text": True}
@@ -77,26 +77,26 @@ def streams(program, megabytes):
 
 
 def joining(evoring):
-    """From the moment at which `join` is typed until the new worker is part of a gang that waits for it."""
+    """Measures the time from running `join` until a pending gang starts on the new worker."""
     with Cluster(evoring, 1) as cluster:
-        job = cluster.submit(SUMS)
+        job = cluster.submit(ALLREDUCE)
         began = time.time()
         cluster.join(1)
         view, _ = cluster.wait(job, lambda view: view["started_ms"] is not None)
         return view["started_ms"] / 1e3 - began
 
 
-def sums(evoring, program):
+def allreduce(evoring, program):
     found = {}
     for mtu in (1500, 9000):
         with network(mtu), Cluster(evoring, 1) as cluster:
             cluster.join(1)
-            found[f"two machines, MTU {mtu}"] = by_size(cluster.run(SUMS))
+            found[f"two machines, MTU {mtu}"] = by_size(cluster.run(ALLREDUCE))
             found[f"streams, MTU {mtu}"] = {size: streams(program, size) * 1e3 for size in (1, 16, 100)}
-            found[f"gloo between two, MTU {mtu}"] = peer("sums", "two")
+            found[f"gloo between two, MTU {mtu}"] = peer("allreduce", "two")
     with network(), Cluster(evoring, 2) as cluster:
-        found["one machine"] = by_size(cluster.run(SUMS))
-        found["gloo on one"] = peer("sums", "one")
+        found["one machine"] = by_size(cluster.run(ALLREDUCE))
+        found["gloo on one"] = peer("allreduce", "one")
     return {what: {size: round(ms, 2) for size, ms in values.items()} for what, values in found.items()}
 
 
@@ -104,13 +104,13 @@ def images(path, count):
     import numpy
 
     random = numpy.random.default_rng(1)
-    picture = lambda count: random.integers(0, 255, (count, 32, 32, 3), dtype=numpy.uint8)
+    pixels = lambda count: random.integers(0, 255, (count, 32, 32, 3), dtype=numpy.uint8)
     labels = lambda count: numpy.arange(count) % 500
-    numpy.savez(path, x_train=picture(count), y_train=labels(count), x_test=picture(500), y_test=labels(500))
+    numpy.savez(path, x_train=pixels(count), y_train=labels(count), x_test=pixels(500), y_test=labels(500))
 
 
 def training(evoring, folder):
-    """Images a second of a network with 11.5 million parameters."""
+    """Measures training throughput in images per second, for a network with 11.5 million parameters."""
     images(folder / "few.npz", 8_000)
     text = WIDE.replace("FILE", str(folder / "few.npz"))
     found = {}
@@ -137,7 +137,7 @@ def kill(cluster, number):
 
 
 def recovery(evoring, kills):
-    """From the loss of a rank, of three on two machines, until a later step is told; and steps taken again."""
+    """Kills one of three ranks on two nodes; measures the time until a later step is reported, and the steps repeated."""
     times, lost = [], 0
     with Cluster(evoring, 2) as cluster:
         cluster.join(1)
@@ -149,9 +149,9 @@ def recovery(evoring, kills):
             kill(cluster, number)
             broken, _ = cluster.wait(job, lambda view: view["retries"] > before["retries"])
             step, steps = done(broken), []
-            goes_on = lambda view: steps.append(done(view)) or steps[-1] > step
-            times.append(cluster.wait(job, goes_on)[1] - killed)
-            # Nothing is told while the gang has no roster.
+            has_resumed = lambda view: steps.append(done(view)) or steps[-1] > step
+            times.append(cluster.wait(job, has_resumed)[1] - killed)
+            # No progress is reported while the gang has no roster.
             lost += step - min(each for each in [step, *steps] if each > 0)
         cluster.ask("cancel", job)
     times.sort()
@@ -160,7 +160,7 @@ def recovery(evoring, kills):
 
 
 def disturbed(evoring, epochs, pause):
-    """Time of one training: undisturbed, with a rank killed after each pause, and with all of them killed."""
+    """Times a training job without faults, with one rank killed every `pause` seconds, and with all ranks killed."""
     found = {}
     for how in ("undisturbed", "a rank killed", "all ranks killed"):
         with Cluster(evoring, 1) as cluster:
@@ -179,7 +179,7 @@ def disturbed(evoring, epochs, pause):
 
 
 def data(evoring, program, folder):
-    """A data set of 1 GB on its way to four slots on two machines, beside a plain stream each way."""
+    """Measures the transfer of a 1 GB dataset to four slots on two nodes, against a raw stream in each direction."""
     images(folder / "many.npz", 325_000)
     size = (folder / "many.npz").stat().st_size
     with Cluster(evoring, 2) as cluster:
@@ -199,9 +199,9 @@ def data(evoring, program, folder):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("evoring", help="the program of a release build")
-    parser.add_argument("streams", help="the program of streams.rs")
-    parser.add_argument("--only", nargs="*", help="names of some parts")
+    parser.add_argument("evoring", help="path of a release build of evoring")
+    parser.add_argument("streams", help="path of the binary built from streams.rs")
+    parser.add_argument("--only", nargs="*", help="run only the named benchmarks")
     parser.add_argument("--kills", type=int, default=50)
     arguments = parser.parse_args()
     evoring, program = arguments.evoring, arguments.streams
@@ -215,9 +215,9 @@ def main():
             "disturbed": lambda: disturbed(evoring, 300, 30),
             "data": lambda: data(evoring, program, folder),
         }
-        if not arguments.only or "sums" in arguments.only:
-            found["sums, ms"] = sums(evoring, program)
-            print(json.dumps(found["sums, ms"]), flush=True)
+        if not arguments.only or "allreduce" in arguments.only:
+            found["allreduce, ms"] = allreduce(evoring, program)
+            print(json.dumps(found["allreduce, ms"]), flush=True)
         for part, measure in parts.items():
             if not arguments.only or part in arguments.only:
                 with network():

@@ -1,4 +1,4 @@
-"""Two machines on one: network namespaces with a wire between them, and a cluster on both. Needs root."""
+"""Emulates two nodes as network namespaces joined by a veth pair, and runs a cluster on them. Needs root."""
 
 import contextlib
 import json
@@ -38,19 +38,19 @@ def network(mtu=1500):
 
 
 def start(machine, command, **options):
-    """Starts a command on a machine, 0 or 1."""
+    """Starts a command on node 0 or 1."""
     return subprocess.Popen(["ip", "netns", "exec", NAMES[machine], *map(str, command)], **options)
 
 
 def received(machine):
-    """Bytes that the other machine has sent to this one."""
+    """Returns the number of bytes that this node has received from the other."""
     path = f"/sys/class/net/{WIRES[machine]}/statistics/rx_bytes"
     read = start(machine, ["cat", path], stdout=subprocess.PIPE, text=True)
     return int(read.communicate()[0])
 
 
 class Cluster:
-    """`evoring init` on the first machine; `join` takes the second in."""
+    """Runs `evoring init` on the first node; `join` adds the second."""
 
     def __init__(self, evoring, slots):
         self.evoring = evoring
@@ -78,7 +78,7 @@ class Cluster:
             token = next(iter(re.findall(r"evoring-[0-9a-f-]{80,}", line)), token)
             if "Ctrl-C" in line:
                 return token
-        raise SystemExit(f"{arguments} ended")
+        raise SystemExit(f"{arguments} exited unexpectedly")
 
     def join(self, slots):
         self._keep(1, ["join", ADDRESSES[0], "--token", self.token, "--slots", slots])
@@ -92,7 +92,7 @@ class Cluster:
         return [json.loads(line) for line in lines]
 
     def submit(self, text):
-        """Hands a job in; gives its number."""
+        """Submits a job and returns its ID."""
         path = pathlib.Path(self.folder.name) / "job.toml"
         path.write_text(text)
         return self.ask("submit", path)[0]["job"]
@@ -101,13 +101,13 @@ class Cluster:
         return self.ask("show", job)[0]
 
     def wait(self, job, condition):
-        """Waits until a view of the job fulfils the condition; gives it, and the time."""
+        """Polls until the job's view satisfies `condition`; returns the view and the current time."""
         while True:
             view = self.show(job)
             if condition(view):
                 return view, time.time()
             if view["ended_ms"] is not None:
-                raise SystemExit(f"job {job} has ended: {view}")
+                raise SystemExit(f"job {job} completed unexpectedly: {view}")
             time.sleep(0.01)
 
     def run(self, text):

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""What PyTorch does between two processes: `peers.py sums|training RANK ADDRESS`; rank 0 prints one JSON object.
+"""PyTorch baseline with two processes: `peers.py allreduce|training RANK ADDRESS`; rank 0 prints one JSON object.
 
-`sums`: Gloo's all-reduce. `training`: DistributedDataParallel over Gloo, with the network of `main.py`; with the address
-`alone` one process without it. One thread each.
+`allreduce`: Gloo all-reduce. `training`: DistributedDataParallel over Gloo, with the network of `main.py`; the address
+`alone` runs a single process without DDP. Each process uses one thread.
 """
 
 import json
@@ -18,7 +18,7 @@ from torch import nn
 SIZES, REPEATS, STEPS, WARM = (1, 16, 100), 20, 60, 10
 
 
-def sums():
+def allreduce():
     found = {}
     for megabytes in SIZES:
         values, seconds = torch.ones(megabytes * 250_000), []
@@ -55,7 +55,7 @@ def main():
     if ranks > 1:
         os.environ.update(MASTER_ADDR=address, MASTER_PORT="29711")
         distributed.init_process_group("gloo", rank=rank, world_size=ranks)
-    found = sums() if what == "sums" else training(ranks)
+    found = allreduce() if what == "allreduce" else training(ranks)
     if rank == 0:
         print(json.dumps(found), flush=True)
     if ranks > 1:

@@ -1,10 +1,10 @@
 #!/bin/sh
-# Prints the path of an etcd server, fetched from its Debian package where there is none yet:
-# unpacked into the cache, nothing is installed and no root is needed.
+# Prints the path of an etcd server. On first use, the Debian package is downloaded and
+# unpacked into the cache; nothing is installed and root is not needed.
 #
 #   ops/bench/raft/etcd.sh
 #
-# EVORING_ETCD   use this program instead
+# EVORING_ETCD   use this binary instead
 set -eu
 
 package=etcd-server
@@ -24,12 +24,12 @@ if runs "$program"; then
     exit 0
 fi
 
-# Unpacks the Debian package beside its place and renames it into it.
+# Unpacks the Debian package in a temporary directory and renames it into place.
 fetch() {
     command -v apt-get >/dev/null && command -v dpkg-deb >/dev/null || return 1
     mkdir -p "$cache"
     work=$(mktemp -d "$cache/$package.XXXXXX")
-    # apt-get leaves its own user where that one cannot write; the warning about it is no help.
+    # Hide the harmless warning that apt-get's sandbox user cannot write to this directory.
     if (cd "$work" && apt-get -q download "$package" && dpkg-deb -x "$package"_*.deb unpacked) >"$work/log" 2>&1 &&
         runs "$work/unpacked/usr/bin/etcd"; then
         rm -rf "${cache:?}/$package"
@@ -49,7 +49,7 @@ elif found=$(command -v etcd) && runs "$found"; then
     say "using $found"
     echo "$found"
 else
-    say "error: no etcd to compare with: no Debian package, none on PATH"
-    say "       install it (Debian: apt-get install $package), or name one with EVORING_ETCD=FILE"
+    say "error: etcd not found: the Debian package is unavailable and etcd is not on PATH"
+    say "       install it (Debian: apt-get install $package), or set EVORING_ETCD=FILE"
     exit 1
 fi

@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""Images a second of PyTorch's DistributedDataParallel with the network `small`, one thread a rank.
+"""Measures the throughput of PyTorch DistributedDataParallel with the `small` encoder, one thread per rank.
 
     OMP_NUM_THREADS=1 ddp.py RANKS HEIGHT WIDTH      (needs `pip install torch`)
 
-64 pictures a rank and step, random ones that are made once, the triplet loss on each rank's own pictures,
-Adam. Beside it: `evoring run` of a job with `method = "supervised"`, the same sizes and `num_views = 1`; its progress
-shows images a second, with pictures that are drawn, changed and compared over all ranks.
+Uses 64 pregenerated random images per rank and step, a triplet loss on each rank's local batch, and
+Adam. Compare with `evoring run` of a job with `method = "supervised"`, the same sizes and `num_views = 1`. Its reported
+images/s also includes generating and augmenting the images and comparing them across all ranks.
 """
 
 import os
@@ -19,7 +19,7 @@ import torch.nn.functional as F
 from torch import nn
 from torch.nn.parallel import DistributedDataParallel
 
-PICTURES, STEPS, WARM = 64, 60, 10
+BATCH_SIZE, STEPS, WARM = 64, 60, 10
 
 
 def encoder():
@@ -46,19 +46,19 @@ def run(rank, ranks, height, width):
         distributed.init_process_group("gloo", rank=rank, world_size=ranks)
         network = DistributedDataParallel(network)
     optimizer = torch.optim.Adam(network.parameters(), 1e-3, weight_decay=5e-4)
-    pictures = torch.randn(PICTURES, 3, height, width)
-    labels = torch.arange(PICTURES) % (PICTURES // 4)
+    images = torch.randn(BATCH_SIZE, 3, height, width)
+    labels = torch.arange(BATCH_SIZE) % (BATCH_SIZE // 4)
     same = labels[:, None] == labels[None]
     seconds = []
     for _ in range(STEPS):
         began = time.perf_counter()
         optimizer.zero_grad()
-        triplet(network(pictures), same).backward()
+        triplet(network(images), same).backward()
         optimizer.step()
         seconds.append(time.perf_counter() - began)
     seconds = sorted(seconds[WARM:])
     if rank == 0:
-        print(f"{ranks} ranks: {ranks * PICTURES / seconds[len(seconds) // 2]:.0f} images/s", flush=True)
+        print(f"{ranks} ranks: {ranks * BATCH_SIZE / seconds[len(seconds) // 2]:.0f} images/s", flush=True)
     if ranks > 1:
         distributed.destroy_process_group()
 

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""What re-identification code usually does, timed: clusters as in SpCL and MMT (faiss, a table of all pairs,
-scikit-learn's DBSCAN), ranking as in torchreid's Python evaluation. Writes its data, times and results to a
-folder, for the benchmark that compares Evoring with it (`make bench-reid`).
+"""Times reference re-identification code: clustering as in SpCL and MMT (faiss, a dense distance matrix,
+scikit-learn's DBSCAN) and ranking as in torchreid's Python evaluation. Writes its data, timings and results to a
+directory, for the benchmark that compares Evoring with it (`make bench-reid`).
 
-    usual.py FOLDER PICTURES
+    usual.py DIRECTORY NUM_IMAGES
 """
 
 import json
@@ -17,9 +17,9 @@ import numpy as np
 from sklearn.cluster import DBSCAN
 
 FEATURES = 2048
-# For the ranking: distances take no time beside it.
+# Embedding size for ranking, small enough that computing distances is negligible.
 FEW_FEATURES = 16
-K1, K2, EPS, MIN_PICTURES = 30, 6, 0.6, 4
+K1, K2, EPS, MIN_SAMPLES = 30, 6, 0.6, 4
 QUERIES, GALLERY, GALLERY_PEOPLE, CAMERAS = 3368, 15913, 750, 6
 
 
@@ -28,12 +28,12 @@ def unit(rows):
 
 
 def around(rng, middles, people, noise):
-    """Features of people, spread around their middles."""
+    """Samples L2-normalized embeddings around each identity's centroid."""
     return unit(middles[people] + noise * rng.standard_normal((len(people), middles.shape[1]), dtype=np.float32))
 
 
 def cluster(features):
-    """k-reciprocal Jaccard distance with a dense table, then DBSCAN (SpCL's `compute_jaccard_distance`)."""
+    """k-reciprocal Jaccard distance with a dense matrix, then DBSCAN (SpCL's `compute_jaccard_distance`)."""
     count = len(features)
     index = faiss.IndexFlatL2(features.shape[1])
     index.add(features)
@@ -66,7 +66,7 @@ def cluster(features):
             common[having[column]] += np.minimum(averaged[row, column], averaged[having[column], column])
         distance[row] = 1 - common / (2 - common)
     distance[distance < 0] = 0
-    return DBSCAN(eps=EPS, min_samples=MIN_PICTURES, metric="precomputed", n_jobs=-1).fit_predict(distance)
+    return DBSCAN(eps=EPS, min_samples=MIN_SAMPLES, metric="precomputed", n_jobs=-1).fit_predict(distance)
 
 
 def rank(queries, gallery, people, cameras):

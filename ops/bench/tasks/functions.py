@@ -1,4 +1,4 @@
-"""What the benchmark calls."""
+"""Functions that the benchmark submits."""
 
 import time
 

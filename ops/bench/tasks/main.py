@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Small pieces of work, beside Ray and Dask: `make bench-tasks`. The last line is one JSON object.
+"""Benchmarks task throughput and latency against Ray and Dask: `make bench-tasks`. The last line is one JSON object.
 
-Each round takes all systems in turn; figures are medians over the rounds.
+Each round runs all systems in turn; results are medians across rounds.
 """
 
 import argparse
@@ -21,7 +21,7 @@ HERE = pathlib.Path(__file__).parent
 
 
 def built_in(program, coordinators, asynchronous):
-    """Evaluations a second of a test function that takes no time, each durable."""
+    """Measures durable evaluations per second of a trivial built-in function."""
     with tempfile.TemporaryDirectory() as folder:
         size = ["--population-size", "1000", "--generations", "400", "--dimensions", "8"]
         cluster = ["--coordinators", str(coordinators), "--out", folder, "--json"]
@@ -41,7 +41,7 @@ def executor(calls):
 
 
 def processes(program, count):
-    """Items a second, each with a process of its own; and the same with `xargs`, which does nothing else."""
+    """Measures items per second with one process per item, against `xargs` as the no-overhead baseline."""
 
     def timed(command, **options):
         began = time.perf_counter()
@@ -50,7 +50,7 @@ def processes(program, count):
 
     with tempfile.TemporaryDirectory() as folder:
         items = lambda last: [program, "map", "--workdir", folder, "--out", f"{folder}/out", "--array", f"1-{last}", "--", "true"]
-        # A cluster comes up and ends in both.
+        # Subtract a one-item run to exclude cluster startup and shutdown.
         ours = timed(items(count)) - timed(items(1))
         numbers = "\n".join(map(str, range(count)))
         bare = timed(["xargs", "-P2", "-n1", "true"], input=numbers, text=True)
@@ -64,7 +64,7 @@ def peer(name, calls):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("evoring", help="the program of a release build")
+    parser.add_argument("evoring", help="path of a release build of evoring")
     parser.add_argument("--rounds", type=int, default=3)
     arguments = parser.parse_args()
     rounds = []

@@ -1,4 +1,4 @@
-"""No-op calls of Ray and Dask, printed as one JSON object: `peers.py ray|dask CALLS`."""
+"""Benchmarks no-op calls in Ray or Dask and prints one JSON object: `peers.py ray|dask CALLS`."""
 
 import json
 import logging

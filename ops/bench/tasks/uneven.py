@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Evaluations of very different length: a search with generations and one without, on 16 slots that sleep.
+"""Compares generational and asynchronous search on 16 slots when evaluation times vary widely.
 
     python3 ops/bench/tasks/uneven.py target/release/evoring [--rounds 3]
 
-Each evaluation sleeps for a log-normal time (sigma 1.5). The last line is one JSON object: for both searches how
-busy the slots were until nothing more was to be begun, and how long the same value took.
+Each evaluation sleeps for a log-normal time (sigma 1.5). The last line is one JSON object with, for each search, the
+slot utilization until the last evaluation starts and the time to reach the target value.
 """
 
 import argparse
@@ -23,7 +23,7 @@ MEDIAN_S, SIGMA = 0.05, 1.5
 
 
 def program(log):
-    """Sleeps, and answers with the value of a sphere; notes when."""
+    """Sleeps, prints the value of the sphere function, and logs the start and end times."""
     draw = random.Random(os.getpid())
     with open(log, "a", buffering=1) as file:
         for line in sys.stdin:

@@ -1,5 +1,5 @@
-# Images of a coordinator and of a worker. `docker compose build` compiles in the first stage; `make images` has
-# compiled on this machine before, which that stage then takes.
+# Coordinator and worker images. `docker compose build` compiles in the first stage; with `make images`,
+# that stage reuses the binaries compiled on the host.
 ARG BUILD=rust:1-bookworm
 ARG BASE=debian:12-slim
 
@@ -12,7 +12,7 @@ RUN test -d target/image || { \
 
 FROM $BASE AS coordinator
 COPY --from=programs /evoring/target/image/coordinator/ /
-# Volumes that are empty get the owners of these folders.
+# Empty volumes inherit the ownership of these directories.
 RUN mkdir -p /data /tokens/coordinator /tokens/worker /tokens/submitter /tokens/viewer \
  && chown -R 10001:10001 /data /tokens \
  && evoring --version && evoring-coordinator --version
@@ -21,9 +21,9 @@ USER 10001:10001
 VOLUME /data
 ENTRYPOINT ["evoring"]
 
-# Programs that jobs bring need what they need: another BASE, or an image made from this one.
+# If jobs need additional software, use another BASE or derive an image from this one.
 FROM $BASE AS worker
-# libtorch is by far the largest part, and changes least.
+# libtorch is by far the largest layer and changes least often.
 COPY --from=programs /evoring/target/image/lib/ /usr/local/lib/evoring/
 RUN echo /usr/local/lib/evoring > /etc/ld.so.conf.d/evoring.conf && ldconfig
 COPY --from=programs /evoring/target/image/worker/ /

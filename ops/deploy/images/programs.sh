@@ -1,8 +1,9 @@
 #!/bin/sh
-# Builds the programs and puts them, without debugging information, and libtorch where the Dockerfile takes them:
+# Builds and strips the binaries, and stages them with libtorch for the Dockerfile:
 # programs.sh release|dev
 #
-# Those for others (release) name no folder of the machine that they are built on, and find libtorch in the package `torch` beside the wheel's, or where the system's linker looks.
+# Release binaries contain no paths of the build machine. They load libtorch from the `torch` package
+# installed next to the wheel, or from the system library path.
 set -eu
 cd "$(dirname "$0")/../../.."
 make --no-print-directory setup
@@ -18,7 +19,7 @@ if [ "$1" = release ]; then
     export CARGO_TARGET_DIR=target/programs
     cargo build --locked -p evoring -p evoring-coordinator -p evoring-worker -p evoring-executor -p evoring-executor-torch --bins --release
 else
-    # As the tests do: fewer packages have fewer features, and would be built anew.
+    # Build the whole workspace, as the tests do: a subset would resolve different features and rebuild.
     cargo build --locked --workspace --bins
 fi
 case $1 in dev) built=${CARGO_TARGET_DIR:-target}/debug ;; *) built=$CARGO_TARGET_DIR/release ;; esac
@@ -28,14 +29,14 @@ put() {
     folder=target/image/$1/usr/local/bin
     shift
     mkdir -p "$folder"
-    # For object stores; Debian's slim images have none.
+    # CA certificates for object stores; Debian's slim images have none.
     install -D -m 644 /etc/ssl/certs/ca-certificates.crt "$folder/../../../etc/ssl/certs/ca-certificates.crt"
-    # The build's number is that of the debugging information, which names folders.
+    # The build ID hashes the debug info, which contains local paths.
     for program; do strip --remove-section .note.gnu.build-id -o "$folder/$program" "$built/$program"; done
 }
 put coordinator evoring evoring-coordinator
 put worker evoring evoring-worker evoring-executor evoring-executor-torch
 mkdir target/image/lib
-# What the executor loads of it.
+# Copy only the libtorch libraries that the executor loads.
 LD_LIBRARY_PATH=$(readlink -f .libtorch)/lib ldd "$built/evoring-executor-torch" | sed -n 's/.* => \(.*libtorch.*\/lib\/[^ ]*\) .*/\1/p' | xargs -I{} cp -L {} target/image/lib/
 test -f target/image/lib/libtorch_cpu.so

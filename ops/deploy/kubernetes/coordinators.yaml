@@ -1,4 +1,4 @@
-# Names of the coordinators, also of those that are not ready yet: they find each other by them.
+# Headless service. It includes coordinators that are not ready yet, because peers find each other by DNS name.
 apiVersion: v1
 kind: Service
 metadata: {name: evoring-coordinators}
@@ -26,7 +26,7 @@ spec:
       containers:
         - name: coordinator
           image: evoring-coordinator
-          # The first one makes the cluster, the others join it as soon as their token is there.
+          # Pod 0 bootstraps the cluster; the others join once their token secret exists.
           command: [sh, -c]
           args:
             - |

@@ -15,7 +15,7 @@ spec:
           args: [join, evoring-coordinator-0.evoring-coordinators, --token, /token/token, --slots, "4", --http, "0.0.0.0:9464", --logs]
           ports: [{name: http, containerPort: 9464, protocol: TCP}]
           readinessProbe: {httpGet: {path: /readyz, port: http}}
-          # A core for each slot.
+          # One core per slot.
           resources: {requests: {cpu: "4", memory: 8Gi}}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts:
@@ -25,8 +25,8 @@ spec:
             - {name: shm, mountPath: /dev/shm}
       volumes:
         - {name: data, emptyDir: {}}
-        # Pods wait until it is there.
+        # Pods do not start until this secret exists.
         - {name: token, secret: {secretName: evoring-worker}}
         - {name: tmp, emptyDir: {}}
-        # Ranks on one machine add up their gradients here.
+        # Shared memory for all-reduce between ranks in the same pod.
         - {name: shm, emptyDir: {medium: Memory, sizeLimit: 1Gi}}

@@ -1,10 +1,10 @@
 # promtool test rules alerts_test.yml
 #
-# Each test has the series of one fault, and names every alert that fires then.
+# Each test supplies the series of one fault scenario and lists every alert that must fire.
 rule_files: [alerts.yml]
 evaluation_interval: 15s
 tests:
-  - name: a healthy cluster raises nothing
+  - name: a healthy cluster fires no alerts
     interval: 15s
     input_series:
       - {series: 'up{job="evoring-coordinator", instance="a"}', values: 1x80}
@@ -31,7 +31,7 @@ tests:
     promql_expr_test:
       - {expr: 'count by (alertname) (ALERTS{alertstate="firing"})', eval_time: 19m, exp_samples: []}
 
-  - name: two of three coordinators are gone, the third leads no more
+  - name: two of three coordinators are down and the third has stepped down
     interval: 15s
     input_series:
       - {series: 'up{job="evoring-coordinator", instance="a"}', values: 1x20}
@@ -52,7 +52,7 @@ tests:
           - {labels: '{alertname="EvoringMajorityAtRisk"}', value: 1}
           - {labels: '{alertname="EvoringNoLeader"}', value: 1}
 
-  - name: a coordinator with a full, slow disk, behind the others, of another build, in a group that keeps electing
+  - name: a lagging coordinator with a full, slow disk and an incompatible build, during repeated elections
     interval: 15s
     input_series:
       - {series: 'evoring_coordinator_is_leader{job="evoring-coordinator", instance="a"}', values: 1x80}
@@ -76,7 +76,7 @@ tests:
           - {labels: '{alertname="EvoringLogSlow"}', value: 1}
           - {labels: '{alertname="EvoringPeerRejected"}', value: 1}
 
-  - name: a worker that is gone, and one on which much goes wrong
+  - name: one worker is down and another has multiple faults
     interval: 15s
     input_series:
       - {series: 'evoring_coordinator_is_leader{job="evoring-coordinator", instance="a"}', values: 1x80}
@@ -102,7 +102,7 @@ tests:
           - {labels: '{alertname="EvoringReportBacklog"}', value: 1}
           - {labels: '{alertname="EvoringCertificateExpiring"}', value: 1}
 
-  - name: a job that waits beside idle slots, a training that stands still, a job that fails
+  - name: an unschedulable job, a stalled training job and a failed job
     interval: 15s
     input_series:
       - {series: 'evoring_coordinator_is_leader{job="evoring-coordinator", instance="a"}', values: 1x80}
@@ -120,7 +120,7 @@ tests:
           - {labels: '{alertname="EvoringTrainingStalled"}', value: 1}
           - {labels: '{alertname="EvoringJobFailed"}', value: 1}
 
-  - name: Prometheus was away for a day, in which jobs failed and a worker came
+  - name: Prometheus was down for a day, during which jobs failed and a worker joined
     interval: 15s
     input_series:
       - {series: 'up{job="evoring-coordinator", instance="a"}', values: 1x20 _x5760 1x20}

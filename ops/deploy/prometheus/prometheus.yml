@@ -1,4 +1,4 @@
-# Every coordinator lists all processes of the cluster.
+# Every coordinator serves service discovery for the whole cluster.
 global:
   scrape_interval: 5s
   evaluation_interval: 5s

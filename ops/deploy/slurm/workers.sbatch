@@ -1,11 +1,11 @@
 #!/bin/bash
-# Workers for the time of an allocation: sbatch --array=1-8 workers.sbatch HOST TOKEN-FILE
+# Runs workers for the duration of an allocation: sbatch --array=1-8 workers.sbatch HOST TOKEN-FILE
 #SBATCH --job-name=evoring-worker
 #SBATCH --ntasks=1
 #SBATCH --cpus-per-task=4
 #SBATCH --time=04:00:00
 #SBATCH --output=evoring-worker-%j.txt
-# A minute before the end: what runs is given back, and goes on elsewhere.
+# Stop a minute before the time limit, so that running work is released and resumes on other workers.
 #SBATCH --signal=B:TERM@60
 state=$(mktemp -d)
 trap 'rm -rf "$state"' EXIT

@@ -6,5 +6,5 @@ datasources:
     url: http://prometheus:9090
     isDefault: true
     jsonData:
-      # As often as prometheus.yml says.
+      # Matches the scrape interval in prometheus.yml.
       timeInterval: 5s
