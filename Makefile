@@ -104,7 +104,7 @@ soak: setup
 	@$(MAKE) --no-print-directory simulate SEEDS=200 START=5000000 MINUTES=600
 	@$(MAKE) --no-print-directory simulate-combined MINUTES=3
 	@$(MAKE) --no-print-directory fuzz-seeded
-	@EVORING_WHOLE_EXAMPLE=1 ops/test.py --test e2e example::
+	@EVORING_FULL_EXAMPLE=1 ops/test.py --test e2e example::
 	@ops/setup/setup.sh --deploy
 	@$(GATE) "ten-minute soak without alerts" ops/deploy/test_compose.py $(PROMETHEUS)/prometheus 600
 

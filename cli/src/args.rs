@@ -164,7 +164,7 @@ pub enum Command {
     Fetch(FetchArgs),
     /// Plot a job, or a directory written by `run` or `fetch`
     #[command(
-        after_help = "Examples:\n  evoring plot latest -o fitness.svg\n  evoring plot evoring-out/prune-fashion --what comparison -o sizes.svg"
+        after_help = "Examples:\n  evoring plot latest -o fitness.svg\n  evoring plot evoring-out/prune-fashion --name comparison -o sizes.svg"
     )]
     Plot(PlotArgs),
     /// Replay a search from its recorded results

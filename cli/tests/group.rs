@@ -84,7 +84,7 @@ impl Group {
             };
         }
         ClusterView {
-            answered_by: name.to_owned(),
+            reported_by: name.to_owned(),
             group: if is_member { "abc" } else { "" }.to_owned(),
             version: 3,
             term: 4,
@@ -125,7 +125,7 @@ impl Group {
             role: MemberRole::Joining,
             matched: Some(9),
             health: None,
-            heard_ms: None,
+            last_contact_ms: None,
             problem: None,
         });
         id

@@ -112,7 +112,7 @@ impl Group {
             if let Some(ClientReply::Cluster(view)) =
                 self.try_ask(at, &ClientRequest::Cluster).await
                 && let Some(leader) = view.members.iter().find(|m| m.role == MemberRole::Leader)
-                && leader.name == view.answered_by
+                && leader.name == view.reported_by
             {
                 return Some(*view);
             }
@@ -137,7 +137,7 @@ impl Group {
 
     async fn leader(&self) -> usize {
         let view = self.until("a leader", |_| true).await;
-        let number = view.answered_by.strip_prefix('c').unwrap();
+        let number = view.reported_by.strip_prefix('c').unwrap();
         number.parse::<usize>().unwrap() - 1
     }
 
@@ -246,7 +246,7 @@ async fn members_come_and_go() {
     let victim = view
         .members
         .iter()
-        .find(|m| m.name != view.answered_by)
+        .find(|m| m.name != view.reported_by)
         .unwrap();
     let (id, at) = (victim.id, victim.name[1..].parse::<usize>().unwrap() - 1);
     assert_eq!(
@@ -290,7 +290,7 @@ async fn grows_and_shrinks_under_load() {
             // Remove the leader first, then followers.
             let view = group.until("a leader", |_| true).await;
             assert_eq!(view.members.len(), size + 1, "{view:#?}");
-            let leads = |member: &&MemberView| member.name == view.answered_by;
+            let leads = |member: &&MemberView| member.name == view.reported_by;
             let member = view.members.iter().find(|m| leads(m) == (size == 4));
             let member = member.unwrap();
             let request = ClientRequest::RemoveMember { id: member.id };
@@ -572,7 +572,7 @@ async fn raft_metrics_are_accurate() {
     assert_eq!(transferred, ClientReply::Done);
     let name = format!("c{}", before + 1);
     group
-        .until("another leader", |view| view.answered_by != name)
+        .until("another leader", |view| view.reported_by != name)
         .await;
     for number in JOBS..2 * JOBS {
         group.submit(number).await;
@@ -583,7 +583,7 @@ async fn raft_metrics_are_accurate() {
             members.filter(|m| m.matched == Some(view.commit)).count() == 3
         })
         .await;
-    let leads = |at: usize| view.answered_by == format!("c{}", at + 1);
+    let leads = |at: usize| view.reported_by == format!("c{}", at + 1);
     let mut commits = 0.0;
     for (at, cluster) in group.0.iter().enumerate() {
         // Gauges are updated twice a second.

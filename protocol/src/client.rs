@@ -282,7 +282,7 @@ pub struct OwnerView {
     /// Configured slot quota, if any.
     pub quota: Option<u32>,
     /// Fair share: slots that the owner is entitled to, given enough work.
-    pub entitled: u32,
+    pub fair_share: u32,
     /// Number of slots currently running the owner's work.
     pub slots: u32,
     /// Number of active jobs.
@@ -315,7 +315,7 @@ pub struct LeaderHint {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterView {
     /// Name of the coordinator that produced this view.
-    pub answered_by: String,
+    pub reported_by: String,
     /// Random ID of the Raft group, as a string.
     pub group: String,
     /// Active format version of the replicated records.
@@ -375,7 +375,7 @@ pub struct MemberView {
     /// Latest health report from the member.
     pub health: Option<PeerHealth>,
     /// Age of the latest health report, in milliseconds.
-    pub heard_ms: Option<u64>,
+    pub last_contact_ms: Option<u64>,
     /// Reason why the member is unreachable, if it is.
     pub problem: Option<String>,
 }

@@ -25,7 +25,7 @@ pub struct Event {
 #[serde(rename_all = "snake_case")]
 pub enum RosterEnd {
     /// Planned resize, with no work lost: the gang takes more slots or moves off a drained worker.
-    Grows {
+    Resized {
         /// World size of the old roster.
         from: u32,
         /// Step of the checkpoint that the next roster resumes from.
@@ -63,7 +63,7 @@ impl RosterEnd {
     /// Returns the failure cause, or `None` for a planned resize or preemption.
     pub fn cause(&self) -> Option<FailureCause> {
         match self {
-            Self::Grows { .. } | Self::Preempted { .. } => None,
+            Self::Resized { .. } | Self::Preempted { .. } => None,
             Self::MemberLost { .. } | Self::PeerLost { .. } => Some(FailureCause::Lost),
             Self::RankFailed { .. } => Some(FailureCause::Failed),
         }
@@ -72,7 +72,7 @@ impl RosterEnd {
     /// Returns the reported error message, or an empty string for a planned resize or preemption.
     pub fn reason(&self) -> &str {
         match self {
-            Self::Grows { .. } | Self::Preempted { .. } => "",
+            Self::Resized { .. } | Self::Preempted { .. } => "",
             Self::MemberLost { reason }
             | Self::PeerLost { reason, .. }
             | Self::RankFailed { reason, .. } => reason,
@@ -83,7 +83,7 @@ impl RosterEnd {
 impl fmt::Display for RosterEnd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Grows { from, step } => write!(
+            Self::Resized { from, step } => write!(
                 f,
                 "gang is rescheduled at its checkpoint of step {step}; previous world size: {from}"
             ),
@@ -156,7 +156,7 @@ pub enum EventKind {
     /// A job stage finished.
     StageFinished { job: JobId, stage: String },
     /// A lease was granted. After a coordinator restart, an unfinished item is granted again unless
-    /// a worker reports that it still holds it. `is_copy` marks speculative execution of slow
+    /// a worker reports that it still holds it. `is_speculative` marks speculative execution of slow
     /// items.
     LeaseGranted {
         job: JobId,
@@ -165,7 +165,7 @@ pub enum EventKind {
         worker: WorkerId,
         slot: SlotIndex,
         items: Vec<(ItemIndex, Attempt)>,
-        is_copy: bool,
+        is_speculative: bool,
     },
     /// Items were requeued for another attempt.
     ItemsRetried {

@@ -39,7 +39,7 @@ injected_bugs! {
     VoteNotStored,
     /// Of writes batched into one transaction, only the first one's term, vote and commit are
     /// stored.
-    JoinedWriteForgets,
+    BatchedWriteDropsHardState,
     /// A snapshot is stored without a commit index that covers it.
     SnapshotWithoutCommit,
     /// A snapshot is stored with the previous snapshot's membership.
@@ -47,31 +47,31 @@ injected_bugs! {
     /// A snapshot is stored with the current term instead of its last entry's.
     SnapshotTermIsCurrent,
     /// A snapshot omits the submission keys.
-    SnapshotForgetsKeys,
+    SnapshotOmitsKeys,
     /// A write that failed on a full disk is acknowledged.
     FailedWriteIgnored,
     /// Writes are not synced to disk.
     WritesNotSynced,
     /// A corrupt log is treated as empty.
-    DamagedLogEmptied,
+    CorruptLogTruncated,
     /// A label request is acknowledged when proposed instead of when committed.
-    AnswersAtPropose,
+    RepliesBeforeCommit,
     /// Clients waiting for the same entry get each other's replies.
-    AnswersMixedUp,
+    RepliesSwapped,
     /// Applying an entry reads the local clock.
     ClockInApply,
     /// Replicated time goes backward when the leader's clock does.
-    TimeGoesBack,
+    TimeNotMonotonic,
     /// The records version is raised before all members support it.
     VersionRaisedEarly,
     /// A submission with a known idempotency key is accepted again.
-    KeyIgnored,
+    IdempotencyKeyIgnored,
     /// A duplicate result is recorded twice.
-    ResultCountsTwice,
+    ResultRecordedTwice,
     /// A report from a rank of an old roster is applied to the new roster.
-    OldRosterCounts,
+    StaleRosterAccepted,
     /// A joint configuration is never left.
-    JointNeverLeft,
+    JointConfigNeverLeft,
     /// The ID of a removed member is reused.
     MemberIdReused,
     /// An agent starts new work on a slot before the old work has stopped.
@@ -79,31 +79,31 @@ injected_bugs! {
     /// Entries are added to append messages with a different index (as `raft` does when batching).
     AppendsBatched,
     /// A result is accepted although its lease belongs to another worker.
-    ForeignLeaseCounts,
+    ForeignLeaseAccepted,
     /// A result is accepted although the seal of its lease is invalid.
-    ForgedLeaseCounts,
+    ForgedLeaseAccepted,
     /// A delayed duplicate of a label request is applied again.
-    LabelsAgain,
+    DuplicateLabelApplied,
     /// Items of a lost lease are never reassigned.
-    LostItemsForgotten,
+    LostItemsNotReassigned,
     /// A gang waits for ranks that no longer exist.
-    GangWaitsForGone,
+    GangWaitsForLostRanks,
     /// An agent does not resend lost reports.
-    OutboxNotSentAgain,
+    OutboxNotResent,
     /// A leader serves reads without confirming its leadership.
-    ReadsUnasked,
+    ReadsWithoutQuorum,
     /// A gang with a new roster restarts from scratch although it has a checkpoint.
-    CheckpointForgotten,
+    CheckpointIgnored,
     /// A worker is distrusted although its result matches another worker's.
-    RightWorkerBlamed,
+    CorrectWorkerDistrusted,
     /// A worker that returned a wrong result gets more work.
-    LiarGetsWork,
+    FaultyWorkerScheduled,
     /// A preempted gang is never rescheduled.
-    PreemptedForgotten,
+    PreemptedNotRescheduled,
     /// A snapshot omits the owners' quotas.
-    SnapshotForgetsOwners,
+    SnapshotOmitsQuotas,
     /// A worker without a peer address gets a rank of a multi-host gang.
-    UnlinkedWorkerSpansHosts,
+    RankWithoutPeerAddress,
 }
 
 impl InjectedBug {

@@ -57,7 +57,7 @@ pub struct PeerHealth {
     /// Free bytes on the store's file system, or `None` until first measured.
     pub free_bytes: Option<u64>,
     /// Reason why the Raft log is not writable or disk space is low.
-    pub trouble: Option<String>,
+    pub read_only_reason: Option<String>,
 }
 
 /// A message from the coordinator that opened the connection.

@@ -244,7 +244,7 @@ pub struct HeldRank {
 
 /// Key of a [`Progress`] value that is for the scheduler and not displayed: a rank's compute time
 /// per shard and step, in milliseconds, excluding time spent waiting for other ranks.
-pub const SHARD_MS: &str = "shard ms";
+pub const SHARD_MS: &str = "ms per shard";
 /// Key of a [`Progress`] value: the percentage of time that a rank spends in communication, mostly
 /// waiting for other ranks.
 pub const COMMUNICATION_PERCENT: &str = "communication %";

@@ -472,12 +472,12 @@ fn lists_of_the_coordinator_are_bounded() {
         role: MemberRole::Voter,
         matched: None,
         health: None,
-        heard_ms: None,
+        last_contact_ms: None,
         problem: None,
     };
     bound("coordinators", limits::LISTED_MEMBERS, |count| {
         ClientReply::Cluster(Box::new(ClusterView {
-            answered_by: String::new(),
+            reported_by: String::new(),
             group: String::new(),
             version: 2,
             term: 1,

@@ -310,7 +310,7 @@ fn health() -> PeerHealth {
         applied: 300,
         log_bytes: 4096,
         free_bytes: Some(4096),
-        trouble: Some("full".to_owned()),
+        read_only_reason: Some("full".to_owned()),
     }
 }
 
@@ -383,11 +383,11 @@ fn groups() {
         role: MemberRole::Learner,
         matched: Some(9),
         health: Some(health()),
-        heard_ms: Some(7),
+        last_contact_ms: Some(7),
         problem: None,
     };
     let view = ClusterView {
-        answered_by: "c1".to_owned(),
+        reported_by: "c1".to_owned(),
         group: "g".to_owned(),
         version: 3,
         term: 4,
@@ -581,7 +581,7 @@ fn owners() {
     let view = OwnerView {
         owner: Some(owner()),
         quota: None,
-        entitled: 3,
+        fair_share: 3,
         slots: 300,
         jobs: 1,
     };

@@ -175,7 +175,7 @@ fn health() -> BoxedStrategy<PeerHealth> {
         applied: any::<u64>(),
         log_bytes: any::<u64>(),
         free_bytes: option::of(any::<u64>()),
-        trouble: option::of(text()),
+        read_only_reason: option::of(text()),
     })
 }
 
@@ -590,11 +590,11 @@ fn cluster_view() -> BoxedStrategy<ClusterView> {
         role: roles,
         matched: option::of(any::<u64>()),
         health: option::of(health()),
-        heard_ms: option::of(any::<u64>()),
+        last_contact_ms: option::of(any::<u64>()),
         problem: option::of(text()),
     });
     build!(ClusterView {
-        answered_by: text(),
+        reported_by: text(),
         group: text(),
         version: any::<u16>(),
         term: any::<u64>(),

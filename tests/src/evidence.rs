@@ -68,12 +68,12 @@ pub fn was_retried(events: &[Event], stage: &str, victim: Victim, struck: &[Kill
                 demand,
                 worker,
                 items,
-                is_copy,
+                is_speculative,
                 ..
             } if event.number <= dead.seen => {
                 for (index, _) in items {
                     let holders = holders.entry((*job, *demand, *index)).or_default();
-                    if !is_copy {
+                    if !is_speculative {
                         holders.clear();
                     }
                     holders.insert(worker);
@@ -306,12 +306,12 @@ fn held_at_starts(events: &[Event]) -> Vec<HeldAtFailover<'_>> {
                 demand,
                 worker,
                 items: granted,
-                is_copy,
+                is_speculative,
                 ..
             } => {
                 for (index, _) in granted {
                     let holders = items.entry((*job, *demand, *index)).or_default();
-                    if !is_copy {
+                    if !is_speculative {
                         holders.clear();
                     }
                     holders.insert(worker);
@@ -369,7 +369,7 @@ fn was_granted(events: &[Event], wanted: &BTreeSet<Item>) -> bool {
             job,
             demand,
             items,
-            is_copy: false,
+            is_speculative: false,
             ..
         } => {
             let mut items = items.iter();

@@ -65,13 +65,13 @@ impl Cluster {
     pub fn status(&self) -> Option<Value> {
         let view = self.json(&["cluster", "status"])?;
         let leader = named(&view, view["leader"].as_u64()?)?;
-        (*leader == view["answered_by"]).then_some(view)
+        (*leader == view["reported_by"]).then_some(view)
     }
 
     /// Waits for a leader.
     pub fn leader(&self) -> Leader {
         self.wait_for("a leader", || {
-            let name = self.status()?["answered_by"].as_str()?.to_owned();
+            let name = self.status()?["reported_by"].as_str()?.to_owned();
             let process = self.process_of(&name)?;
             Some(Leader { name, process })
         })
@@ -279,7 +279,7 @@ fn verdict(events: &[Event], stage: &str, struck: &Leader) -> Option<bool> {
 fn is_healthy(view: &Value, count: usize) -> bool {
     let members = view["members"].as_array().map_or(&[][..], Vec::as_slice);
     let is_there = |member: &Value| {
-        let is_heard = member["heard_ms"]
+        let is_heard = member["last_contact_ms"]
             .as_u64()
             .is_some_and(|ago| ago < MAX_SILENCE_MS);
         // A known, small lag shows that the member accepts entries from this leader.

@@ -181,7 +181,7 @@ fn plots_show_the_results() {
     for (what, texts) in expected {
         let [of_job, of_folder] = [job.as_str(), text(&fetched)].map(|source| {
             let file = cluster.scratch().join("picture.svg");
-            let arguments = ["plot", source, "--what", what, "-o", text(&file), "--json"];
+            let arguments = ["plot", source, "--name", what, "-o", text(&file), "--json"];
             let reply = stdout_of(&cluster.run(&arguments));
             let reply: Value = serde_json::from_str(&reply).expect("JSON");
             assert_eq!(reply["file"], text(&file));
@@ -197,7 +197,7 @@ fn plots_show_the_results() {
         for text in texts {
             assert!(of_job.contains(&text), "{what} lacks {text:?}:\n{of_job}");
         }
-        // Without --what, the file name selects the plot.
+        // Without --name, the file name selects the plot.
         let file = cluster.scratch().join(&name);
         stdout_of(&cluster.run(&["plot", "latest", "-o", text(&file)]));
         assert_eq!(std::fs::read_to_string(&file).expect("read the plot"), made);

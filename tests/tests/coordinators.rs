@@ -200,7 +200,7 @@ fn counts(events: &[Event]) -> (BTreeMap<Item, usize>, usize) {
         match &event.kind {
             EventKind::LeaseGranted {
                 items,
-                is_copy: true,
+                is_speculative: true,
                 ..
             } => copied += items.len(),
             EventKind::ItemsRecorded {

@@ -4,7 +4,7 @@
 //!
 //! Artifacts are parsed independently of our own readers. The full job takes minutes on two cores,
 //! so by default it runs with fewer images, epochs and generations. `make soak` runs it unchanged
-//! (`EVORING_WHOLE_EXAMPLE`) and requires 90% test accuracy of the full network.
+//! (`EVORING_FULL_EXAMPLE`) and requires 90% test accuracy of the full network.
 
 use evoring_tests::binaries;
 use evoring_tests::cluster::exclusive;
@@ -35,7 +35,7 @@ fn the_example_job_keeps_its_promises() {
     let _alone = exclusive();
     let folder = tempfile::TempDir::new().expect("create a temporary directory");
     let out = folder.path().join("out");
-    let is_whole = std::env::var_os("EVORING_WHOLE_EXAMPLE").is_some();
+    let is_whole = std::env::var_os("EVORING_FULL_EXAMPLE").is_some();
     let (generations, accuracy) = if is_whole { (51, 0.9) } else { (9, 0.8) };
     let job = folder.path().join("job.toml");
     let example = binaries::repository().join("examples/prune-fashion.toml");

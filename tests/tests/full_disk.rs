@@ -184,8 +184,8 @@ fn leader_with_full_disk_is_replaced() {
         let view = cluster.status()?;
         let members = view["members"].as_array()?;
         let ailing = members.iter().find(|member| member["name"] == *full)?;
-        let trouble = ailing["trouble"].as_str()?;
-        (ailing["role"] == "voter" && trouble.contains("free")).then_some(())
+        let read_only_reason = ailing["read_only_reason"].as_str()?;
+        (ailing["role"] == "voter" && read_only_reason.contains("free")).then_some(())
     });
     accepted.push(cluster.submit(&unschedulable_job()));
     let view = cluster.wait_for_end(job);

@@ -145,8 +145,8 @@ macro_rules! targets {
 
 targets! {
     worker_report worker_command client_request join_request client_reply executor_command executor_report
-    peer_message peer_reply snapshot_pieces frames raft_message log_record call driver job_file identity batch state event text cluster_file report_file population
-    pictures_of_results npy npz idx picture weights checkpoint
+    peer_message peer_reply snapshot_chunks frames raft_message log_record call driver job_file identity batch state event text cluster_file report_file population
+    result_plots npy npz idx image_file weights checkpoint
 }
 
 /// Every target has a test, a libFuzzer binary, a corpus and a row in `docs/fuzzing.md`.

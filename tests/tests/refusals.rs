@@ -47,7 +47,7 @@ fn is_repeated(events: &[Event], job: JobId) -> bool {
             job: j,
             demand,
             items: granted,
-            is_copy: false,
+            is_speculative: false,
             ..
         } if *j == job => granted
             .iter()

@@ -67,7 +67,7 @@ fn pages_show_the_cluster_and_only_that() {
     assert!(!page.contains("<img"), "{page}");
     assert!(http_body(address, "/").contains(&format!("/jobs/{job}\"")));
     assert!(http_body(address, "/cluster").contains("0 of 1 busy"));
-    assert!(http_body(address, &format!("/jobs/{job}/pictures")).contains("<svg"));
+    assert!(http_body(address, &format!("/jobs/{job}/plots")).contains("<svg"));
     let (status, archive) = http_request(
         address,
         &format!("GET /jobs/{job}/results.tar"),

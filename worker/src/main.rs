@@ -52,7 +52,7 @@ struct Arguments {
     /// Blob store of a coordinator on this machine (file:///DIR), read directly instead of over the
     /// network
     #[arg(long, value_name = "URL")]
-    near_blobs: Option<String>,
+    local_blobs: Option<String>,
     /// Sandbox policy for user programs (docs/security.md); auto uses a sandbox if bubblewrap is
     /// installed
     #[arg(long, value_name = "RULE", env = "EVORING_SANDBOX", value_parser = ["required", "auto", "off"], default_value = "auto")]
@@ -146,7 +146,7 @@ fn start(arguments: Arguments) -> anyhow::Result<()> {
         gpus,
         http: arguments.http,
         listen: arguments.listen,
-        local_blob_store: arguments.near_blobs,
+        local_blob_store: arguments.local_blobs,
         sandbox: arguments.sandbox,
         program_bytes: arguments.program_memory,
         program_processes: arguments.program_processes,

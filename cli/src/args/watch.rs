@@ -30,7 +30,7 @@ pub struct PlotArgs {
     /// Plot to draw, e.g. fitness, comparison or filters [default: the one named like FILE, else
     /// the first]
     #[arg(long, value_name = "PLOT")]
-    pub what: Option<String>,
+    pub name: Option<String>,
 }
 
 /// Data source of `plot`.

@@ -13,7 +13,7 @@ pub fn leader(view: &ClusterView) -> Option<&MemberView> {
 
 /// Returns whether the view came from the leader, which alone knows the replication progress.
 pub fn is_from_leader(view: &ClusterView) -> bool {
-    leader(view).is_some_and(|leader| leader.name == view.answered_by)
+    leader(view).is_some_and(|leader| leader.name == view.reported_by)
 }
 
 impl Client {

@@ -123,19 +123,19 @@ fn member(id: u64, address: String) -> MemberView {
         role: MemberRole::Voter,
         matched: None,
         health: None,
-        heard_ms: None,
+        last_contact_ms: None,
         problem: None,
     }
 }
 
 /// Returns the view from `c{answered_by}` of a group whose leader `c{leader}` listens at `address`.
-fn led_by(answered_by: u64, leader: u64, address: SocketAddr) -> ClientReply {
-    let members = [answered_by, leader].map(|id| match id == leader {
+fn led_by(reported_by: u64, leader: u64, address: SocketAddr) -> ClientReply {
+    let members = [reported_by, leader].map(|id| match id == leader {
         true => member(id, address.to_string()),
         false => member(id, no_address().to_string()),
     });
     ClientReply::Cluster(Box::new(ClusterView {
-        answered_by: format!("c{answered_by}"),
+        reported_by: format!("c{reported_by}"),
         group: "g".to_owned(),
         version: 3,
         term: 4,
@@ -408,7 +408,7 @@ async fn a_coordinator_that_moved_is_noticed() {
 async fn missing_leader_is_reported() {
     let group = Group::new(2);
     let view = |term| ClusterView {
-        answered_by: "c1".to_owned(),
+        reported_by: "c1".to_owned(),
         group: "g".to_owned(),
         version: 3,
         term,
@@ -449,8 +449,8 @@ async fn missing_leader_is_reported() {
 #[tokio::test]
 async fn status_comes_from_the_leader() {
     let group = Group::new(2);
-    let view = |answered_by: &str, leader: String| ClusterView {
-        answered_by: answered_by.to_owned(),
+    let view = |reported_by: &str, leader: String| ClusterView {
+        reported_by: reported_by.to_owned(),
         group: "g".to_owned(),
         version: 3,
         term: 4,

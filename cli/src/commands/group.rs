@@ -6,7 +6,7 @@ use crate::args::{AddMemberArgs, GroupCommand, RemoveMemberArgs};
 use crate::client::{Client, LONG_TIMEOUT, is_from_leader, leader, unexpected};
 use crate::exit::{Exit, Failure};
 use crate::local::group::is_voter;
-use crate::local::registry::{self, Entry, Starter};
+use crate::local::registry::{self, Entry, StartedBy};
 use crate::output::json::{ClusterJson, lag};
 use crate::output::table::{Align, Table, thousands};
 use crate::output::time::{duration, minute};
@@ -49,15 +49,15 @@ pub(super) async fn group(context: &Context, command: GroupCommand) -> Result<Ex
 /// Lists the clusters running on this machine.
 fn list(context: &Context) -> Result<Exit, Failure> {
     let running = registry::running(&registry::state_dir()?);
-    let starter = |entry: &Entry| match entry.starter {
-        Starter::Login => "login",
-        Starter::Run => "run",
-        Starter::Local => "local",
+    let started_by = |entry: &Entry| match entry.started_by {
+        StartedBy::Login => "login",
+        StartedBy::Run => "run",
+        StartedBy::Local => "local",
     };
     if context.style.json {
         let entry = |entry: &Entry| {
             serde_json::json!({
-                "name": entry.name(), "starter": starter(entry), "started_ms": entry.started_ms,
+                "name": entry.name(), "started_by": started_by(entry), "started_ms": entry.started_ms,
                 "cluster": entry.cluster,
             })
         };
@@ -73,7 +73,7 @@ fn list(context: &Context) -> Result<Exit, Failure> {
     for entry in &running {
         table.row(vec![
             entry.name(),
-            format!("evoring {}", starter(entry)),
+            format!("evoring {}", started_by(entry)),
             minute(entry.started_ms),
             entry.cluster.display().to_string(),
         ]);
@@ -110,7 +110,7 @@ fn status_text(view: &ClusterView, is_bold: bool) -> String {
     line("term", &view.term.to_string());
     line("commit", &thousands(view.commit));
     line("records", &format!("version {}", view.version));
-    line("reported by", &view.answered_by);
+    line("reported by", &view.reported_by);
     if !view.members.is_empty() {
         text.push('\n');
         text.push_str(&members_table(view).render(is_bold));
@@ -138,7 +138,7 @@ fn members_table(view: &ClusterView) -> Table {
         let health = member.health.as_ref();
         let troubles = [
             member.problem.clone(),
-            health.and_then(|health| health.trouble.clone()),
+            health.and_then(|health| health.read_only_reason.clone()),
         ];
         table.row(vec![
             member.id.to_string(),
@@ -149,7 +149,11 @@ fn members_table(view: &ClusterView) -> Table {
             or_dash(lag(view, member).map(thousands)),
             or_dash(health.map(|health| size_text(health.log_bytes))),
             or_dash(health.and_then(|health| health.free_bytes).map(size_text)),
-            or_dash(member.heard_ms.map(|ago| format!("{} ago", duration(ago)))),
+            or_dash(
+                member
+                    .last_contact_ms
+                    .map(|ago| format!("{} ago", duration(ago))),
+            ),
             or_dash(health.map(|health| health.build.clone())),
             or_dash(health.map(|health| health.version.to_string())),
             troubles

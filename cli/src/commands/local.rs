@@ -6,7 +6,7 @@ use super::{Context, suggest_dir_option};
 use crate::args::LocalArgs;
 use crate::client::{Client, LONG_TIMEOUT};
 use crate::exit::{Exit, Failure};
-use crate::local::registry::{Starter, new_cluster_dir, register_if_possible, state_dir};
+use crate::local::registry::{StartedBy, new_cluster_dir, register_if_possible, state_dir};
 use crate::local::{
     Binaries, ClusterEvent, ClusterSize, LocalCluster, LocalCoordinator, StateDir, Stop, group,
 };
@@ -21,14 +21,17 @@ pub(super) async fn local(context: &Context, arguments: LocalArgs) -> Result<Exi
     let (root, is_fresh) = match &arguments.cluster.dir {
         Some(dir) => (dir.clone(), false),
         None => (
-            new_cluster_dir(state.as_ref().map_err(suggest_dir_option)?, Starter::Local),
+            new_cluster_dir(
+                state.as_ref().map_err(suggest_dir_option)?,
+                StartedBy::Local,
+            ),
             true,
         ),
     };
     let size = arguments.cluster.size();
     let mut cluster = LocalCluster::start(&binaries, StateDir::open(&root)?, size, arguments.http)?;
     let file = cluster.folder().cluster_file();
-    let registration = register_if_possible(state, &file, Starter::Local);
+    let registration = register_if_possible(state, &file, StartedBy::Local);
     let coordinators = cluster.coordinators().to_vec();
     let mut client = Client::new(cluster.access()?, LONG_TIMEOUT);
     let begin = async {

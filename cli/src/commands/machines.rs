@@ -8,7 +8,7 @@ use crate::args::machines::{InitArgs, JoinArgs, MachineArgs, PORT};
 use crate::client::{Access, Client, LONG_TIMEOUT};
 use crate::exit::{Exit, Failure};
 use crate::local::group::LocalCoordinator;
-use crate::local::registry::{Starter, register_if_possible, state_dir};
+use crate::local::registry::{StartedBy, register_if_possible, state_dir};
 use crate::local::{AUTHORITY, Binaries, Machine, StateDir, gpu_count, group, own_address, random};
 use crate::output::{print, print_json, print_stderr};
 use evoring_protocol::ClusterId;
@@ -177,7 +177,7 @@ async fn run_node(
     let own = machine.local_coordinator(&folder).filter(is_new);
     let mut cluster = machine.start(folder, &binaries, options.logs)?;
     let registration = has_coordinator
-        .then(|| register_if_possible(state_dir(), &file, Starter::Local))
+        .then(|| register_if_possible(state_dir(), &file, StartedBy::Local))
         .flatten();
     let begin = async {
         if !has_coordinator {

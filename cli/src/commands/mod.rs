@@ -30,7 +30,7 @@ use crate::exit::{Exit, Failure};
 use crate::job_file::JobFile;
 use crate::kind_commands;
 use crate::local::CLUSTER_FILE;
-use crate::local::registry::{self, Entry, Starter};
+use crate::local::registry::{self, Entry, StartedBy};
 use crate::output::{Style, print, print_stderr};
 use evoring_protocol::JobId;
 use evoring_protocol::client::{ClientReply, ClientRequest};
@@ -148,7 +148,7 @@ impl Context {
             None => {
                 let running = registry::state_dir().map(|state| registry::running(&state));
                 let mut running = running.unwrap_or_default().into_iter();
-                let kept = running.find(|entry| entry.starter == Starter::Local);
+                let kept = running.find(|entry| entry.started_by == StartedBy::Local);
                 kept.map(|entry| entry.cluster)
             }
         };

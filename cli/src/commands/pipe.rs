@@ -17,7 +17,7 @@ use crate::artifacts::results::ResultBlobCache;
 use crate::client::{Access, Client, LONG_TIMEOUT, RequestError, unexpected};
 use crate::exit::{Exit, Failure};
 use crate::job_file::JobFile;
-use crate::local::registry::{Starter, new_cluster_dir, state_dir};
+use crate::local::registry::{StartedBy, new_cluster_dir, state_dir};
 use crate::local::{Binaries, ClusterEvent, ClusterSize, LocalCluster, StateDir, Stop, gpu_count};
 use crate::upload::{self, Upload};
 use evoring_jobs::calls::{decode, encode};
@@ -149,7 +149,7 @@ async fn next_event(own: &mut Option<(LocalCluster, PathBuf)>) -> ClusterEvent {
 /// Starts a temporary cluster for this client.
 async fn start(settings: &Settings) -> Result<((LocalCluster, PathBuf), Access), Failure> {
     let binaries = Binaries::beside_this_program(1, settings.workers)?;
-    let folder = new_cluster_dir(&state_dir()?, Starter::Run);
+    let folder = new_cluster_dir(&state_dir()?, StartedBy::Run);
     let size = ClusterSize {
         coordinators: Some(1),
         workers: 1,

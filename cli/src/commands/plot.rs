@@ -13,7 +13,7 @@ use std::path::Path;
 
 /// Draws one plot to an SVG file.
 pub(super) async fn plot(context: &Context, arguments: PlotArgs) -> Result<Exit, Failure> {
-    let pictures = match arguments.source {
+    let figures = match arguments.source {
         PlotSource::Job(job) => {
             let mut client = context.client()?;
             let job = resolve(&mut client, job).await?;
@@ -21,13 +21,13 @@ pub(super) async fn plot(context: &Context, arguments: PlotArgs) -> Result<Exit,
                 ClientReply::Job(view) => view,
                 other => return Err(unexpected("Show", &other)),
             };
-            let pictures = plots(&mut client, &view, usize::MAX).await?;
+            let figures = plots(&mut client, &view, usize::MAX).await?;
             client.close().await;
-            pictures
+            figures
         }
         PlotSource::Directory(folder) => plots_from_dir(&folder)?,
     };
-    let chosen = choose(&pictures, arguments.what.as_deref(), &arguments.output)?;
+    let chosen = choose(&figures, arguments.name.as_deref(), &arguments.output)?;
     let svg = plot::draw(chosen)?;
     std::fs::write(&arguments.output, svg)
         .map_err(|error| Failure::local(arguments.output.display(), error))?;
@@ -39,29 +39,29 @@ pub(super) async fn plot(context: &Context, arguments: PlotArgs) -> Result<Exit,
     Ok(Exit::Ok)
 }
 
-/// Selects the plot named by `what`, else the one named in the file name, else the first.
+/// Selects the plot named by `name`, else the one named in the file name, else the first.
 fn choose<'a>(
-    pictures: &'a [Figure],
-    what: Option<&str>,
+    figures: &'a [Figure],
+    name: Option<&str>,
     file: &Path,
 ) -> Result<&'a Figure, Failure> {
-    let Some(first) = pictures.first() else {
+    let Some(first) = figures.first() else {
         let message = "nothing to draw yet, or this job kind has no plots";
         return Err(Failure::new(Exit::Refused, message));
     };
-    let Some(what) = what else {
+    let Some(name) = name else {
         let stem = file.file_stem().unwrap_or_default();
         let stem = stem.to_string_lossy().to_lowercase();
-        let named = pictures.iter().find(|picture| stem.contains(picture.name));
+        let named = figures.iter().find(|figure| stem.contains(figure.name));
         return Ok(named.unwrap_or(first));
     };
-    pictures
+    figures
         .iter()
-        .find(|picture| picture.name == what)
+        .find(|figure| figure.name == name)
         .ok_or_else(|| {
-            let names: Vec<&str> = pictures.iter().map(|picture| picture.name).collect();
+            let names: Vec<&str> = figures.iter().map(|figure| figure.name).collect();
             let names = names.join(", ");
-            let message = format!("--what {what}: no such plot; available: {names}");
+            let message = format!("--name {name}: no such plot; available: {names}");
             Failure::new(Exit::Refused, message)
         })
 }

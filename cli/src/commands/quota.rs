@@ -45,7 +45,7 @@ fn show_owners(context: &Context, owners: &[OwnerView]) -> Result<(), Failure> {
     if context.style.json {
         let owner = |view: &OwnerView| {
             serde_json::json!({
-                "owner": view.owner, "quota": view.quota, "entitled": view.entitled,
+                "owner": view.owner, "quota": view.quota, "fair_share": view.fair_share,
                 "slots": view.slots, "jobs": view.jobs,
             })
         };
@@ -65,7 +65,7 @@ fn show_owners(context: &Context, owners: &[OwnerView]) -> Result<(), Failure> {
         table.row(vec![
             view.owner.clone().unwrap_or_else(|| OPERATORS.to_owned()),
             view.slots.to_string(),
-            view.entitled.to_string(),
+            view.fair_share.to_string(),
             view.quota
                 .map_or_else(String::new, |quota| quota.to_string()),
             view.jobs.to_string(),

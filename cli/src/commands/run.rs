@@ -14,7 +14,7 @@ use crate::client::{Access, Client};
 use crate::exit::{Exit, Failure};
 use crate::follow::{Screen, follow};
 use crate::job_file::JobFile;
-use crate::local::registry::{Starter, new_cluster_dir, register_if_possible, state_dir};
+use crate::local::registry::{StartedBy, new_cluster_dir, register_if_possible, state_dir};
 use crate::local::{
     Binaries, CLUSTER_FILE, ChildEvent, ClusterEvent, ClusterSize, LocalCluster, LocalCoordinator,
     StateDir, Stop,
@@ -55,7 +55,7 @@ pub(super) async fn run(
     let (root, is_fresh) = match &arguments.cluster.dir {
         Some(dir) => (dir.clone(), false),
         None => (
-            new_cluster_dir(state.as_ref().map_err(suggest_dir_option)?, Starter::Run),
+            new_cluster_dir(state.as_ref().map_err(suggest_dir_option)?, StartedBy::Run),
             true,
         ),
     };
@@ -72,7 +72,8 @@ pub(super) async fn run(
         .unwrap_or_else(|| default_output_dir(&file.spec.name));
     let out = OutputDir::prepare(&place)?;
     let mut cluster = LocalCluster::start(&binaries, StateDir::open(&root)?, size, None)?;
-    let registration = register_if_possible(state, &cluster.folder().cluster_file(), Starter::Run);
+    let registration =
+        register_if_possible(state, &cluster.folder().cluster_file(), StartedBy::Run);
     let screen = Screen::new(context.style);
     let group = match cluster.coordinators().len() {
         1 => String::new(),

@@ -299,7 +299,7 @@ mod tests {
             role,
             matched: None,
             health: None,
-            heard_ms: None,
+            last_contact_ms: None,
             problem: None,
         }
     }
@@ -309,7 +309,7 @@ mod tests {
     #[test]
     fn steps() {
         let view = ClusterView {
-            answered_by: "c1".to_owned(),
+            reported_by: "c1".to_owned(),
             group: "g".to_owned(),
             version: 3,
             term: 4,

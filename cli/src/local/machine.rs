@@ -241,7 +241,7 @@ impl Machine {
             Some(common) => add("--blobs", common),
             None => {
                 add("--blobs", &folder.blobs_url()?);
-                arguments.push("--own-blobs".into());
+                arguments.push("--replicate-blobs".into());
             }
         }
         arguments.extend(self.is_first.then(|| OsString::from("--create")));
@@ -272,7 +272,7 @@ impl Machine {
         }
         add("--listen", &self.worker_address()?.to_string());
         if self.coordinator.is_some() && self.blobs.is_none() {
-            add("--near-blobs", &folder.blobs_url()?);
+            add("--local-blobs", &folder.blobs_url()?);
         }
         Ok(ChildSpec {
             name: process.to_owned(),

@@ -13,7 +13,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 /// Command that registered a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Starter {
+pub enum StartedBy {
     /// `evoring login`: a remote cluster.
     Login,
     /// `evoring run`: a cluster that stops with its job.
@@ -28,7 +28,7 @@ pub struct Entry {
     /// Path of the cluster file.
     pub cluster: PathBuf,
     /// Command that registered the cluster.
-    pub starter: Starter,
+    pub started_by: StartedBy,
     /// Start time, in milliseconds since the Unix epoch.
     pub started_ms: u64,
 }
@@ -59,11 +59,11 @@ pub fn state_dir() -> Result<PathBuf, Failure> {
 }
 
 /// Returns a unique directory path for a new cluster.
-pub fn new_cluster_dir(state: &Path, starter: Starter) -> PathBuf {
-    let name = match starter {
-        Starter::Login => "login",
-        Starter::Run => "run",
-        Starter::Local => "local",
+pub fn new_cluster_dir(state: &Path, started_by: StartedBy) -> PathBuf {
+    let name = match started_by {
+        StartedBy::Login => "login",
+        StartedBy::Run => "run",
+        StartedBy::Local => "local",
     };
     state.join("clusters").join(format!(
         "{name}-{}-{}",
@@ -83,24 +83,28 @@ impl Drop for Registration {
 }
 
 /// Registers a running cluster until the returned guard is dropped.
-pub fn register(state: &Path, cluster: &Path, starter: Starter) -> Result<Registration, Failure> {
+pub fn register(
+    state: &Path,
+    cluster: &Path,
+    started_by: StartedBy,
+) -> Result<Registration, Failure> {
     let path = state
         .join("running")
         .join(format!("{}.json", std::process::id()));
-    write(&path, cluster, starter)?;
+    write(&path, cluster, started_by)?;
     Ok(Registration(path))
 }
 
 /// Registers a remote cluster permanently.
 pub fn log_in(state: &Path, cluster: &Path, name: &str) -> Result<(), Failure> {
     let path = state.join("running").join(format!("login-{name}.json"));
-    write(&path, cluster, Starter::Login)
+    write(&path, cluster, StartedBy::Login)
 }
 
-fn write(path: &Path, cluster: &Path, starter: Starter) -> Result<(), Failure> {
+fn write(path: &Path, cluster: &Path, started_by: StartedBy) -> Result<(), Failure> {
     let entry = Entry {
         cluster: cluster.to_owned(),
-        starter,
+        started_by,
         started_ms: now_ms(),
     };
     let folder = path.parent().unwrap_or(Path::new("/"));
@@ -113,9 +117,9 @@ fn write(path: &Path, cluster: &Path, starter: Starter) -> Result<(), Failure> {
 pub fn register_if_possible(
     state: Result<PathBuf, Failure>,
     cluster: &Path,
-    starter: Starter,
+    started_by: StartedBy,
 ) -> Option<Registration> {
-    match state.and_then(|state| register(&state, cluster, starter)) {
+    match state.and_then(|state| register(&state, cluster, started_by)) {
         Ok(registration) => Some(registration),
         Err(failure) => {
             print_stderr(format_args!(
@@ -136,9 +140,9 @@ pub fn running(state: &Path) -> Vec<Entry> {
     let entries = files.flatten().filter_map(|file| {
         let path = file.path();
         let entry: Entry = serde_json::from_slice(&std::fs::read(&path).ok()?).ok()?;
-        let is_there = match entry.starter {
-            Starter::Login => entry.cluster.is_file(),
-            Starter::Run | Starter::Local => StateDir::is_in_use(entry.cluster.parent()?),
+        let is_there = match entry.started_by {
+            StartedBy::Login => entry.cluster.is_file(),
+            StartedBy::Run | StartedBy::Local => StateDir::is_in_use(entry.cluster.parent()?),
         };
         if is_there {
             Some(entry)
@@ -148,7 +152,7 @@ pub fn running(state: &Path) -> Vec<Entry> {
         }
     });
     let mut entries: Vec<Entry> = entries.collect();
-    entries.sort_by_key(|entry| Reverse((entry.starter, entry.started_ms)));
+    entries.sort_by_key(|entry| Reverse((entry.started_by, entry.started_ms)));
     // A killed process's entry looks alive again once another process locks the same directory.
     let mut seen = BTreeSet::new();
     entries.retain(|entry| seen.insert(entry.cluster.clone()));
@@ -172,10 +176,10 @@ mod tests {
     fn locals_come_first() {
         let state = tempfile::tempdir().unwrap();
         let mut held = Vec::new();
-        for (index, (starter, is_held)) in [
-            (Starter::Run, true),
-            (Starter::Local, true),
-            (Starter::Local, false),
+        for (index, (started_by, is_held)) in [
+            (StartedBy::Run, true),
+            (StartedBy::Local, true),
+            (StartedBy::Local, false),
         ]
         .into_iter()
         .enumerate()
@@ -183,7 +187,7 @@ mod tests {
             let root = state.path().join(format!("c{index}"));
             let folder = StateDir::open(&root).unwrap();
             let cluster = folder.cluster_file();
-            let registration = register(state.path(), &cluster, starter).unwrap();
+            let registration = register(state.path(), &cluster, started_by).unwrap();
             std::fs::rename(
                 &registration.0,
                 state.path().join("running").join(format!("x{index}.json")),

@@ -148,7 +148,7 @@ pub struct ClusterJson<'a> {
     term: u64,
     leader: Option<u64>,
     commit: u64,
-    answered_by: &'a str,
+    reported_by: &'a str,
     members: Vec<MemberJson<'a>>,
 }
 
@@ -161,12 +161,12 @@ struct MemberJson<'a> {
     process: Option<u32>,
     matched: Option<u64>,
     lag: Option<u64>,
-    trouble: Option<&'a str>,
+    read_only_reason: Option<&'a str>,
     log_bytes: Option<u64>,
     free_bytes: Option<u64>,
-    records: Option<u16>,
+    records_version: Option<u16>,
     build: Option<&'a str>,
-    heard_ms: Option<u64>,
+    last_contact_ms: Option<u64>,
     problem: Option<&'a str>,
 }
 
@@ -189,12 +189,12 @@ impl<'a> From<&'a ClusterView> for ClusterJson<'a> {
                 process: health.map(|health| health.process),
                 matched: member.matched,
                 lag: lag(view, member),
-                trouble: health.and_then(|health| health.trouble.as_deref()),
+                read_only_reason: health.and_then(|health| health.read_only_reason.as_deref()),
                 log_bytes: health.map(|health| health.log_bytes),
                 free_bytes: health.and_then(|health| health.free_bytes),
-                records: health.map(|health| health.version),
+                records_version: health.map(|health| health.version),
                 build: health.map(|health| health.build.as_str()),
-                heard_ms: member.heard_ms,
+                last_contact_ms: member.last_contact_ms,
                 problem: member.problem.as_deref(),
             }
         };
@@ -204,7 +204,7 @@ impl<'a> From<&'a ClusterView> for ClusterJson<'a> {
             term: view.term,
             leader: view.leader,
             commit: view.commit,
-            answered_by: &view.answered_by,
+            reported_by: &view.reported_by,
             members: view.members.iter().map(member).collect(),
         }
     }
@@ -303,7 +303,7 @@ pub(crate) mod tests {
             applied: 300,
             log_bytes: 4096,
             free_bytes: Some(9_000_000_000),
-            trouble: Some("space is low".to_owned()),
+            read_only_reason: Some("space is low".to_owned()),
         };
         let member = |id: u64, role| MemberView {
             id,
@@ -312,11 +312,11 @@ pub(crate) mod tests {
             role,
             matched: None,
             health: None,
-            heard_ms: None,
+            last_contact_ms: None,
             problem: None,
         };
         ClusterView {
-            answered_by: "c1".to_owned(),
+            reported_by: "c1".to_owned(),
             group: "g".to_owned(),
             version: 3,
             term: 4,
@@ -326,7 +326,7 @@ pub(crate) mod tests {
                 MemberView {
                     matched: Some(290),
                     health: Some(health),
-                    heard_ms: Some(7),
+                    last_contact_ms: Some(7),
                     ..member(1, MemberRole::Leader)
                 },
                 MemberView {
@@ -342,15 +342,15 @@ pub(crate) mod tests {
     fn cluster_form_is_pinned() {
         let value = serde_json::to_value(ClusterJson::from(&cluster_view())).unwrap();
         let expected = json!({
-            "group": "g", "version": 3, "term": 4, "leader": 1, "commit": 300, "answered_by": "c1",
+            "group": "g", "version": 3, "term": 4, "leader": 1, "commit": 300, "reported_by": "c1",
             "members": [
                 {"id": 1, "name": "c1", "address": "h1:1", "role": "leader", "process": 1234, "matched": 290,
-                    "lag": 10, "trouble": "space is low", "log_bytes": 4096, "free_bytes": 9_000_000_000u64,
-                    "records": 3, "build": "b", "heard_ms": 7,
+                    "lag": 10, "read_only_reason": "space is low", "log_bytes": 4096, "free_bytes": 9_000_000_000u64,
+                    "records_version": 3, "build": "b", "last_contact_ms": 7,
                     "problem": null},
                 {"id": 2, "name": "c2", "address": "h2:1", "role": "joining", "process": null, "matched": null,
-                    "lag": null, "trouble": null, "log_bytes": null, "free_bytes": null,
-                    "records": null, "build": null, "heard_ms": null,
+                    "lag": null, "read_only_reason": null, "log_bytes": null, "free_bytes": null,
+                    "records_version": null, "build": null, "last_contact_ms": null,
                     "problem": "no answer"},
             ],
         });
@@ -373,9 +373,9 @@ pub(crate) mod tests {
                     worker: WorkerId::new("w1").unwrap(),
                     slot: SlotIndex(0),
                     items: vec![(ItemIndex(7), evoring_protocol::Attempt(1))],
-                    is_copy: false,
+                    is_speculative: false,
                 },
-                json!({"lease_granted": {"job": 1, "demand": 2, "stage": "search", "worker": "w1", "slot": 0, "items": [[7, 1]], "is_copy": false}}),
+                json!({"lease_granted": {"job": 1, "demand": 2, "stage": "search", "worker": "w1", "slot": 0, "items": [[7, 1]], "is_speculative": false}}),
             ),
             (
                 EventKind::ItemsRetried {

@@ -63,7 +63,7 @@ pub fn router(access: Access) -> Router {
         .route("/", get(jobs))
         .route("/cluster", get(cluster))
         .route("/jobs/{job}", get(job))
-        .route("/jobs/{job}/pictures", get(job_pictures))
+        .route("/jobs/{job}/plots", get(job_plots))
         .route("/jobs/{job}/log", get(log))
         .route("/jobs/{job}/results.tar", get(results))
         .route("/page.css", get(|| file("text/css", STYLE)))
@@ -165,11 +165,11 @@ async fn job(State(site): Shared, Path(job): Path<u64>) -> Result<Page, Page> {
     let title = format!("Job {job}: {}", view.name);
     let body = pages::job(&view, &reasons, &curves, now_ms());
     let page = Page::new(title, StatusCode::OK, body);
-    let pictures = format!("/jobs/{job}/pictures");
-    Ok(page.with_more(pictures, !view.status.is_final()))
+    let plots_url = format!("/jobs/{job}/plots");
+    Ok(page.with_more(plots_url, !view.status.is_final()))
 }
 
-async fn job_pictures(State(site): Shared, Path(job): Path<u64>) -> Result<Page, Page> {
+async fn job_plots(State(site): Shared, Path(job): Path<u64>) -> Result<Page, Page> {
     let view = site.show(JobId(job)).await?;
     let mut client = site.client().await;
     let drawn = plots(&mut client, &view, GENERATIONS).await?;

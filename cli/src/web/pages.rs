@@ -281,15 +281,15 @@ pub fn cluster(view: &ClusterView, owners: &[OwnerView], workers: &[WorkerView])
         let health = member.health.as_ref();
         let free = health.and_then(|health| health.free_bytes);
         let free = free.map(|bytes| format!("{:.1} GB", bytes as f64 / 1e9));
-        let trouble = health.and_then(|health| health.trouble.clone());
-        let trouble = member.problem.clone().or(trouble).unwrap_or_default();
+        let read_only = health.and_then(|health| health.read_only_reason.clone());
+        let problem = member.problem.clone().or(read_only).unwrap_or_default();
         body.row(&[
             &member.name,
             &member.role.name(),
             &member.address,
             &known(behind),
             &known(free),
-            &trouble,
+            &problem,
         ]);
     }
     body.raw(END);
@@ -301,7 +301,7 @@ pub fn cluster(view: &ClusterView, owners: &[OwnerView], workers: &[WorkerView])
                 .quota
                 .map_or_else(String::new, |quota| quota.to_string());
             let owner = view.owner.as_deref().unwrap_or(OPERATORS);
-            body.row(&[&owner, &view.slots, &view.entitled, &quota, &view.jobs]);
+            body.row(&[&owner, &view.slots, &view.fair_share, &quota, &view.jobs]);
         }
         body.raw(END);
     }

@@ -21,7 +21,7 @@ impl Consensus {
     /// Serves reads immediately, without confirming leadership with a quorum.
     pub(super) fn serve_reads_without_quorum(&mut self, actions: &mut Vec<Action>) {
         let leads = self.is_leader() && self.node.raft.commit_to_current_term();
-        if leads && is_injected(InjectedBug::ReadsUnasked) {
+        if leads && is_injected(InjectedBug::ReadsWithoutQuorum) {
             let (index, tokens) = (self.committed(), self.reads.abandon());
             actions.extend(tokens.map(|token| Action::ReadReady { token, index }));
         }

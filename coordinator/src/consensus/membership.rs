@@ -55,7 +55,7 @@ pub(super) fn next(
 ) -> MembershipAction {
     let is_joint = !now.voters_outgoing.is_empty() || !now.learners_next.is_empty();
     #[cfg(evoring_injected_bugs)]
-    let is_joint = is_joint && !is_injected(InjectedBug::JointNeverLeft);
+    let is_joint = is_joint && !is_injected(InjectedBug::JointConfigNeverLeft);
     if is_joint {
         return MembershipAction::Change(ConfChangeV2::default());
     }

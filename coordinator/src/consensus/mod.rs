@@ -291,7 +291,7 @@ impl Consensus {
             self.handle_event(event, &mut actions);
         }
         #[cfg(evoring_injected_bugs)]
-        self.answer_unasked(&mut actions);
+        self.serve_reads_without_quorum(&mut actions);
         self.begin_reads();
         while self.node.has_ready() {
             self.drain(&mut actions);
@@ -592,7 +592,7 @@ impl Consensus {
             data,
         };
         #[cfg(evoring_injected_bugs)]
-        let snapshot = self.spoilt(snapshot);
+        let snapshot = self.corrupt_snapshot(snapshot);
         // RAFT-2: the last emitted hard state covers `index`, which is applied, and commits no
         // entry that has not been emitted for writing.
         let hard_state = Some(self.node.store().hard_state().clone());

@@ -104,8 +104,8 @@ impl Group {
     fn healthiest_voter(&self, own: u64, now: Now) -> Option<u64> {
         let is_well = |id: &u64| {
             let heard = self.health.get(id);
-            heard.is_some_and(|(heard_ms, health)| {
-                now.mono_ms - heard_ms <= HEALTH_TTL_MS && health.trouble.is_none()
+            heard.is_some_and(|(last_contact_ms, health)| {
+                now.mono_ms - last_contact_ms <= HEALTH_TTL_MS && health.read_only_reason.is_none()
             })
         };
         let voters = self.report.membership.voters.iter().copied();
@@ -251,8 +251,8 @@ impl CoordinatorCore {
         ids.extend(self.state.members().keys());
         ids.remove(&self.config.id);
         let told = |id: &u64| {
-            let (heard_ms, health) = self.group.health.get(id)?;
-            (now.mono_ms - heard_ms <= HEALTH_TTL_MS).then_some(health)
+            let (last_contact_ms, health) = self.group.health.get(id)?;
+            (now.mono_ms - last_contact_ms <= HEALTH_TTL_MS).then_some(health)
         };
         ids.iter().map(told).collect()
     }
@@ -316,7 +316,7 @@ impl CoordinatorCore {
                 .or_insert_with(|| self.member_view(id, "", "", now));
         }
         ClusterView {
-            answered_by: self.config.name.clone(),
+            reported_by: self.config.name.clone(),
             group: self.state.group().to_string(),
             version: self.state.version(),
             term: report.term,
@@ -348,7 +348,8 @@ impl CoordinatorCore {
             role,
             matched,
             health: health.map(|(_, health)| health.clone()),
-            heard_ms: health.map(|(heard_ms, _)| now.mono_ms.saturating_sub(*heard_ms)),
+            last_contact_ms: health
+                .map(|(last_contact_ms, _)| now.mono_ms.saturating_sub(*last_contact_ms)),
             problem: self.group.problems.get(&id).cloned(),
         }
     }

@@ -333,7 +333,7 @@ impl CoordinatorCore {
             .and_then(|token| self.proposals.applied(token))
             .unwrap_or_default();
         #[cfg(evoring_injected_bugs)]
-        let waiters = match is_injected(InjectedBug::AnswersMixedUp) {
+        let waiters = match is_injected(InjectedBug::RepliesSwapped) {
             true => waiters.into_iter().rev().collect(),
             false => waiters,
         };
@@ -586,10 +586,10 @@ impl CoordinatorCore {
             #[cfg(evoring_injected_bugs)]
             let is_label = matches!(command, Command::Label { .. });
             #[cfg(evoring_injected_bugs)]
-            if is_label && is_injected(InjectedBug::AnswersAtPropose) {
+            if is_label && is_injected(InjectedBug::RepliesBeforeCommit) {
                 let outcome = Ok(crate::state::Outcome::Done);
                 self.out.push(Action::Reply { ticket, outcome });
-                return self.proposals.add(command, Waiter::Nobody, now);
+                return self.proposals.add(command, Waiter::None, now);
             }
             self.proposals.add(command, Waiter::Client(ticket), now);
         }
@@ -653,7 +653,7 @@ impl CoordinatorCore {
         // Replicated time never decreases, even if the leader's clock does.
         let time_ms = now.wall_ms.max(self.state.time_ms());
         #[cfg(evoring_injected_bugs)]
-        let time_ms = match is_injected(InjectedBug::TimeGoesBack) {
+        let time_ms = match is_injected(InjectedBug::TimeNotMonotonic) {
             true => now.wall_ms,
             false => time_ms,
         };

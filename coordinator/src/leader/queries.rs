@@ -224,10 +224,10 @@ impl CoordinatorCore {
         self.last_client_poll_ms
             .retain(|job, _| talking.contains(job));
         for job in talking {
-            let heard_ms = self.last_client_poll_ms.entry(job).or_insert(now.mono_ms);
-            if now.mono_ms.saturating_sub(*heard_ms) > CLIENT_TIMEOUT_MS {
+            let last_poll_ms = self.last_client_poll_ms.entry(job).or_insert(now.mono_ms);
+            if now.mono_ms.saturating_sub(*last_poll_ms) > CLIENT_TIMEOUT_MS {
                 // Reset the timer so that the cancellation is proposed only once.
-                *heard_ms = now.mono_ms;
+                *last_poll_ms = now.mono_ms;
                 self.proposals
                     .add(Command::Cancel { job }, Waiter::None, now);
             }

@@ -164,7 +164,7 @@ fn restarted_in_every_stage() {
     assert_eq!(job_outputs(&sim, job), expected);
     assert_eq!(sim.computed, expected.1, "computed twice");
     assert_eq!(sim.view(job).retries, 0);
-    let broke = |kind: &EventKind| matches!(kind, EventKind::RosterBroken { cause, .. } if !matches!(cause, RosterEnd::Grows { .. }));
+    let broke = |kind: &EventKind| matches!(kind, EventKind::RosterBroken { cause, .. } if !matches!(cause, RosterEnd::Resized { .. }));
     let broken: Vec<_> = sim.events.iter().filter(|(_, kind)| broke(kind)).collect();
     assert!(broken.is_empty(), "{broken:?}");
     check_replay(&sim, 60);

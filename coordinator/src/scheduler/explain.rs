@@ -26,11 +26,11 @@ impl Explainer<'_> {
     /// Reports the usage and share of the job's owner, if other owners are waiting.
     pub fn share(&self) -> Option<Reason> {
         let shares = self.workers.shares();
-        let (owner, slots, entitled) = shares.share_of(self.job)?;
-        shares.others_waiting(self.job).then(|| Reason::Share {
+        let (owner, slots, fair_share) = shares.share_of(self.job)?;
+        shares.others_waiting(self.job).then(|| Reason::FairShare {
             owner: owner.map(str::to_owned),
             slots,
-            entitled,
+            fair_share,
         })
     }
 
@@ -38,7 +38,7 @@ impl Explainer<'_> {
     pub fn awaited_workers(&self) -> Reason {
         let known = self.cx.state.workers();
         let back = known.keys().filter(|it| self.workers.is_connected(it));
-        Reason::AwaitsWorkers {
+        Reason::WaitingForWorkers {
             back: back.count(),
             known: known.len(),
         }
@@ -71,10 +71,10 @@ impl Explainer<'_> {
         let reasons = [
             has_no_worker.then_some(Reason::NoWorker),
             quarantined.map(Reason::Quarantine),
-            stragglers.map(Reason::Slow),
+            stragglers.map(Reason::Stragglers),
             excluded.map(Reason::Excluded),
             distrusted.map(Reason::Distrusted),
-            unreachable.map(Reason::Unreached),
+            unreachable.map(Reason::Unreachable),
             self.other_classes(),
         ];
         reasons.into_iter().flatten().collect()
@@ -110,7 +110,7 @@ impl Explainer<'_> {
             (*numerics != class && numerics.satisfies(need))
                 .then(|| (name.clone(), numerics.clone()))
         })?;
-        Some(Reason::OtherClass { class, workers })
+        Some(Reason::NumericsMismatch { class, workers })
     }
 
     /// Reports a demand's kernel if suitable workers are connected but none provides it.
@@ -130,7 +130,7 @@ impl Explainer<'_> {
     fn straggling_rank(&self, name: &DemandName, state: &DemandState) -> Option<Reason> {
         let roster = state.gang()?.roster.as_ref()?;
         let (rank, factor) = self.gangs.get((self.job, name.demand))?.straggler()?;
-        Some(Reason::SlowRank {
+        Some(Reason::StragglerRank {
             gang: name.clone(),
             rank,
             member: roster.members.get(rank.0 as usize)?.clone(),
@@ -140,7 +140,7 @@ impl Explainer<'_> {
 
     fn preemption(&self, name: &DemandName) -> Option<Reason> {
         let notice = self.preemptor.notice((self.job, name.demand))?;
-        Some(Reason::GangLeaves {
+        Some(Reason::GangPreempting {
             gang: name.clone(),
             by: notice.by.clone(),
             left_ms: notice.until_ms.saturating_sub(self.cx.now.mono_ms),
@@ -153,7 +153,7 @@ impl Explainer<'_> {
         } = *self;
         let tracker = self.gangs.get((job, name.demand));
         if let Some(roster) = &gang.roster {
-            return Reason::GangRuns {
+            return Reason::GangRunning {
                 gang: name,
                 roster: roster.number,
                 members: roster.members.clone(),
@@ -161,12 +161,12 @@ impl Explainer<'_> {
             };
         }
         if let Some(shortage) = self.shortage(Some(&gang.call.kernel), gang.min) {
-            return Reason::Lacks { name, shortage };
+            return Reason::InsufficientSlots { name, shortage };
         }
         let classes = workers.classes().filter(|class| cx.suits(job, class));
         let idle = classes.map(|it| self.gang_queue.idle_together(cx, workers, job, gang, it));
         let since_ms = tracker.and_then(GangTracker::waiting_since_ms);
-        Reason::GangWaits {
+        Reason::GangPending {
             slots: (gang.min, gang.max),
             idle: idle.max().unwrap_or(0) as usize,
             held: self.gang_slots(),
@@ -181,7 +181,7 @@ impl Explainer<'_> {
             .shortage(None, 1)
             .filter(|shortage| shortage.gpu.is_some())
         {
-            return Reason::Lacks { name, shortage };
+            return Reason::InsufficientSlots { name, shortage };
         }
         let (key, queue) = ((self.job, name.demand), self.maps.queue());
         let total = state.map().map_or(0, |map| map.items.len());

@@ -109,7 +109,7 @@ impl Preemptor {
             let step = gang.checkpoint.map_or(0, |checkpoint| checkpoint.step.0);
             gangs.end_roster(cx, key, roster.number, RosterEnd::Preempted { by, step });
             #[cfg(evoring_injected_bugs)]
-            if is_injected(InjectedBug::PreemptedForgotten) {
+            if is_injected(InjectedBug::PreemptedNotRescheduled) {
                 gangs.forget(key);
             }
         }

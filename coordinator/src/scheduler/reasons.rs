@@ -27,7 +27,7 @@ pub enum Reason {
     /// Scheduling is paused because results could not be recorded.
     LogNotWritable,
     /// A new leader is waiting for the known workers to reconnect.
-    AwaitsWorkers {
+    WaitingForWorkers {
         /// Number of workers that have reconnected.
         back: usize,
         /// Number of known workers.
@@ -38,16 +38,16 @@ pub enum Reason {
     /// Workers quarantined after repeated failures, with the remaining milliseconds.
     Quarantine(Vec<(WorkerId, u64)>),
     /// Workers paused as stragglers, with their slowdown factor and the remaining milliseconds.
-    Slow(Vec<(WorkerId, f64, u64)>),
+    Stragglers(Vec<(WorkerId, f64, u64)>),
     /// Workers that failed result verification.
     Distrusted(Vec<WorkerId>),
     /// Workers excluded from this job only.
     Excluded(Vec<(WorkerId, Exclusion)>),
     /// Workers left out of multi-host gangs because a peer could not reach them, with their address
     /// and the remaining milliseconds.
-    Unreached(Vec<(WorkerId, SocketAddr, u64)>),
+    Unreachable(Vec<(WorkerId, SocketAddr, u64)>),
     /// Workers that are not used because their numerics class differs from the job's.
-    OtherClass {
+    NumericsMismatch {
         /// The job's class.
         class: NumericsClass,
         /// The unused workers and their classes.
@@ -63,14 +63,14 @@ pub enum Reason {
         is_for_gpus: bool,
     },
     /// A gang or map needs more slots than the cluster has.
-    Lacks {
+    InsufficientSlots {
         /// The gang or map.
         name: DemandName,
         /// The required and the available slots.
         shortage: Shortage,
     },
     /// A gang is waiting for slots that are in use.
-    GangWaits {
+    GangPending {
         /// The gang.
         gang: DemandName,
         /// Minimum and maximum number of slots.
@@ -85,7 +85,7 @@ pub enum Reason {
         waited_ms: u64,
     },
     /// A gang is running.
-    GangRuns {
+    GangRunning {
         /// The gang.
         gang: DemandName,
         /// Number of the current roster.
@@ -96,7 +96,7 @@ pub enum Reason {
         is_ending: bool,
     },
     /// One rank of a gang is a straggler and slows down the others.
-    SlowRank {
+    StragglerRank {
         /// The gang.
         gang: DemandName,
         /// The straggling rank.
@@ -122,16 +122,16 @@ pub enum Reason {
         others: Option<BlockedMap>,
     },
     /// Usage and share of the job's owner; reported while other owners are waiting.
-    Share {
+    FairShare {
         /// The owner; `None` for operators.
         owner: Option<String>,
         /// Number of slots that the owner uses.
         slots: u32,
         /// The owner's share, in slots.
-        entitled: u32,
+        fair_share: u32,
     },
     /// A gang is being preempted in favor of an owner below its share.
-    GangLeaves {
+    GangPreempting {
         /// The gang.
         gang: DemandName,
         /// The owner that reclaims the slots; empty for operators.
@@ -147,7 +147,7 @@ pub enum Exclusion {
     /// Items failed on the worker and then succeeded elsewhere.
     Fails,
     /// The worker is a straggler, slower than usual by this factor.
-    Slow(f64),
+    Straggler(f64),
     /// Two other workers agreed on a different result.
     Wrong,
 }
@@ -156,7 +156,7 @@ impl Display for Exclusion {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
             Self::Fails => f.write_str("the program fails there but succeeds elsewhere"),
-            Self::Slow(factor) => write!(
+            Self::Straggler(factor) => write!(
                 f,
                 "straggler, {factor:.1}x slower; gets none of the last items"
             ),
@@ -193,11 +193,11 @@ impl Reason {
         let [not_writable, known, no_worker, no_kernel, too_few, in_use] = WAITS_FOR;
         Some(match self {
             Self::LogNotWritable => not_writable,
-            Self::AwaitsWorkers { .. } => known,
+            Self::WaitingForWorkers { .. } => known,
             Self::NoWorker => no_worker,
             Self::NoKernel { .. } => no_kernel,
-            Self::Lacks { .. } => too_few,
-            Self::GangWaits { .. } | Self::Map { .. } => in_use,
+            Self::InsufficientSlots { .. } => too_few,
+            Self::GangPending { .. } | Self::Map { .. } => in_use,
             _ => return None,
         })
     }
@@ -247,7 +247,7 @@ impl Display for Reason {
             Self::LogNotWritable => {
                 f.write_str("scheduling paused: the coordinator's log is not writable")
             }
-            Self::AwaitsWorkers { back, known } => write!(
+            Self::WaitingForWorkers { back, known } => write!(
                 f,
                 "scheduling paused: the new leader waits up to {GRACE_MS} ms for workers to reconnect ({back} of {known} connected)"
             ),
@@ -259,7 +259,7 @@ impl Display for Reason {
                     "{name} ({left_ms} ms left)"
                 ))
             ),
-            Self::Slow(workers) => write!(
+            Self::Stragglers(workers) => write!(
                 f,
                 "scheduling paused on stragglers (check for other load on them): {}",
                 list(workers, |(name, slowdown, left_ms)| format!(
@@ -277,14 +277,14 @@ impl Display for Reason {
                 "excluded from this job: {}",
                 list(workers, |(name, cause)| format!("{name} ({cause})"))
             ),
-            Self::Unreached(workers) => write!(
+            Self::Unreachable(workers) => write!(
                 f,
                 "multi-host training paused on workers that a peer could not reach (is UDP blocked?): {}",
                 list(workers, |(name, address, left_ms)| format!(
                     "{name} at {address} ({left_ms} ms left)"
                 ))
             ),
-            Self::OtherClass { class, workers } => write!(
+            Self::NumericsMismatch { class, workers } => write!(
                 f,
                 "the job is pinned to numerics class {class} for reproducibility, so it does not use: {}",
                 list(workers, |(name, other)| format!("{name} ({other})"))
@@ -301,8 +301,8 @@ impl Display for Reason {
                 f,
                 "{name} needs the kernel {kernel}, which no worker of the job's class provides. Built-in methods need workers with libtorch; `evoring workers` shows what each one can run"
             ),
-            Self::Lacks { name, shortage } => write!(f, "{name} {shortage}"),
-            Self::GangWaits {
+            Self::InsufficientSlots { name, shortage } => write!(f, "{name} {shortage}"),
+            Self::GangPending {
                 gang,
                 slots: (min, max),
                 idle,
@@ -325,7 +325,7 @@ impl Display for Reason {
                     _ => write!(f, " or request fewer ranks: {idle} could start now"),
                 }
             }
-            Self::GangRuns {
+            Self::GangRunning {
                 gang,
                 roster,
                 members,
@@ -342,22 +342,22 @@ impl Display for Reason {
                     false => write!(f, "{gang} runs on {slots} slots of {workers}"),
                 }
             }
-            Self::Share {
+            Self::FairShare {
                 owner,
                 slots,
-                entitled,
+                fair_share,
             } => write!(
                 f,
-                "jobs of {} use {slots} slots of a fair share of {entitled}; owners with lower relative usage are scheduled first (see `evoring quota`)",
+                "jobs of {} use {slots} slots of a fair share of {fair_share}; owners with lower relative usage are scheduled first (see `evoring quota`)",
                 owner.as_deref().unwrap_or("the operators")
             ),
-            Self::GangLeaves { gang, by, left_ms } => write!(
+            Self::GangPreempting { gang, by, left_ms } => write!(
                 f,
                 "{gang} will be preempted at its next checkpoint, or in {} at the latest, to restore the fair share of {}; it resumes later",
                 duration(*left_ms as f64),
                 if by.is_empty() { "the operators" } else { by }
             ),
-            Self::SlowRank {
+            Self::StragglerRank {
                 gang,
                 rank,
                 member: Member { worker, slot },

@@ -35,7 +35,7 @@ struct Account {
     bytes: u64,
     /// Number of slots in use.
     slots: u32,
-    entitled: u32,
+    fair_share: u32,
     /// Queued gangs and maps, with the number of slots that each needs at once.
     gangs: BTreeMap<QueueKey, u32>,
     maps: BTreeMap<QueueKey, u32>,
@@ -143,7 +143,7 @@ impl Account {
     fn usage(&self, needed: u32) -> u64 {
         // 20 fractional bits are enough to distinguish the shares in any cluster.
         let slots = u64::from(self.slots) + u64::from(needed);
-        let usage = (slots << 20).checked_div(u64::from(self.entitled));
+        let usage = (slots << 20).checked_div(u64::from(self.fair_share));
         usage.unwrap_or(u64::MAX)
     }
 
@@ -181,10 +181,10 @@ impl FairShares {
         let account = *self.by_owner.entry(owner.clone()).or_insert(next);
         if account == next {
             // Provisional until the next tick. The owner uses no slots yet, so it is served soon.
-            let entitled = 1;
+            let fair_share = 1;
             self.accounts.push(Account {
                 owner,
-                entitled,
+                fair_share,
                 ..Account::default()
             });
         }
@@ -367,14 +367,14 @@ impl FairShares {
         // Every owner gets at least one slot, even if quotas cover the whole cluster.
         let equal = (rest / without.max(1)).max(1);
         for account in &mut self.accounts {
-            account.entitled = quota(account).unwrap_or(equal);
+            account.fair_share = quota(account).unwrap_or(equal);
         }
     }
 
     /// Returns a job's owner, the number of slots that the owner uses, and the owner's share.
     pub(super) fn share_of(&self, id: JobId) -> Option<(Option<&str>, u32, u32)> {
         let account = &self.accounts[self.jobs.get(&id)?.account];
-        Some((account.owner.as_deref(), account.slots, account.entitled))
+        Some((account.owner.as_deref(), account.slots, account.fair_share))
     }
 
     /// Returns whether any owner other than the job's has queued work.
@@ -394,7 +394,7 @@ impl FairShares {
             let view = OwnerView {
                 owner: Some(owner.clone()),
                 quota: Some(*quota),
-                entitled: *quota,
+                fair_share: *quota,
                 slots: 0,
                 jobs: 0,
             };
@@ -408,7 +408,7 @@ impl FairShares {
             let owner = account.owner.clone();
             let view = OwnerView {
                 quota: owner.as_ref().and_then(|owner| quotas.get(owner)).copied(),
-                entitled: account.entitled,
+                fair_share: account.fair_share,
                 slots: account.slots,
                 jobs: account.active_jobs,
                 owner,
@@ -433,7 +433,7 @@ impl FairShares {
                 let found = waiting.find(|(_, job, demand)| is_runnable(queue, (*job, *demand)));
                 found.copied()
             };
-            let is_below_share = account.slots < account.entitled;
+            let is_below_share = account.slots < account.fair_share;
             let next = [Queue::Gangs, Queue::Maps].into_iter().filter_map(first);
             let next = next.min().filter(|_| is_below_share);
             let Some((_, job, demand)) = next else {
@@ -441,7 +441,7 @@ impl FairShares {
                 account.below_half_since_ms = None;
                 continue;
             };
-            if 2 * account.slots < account.entitled {
+            if 2 * account.slots < account.fair_share {
                 account.below_half_since_ms.get_or_insert(now_ms);
             } else {
                 account.below_half_since_ms = None;
@@ -470,6 +470,6 @@ impl FairShares {
     /// Returns the number of slots that a job's owner uses beyond its share.
     pub(super) fn excess_of(&self, id: JobId) -> u32 {
         let share = self.share_of(id);
-        share.map_or(0, |(_, slots, entitled)| slots.saturating_sub(entitled))
+        share.map_or(0, |(_, slots, fair_share)| slots.saturating_sub(fair_share))
     }
 }

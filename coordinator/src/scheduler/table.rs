@@ -297,7 +297,7 @@ impl WorkerTable {
         self.workers.insert_sorted(hello.worker.clone(), worker);
         self.connections.insert(connection, hello.worker.clone());
         #[cfg(evoring_injected_bugs)]
-        if is_injected(InjectedBug::UnlinkedWorkerSpansHosts) {
+        if is_injected(InjectedBug::RankWithoutPeerAddress) {
             self.set_peer_address(&hello.worker, ([10, 0, 0, 1], 7_402).into());
         }
         for slot in 0..hello.slots {

@@ -154,7 +154,7 @@ fn gang_shrinks_and_grows() {
     let ends: Vec<&RosterEnd> = ends.collect();
     assert!(matches!(ends[0], RosterEnd::MemberLost { .. }), "{ends:?}");
     assert!(
-        matches!(ends[1..], [RosterEnd::Grows { from: 1, .. }]),
+        matches!(ends[1..], [RosterEnd::Resized { from: 1, .. }]),
         "{ends:?}"
     );
     assert_eq!(sim.view(job).retries, 1, "growing is not a failure");
@@ -266,7 +266,7 @@ fn grace_after_restart() {
     let began = sim.now.mono_ms;
     sim.advance(GRACE_MS - 200);
     assert!(sim.leader.scheduler().unwrap().is_in_grace());
-    let awaits = Reason::AwaitsWorkers { back: 1, known: 2 };
+    let awaits = Reason::WaitingForWorkers { back: 1, known: 2 };
     assert_eq!(sim.explain(job)[0], awaits);
     assert_eq!(rosters(&sim, "train").len(), 1);
     sim.until("a new roster", 1_000, |sim| {
@@ -329,7 +329,7 @@ fn all_or_nothing() {
     sim.advance(5_000);
     assert_eq!(sim.view(job).status, JobStatus::Queued);
     let shortage = |sim: &Sim| match sim.explain(job).pop() {
-        Some(Reason::Lacks { shortage, .. }) => shortage,
+        Some(Reason::InsufficientSlots { shortage, .. }) => shortage,
         other => panic!("{other:?}"),
     };
     let together = |present| Shortage {
@@ -359,7 +359,7 @@ fn all_or_nothing() {
         },
     );
     sim.until("train", 3_000, |sim| sim.is_in(job, "train"));
-    let Some(Reason::GangRuns {
+    let Some(Reason::GangRunning {
         roster, members, ..
     }) = sim.explain(job).pop()
     else {
@@ -389,7 +389,7 @@ fn gangs_span_linked_hosts() {
     sim.worker("w1", host("h1", 2, 0));
     sim.worker("w2", host("h2", 2, 7401));
     let members = |sim: &Sim, job| match sim.explain(job).pop() {
-        Some(Reason::GangRuns { members, .. }) => {
+        Some(Reason::GangRunning { members, .. }) => {
             let member = |member: &Member| (member.worker.to_string(), member.slot.0);
             members.iter().map(member).collect::<Vec<_>>()
         }
@@ -482,7 +482,7 @@ fn gangs_side_by_side() {
     sim.until("finetune", 120_000, |sim| sim.is_in(job, "finetune"));
     sim.advance(100);
     let reasons = sim.explain(job);
-    let runs = |reason: &&Reason| matches!(reason, Reason::GangRuns { .. });
+    let runs = |reason: &&Reason| matches!(reason, Reason::GangRunning { .. });
     assert_eq!(reasons.iter().filter(runs).count(), 2, "{reasons:?}");
     finish(&mut sim, job);
 }
@@ -537,7 +537,7 @@ fn one_numerics_class() {
     );
     sim.until("search", 60_000, |sim| sim.is_in(job, "search"));
     let class = |text: &str| NumericsClass(text.to_owned());
-    let unused = Reason::OtherClass {
+    let unused = Reason::NumericsMismatch {
         class: class("cpu"),
         workers: vec![(name("other"), class("gpu"))],
     };
@@ -604,8 +604,7 @@ fn kernels_decide_who_runs() {
     let is_named = |reason: &Reason| matches!(reason, Reason::NoKernel { kernel, .. } if kernel.to_string() == lacks);
     assert!(reasons.iter().any(is_named), "{reasons:?}");
     // Slots without the kernel do not count as present.
-    let has_no_slots =
-        |reason: &Reason| matches!(reason, Reason::Lacks { shortage, .. } if shortage.present == 0);
+    let has_no_slots = |reason: &Reason| matches!(reason, Reason::InsufficientSlots { shortage, .. } if shortage.present == 0);
     assert!(reasons.iter().any(has_no_slots), "{reasons:?}");
     let refused = sim.try_submit(JOB, true).unwrap_err();
     assert!(refused.message.contains(lacks), "{refused}");

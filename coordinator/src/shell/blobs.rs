@@ -116,7 +116,7 @@ impl Blobs {
     /// Returns an error if the store is not a local directory.
     pub(super) fn with_replication(mut self, copies: BlobReplicator) -> anyhow::Result<Self> {
         let folder = self.folder.clone();
-        let folder = folder.context("--own-blobs: expected --blobs file:///DIR")?;
+        let folder = folder.context("--replicate-blobs: expected --blobs file:///DIR")?;
         tokio::spawn(copies.clone().run_repair(folder));
         self.copies = Some(copies);
         Ok(self)

@@ -87,8 +87,8 @@ impl Issuer {
             match &reply {
                 JoinReply::Joined { .. } => tracing::info!(%role, name, %address, "joined"),
                 JoinReply::Refused(error) => {
-                    if let Some(left_out) = REFUSED.enter() {
-                        tracing::warn!(%role, name, %address, %error, left_out, "join request rejected");
+                    if let Some(suppressed) = REFUSED.enter() {
+                        tracing::warn!(%role, name, %address, %error, suppressed, "join request rejected");
                     }
                 }
                 JoinReply::NotLeader { .. } => {}

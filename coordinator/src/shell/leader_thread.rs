@@ -288,7 +288,7 @@ impl EventLoop {
                 applied: state.applied(),
                 log_bytes: self.parts.metrics.log_size(),
                 free_bytes: self.parts.metrics.free_bytes(),
-                trouble: leader.read_only().map(str::to_owned),
+                read_only_reason: leader.read_only().map(str::to_owned),
             };
             self.parts.raft.send(Input::Health(health.clone()));
             let id = leader.id();

@@ -27,9 +27,9 @@ impl LogLimit {
         let (began, lines) = &mut *counted;
         let is_over = began.is_none_or(|began| now.duration_since(began) >= INTERVAL);
         if is_over {
-            let left_out = lines.saturating_sub(MAX_LINES);
+            let suppressed = lines.saturating_sub(MAX_LINES);
             (*began, *lines) = (Some(now), 1);
-            return Some(left_out);
+            return Some(suppressed);
         }
         *lines += 1;
         (*lines <= MAX_LINES).then_some(0)

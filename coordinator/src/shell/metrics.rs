@@ -547,10 +547,14 @@ impl EventCounters {
 
     fn count(&self, event: &EventKind) {
         match event {
-            EventKind::LeaseGranted { items, is_copy, .. } => {
+            EventKind::LeaseGranted {
+                items,
+                is_speculative,
+                ..
+            } => {
                 self.leases_granted.inc();
                 self.items_granted.inc_by(items.len() as u64);
-                if *is_copy {
+                if *is_speculative {
                     self.items_copied.inc_by(items.len() as u64);
                 }
             }

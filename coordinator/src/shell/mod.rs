@@ -132,7 +132,7 @@ fn start(
     let (raft, inputs) = raft_inbox::input_channel();
     let (status, status_seen) = watch::channel(Arc::new(NodeStatus::default()));
     let runtime = tokio::runtime::Handle::current();
-    if settings.own_blobs {
+    if settings.replicate_blobs {
         let connector = Connector::new(&resources.identity)?;
         let copies = BlobReplicator::new(connector, own.id, status_seen.clone());
         resources.blobs = resources.blobs.with_replication(copies)?;

@@ -78,7 +78,7 @@ mod tests {
             worker: WorkerId::new("w1").unwrap(),
             slot: SlotIndex(0),
             items: items.collect(),
-            is_copy: false,
+            is_speculative: false,
         };
         Event {
             number,

@@ -329,7 +329,7 @@ impl EventLoop {
     fn rejected(&mut self, rejection: &Rejection) {
         self.parts.metrics.rejected();
         let from = rejection.sender().unwrap_or(0);
-        let Some(unsaid) = self.complaints.try_warn(from, Instant::now()) else {
+        let Some(suppressed) = self.complaints.try_warn(from, Instant::now()) else {
             return;
         };
         let member = self.parts.members.get(&from);
@@ -338,7 +338,7 @@ impl EventLoop {
             from,
             name,
             %rejection,
-            unsaid,
+            suppressed,
             "peer message rejected; check that both coordinators run the same build"
         );
     }

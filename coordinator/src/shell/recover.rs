@@ -100,7 +100,7 @@ pub(super) fn recover(
     let consensus = Consensus::new(config, stored)?;
     let leader = LeaderConfig {
         process: std::process::id(),
-        blobs: match settings.own_blobs {
+        blobs: match settings.replicate_blobs {
             true => COORDINATOR_BLOB_STORE.to_owned(),
             false => settings.blobs.clone(),
         },

@@ -113,8 +113,8 @@ impl Server {
                     Some(Ok(connection)) if !is_announced && connection.peer().role == Role::Worker => hold_worker(&mut early, connection),
                     Some(Ok(connection)) => self.serve(connection),
                     Some(Err(error)) => {
-                        if let Some(left_out) = REFUSED.enter() {
-                            tracing::warn!(%error, left_out, "connection rejected");
+                        if let Some(suppressed) = REFUSED.enter() {
+                            tracing::warn!(%error, suppressed, "connection rejected");
                         }
                     }
                     None => anyhow::bail!("the listener at {} closed", self.resources.listener.local_addr()),

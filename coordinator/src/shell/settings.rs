@@ -28,7 +28,7 @@ pub struct Settings {
     /// Use a blob store local to this coordinator: coordinators replicate blobs among themselves
     /// and serve them to workers. Otherwise all coordinators and workers must share one store.
     #[arg(long)]
-    pub own_blobs: bool,
+    pub replicate_blobs: bool,
     /// Directory with the key of the cluster's CA. Lets this coordinator issue certificates to
     /// nodes and users that join with a token, and renew them.
     #[arg(long, value_name = "DIR")]

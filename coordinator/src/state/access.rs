@@ -263,7 +263,7 @@ impl State {
     /// Returns whether a worker must be assigned no new work, because it is drained or distrusted.
     pub fn is_drained(&self, worker: &WorkerId) -> bool {
         #[cfg(evoring_injected_bugs)]
-        if is_injected(InjectedBug::LiarGetsWork) {
+        if is_injected(InjectedBug::FaultyWorkerScheduled) {
             return self.access.is_drained(worker);
         }
         self.access.is_drained(worker) || self.distrusted.contains(worker)

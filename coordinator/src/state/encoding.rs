@@ -24,14 +24,13 @@ impl State {
     /// Encodes the state. Equal states produce identical bytes.
     pub fn encode(&self) -> Vec<u8> {
         #[cfg(evoring_injected_bugs)]
-        if is_injected(InjectedBug::SnapshotForgetsKeys) && !self.submissions.is_empty() {
+        if is_injected(InjectedBug::SnapshotOmitsKeys) && !self.submissions.is_empty() {
             let mut copy = self.clone();
             copy.submissions.clear();
             return copy.encode();
         }
         #[cfg(evoring_injected_bugs)]
-        if is_injected(InjectedBug::SnapshotForgetsOwners)
-            && self.owners != super::Owners::default()
+        if is_injected(InjectedBug::SnapshotOmitsQuotas) && self.owners != super::Owners::default()
         {
             let mut copy = self.clone();
             copy.owners = super::Owners::default();

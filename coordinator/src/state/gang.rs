@@ -61,7 +61,7 @@ impl GangState {
     /// Returns the current roster if it has this number.
     pub fn current(&self, number: RosterNumber) -> Option<&Roster> {
         #[cfg(evoring_injected_bugs)]
-        if is_injected(InjectedBug::OldRosterCounts) {
+        if is_injected(InjectedBug::StaleRosterAccepted) {
             return self.roster.as_ref();
         }
         self.roster
@@ -87,7 +87,7 @@ impl GangState {
         self.is_interrupted = false;
         self.results.clear();
         #[cfg(evoring_injected_bugs)]
-        if is_injected(InjectedBug::CheckpointForgotten) {
+        if is_injected(InjectedBug::CheckpointIgnored) {
             self.checkpoint = None;
         }
         Some(self.roster.insert(Roster {

@@ -226,7 +226,8 @@ impl MapState {
                 continue;
             };
             #[cfg(evoring_injected_bugs)]
-            if matches!(state, ItemState::Done(_)) && is_injected(InjectedBug::ResultCountsTwice) {
+            if matches!(state, ItemState::Done(_)) && is_injected(InjectedBug::ResultRecordedTwice)
+            {
                 changes.recorded.push(report.index);
             }
             let ItemState::Open(tries) = *state else {

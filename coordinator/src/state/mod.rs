@@ -256,7 +256,7 @@ impl State {
         self.hash = chain(self.hash, index, entry);
         self.time_ms = self.time_ms.max(batch.time_ms);
         #[cfg(evoring_injected_bugs)]
-        if is_injected(InjectedBug::TimeGoesBack) && !entry.is_empty() {
+        if is_injected(InjectedBug::TimeNotMonotonic) && !entry.is_empty() {
             self.time_ms = batch.time_ms;
         } else if is_injected(InjectedBug::ClockInApply) {
             self.time_ms = evoring_protocol::injected_bugs::machine_clock();
@@ -355,7 +355,7 @@ impl State {
             ..
         } = submission;
         #[cfg(evoring_injected_bugs)]
-        if is_injected(InjectedBug::KeyIgnored) {
+        if is_injected(InjectedBug::IdempotencyKeyIgnored) {
             self.submissions.remove(&key);
         }
         if let Some(&job) = self.submissions.get(&key) {
@@ -544,7 +544,7 @@ impl State {
         }
         let is_first = self.label_requests.is_first(id, request);
         #[cfg(evoring_injected_bugs)]
-        let is_first = is_first || is_injected(InjectedBug::LabelsAgain);
+        let is_first = is_first || is_injected(InjectedBug::DuplicateLabelApplied);
         if is_first {
             job.labels.insert(key, value);
         }

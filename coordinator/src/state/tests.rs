@@ -81,7 +81,7 @@ fn checkpoint(number: u32, step: u64) -> Command {
 fn void(number: u32, cause: Option<FailureCause>) -> Command {
     let reason = "lost".to_owned();
     let end = match cause {
-        None => RosterEnd::Grows { from: 2, step: 7 },
+        None => RosterEnd::Resized { from: 2, step: 7 },
         Some(FailureCause::Lost) => RosterEnd::MemberLost { reason },
         Some(_) => RosterEnd::RankFailed {
             rank: Rank(0),
@@ -572,7 +572,7 @@ fn any_gang_command() -> impl Strategy<Value = Command> {
                 demand,
                 number,
                 end: match cause {
-                    None => RosterEnd::Grows { from: 2, step: 7 },
+                    None => RosterEnd::Resized { from: 2, step: 7 },
                     Some(_) => RosterEnd::MemberLost {
                         reason: "made up".to_owned(),
                     },

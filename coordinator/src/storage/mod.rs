@@ -87,7 +87,7 @@ impl LogWrite {
             self.entries.extend(next.entries);
         }
         #[cfg(evoring_injected_bugs)]
-        if self.hard_state.is_some() && is_injected(InjectedBug::JoinedWriteForgets) {
+        if self.hard_state.is_some() && is_injected(InjectedBug::BatchedWriteDropsHardState) {
             return;
         }
         if next.hard_state.is_some() {

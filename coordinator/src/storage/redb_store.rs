@@ -79,12 +79,12 @@ impl RedbStore {
         }
         let notes = FailureTracker::default();
         #[cfg(evoring_injected_bugs)]
-        let statement = match is_injected(InjectedBug::DamagedLogEmptied)
+        let statement = match is_injected(InjectedBug::CorruptLogTruncated)
             .then(|| open_database(&*disk, &FailureTracker::default()))
         {
             Some(Err(StorageError::Corrupt { .. })) => {
-                disk.open(LOG_FILE, OpenMode::Emptied).map_err(io)?;
-                Statement::Nothing
+                disk.open(LOG_FILE, OpenMode::Truncate).map_err(io)?;
+                WitnessState::Nothing
             }
             _ => statement,
         };
@@ -300,7 +300,7 @@ impl LogStore for RedbStore {
         check_write(self.extent, write)?;
         if let Err(error) = self.try_write(write, self.extent.sequence + 1) {
             #[cfg(evoring_injected_bugs)]
-            if self.notes.failure() == Some(Failure::Full)
+            if self.failures.failure() == Some(Failure::Full)
                 && is_injected(InjectedBug::FailedWriteIgnored)
             {
                 return Ok(());

@@ -64,7 +64,7 @@ pub struct Table {
 /// A figure of a report.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Figure {
-    /// File stem of the figure, also its name in `evoring plot --what`.
+    /// File stem of the figure, also its name in `evoring plot --name`.
     pub name: &'static str,
     /// Title shown above the figure.
     pub title: String,

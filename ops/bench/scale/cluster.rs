@@ -178,28 +178,32 @@ impl Cluster {
         if is_decision {
             self.decisions.push(took * 1e6);
         }
-        let mut is_copy = false;
+        let mut is_speculative = false;
         for action in actions {
             match action {
                 Action::Propose { token, data } => self.append(Some(token), data),
                 // The event precedes the corresponding grant command.
                 Action::Event {
-                    kind: EventKind::LeaseGranted { is_copy: copy, .. },
+                    kind:
+                        EventKind::LeaseGranted {
+                            is_speculative: copy,
+                            ..
+                        },
                     ..
-                } => is_copy = copy,
+                } => is_speculative = copy,
                 Action::Event { kind, .. } if self.keeps_events => {
                     self.events.push((self.now_ms, kind));
                 }
                 Action::Send {
                     connection,
                     command,
-                } => self.command(connection, command, is_copy),
+                } => self.command(connection, command, is_speculative),
                 _ => {}
             }
         }
     }
 
-    fn command(&mut self, connection: ConnectionId, command: WorkerCommand, is_copy: bool) {
+    fn command(&mut self, connection: ConnectionId, command: WorkerCommand, is_speculative: bool) {
         match command {
             WorkerCommand::Grant {
                 lease,
@@ -210,7 +214,7 @@ impl Cluster {
                 self.busy_slots += 1;
                 let mut due_ms = self.now_ms;
                 for (leased, bytes) in lease.items.iter().zip(&items) {
-                    let task = Task::Item(&assignment, leased.index, is_copy);
+                    let task = Task::Item(&assignment, leased.index, is_speculative);
                     let Some(takes_ms) = (self.task_duration)(task) else {
                         return;
                     };

@@ -29,10 +29,10 @@ fn run(with_copies: bool) -> Run {
     let (begun, number) = (Rc::new(Cell::new(0)), Cell::new(0));
     let counted = Rc::clone(&begun);
     let takes = move |task: Task<'_>| {
-        let Task::Item(_, _, is_copy) = task else {
+        let Task::Item(_, _, is_speculative) = task else {
             return None;
         };
-        if is_copy && !with_copies {
+        if is_speculative && !with_copies {
             return None;
         }
         counted.set(counted.get() + 1);

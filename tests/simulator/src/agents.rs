@@ -443,7 +443,7 @@ impl World {
         let WorkerCommand::NotLeader { leader } = &command else {
             return self.feed_agent(index, Event::Command(command));
         };
-        self.checker.counters.hit(Sometimes::AgentSentElsewhere);
+        self.checker.counters.hit(Sometimes::AgentRedirected);
         let address = leader.as_ref().map(|leader| leader.address.clone());
         if let Some(connection) = self.agents[index].connection.take() {
             self.agent_gone(connection);

@@ -209,7 +209,7 @@ impl World {
             // Resend with the same request key, as the CLI does: the first copy to arrive takes
             // effect.
             self.clients[index].has_copies = true;
-            self.checker.counters.hit(Sometimes::LabelSentAgain);
+            self.checker.counters.hit(Sometimes::LabelResent);
             return self.send_attempt(index);
         }
         self.abandon_request(index);
@@ -242,7 +242,7 @@ impl World {
         if !self.plan.bursts || self.now < self.burst_until || self.rng.chance(500_000) {
             return;
         }
-        self.checker.counters.hit(Sometimes::ClientsHurried);
+        self.checker.counters.hit(Sometimes::ClientBurst);
         self.burst_until = self.now + BURST_US;
         for index in 0..self.plan.clients as usize {
             let wait = self.rng.below(BURST_THINK_TIME_US.1);
@@ -388,7 +388,7 @@ impl World {
                 self.checker
                     .history
                     .shown(operation, &view, LABEL, self.now)?;
-                self.checker.counters.hit(Sometimes::JobShown);
+                self.checker.counters.hit(Sometimes::JobStatusRead);
                 self.finish_request(index);
                 return Ok(());
             }
@@ -415,7 +415,7 @@ impl World {
         match (request, outcome) {
             (Request::Submit { key }, Outcome::Submitted { job, already_known }) => {
                 if already_known {
-                    self.checker.counters.hit(Sometimes::SubmissionKnown);
+                    self.checker.counters.hit(Sometimes::DuplicateSubmission);
                 }
                 self.checker.jobs.acknowledged(*key, job)?;
                 if !self.known_jobs.iter().any(|known| known.job == job) {
@@ -426,7 +426,7 @@ impl World {
                 self.checker.counters.hit(Sometimes::JobCancelled);
             }
             (Request::Label { .. }, Outcome::Done) => {
-                self.checker.counters.hit(Sometimes::Labelled);
+                self.checker.counters.hit(Sometimes::LabelSet);
             }
             (
                 Request::Cancel { job, .. },
@@ -456,7 +456,7 @@ impl World {
         let hosts = self.hosts.len();
         match denial {
             Denial::NotLeader(hint) => {
-                self.checker.counters.hit(Sometimes::ClientSentElsewhere);
+                self.checker.counters.hit(Sometimes::ClientRedirected);
                 if self.clients[index].has_copies {
                     // Another copy of the request may still take effect.
                     self.abandon_request(index);

@@ -20,9 +20,9 @@ sometimes! {
     /// The network dropped a message.
     MessageLost,
     /// The network duplicated a message.
-    MessageDoubled,
+    MessageDuplicated,
     /// The network delayed a message enough to reorder it.
-    MessageOvertaken,
+    MessageReordered,
     /// A coordinator process was killed.
     ProcessKilled,
     /// A coordinator process was killed with a disk write in flight.
@@ -34,11 +34,11 @@ sometimes! {
     /// A machine's network paths flapped between up and down.
     FlappingPath,
     /// The network became slow and lossy.
-    BadConditions,
+    NetworkDegraded,
     /// A coordinator process was paused.
     ProcessPaused,
     /// All coordinators were killed and restarted minutes later.
-    AllEnded,
+    AllKilled,
     /// All coordinators were paused for minutes.
     AllPaused,
     /// A job was submitted just before the recovery phase.
@@ -64,9 +64,9 @@ sometimes! {
     /// A disk write landed at the wrong offset.
     WriteMisdirected,
     /// A corrupt log store was detected.
-    CorruptionFound,
+    CorruptionDetected,
     /// Disk corruption hit no live data: the store read back intact.
-    HarmlessDamage,
+    HarmlessCorruption,
     /// A member lost its disk and rejoined under a new ID.
     DiskLost,
     /// A member with a corrupt store was replaced by a new member.
@@ -78,31 +78,31 @@ sometimes! {
     /// A learner was promoted to voter.
     LearnerPromoted,
     /// A leader was elected in a joint configuration and left it during its term.
-    JointInherited,
+    JointConfigInherited,
     /// A removed member shut itself down.
-    RemovedStopped,
+    RemovedMemberStopped,
     /// A leadership transfer was requested.
-    HandOver,
+    LeaderTransferRequested,
     /// A leader with a full disk transferred leadership to a member with free space.
-    GaveWay,
+    FullDiskLeaderTransfer,
     /// A leader transferred leadership because its disk was slow.
-    SlowDiskGaveWay,
+    SlowDiskLeaderTransfer,
     /// The consensus core handled several events in one batch.
-    EventsTogether,
+    EventsBatched,
     /// A leader was elected.
     Elected,
     /// A leader stepped down.
     SteppedDown,
     /// A leader stepped down after a long pause.
-    PausedResigned,
+    SteppedDownAfterPause,
     /// A non-leader rejected a proposal.
-    ProposalRefused,
+    ProposalRejected,
     /// A proposal was deferred because of a leadership transfer.
-    ProposalPutOff,
+    ProposalDeferred,
     /// A snapshot was taken.
     SnapshotTaken,
     /// A snapshot was taken on demand for a follower because no existing one was suitable.
-    SnapshotWanted,
+    SnapshotOnDemand,
     /// Conflicting entries in a follower's log were overwritten.
     TailOverwritten,
     /// A follower installed the leader's snapshot.
@@ -110,21 +110,21 @@ sometimes! {
     /// A snapshot was lost in transit.
     SnapshotLost,
     /// A linearizable read was confirmed by a quorum.
-    ReadAnswered,
+    ReadConfirmed,
     /// A linearizable read failed.
     ReadFailed,
     /// A client read a job's status.
-    JobShown,
+    JobStatusRead,
     /// A client was redirected to another coordinator.
-    ClientSentElsewhere,
+    ClientRedirected,
     /// A client request timed out.
     RequestTimedOut,
     /// A fault triggered a burst of reads and label writes from all clients.
-    ClientsHurried,
+    ClientBurst,
     /// A duplicate submission was recognized by its key.
-    SubmissionKnown,
+    DuplicateSubmission,
     /// An agent was redirected to another coordinator.
-    AgentSentElsewhere,
+    AgentRedirected,
     /// An agent's connection broke.
     ConnectionBroken,
     /// An agent's process was killed.
@@ -134,7 +134,7 @@ sometimes! {
     /// An executor was killed.
     ExecutorKilled,
     /// A compromised worker forged a report about another worker's work.
-    Forged,
+    ReportForged,
     /// An item was reported after its result had been recorded.
     DuplicateReport,
     /// An item was queued for retry.
@@ -142,17 +142,17 @@ sometimes! {
     /// A lease expired on a live worker.
     LeaseExpired,
     /// The items of a slow lease were speculatively executed on another slot.
-    CopyGranted,
+    SpeculativeLeaseGranted,
     /// A gang's roster was ended to add more ranks.
-    GangGrown,
+    GangResized,
     /// A gang was placed across several hosts.
     GangSpansHosts,
     /// A gang was preempted in favor of a waiting owner.
     GangPreempted,
     /// A worker was caught returning wrong results.
-    LiarFound,
+    FaultyWorkerDetected,
     /// Items computed by a faulty worker were queued for recomputation.
-    ItemsReopened,
+    ItemsRequeued,
     /// Results of a faulty worker were retracted after a driver had received them.
     ResultsRetracted,
     /// An owner's quota was set.
@@ -160,9 +160,9 @@ sometimes! {
     /// A gang's roster was replaced.
     RosterReplaced,
     /// A rank of a stale roster took a step after a rank of a newer roster had.
-    OldRosterStepped,
+    StaleRosterStepped,
     /// A report from a stale roster was ignored.
-    OldRosterIgnored,
+    StaleRosterIgnored,
     /// A checkpoint was committed.
     Checkpointed,
     /// A job finished.
@@ -170,9 +170,9 @@ sometimes! {
     /// A job was canceled.
     JobCancelled,
     /// A label was set.
-    Labelled,
+    LabelSet,
     /// A label request was resent to a second coordinator.
-    LabelSentAgain,
+    LabelResent,
     /// The records version was raised.
     VersionRaised,
 }

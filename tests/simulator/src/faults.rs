@@ -271,7 +271,9 @@ impl World {
             Kind::Conditions => self.bad_conditions(length),
             Kind::Pause => self.pause(host),
             Kind::HandOver => {
-                self.checker.counters.hit(Sometimes::HandOver);
+                self.checker
+                    .counters
+                    .hit(Sometimes::LeaderTransferRequested);
                 for host in 0..self.hosts.len() {
                     if self.hosts[host].backlog.is_none() {
                         self.feed(host, Input::Raft(consensus::Event::TransferLeader))?;
@@ -421,7 +423,7 @@ impl World {
     }
 
     fn bad_conditions(&mut self, length: u64) {
-        self.record_fault(Sometimes::BadConditions);
+        self.record_fault(Sometimes::NetworkDegraded);
         self.network.conditions = Conditions {
             loss: self.rng.below(200_000),
             duplication: self.rng.below(100_000),
@@ -498,7 +500,7 @@ impl World {
         if paused > NOTICED_PAUSE_US {
             let process = machine.process.as_ref();
             if process.is_some_and(|process| process.consensus.is_leader()) {
-                self.checker.counters.hit(Sometimes::PausedResigned);
+                self.checker.counters.hit(Sometimes::SteppedDownAfterPause);
             }
             self.feed(host, Input::Raft(consensus::Event::Paused))?;
         }

@@ -191,7 +191,7 @@ impl World {
         };
         if std::mem::take(&mut host.is_suspect) {
             // The corruption hit no live data: all acknowledged writes are intact.
-            self.checker.counters.hit(Sometimes::HarmlessDamage);
+            self.checker.counters.hit(Sometimes::HarmlessCorruption);
         }
         host.process = Some(process);
         host.absence = DownReason::Down;
@@ -213,7 +213,7 @@ impl World {
             let what = format!("host {index} detected corruption although none was injected");
             return Err(Violation::new("stores", what));
         }
-        self.checker.counters.hit(Sometimes::CorruptionFound);
+        self.checker.counters.hit(Sometimes::CorruptionDetected);
         self.hosts[index].absence = DownReason::Corrupt;
         self.hosts[index].is_suspect = false;
         self.replace(index);
@@ -436,7 +436,7 @@ impl World {
     pub(super) fn stopped(&mut self, index: usize, reason: &StopReason) -> CheckResult {
         match reason {
             StopReason::Removed => {
-                self.checker.counters.hit(Sometimes::RemovedStopped);
+                self.checker.counters.hit(Sometimes::RemovedMemberStopped);
                 self.end_process(index, None);
                 self.hosts[index].absence = DownReason::Retired;
                 Ok(())

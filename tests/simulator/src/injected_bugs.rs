@@ -25,7 +25,7 @@ pub struct Search {
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
     /// Maximum number of seeds per bug, starting at seed 1.
-    pub most_seeds: u64,
+    pub max_seeds: u64,
     /// Simulation options applied to every seed.
     pub setup: Setup,
     /// Number of seeds to run in parallel.
@@ -65,7 +65,7 @@ fn search(bug: InjectedBug, limits: Limits, holds: &mut BTreeMap<u64, bool>) -> 
     let began = Instant::now();
     let mut first = 1;
     let mut found = None;
-    while found.is_none() && first <= limits.most_seeds {
+    while found.is_none() && first <= limits.max_seeds {
         inject(Some(bug));
         let violation = first_violation(first, limits);
         inject(None);
@@ -93,7 +93,7 @@ fn first_violation(first: u64, limits: Limits) -> Option<(u64, Violation)> {
     let work = || loop {
         let seed = next.fetch_add(1, Ordering::Relaxed);
         let is_over = known().as_ref().is_some_and(|(found, _)| *found < seed);
-        if seed > limits.most_seeds || is_over {
+        if seed > limits.max_seeds || is_over {
             return;
         }
         let Some(violation) = run(seed, limits.setup).violation else {

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const USAGE: &str = "usage: evoring-simulate [options]\n  --seeds N         number of seeds to run (default: 100)\n  --start N         first seed (default: 1)\n  --minutes N       simulated minutes per seed (default: 10)\n  --threads N       seeds to run in parallel (default: number of cores)\n  --quiet           do not print progress\n  --trace           print simulation events\n  --combined        membership changes, power cuts, upgrades and clock drift in every seed\n  --lying-disks     disks acknowledge writes they have not persisted (must cause a violation)\n  --bug N           enable injected bug N\n  --injected-bugs   search for every injected bug, or only the one given by --bug\n  --most-seeds N    maximum seeds per injected bug (default: 1000)";
+const USAGE: &str = "usage: evoring-simulate [options]\n  --seeds N         number of seeds to run (default: 100)\n  --start N         first seed (default: 1)\n  --minutes N       simulated minutes per seed (default: 10)\n  --threads N       seeds to run in parallel (default: number of cores)\n  --quiet           do not print progress\n  --trace           print simulation events\n  --combined        membership changes, power cuts, upgrades and clock drift in every seed\n  --lying-disks     disks acknowledge writes they have not persisted (must cause a violation)\n  --bug N           enable injected bug N\n  --injected-bugs   search for every injected bug, or only the one given by --bug\n  --max-seeds N    maximum seeds per injected bug (default: 1000)";
 /// Simulated hours after which every coverage counter must have been hit.
 const ENOUGH_HOURS: u64 = 150;
 /// Number of seeds within which each injected bug must be found. Equals the number that CI runs
@@ -26,9 +26,9 @@ struct Settings {
     threads: usize,
     is_quiet: bool,
     setup: Setup,
-    /// Whether to search for injected bugs, using at most `most_seeds` seeds for each.
+    /// Whether to search for injected bugs, using at most `max_seeds` seeds for each.
     finds_bugs: bool,
-    most_seeds: u64,
+    max_seeds: u64,
 }
 
 /// Parses the command line. Returns `None` if help was requested.
@@ -41,7 +41,7 @@ fn settings() -> Result<Option<Settings>, String> {
         is_quiet: false,
         setup: Setup::default(),
         finds_bugs: false,
-        most_seeds: MAX_SEEDS,
+        max_seeds: MAX_SEEDS,
     };
     let mut arguments = std::env::args().skip(1);
     while let Some(argument) = arguments.next() {
@@ -75,7 +75,7 @@ fn settings() -> Result<Option<Settings>, String> {
             "--start" => settings.start = value,
             "--minutes" => settings.setup.minutes = value.max(1),
             "--bug" => settings.setup.bug = Some(value),
-            "--most-seeds" => settings.most_seeds = value,
+            "--max-seeds" => settings.max_seeds = value,
             "--threads" => settings.threads = usize::try_from(value).unwrap_or(1).max(1),
             _ => return Err(format!("{argument}: unknown option\n{USAGE}")),
         }
@@ -245,7 +245,7 @@ fn injected_bugs(settings: &Settings) -> Result<Option<ExitCode>, String> {
     // Silence the panic hook, since panics are reported as violations.
     std::panic::set_hook(Box::new(|_| {}));
     let limits = Limits {
-        most_seeds: settings.most_seeds,
+        max_seeds: settings.max_seeds,
         setup: settings.setup,
         threads: settings.threads,
     };
@@ -340,8 +340,8 @@ fn main() -> ExitCode {
         count(Sometimes::GroupPowerCutWhileWriting),
         count(Sometimes::BitFlipped),
         count(Sometimes::WriteMisdirected),
-        count(Sometimes::CorruptionFound),
-        count(Sometimes::HarmlessDamage),
+        count(Sometimes::CorruptionDetected),
+        count(Sometimes::HarmlessCorruption),
         total.repeated
     );
     if total.violations > 0 || is_thin {

@@ -101,11 +101,11 @@ impl Network {
         }
         let mut delay = self.delay(dice);
         if dice.chance(conditions.reordering) {
-            counters.hit(Sometimes::MessageOvertaken);
+            counters.hit(Sometimes::MessageReordered);
             delay += dice.below(400_000);
         }
         let twin = dice.chance(conditions.duplication).then(|| {
-            counters.hit(Sometimes::MessageDoubled);
+            counters.hit(Sometimes::MessageDuplicated);
             delay + dice.below(100_000)
         });
         [Some(delay), twin]

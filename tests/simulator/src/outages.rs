@@ -76,7 +76,7 @@ impl World {
     }
 
     fn kill_all_hosts(&mut self, length: u64) {
-        self.record_fault(Sometimes::AllEnded);
+        self.record_fault(Sometimes::AllKilled);
         self.faults.outage_until = self.now + length;
         for host in 0..self.hosts.len() {
             self.hosts[host].backlog = None;

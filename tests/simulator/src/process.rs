@@ -224,7 +224,7 @@ impl Process {
             Thread::Consensus => {
                 let events = std::mem::take(&mut self.for_consensus);
                 if events.len() > 1 {
-                    watch.counters.hit(Sometimes::EventsTogether);
+                    watch.counters.hit(Sometimes::EventsBatched);
                 }
                 for action in self.consensus.handle_all(events) {
                     self.execute_consensus_action(action, now, watch, out)?;
@@ -271,7 +271,7 @@ impl Process {
                 if message.msg_type() == MessageType::MsgTimeoutNow
                     && self.is_slow_disk_transfer(now)
                 {
-                    watch.counters.hit(Sometimes::SlowDiskGaveWay);
+                    watch.counters.hit(Sometimes::SlowDiskLeaderTransfer);
                 }
                 out.push(Output::Send(message));
                 return Ok(());
@@ -291,7 +291,7 @@ impl Process {
             Action::Apply(entries) => leader::Event::Committed(entries),
             Action::Install { index, term, data } => leader::Event::Installed { index, term, data },
             Action::RequestSnapshot { index } => {
-                watch.counters.hit(Sometimes::SnapshotWanted);
+                watch.counters.hit(Sometimes::SnapshotOnDemand);
                 leader::Event::SnapshotRequested { index }
             }
             Action::ReadReady { token, index } => leader::Event::ReadReady { token, index },
@@ -325,7 +325,7 @@ impl Process {
             Action::Read { token } => consensus::Event::Read { token },
             Action::Members(members) => consensus::Event::Members(goals(&members)),
             Action::TransferLeader { to } => {
-                watch.counters.hit(Sometimes::GaveWay);
+                watch.counters.hit(Sometimes::FullDiskLeaderTransfer);
                 consensus::Event::TransferLeaderTo { id: to }
             }
             Action::Send {
@@ -353,8 +353,14 @@ impl Process {
                 return Ok(());
             }
             Action::Event { kind, .. } => {
-                if matches!(kind, EventKind::LeaseGranted { is_copy: true, .. }) {
-                    watch.counters.hit(Sometimes::CopyGranted);
+                if matches!(
+                    kind,
+                    EventKind::LeaseGranted {
+                        is_speculative: true,
+                        ..
+                    }
+                ) {
+                    watch.counters.hit(Sometimes::SpeculativeLeaseGranted);
                 }
                 return Ok(());
             }
@@ -487,7 +493,7 @@ impl Process {
             applied: self.leader.state().applied(),
             log_bytes: 0,
             free_bytes: None,
-            trouble: self.leader.read_only().map(str::to_owned),
+            read_only_reason: self.leader.read_only().map(str::to_owned),
         }
     }
 }

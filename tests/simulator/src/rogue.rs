@@ -167,7 +167,7 @@ impl World {
             false => rogue.forge(report, &own.name),
         };
         if let (Some(forged), Some(connection)) = (forged, own.connection) {
-            self.checker.counters.hit(Sometimes::Forged);
+            self.checker.counters.hit(Sometimes::ReportForged);
             self.link_up(connection, forged);
         }
     }

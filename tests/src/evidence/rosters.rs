@@ -96,6 +96,6 @@ fn breaks(kind: &EventKind, gang: Gang, number: RosterNumber) -> bool {
 
 /// Returns whether the event ends a roster so that the gang can scale up to newly available slots.
 pub fn is_growth(kind: &EventKind) -> bool {
-    let grows = |cause: &RosterEnd| matches!(cause, RosterEnd::Grows { .. });
-    matches!(kind, EventKind::RosterBroken { cause, .. } if grows(cause))
+    let is_resize = |cause: &RosterEnd| matches!(cause, RosterEnd::Resized { .. });
+    matches!(kind, EventKind::RosterBroken { cause, .. } if is_resize(cause))
 }

@@ -30,7 +30,7 @@ fn start() -> EventKind {
     }
 }
 
-fn granted(name: &str, items: &[u32], is_copy: bool) -> EventKind {
+fn granted(name: &str, items: &[u32], is_speculative: bool) -> EventKind {
     EventKind::LeaseGranted {
         job: JOB,
         demand: DEMAND,
@@ -41,7 +41,7 @@ fn granted(name: &str, items: &[u32], is_copy: bool) -> EventKind {
             .iter()
             .map(|index| (ItemIndex(*index), Attempt(1)))
             .collect(),
-        is_copy,
+        is_speculative,
     }
 }
 
@@ -84,7 +84,7 @@ fn broken(roster: u32) -> EventKind {
 
 /// Creates the event for a roster that ends because its gang scales up.
 fn grown(roster: u32) -> EventKind {
-    ended(roster, RosterEnd::Grows { from: 1, step: 10 })
+    ended(roster, RosterEnd::Resized { from: 1, step: 10 })
 }
 
 /// Creates the event for a lost agent.

@@ -85,7 +85,7 @@ impl Files for Parts {
 }
 
 /// Builds every job kind's report from the input, then renders its tables and plots.
-pub fn pictures_of_results(data: &[u8]) {
+pub fn result_plots(data: &[u8]) {
     let files = Parts(parts(data));
     for kind in KINDS {
         let Ok(report) = kinds::report(kind.name, "job", &files) else {

@@ -99,7 +99,7 @@ pub fn idx(data: &[u8]) {
 }
 
 /// Reads the input as an image file in a dataset with one directory per class.
-pub fn picture(data: &[u8]) {
+pub fn image_file(data: &[u8]) {
     let folder = scratch_dir();
     for class in ["a", "b"] {
         let class = folder.path().join(class);

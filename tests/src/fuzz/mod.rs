@@ -23,17 +23,17 @@ pub mod stress;
 mod strings;
 mod zip;
 
-pub use artifacts::{cluster_file, pictures_of_results, population, report_file};
+pub use artifacts::{cluster_file, population, report_file, result_plots};
 pub use consensus::raft_message;
 pub use coordinator::{batch, event, state};
 pub use driver::driver;
 pub use jobs::{call, job_file};
-pub use kernels::{checkpoint, idx, npy, npz, picture, weights};
+pub use kernels::{checkpoint, idx, image_file, npy, npz, weights};
 pub use messages::{
     client_reply, client_request, executor_command, executor_report, frames, join_request,
     peer_message, peer_reply, worker_command, worker_report,
 };
-pub use snapshot_chunks::snapshot_pieces;
+pub use snapshot_chunks::snapshot_chunks;
 pub use storage::log_record;
 pub use strings::{identity, text};
 
@@ -107,7 +107,7 @@ pub const TARGETS: &[Target] = &[
     ),
     strict("peer_message", peer_message, RESERVES, 40_000),
     strict("peer_reply", peer_reply, SMALL, 40_000),
-    strict("snapshot_pieces", snapshot_pieces, RESERVES, 20_000),
+    strict("snapshot_chunks", snapshot_chunks, RESERVES, 20_000),
     strict("frames", frames, SMALL, 40_000),
     loose(
         "raft_message",
@@ -132,18 +132,12 @@ pub const TARGETS: &[Target] = &[
     loose("report_file", report_file, PER_OWN_BYTE, SMALL, 4_000),
     strict("population", population, SMALL, 40_000),
     // A few input bytes can request a plot with the maximum of 200,000 filters.
-    loose(
-        "pictures_of_results",
-        pictures_of_results,
-        PER_OWN_BYTE,
-        48 << 20,
-        8_000,
-    ),
+    loose("result_plots", result_plots, PER_OWN_BYTE, 48 << 20, 8_000),
     strict("npy", npy, 256 << 10, 6_000),
     loose("npz", npz, PER_PACKED_BYTE, 256 << 10, 8_000),
     loose("idx", idx, PER_PACKED_BYTE, 256 << 10, 8_000),
     // Small images may have an arbitrarily high compression ratio.
-    loose("picture", picture, PER_PACKED_BYTE, 16 << 20, 3_000),
+    loose("image_file", image_file, PER_PACKED_BYTE, 16 << 20, 3_000),
     loose("weights", weights, PER_OWN_BYTE, SMALL, 4_000),
     loose("checkpoint", checkpoint, PER_OWN_BYTE, SMALL, 2_000),
 ];

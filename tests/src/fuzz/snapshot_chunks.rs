@@ -17,7 +17,7 @@ pub const FIX_DIGEST: u8 = 2;
 /// announcement and the concatenated chunks, or be rejected for a valid reason.
 ///
 /// The first byte holds flags that let mutated inputs pass the size and digest checks.
-pub fn snapshot_pieces(data: &[u8]) {
+pub fn snapshot_chunks(data: &[u8]) {
     let Some((flags, frames)) = data.split_first() else {
         return;
     };

@@ -108,7 +108,7 @@ fn messages() -> Vec<StressInput> {
             list(&roster, &[1, b'w', 1], &[]),
         ),
         ("peer_message", "messages", list(&[2], &[0], &[])),
-        ("snapshot_pieces", "pieces", empty_pieces()),
+        ("snapshot_chunks", "pieces", empty_pieces()),
         ("raft_message", "entries", entries),
         (
             "executor_command",
@@ -137,7 +137,7 @@ fn messages() -> Vec<StressInput> {
 
 /// Returns an empty snapshot sent as the maximum number of empty chunks.
 fn empty_pieces() -> Vec<u8> {
-    let mut stream = super::seeds::for_target("snapshot_pieces")
+    let mut stream = super::seeds::for_target("snapshot_chunks")
         .into_iter()
         .find_map(|(name, bytes)| (name == "empty").then_some(bytes))
         .expect("seed `empty` should exist");
@@ -222,16 +222,16 @@ fn files() -> Vec<StressInput> {
             format!("{individuals}{CUT}[]").into(),
         ),
         (
-            "pictures_of_results",
+            "result_plots",
             "individuals",
             format!(r#"{{"generations":[{individuals}]}}"#).into(),
         ),
         (
-            "pictures_of_results",
+            "result_plots",
             "generations",
             format!(r#"{{"generations":[{}[]]}}"#, many("[],")).into(),
         ),
-        ("pictures_of_results", "layers", model.into()),
+        ("result_plots", "layers", model.into()),
         ("weights", "tensors", tensors.clone()),
         ("weights", "sizes", header(sizes)),
         ("checkpoint", "tensors", tensors),

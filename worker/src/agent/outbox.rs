@@ -52,7 +52,7 @@ impl Outbox {
     /// Marks all reports as unsent, for a new connection.
     pub fn rewind(&mut self) {
         #[cfg(evoring_injected_bugs)]
-        if is_injected(InjectedBug::OutboxNotSentAgain) {
+        if is_injected(InjectedBug::OutboxNotResent) {
             return;
         }
         self.sent = 0;

@@ -157,9 +157,9 @@ pub fn placement(
 /// owners wait, an elastic gang is limited to the rest of its owner's share.
 pub fn max_ranks(shares: &FairShares, job: JobId, gang: &GangState, held: u32) -> u32 {
     let share = shares.share_of(job).filter(|_| shares.others_waiting(job));
-    share.map_or(gang.max, |(_, slots, entitled)| {
+    share.map_or(gang.max, |(_, slots, fair_share)| {
         let others = slots.saturating_sub(held);
-        entitled.saturating_sub(others).clamp(gang.min, gang.max)
+        fair_share.saturating_sub(others).clamp(gang.min, gang.max)
     })
 }
 

@@ -366,7 +366,7 @@ impl GangQueue {
             || self.reservations.any_blocks(&own);
         let can_grow = may_grow && next.len() > size && !is_late && !others_wait;
         let has_survivor = roster.members.iter().any(|member| next.contains(member));
-        let end = RosterEnd::Grows {
+        let end = RosterEnd::Resized {
             from: size as u32,
             step,
         };

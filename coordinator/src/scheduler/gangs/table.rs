@@ -222,7 +222,7 @@ impl GangTable {
         ranks: &[HeldRank],
     ) {
         #[cfg(evoring_injected_bugs)]
-        if is_injected(InjectedBug::GangWaitsForGone) {
+        if is_injected(InjectedBug::GangWaitsForLostRanks) {
             return;
         }
         self.end_rosters_with_lost_member(cx, |key, number, member| {

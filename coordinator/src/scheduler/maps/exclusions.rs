@@ -48,7 +48,7 @@ impl Exclusions {
         let slowdowns = &mut self.jobs.entry(job).or_default().slowdowns;
         let slowdown = slowdowns.entry(worker.clone()).or_default();
         if let Some(pause_ms) = slowdown.record(factor) {
-            let cause = Exclusion::Slow(slowdown.factor);
+            let cause = Exclusion::Straggler(slowdown.factor);
             self.exclude(cx, job, worker, cause, cx.now.mono_ms + pause_ms);
         }
     }
@@ -93,7 +93,7 @@ impl Exclusions {
             let reason = Reason::Excluded(vec![(worker.clone(), cause)]);
             match cause {
                 Exclusion::Wrong => cx.warn(job, reason),
-                Exclusion::Fails | Exclusion::Slow(_) => cx.log(job, reason.to_string()),
+                Exclusion::Fails | Exclusion::Straggler(_) => cx.log(job, reason.to_string()),
             }
         }
     }
@@ -129,7 +129,7 @@ impl Exclusions {
                 && worker.kernels.contains(kernel)
                 && worker.is_schedulable()
                 && !except.contains(name)
-                && matches!(exclusion(name), None | Some(Exclusion::Slow(_)))
+                && matches!(exclusion(name), None | Some(Exclusion::Straggler(_)))
                 && worker.slots.iter().any(|slot| !slot.state.is_gang())
         })
     }

@@ -39,7 +39,7 @@ pub(super) fn sign(key: &[u8; 32], mut lease: Lease) -> Lease {
 /// Checks, in constant time, that the lease was signed with this key and is unmodified.
 pub(super) fn is_valid(key: &[u8; 32], lease: &Lease) -> bool {
     #[cfg(evoring_injected_bugs)]
-    if is_injected(InjectedBug::ForgedLeaseCounts) {
+    if is_injected(InjectedBug::ForgedLeaseAccepted) {
         return true;
     }
     hash(key, lease).verify_slice(&lease.mac).is_ok()

@@ -288,7 +288,7 @@ impl MapScheduler {
         let invalid = |cause: &str| format!("results for lease {number} of term {term}: {cause}");
         let is_granted = is_authentic(cx, worker, lease);
         #[cfg(evoring_injected_bugs)]
-        let is_granted = is_granted || is_injected(InjectedBug::ForeignLeaseCounts);
+        let is_granted = is_granted || is_injected(InjectedBug::ForeignLeaseAccepted);
         if !is_granted {
             return Err(invalid("the lease was not granted to this worker"));
         }
@@ -376,7 +376,7 @@ impl MapScheduler {
         let map = self.queue.get_mut(key)?;
         let state = cx.demand(key)?;
         #[cfg(evoring_injected_bugs)]
-        if result.is_ok() && is_injected(InjectedBug::ResultCountsTwice) {
+        if result.is_ok() && is_injected(InjectedBug::ResultRecordedTwice) {
             return Some(report(attempt, result));
         }
         let tries = state.map()?.tries(index)?;

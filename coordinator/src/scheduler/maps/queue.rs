@@ -238,7 +238,7 @@ impl MapQueue {
             worker: lease.worker.clone(),
             slot: lease.slot,
             items: granted.collect(),
-            is_copy: original.is_some(),
+            is_speculative: original.is_some(),
         });
         let payloads = state.map().map_or(&[][..], |map| &map.items);
         let items = lease.items.iter();
@@ -412,7 +412,7 @@ impl MapQueue {
             return;
         };
         #[cfg(evoring_injected_bugs)]
-        if is_injected(InjectedBug::LostItemsForgotten) {
+        if is_injected(InjectedBug::LostItemsNotReassigned) {
             return;
         }
         let Some((items, map)) = self.maps.get_mut(&lease.map()).zip(cx.map(lease.map())) else {

@@ -114,7 +114,7 @@ impl<'a> Selector<'a> {
         excluded.retain(|name| match self.exclusions.get(self.job, name, now_ms) {
             Some(Exclusion::Wrong) => true,
             // A straggler still helps while the others have enough work to outlast one of its items.
-            Some(Exclusion::Slow(factor)) => {
+            Some(Exclusion::Straggler(factor)) => {
                 let leases = self.items.active_leases().max(1) as f64;
                 let is_near_end = self.items.pending().len() as f64 <= factor * leases;
                 has_others && is_near_end && !self.has_anti_affinity()

@@ -185,7 +185,7 @@ impl Verifier {
                 self.outvote(cx, exclusions, item, wrong.worker);
             }
             #[cfg(evoring_injected_bugs)]
-            if is_injected(InjectedBug::RightWorkerBlamed) {
+            if is_injected(InjectedBug::CorrectWorkerDistrusted) {
                 self.outvote(cx, exclusions, item, vote.worker.clone());
             }
             return Some(vote.result);

@@ -367,7 +367,7 @@ fn a_lost_duplicate_is_replaced() {
     sim.worker("w1", slow);
     let job = sim.submit(JOB);
     let copies = |sim: &Sim| {
-        sim.count(|kind| matches!(kind, EventKind::LeaseGranted { is_copy: true, worker, .. } if *worker == name("w0")))
+        sim.count(|kind| matches!(kind, EventKind::LeaseGranted { is_speculative: true, worker, .. } if *worker == name("w0")))
     };
     for expected in 1..=3 {
         sim.until("a copy", 60_000, |sim| copies(sim) == expected);
@@ -550,7 +550,7 @@ fn a_lost_roster_does_not_grow() {
             matches!(
                 kind,
                 EventKind::RosterBroken {
-                    cause: RosterEnd::Grows { .. },
+                    cause: RosterEnd::Resized { .. },
                     ..
                 }
             )
@@ -589,7 +589,15 @@ fn an_exit_counts_once() {
     sim.worker("w1", brief(100_000));
     let job = sim.submit(JOB);
     let is_copied = |sim: &Sim| {
-        sim.count(|kind| matches!(kind, EventKind::LeaseGranted { is_copy: true, .. })) == 1
+        sim.count(|kind| {
+            matches!(
+                kind,
+                EventKind::LeaseGranted {
+                    is_speculative: true,
+                    ..
+                }
+            )
+        }) == 1
     };
     sim.until("a copy", 60_000, is_copied);
     sim.until("its start", 100, |sim| sim.running("w0", 0).is_some());
@@ -671,7 +679,7 @@ fn an_unreached_host_is_tried_again() {
         assert!(has_begun(&sim), "attempt {attempt}");
         let reasons = sim.explain(job);
         let is_reported = |reason: &Reason| {
-            matches!(reason, Reason::Unreached(workers)
+            matches!(reason, Reason::Unreachable(workers)
                 if workers[..] == [(name("w1"), address, since_ms + wait_ms - sim.now.mono_ms)])
         };
         assert!(reasons.iter().any(is_reported), "{reasons:?}");
@@ -701,7 +709,7 @@ fn a_slow_rank_is_named() {
         }
         let mut reasons = sim.explain(job).into_iter();
         reasons.find_map(|reason| match reason {
-            Reason::SlowRank { member, times, .. } => Some((member.worker, times)),
+            Reason::StragglerRank { member, times, .. } => Some((member.worker, times)),
             _ => None,
         })
     };

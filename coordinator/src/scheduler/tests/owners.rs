@@ -66,10 +66,10 @@ fn owners_share_equally_or_by_quota() {
     let of_bob = sim.submit_for(BOB, &many(50_000));
     sim.advance(2_000);
     assert_eq!(slots(&sim, [first, of_bob]), [5, 5]);
-    let share = Reason::Share {
+    let share = Reason::FairShare {
         owner: Some("alice".to_owned()),
         slots: 5,
-        entitled: 5,
+        fair_share: 5,
     };
     assert_eq!(sim.explain(second)[0], share);
     quota(&mut sim, "alice", 8);
@@ -182,7 +182,7 @@ fn a_gang_that_needs_all_gets_notice() {
             let reasons = sim.explain(training);
             reasons
                 .iter()
-                .any(|reason| matches!(reason, Reason::GangLeaves { by, .. } if by == "bob"))
+                .any(|reason| matches!(reason, Reason::GangPreempting { by, .. } if by == "bob"))
         };
         sim.until("the notice", 12_000, is_reported);
         let began = sim.now.mono_ms;
@@ -282,7 +282,7 @@ fn start_time_is_estimated() {
     let first = sim.submit(&with_ranks("1..1"));
     let second = sim.submit(&JOB.replace("seed = 7", "seed = 8"));
     let foreseen = |sim: &Sim| match sim.explain(second).pop() {
-        Some(Reason::GangWaits { starts_in_ms, .. }) => starts_in_ms,
+        Some(Reason::GangPending { starts_in_ms, .. }) => starts_in_ms,
         other => panic!("{other:?}"),
     };
     assert_eq!(

@@ -115,7 +115,7 @@ fn a_straggler_is_paused() {
         }
         let job = sim.submit(&function(40));
         let is_aside = |sim: &Sim| {
-            let is_it = |reason: &Reason| matches!(reason, Reason::Slow(workers) if workers[0].0 == name("w2"));
+            let is_it = |reason: &Reason| matches!(reason, Reason::Stragglers(workers) if workers[0].0 == name("w2"));
             sim.explain(job).iter().any(is_it)
         };
         for _ in 0..600 {
@@ -149,14 +149,18 @@ fn with_odd_worker(change: impl Fn(&mut Spec)) -> Sim {
 // Method: one such worker among four, for each cause.
 #[test]
 fn programs_exclude_workers_per_job() {
-    for cause in [Exclusion::Fails, Exclusion::Wrong, Exclusion::Slow(0.0)] {
+    for cause in [
+        Exclusion::Fails,
+        Exclusion::Wrong,
+        Exclusion::Straggler(0.0),
+    ] {
         let mut sim = with_odd_worker(|spec| match cause {
             Exclusion::Fails => {
                 let (message, cause) = ("no numpy".to_owned(), FailureCause::Failed);
                 spec.item_error = Some(WorkError { message, cause });
             }
             Exclusion::Wrong => spec.corrupts_results = true,
-            Exclusion::Slow(_) => spec.item_ms = 450,
+            Exclusion::Straggler(_) => spec.item_ms = 450,
         });
         let share = u8::from(cause == Exclusion::Wrong);
         let job = sim.submit(&format!("verify = {share}\n{}", many(500)));
@@ -252,8 +256,15 @@ fn programs_opt_in_to_speculation() {
         let mut sim = with_odd_worker(|spec| spec.item_ms = 3_600_000);
         let job = sim.submit(&format!("speculate = {speculates}\n{}", many(12)));
         sim.advance(3_000);
-        let copies =
-            sim.count(|kind| matches!(kind, EventKind::LeaseGranted { is_copy: true, .. }));
+        let copies = sim.count(|kind| {
+            matches!(
+                kind,
+                EventKind::LeaseGranted {
+                    is_speculative: true,
+                    ..
+                }
+            )
+        });
         assert_eq!(
             (sim.ended(job), copies),
             (speculates, usize::from(speculates))

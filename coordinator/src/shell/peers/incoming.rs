@@ -73,10 +73,10 @@ pub(in super::super) async fn serve(
             biased;
             // The peer may not know that it was removed; it gets the reason when it reconnects.
             ended = status.wait_for(|status| status.refusal(from, name).is_some()) => {
-                let why = ended.ok().and_then(|status| status.refusal(from, name));
-                let why = why.map_or_else(|| "the coordinator is shutting down".to_owned(), |(_, why)| why);
-                tracing::info!(peer = %connection.peer(), from, why, "peer disconnected");
-                connection.close(&why);
+                let reason = ended.ok().and_then(|status| status.refusal(from, name));
+                let reason = reason.map_or_else(|| "the coordinator is shutting down".to_owned(), |(_, reason)| reason);
+                tracing::info!(peer = %connection.peer(), from, reason, "peer disconnected");
+                connection.close(&reason);
                 Ok(())
             }
             outcome = server.receive_messages(from, receiver) => outcome,
@@ -179,12 +179,12 @@ impl PeerServer {
                 }
             };
             if let Err(problem) = taken
-                && let Some(unsaid) = complaints.try_warn(from, Instant::now())
+                && let Some(suppressed) = complaints.try_warn(from, Instant::now())
             {
                 tracing::warn!(
                     from,
                     problem,
-                    unsaid,
+                    suppressed,
                     "peer message rejected; check that both coordinators run the same build"
                 );
             }

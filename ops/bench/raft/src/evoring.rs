@@ -284,7 +284,7 @@ pub struct EvoringWriter {
 
 impl Writer for EvoringWriter {
     async fn attempt(&mut self, key: &str, value: &str) -> Result<()> {
-        match self.client.ask(&label(self.job, key, value)).await {
+        match self.client.request(&label(self.job, key, value)).await {
             Ok(ClientReply::Done) => Ok(()),
             Ok(other) => Err(refusal(&other)),
             Err(failure) => Err(anyhow!("{failure}")),

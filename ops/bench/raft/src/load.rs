@@ -120,7 +120,9 @@ async fn client_loop<T: Target>(
                 failures += 1;
                 seen.failed += 1;
                 if failures == MOST_FAILURES {
-                    return Err(error.context(format!("{failures} consecutive commands of a client failed")));
+                    return Err(error.context(format!(
+                        "{failures} consecutive commands of a client failed"
+                    )));
                 }
                 tokio::time::sleep(AFTER_FAILURE).await;
             }

@@ -85,7 +85,8 @@ impl Scratch {
     /// Creates a scratch directory under `parent`.
     pub fn new(parent: &Path, keep: bool) -> Result<Self> {
         let path = parent.join(format!("run-{}", std::process::id()));
-        std::fs::create_dir_all(&path).with_context(|| format!("cannot create directory {}", path.display()))?;
+        std::fs::create_dir_all(&path)
+            .with_context(|| format!("cannot create directory {}", path.display()))?;
         Ok(Self {
             path: path.canonicalize()?,
             keep,
@@ -95,7 +96,8 @@ impl Scratch {
     /// Creates a subdirectory.
     pub fn fresh(&self, name: &str) -> Result<PathBuf> {
         let path = self.path.join(name);
-        std::fs::create_dir(&path).with_context(|| format!("cannot create directory {}", path.display()))?;
+        std::fs::create_dir(&path)
+            .with_context(|| format!("cannot create directory {}", path.display()))?;
         Ok(path)
     }
 

@@ -66,7 +66,7 @@ impl Items {
         }
         let is_distrust = |command: &Command| matches!(command, Command::Distrust { .. });
         if commands.iter().any(is_distrust) {
-            counters.hit(Sometimes::LiarFound);
+            counters.hit(Sometimes::FaultyWorkerDetected);
         }
         let is_retract = |command: &Command| matches!(command, Command::Retract { .. });
         if commands.iter().any(is_retract) {
@@ -80,7 +80,7 @@ impl Items {
             }) = effect
                 && reopens
             {
-                counters.hit(Sometimes::ItemsReopened);
+                counters.hit(Sometimes::ItemsRequeued);
                 for (index, _) in items {
                     self.recorded.remove(&(*job, *demand, *index));
                 }

@@ -84,7 +84,7 @@ impl Membership {
         counters: &mut Counters,
     ) {
         if membership.voters_outgoing.is_empty() && self.inherited.remove(&term) {
-            counters.hit(Sometimes::JointInherited);
+            counters.hit(Sometimes::JointConfigInherited);
         }
         let seen = self.seen.get(&birth.host);
         let seen = seen.filter(|seen| seen.boot == birth.boot);

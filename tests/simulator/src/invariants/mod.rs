@@ -133,13 +133,13 @@ impl InvariantChecker {
             }
             leader::Event::Refused { reason, .. } => {
                 self.counters.hit(match reason {
-                    ProposeError::NotLeader => Sometimes::ProposalRefused,
-                    ProposeError::Busy => Sometimes::ProposalPutOff,
+                    ProposeError::NotLeader => Sometimes::ProposalRejected,
+                    ProposeError::Busy => Sometimes::ProposalDeferred,
                 });
                 return Ok(false);
             }
             leader::Event::ReadReady { .. } => {
-                self.counters.hit(Sometimes::ReadAnswered);
+                self.counters.hit(Sometimes::ReadConfirmed);
                 return Ok(false);
             }
             leader::Event::ReadFailed { .. } => {

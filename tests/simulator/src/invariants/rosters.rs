@@ -79,7 +79,7 @@ impl Rosters {
                 .get(&gang)
                 .is_some_and(|newest| number < *newest);
             if is_old || broken.get(&gang).is_some_and(|broken| number <= *broken) {
-                counters.hit(Sometimes::OldRosterIgnored);
+                counters.hit(Sometimes::StaleRosterIgnored);
             } else if let Some(rank) = rank {
                 self.finished.entry(gang).or_default().insert(rank);
             }
@@ -120,8 +120,8 @@ impl Rosters {
                 ..
             } => {
                 let gang = (*job, *demand);
-                if matches!(cause, RosterEnd::Grows { .. }) {
-                    counters.hit(Sometimes::GangGrown);
+                if matches!(cause, RosterEnd::Resized { .. }) {
+                    counters.hit(Sometimes::GangResized);
                 }
                 if matches!(cause, RosterEnd::Preempted { .. }) {
                     counters.hit(Sometimes::GangPreempted);
@@ -173,7 +173,7 @@ impl Rosters {
         } = step;
         let newest = self.stepped.entry(*gang).or_insert(*roster);
         if *newest > *roster {
-            counters.hit(Sometimes::OldRosterStepped);
+            counters.hit(Sometimes::StaleRosterStepped);
         }
         *newest = (*newest).max(*roster);
         let is_late =

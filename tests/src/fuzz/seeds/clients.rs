@@ -146,7 +146,7 @@ pub fn join_requests() -> Vec<Seed> {
 
 fn cluster() -> ClusterView {
     ClusterView {
-        answered_by: "c1".to_owned(),
+        reported_by: "c1".to_owned(),
         group: GroupId([0xbb; 16]).to_string(),
         version: NEWEST_RECORDS,
         term: 4,
@@ -159,7 +159,7 @@ fn cluster() -> ClusterView {
             role: MemberRole::Leader,
             matched: Some(300),
             health: Some(health()),
-            heard_ms: Some(250),
+            last_contact_ms: Some(250),
             problem: None,
         }],
     }
@@ -227,7 +227,7 @@ pub fn client_replies() -> Vec<Seed> {
     let owner = OwnerView {
         owner: Some("alice".to_owned()),
         quota: Some(8),
-        entitled: 8,
+        fair_share: 8,
         slots: 3,
         jobs: 2,
     };

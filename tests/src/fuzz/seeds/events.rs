@@ -22,7 +22,7 @@ pub(super) fn all_events() -> Vec<Event> {
             worker: worker.clone(),
             slot: SlotIndex(0),
             items: vec![(ItemIndex(1), Attempt(1))],
-            is_copy: false,
+            is_speculative: false,
         },
         EventKind::RosterCommitted {
             job,

@@ -18,7 +18,7 @@ pub(super) fn health() -> PeerHealth {
         applied: 300,
         log_bytes: 1 << 20,
         free_bytes: Some(1 << 20),
-        trouble: Some("space is low".to_owned()),
+        read_only_reason: Some("space is low".to_owned()),
         kinds: vec!["evolve.prune/1".to_owned()],
     }
 }

@@ -71,7 +71,7 @@ impl Access {
     pub async fn connect(&self, address: SocketAddr) -> Result<Connection> {
         let connecting =
             self.connector
-                .connect_within(CONNECT_TIMEOUT, address, Role::Coordinator);
+                .connect_timeout(CONNECT_TIMEOUT, address, Role::Coordinator);
         Ok(connecting.await?)
     }
 
@@ -92,7 +92,7 @@ impl Access {
                 Ok((connection, view)) if leads(&view) => return Ok((connection, view)),
                 Ok((connection, view)) => {
                     connection.close("asked the wrong coordinator");
-                    problem = format!("{} is not the leader", view.answered_by);
+                    problem = format!("{} is not the leader", view.reported_by);
                 }
                 Err(error) => problem = format!("{listen}: {error:#}"),
             }
@@ -105,7 +105,7 @@ impl Access {
 fn leads(view: &ClusterView) -> bool {
     view.members
         .iter()
-        .any(|member| Some(member.id) == view.leader && member.name == view.answered_by)
+        .any(|member| Some(member.id) == view.leader && member.name == view.reported_by)
 }
 
 /// Sends one request on a new stream and returns the reply.
