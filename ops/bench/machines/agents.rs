@@ -56,7 +56,7 @@ async fn main() {
     }
     let ended = || {
         let (_, page) = cluster.get("/metrics", "localhost");
-        page.contains(&format!("jobs{{state=\"ended\"}} {JOBS}\n"))
+        page.contains(&format!("jobs{{state=\"completed\"}} {JOBS}\n"))
     };
     while !ended() {
         tokio::time::sleep(Duration::from_millis(100)).await;
