@@ -1,6 +1,6 @@
-"""An ordinary training with PyTorch's DistributedDataParallel: nothing in it knows of Evoring.
+"""A standard PyTorch DistributedDataParallel training script with no dependency on Evoring.
 
-Alone: `python3 examples/ddp.py`. On a cluster: `evoring run examples/ddp.toml`.
+Standalone: `python3 examples/ddp.py`. On a cluster: `evoring run examples/ddp.toml`.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""Loads the net that a job left behind into PyTorch: python examples/load_model.py evoring-out/prune-fashion"""
+"""Loads a job's trained model into PyTorch: python examples/load_model.py evoring-out/prune-fashion"""
 import json, pathlib, struct, sys, torch
 from torch import nn
 
@@ -25,13 +25,13 @@ def load(folder):
     if path.suffix == ".pt":
         return torch.jit.load(path).eval(), description
     raw = bytearray(path.read_bytes())
-    start = 8 + struct.unpack("<Q", raw[:8])[0]  # the header's length, the header, the numbers
+    start = 8 + struct.unpack("<Q", raw[:8])[0]  # safetensors layout: header length, header, tensor data
     net, state = empty(description), {}
     for name, tensor in json.loads(raw[8:start]).items():
         begin, end = tensor["data_offsets"]
         state[name] = torch.frombuffer(raw[start + begin : start + end], dtype=torch.float32).reshape(tensor["shape"])
     net.load_state_dict(state)
-    return net.eval(), description  # images enter as (value / 255 - mean) / std, by description["pixels"]
+    return net.eval(), description  # normalize inputs as (value / 255 - mean) / std; see description["pixels"]
 
 if __name__ == "__main__":
     net, description = load(sys.argv[1])

@@ -1,4 +1,4 @@
-"""Ordinary functions, which know nothing of a cluster."""
+"""Plain fitness functions with no dependency on Evoring."""
 
 import numpy as np
 

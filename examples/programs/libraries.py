@@ -1,4 +1,4 @@
-"""Searches of three libraries with their evaluations on a cluster: `pip install ./python deap pymoo nevergrad`."""
+"""Runs three optimization libraries on a cluster. Requires `pip install ./python deap pymoo nevergrad`."""
 
 import random
 
@@ -13,7 +13,7 @@ from pymoo.optimize import minimize
 
 
 def deap(pool):
-    """The most ones among 20 bits."""
+    """Maximizes the number of ones in 20 bits."""
     creator.create("Max", base.Fitness, weights=(1.0,))
     creator.create("Bits", list, fitness=creator.Max)
     toolbox = base.Toolbox()
@@ -21,7 +21,7 @@ def deap(pool):
     toolbox.register("mate", tools.cxTwoPoint)
     toolbox.register("mutate", tools.mutFlipBit, indpb=0.05)
     toolbox.register("select", tools.selTournament, tournsize=3)
-    toolbox.register("map", pool.map)  # this line
+    toolbox.register("map", pool.map)  # evaluates on the cluster
     random.seed(1)
     start = [creator.Bits(random.choices([0, 1], k=20)) for _ in range(20)]
     last, _ = algorithms.eaSimple(start, toolbox, 0.5, 0.2, 60, verbose=False)
@@ -29,21 +29,21 @@ def deap(pool):
 
 
 def pymoo(pool):
-    """Points that are near (0, 0) and near (1, 0): how many, and how far the worst is from the line between."""
+    """Minimizes the distances to (0, 0) and (1, 0); returns the front's size and its largest error."""
 
     class Two(Problem):
         def _evaluate(self, X, out, *args, **kwargs):
-            out["F"] = np.array(list(pool.map(fitness.two, X)))  # this line
+            out["F"] = np.array(list(pool.map(fitness.two, X)))  # evaluates on the cluster
 
     found = minimize(Two(n_var=2, n_obj=2, xl=-2, xu=2), NSGA2(pop_size=40), ("n_gen", 40), seed=1)
     return len(found.F), float(np.abs(found.X[:, 1]).max())
 
 
 def of_nevergrad(pool):
-    """The least of a sphere around (1, 1)."""
+    """Minimizes a sphere function centered at (1, 1)."""
     optimizer = nevergrad.optimizers.OnePlusOne(2, budget=200, num_workers=2)
     optimizer.parametrization.random_state.seed(1)
-    return optimizer.minimize(fitness.shifted, executor=pool).value  # this argument
+    return optimizer.minimize(fitness.shifted, executor=pool).value  # evaluates on the cluster
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
-"""Fitness of a coil spring that carries 1,000 lbf: its weight, and how stiff it is. One line in, one line out.
+"""Computes the weight and stiffness of a coil spring under 1,000 lbf. Reads and writes JSON lines.
 
-After Sandgren, *Nonlinear integer and discrete programming in mechanical design optimization* (1990).
+Based on Sandgren, *Nonlinear integer and discrete programming in mechanical design optimization* (1990).
 """
 
 import json
@@ -18,6 +18,6 @@ for line in sys.stdin:
     if index >= 3:
         correction = (4 * index - 1) / (4 * index - 4) + 0.615 / index
         stress = correction * 8 * FORCE * coil / (math.pi * wire**3)
-    # A spring that cannot be wound, or would break, is worth nothing.
+    # An infeasible spring (too tight to wind, or overstressed) gets zero stiffness.
     holds = index >= 3 and stress <= STRENGTH
     print(json.dumps({"value": [weight, stiffness if holds else 0.0]}), flush=True)
