@@ -128,7 +128,7 @@ fn member(id: u64, address: String) -> MemberView {
     }
 }
 
-/// Returns the view from `c{answered_by}` of a group whose leader `c{leader}` listens at `address`.
+/// Returns the view from `c{reported_by}` of a group whose leader `c{leader}` listens at `address`.
 fn led_by(reported_by: u64, leader: u64, address: SocketAddr) -> ClientReply {
     let members = [reported_by, leader].map(|id| match id == leader {
         true => member(id, address.to_string()),
