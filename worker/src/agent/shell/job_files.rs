@@ -11,6 +11,7 @@ use evoring_protocol::limits::JOB_FILES_DIR;
 use evoring_protocol::named_files::stays_inside;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufReader, Read};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
@@ -141,6 +142,8 @@ impl JobFileCache {
 }
 
 /// Extracts an untrusted tar archive. Links are rejected, since kernels would follow them out of `folder`.
+/// Of the archive's modes only the executable bit of files is kept, so that the tree can always be
+/// read and removed.
 fn unpack_regular_files(archive: impl Read, folder: &Path) -> std::io::Result<()> {
     std::fs::create_dir_all(folder)?;
     for entry in tar::Archive::new(archive).entries()? {
@@ -151,7 +154,20 @@ fn unpack_regular_files(archive: impl Read, folder: &Path) -> std::io::Result<()
                 "uploaded archive: expected a regular file or directory with a relative path, got {path:?} ({kind:?})"
             )));
         }
-        entry.unpack_in(folder)?;
+        let target = folder.join(path);
+        if kind.is_dir() {
+            std::fs::create_dir_all(target)?;
+            continue;
+        }
+        std::fs::create_dir_all(target.parent().unwrap_or(folder))?;
+        let is_executable = entry.header().mode()? & 0o100 != 0;
+        let mut file = std::fs::File::options()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(if is_executable { 0o755 } else { 0o644 })
+            .open(target)?;
+        std::io::copy(&mut entry, &mut file)?;
     }
     Ok(())
 }
@@ -198,6 +214,34 @@ mod tests {
             let outcome = unpack_regular_files(&archive.into_inner().unwrap()[..], folder.path());
             assert_eq!(outcome.is_ok(), is_accepted, "{name} {kind:?}: {outcome:?}");
             assert_eq!(folder.path().join("images/a.png").exists(), is_accepted);
+        }
+    }
+
+    #[test]
+    fn only_the_executable_bit_of_files_is_kept() {
+        use std::os::unix::fs::PermissionsExt as _;
+        use tar::EntryType::{Directory, Regular};
+        let entries = [
+            ("locked", Directory, 0o000, 0o700),
+            ("locked/data", Regular, 0o000, 0o600),
+            ("locked/script", Regular, 0o4100, 0o700),
+        ];
+        let mut archive = tar::Builder::new(Vec::new());
+        for (name, kind, mode, _) in entries {
+            let mut header = tar::Header::new_gnu();
+            header.set_entry_type(kind);
+            header.set_size(0);
+            header.set_mode(mode);
+            archive
+                .append_data(&mut header, name, std::io::empty())
+                .unwrap();
+        }
+        let folder = tempfile::tempdir().unwrap();
+        unpack_regular_files(&archive.into_inner().unwrap()[..], folder.path()).unwrap();
+        for (name, _, _, expected) in entries {
+            let metadata = std::fs::metadata(folder.path().join(name)).unwrap();
+            // The bits for group and others depend on the umask.
+            assert_eq!(metadata.permissions().mode() & 0o5700, expected, "{name}");
         }
     }
 
