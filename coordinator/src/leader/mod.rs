@@ -511,18 +511,20 @@ impl CoordinatorCore {
     ) {
         let is_known = self.state.submission(&submission.key).is_some();
         if let Some(scheduler) = self.scheduler.as_ref().filter(|_| !is_known) {
+            // A driver that cannot start fails its job when the submission is applied.
+            let kernels = refuse_unless_fits.then(|| submission.driver.first_kernels());
+            let kernels = kernels.and_then(Result::ok).unwrap_or_default();
+            let missing = kernels.iter().find(|kernel| scheduler.lacks_kernel(kernel));
+            // A kernel that no worker has is reported by name, not as a shortage of slots.
+            let first = kernels.first().filter(|_| missing.is_none());
             if refuse_unless_fits
                 && let Err(shortage) =
-                    scheduler.fits(submission.min_ranks, submission.resources.gpu)
+                    scheduler.fits(submission.min_ranks, submission.resources.gpu, first)
             {
                 let message = format!("job {:?} {shortage}", submission.name);
                 return self.reply_error(ticket, ErrorCode::Invalid, message);
             }
-            // A driver that cannot start fails its job when the submission is applied.
-            if refuse_unless_fits
-                && let Ok(kernels) = submission.driver.first_kernels()
-                && let Some(kernel) = kernels.iter().find(|kernel| scheduler.lacks_kernel(kernel))
-            {
+            if let Some(kernel) = missing {
                 let message = format!(
                     "job {:?} needs the kernel {kernel}, which no worker has. Built-in methods need `evoring-executor-torch` next to `evoring-worker`, and libtorch: run `make setup` and build, or `pip install 'evoring[worker]'`",
                     submission.name

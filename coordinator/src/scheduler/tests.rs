@@ -623,6 +623,27 @@ fn kernels_decide_who_runs() {
     assert_eq!(leased, BTreeSet::from([name("new"), name("old")]));
 }
 
+// Claim: only slots that have the gang's kernel count when a submission must fit.
+// Method: two slots have the training kernel and eight do not.
+#[test]
+fn slots_without_the_kernel_do_not_fit() {
+    let mut sim = Sim::new();
+    for (worker, slots, missing_kernel) in [("torch", 2, ""), ("plain", 8, "train.classify/2")] {
+        sim.worker(
+            worker,
+            Spec {
+                slots,
+                missing_kernel,
+                ..Spec::default()
+            },
+        );
+    }
+    sim.advance(2_000);
+    let refused = sim.try_submit(&with_ranks("4..4"), true).unwrap_err();
+    assert!(refused.message.contains("needs 4 slots"), "{refused}");
+    sim.try_submit(&with_ranks("2..2"), true).unwrap();
+}
+
 // Claim: canceling a job stops its work, and later jobs still run.
 // Method: cancel during training and during the search.
 #[test]

@@ -87,14 +87,19 @@ impl Scheduler {
     }
 
     /// Checks whether the connected workers are large enough for a job whose gangs need `ranks`
-    /// slots (0 for a job without gangs), each with the given GPU.
+    /// slots (0 for a job without gangs), each with the given GPU and kernel.
     ///
     /// # Errors
     /// Returns the required and the available slots if they are not.
-    pub fn fits(&self, ranks: u32, need: Option<GpuRequirement>) -> Result<(), Shortage> {
+    pub fn fits(
+        &self,
+        ranks: u32,
+        need: Option<GpuRequirement>,
+        kernel: Option<&KernelName>,
+    ) -> Result<(), Shortage> {
         // A job without gangs may wait for a worker, but not for a GPU that the cluster lacks.
         let needed = ranks.max(u32::from(need.is_some()));
-        find_shortage(&self.workers, None, need, None, needed).map_or(Ok(()), Err)
+        find_shortage(&self.workers, None, need, kernel, needed).map_or(Ok(()), Err)
     }
 
     /// Returns whether workers are connected and none of them provides `kernel`.
