@@ -22,11 +22,9 @@ pub enum DataSource {
 }
 
 impl DataSource {
-    /// Returns whether this is a built-in dataset or an uploaded one, rather than a path on the worker.
-    pub fn is_confined(&self) -> bool {
-        let (Self::Named(path) | Self::Idx(path) | Self::Folder(path) | Self::Npz(path)) = self;
-        let is_built_in = self.known().is_some_and(|known| known.name == path);
-        is_built_in || evoring_protocol::named_files::is_uploaded(path)
+    /// Returns whether this is a built-in dataset's name without any path.
+    pub fn is_built_in(&self) -> bool {
+        matches!(self, Self::Named(name) if self.known().is_some_and(|known| known.name == name))
     }
 
     /// Returns the metadata of a built-in dataset.

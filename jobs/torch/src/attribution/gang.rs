@@ -52,10 +52,11 @@ impl GangKernel for Explain {
             ModelSource::Folder(folder, trust) => {
                 let network = TrainedClassifier::open(Path::new(folder), *trust)?;
                 // The dataset's path comes from the uploaded report, which the coordinator never saw.
+                // Even a path to uploaded files belongs to another job.
                 let reads_worker_path =
-                    call.image_folder.is_none() && !network.job.data.source.is_confined();
+                    call.image_folder.is_none() && !network.job.data.source.is_built_in();
                 if reads_worker_path && *trust != Trust::Operator {
-                    let message = "the model's dataset is a path on the workers, which only operators may use; name a folder of images in the job, or ask an operator to submit it";
+                    let message = "the model's dataset is not built in but a path outside this job's upload, which only operators may use; set `attribution.images` to a directory of images";
                     return Err(KernelError::InvalidArgument(message.to_owned()));
                 }
                 network

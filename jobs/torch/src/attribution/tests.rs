@@ -232,6 +232,11 @@ fn uploaded_models_grant_submitters_no_scripts_or_worker_paths() {
         script.contains("only operators may submit TorchScript"),
         "{script}"
     );
-    let path = error(&|job| job.data.source = DataSource::Folder("/home".to_owned())).unwrap();
-    assert!(path.contains("only operators may use"), "{path}");
+    let digest = evoring_protocol::Digest::of(b"another job's upload");
+    let other = format!("{}/{digest}", evoring_protocol::limits::JOB_FILES_DIR);
+    for folder in ["/home".to_owned(), format!("{other}/images")] {
+        let path = error(&|job| job.data.source = DataSource::Folder(folder.clone())).unwrap();
+        assert!(path.contains("only operators may use"), "{path}");
+        assert!(path.contains("`attribution.images`"), "{path}");
+    }
 }
