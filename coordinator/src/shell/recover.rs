@@ -6,7 +6,7 @@ use super::settings::Settings;
 use super::timed_disk::TimedDisk;
 use crate::consensus::{Consensus, NodeConfig, bootstrap_write};
 use crate::leader::{CoordinatorCore, LeaderConfig, SecretGenerator};
-use crate::state::{NEWEST_RECORDS, State, TEST_NEXT_RECORDS};
+use crate::state::{State, TEST_NEXT_RECORDS};
 use crate::storage::{LogStore, RedbStore, StoredLog};
 use anyhow::Context as _;
 use evoring_protocol::peer::GroupId;
@@ -52,7 +52,7 @@ fn bootstrap_log(
 
 fn hold(state: &mut State, settings: &Settings) {
     if let Some(version) = settings.hold_version {
-        state.read_up_to(version.min(NEWEST_RECORDS));
+        state.read_up_to(version);
     } else if settings.test_next_version {
         state.read_up_to(TEST_NEXT_RECORDS);
     }

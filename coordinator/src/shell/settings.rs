@@ -1,5 +1,6 @@
 //! Command-line arguments of the coordinator.
 
+use crate::state::{NEWEST_RECORDS, OLDEST_RECORDS};
 use clap::Parser;
 use evoring_protocol::client::is_address;
 use std::net::SocketAddr;
@@ -44,7 +45,7 @@ pub struct Settings {
     #[arg(long)]
     pub create: bool,
     /// Read and write log records only up to this version, so that an upgrade can be rolled back.
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = record_version)]
     pub hold_version: Option<u16>,
     /// Act as the next build, which reads one more record version; only for testing rolling upgrades.
     #[arg(long, hide = true, conflicts_with = "hold_version")]
@@ -58,5 +59,35 @@ fn address(text: &str) -> Result<String, String> {
     match is_address(text) {
         true => Ok(text.to_owned()),
         false => Err("expected HOST:PORT or [IPV6]:PORT".to_owned()),
+    }
+}
+
+fn record_version(text: &str) -> Result<u16, String> {
+    match text.parse() {
+        Ok(version) if (OLDEST_RECORDS..=NEWEST_RECORDS).contains(&version) => Ok(version),
+        _ => Err(format!(
+            "expected a record version from {OLDEST_RECORDS} to {NEWEST_RECORDS}"
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hold_version_must_be_supported() {
+        let parse = |version: u16| {
+            let line = format!("coordinator --dir d --identity i --hold-version {version}");
+            Settings::try_parse_from(line.split(' '))
+        };
+        for version in [OLDEST_RECORDS, NEWEST_RECORDS] {
+            assert_eq!(parse(version).unwrap().hold_version, Some(version));
+        }
+        for version in [OLDEST_RECORDS - 1, NEWEST_RECORDS + 1] {
+            let error = parse(version).unwrap_err().to_string();
+            let range = format!("from {OLDEST_RECORDS} to {NEWEST_RECORDS}");
+            assert!(error.contains(&range), "{error}");
+        }
     }
 }
