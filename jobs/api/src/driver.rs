@@ -81,7 +81,8 @@ pub struct Call {
     pub payload: Vec<u8>,
     /// Digests of the input blobs.
     pub inputs: Vec<Digest>,
-    /// Whether the kernel runs the submitter's own code; a failed rank then does not count against its worker.
+    /// Whether the kernel runs the submitter's own code. The scheduler then treats a map's items as
+    /// programs, and does not count a failed rank against its worker.
     pub runs_user_code: bool,
 }
 

@@ -6,7 +6,6 @@ use crate::scheduler::context::{Context, DemandKey, LeaseId, SlotId, demands_of}
 use crate::scheduler::shares::{FairShares, Queue};
 use crate::scheduler::table::{SlotState, WorkerTable};
 use crate::state::{Command, ItemReport, MapState};
-use evoring_jobs::driver::ItemRule;
 use evoring_protocol::event::EventKind;
 #[cfg(evoring_injected_bugs)]
 use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
@@ -85,7 +84,7 @@ impl MapQueue {
     pub fn insert(&mut self, shares: &mut FairShares, key: DemandKey, map: &MapState) {
         let kernel = map.call.kernel.clone();
         let item_ms = self.item_ms.get(&key.0).and_then(|it| it.get(&kernel));
-        let is_program = matches!(map.rule, ItemRule::Program { .. });
+        let is_program = map.call.runs_user_code;
         let pending = map.open_items().collect();
         let items = ItemQueue::new(kernel, is_program, pending, item_ms.copied());
         self.maps.insert(key, items);
