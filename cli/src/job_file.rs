@@ -108,7 +108,7 @@ impl JobFile {
             let (file, line, path) = (&self.file, place.line, place.path.display());
             if !place.path.exists() {
                 print_stderr(format_args!(
-                    "evoring: {file}:{line}: {path} is not on this machine, so all workers must have it"
+                    "evoring: {file}:{line}: {path} is not on this machine, so all workers must have it; only operators may use paths on the workers"
                 ));
                 continue;
             }

@@ -182,7 +182,7 @@ fn tree_files(root: &Path, name: &Path) -> Result<Vec<(PathBuf, PathBuf, Metadat
         }
         if total > BLOB_BYTES {
             return Err(Failure::usage(format!(
-                "{}: the upload would exceed {} MB; put the data on storage shared by all workers, under a path that does not exist on this machine",
+                "{}: the upload would exceed {} MB; only operators can use larger data, from storage shared by all workers, under a path that does not exist on this machine",
                 root.display(),
                 BLOB_BYTES / 1_000_000
             )));
