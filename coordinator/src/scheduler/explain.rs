@@ -63,10 +63,11 @@ impl Explainer<'_> {
         let excluded = non_empty(excluded.map(|(name, cause)| (name.clone(), cause)));
         let distrusted = non_empty(self.cx.state.distrusted().iter().cloned());
         let has_gangs = work.demands.values().any(|it| it.gang().is_some());
-        let unreachable = self.select_workers(|name, worker| {
-            let is_relevant = has_gangs && !worker.is_linked(now_ms);
-            let address = worker.peer_address.filter(|_| is_relevant)?;
-            Some((name.clone(), address, left_ms(worker.unreachable.until_ms)))
+        let unreachable = has_gangs.then(|| {
+            self.select_workers(|name, worker| {
+                let address = worker.peer_address.filter(|_| !worker.is_linked(now_ms))?;
+                Some((name.clone(), address, left_ms(worker.unreachable.until_ms)))
+            })
         });
         let reasons = [
             has_no_worker.then_some(Reason::NoWorker),
@@ -74,7 +75,7 @@ impl Explainer<'_> {
             stragglers.map(Reason::Stragglers),
             excluded.map(Reason::Excluded),
             distrusted.map(Reason::Distrusted),
-            unreachable.map(Reason::Unreachable),
+            unreachable.flatten().map(Reason::Unreachable),
             self.other_classes(),
         ];
         reasons.into_iter().flatten().collect()
@@ -187,7 +188,8 @@ impl Explainer<'_> {
         let total = state.map().map_or(0, |map| map.items.len());
         let open = state.map().map_or(0, |map| map.open as usize);
         let waiting = queue.get(key).map_or(0, ItemQueue::waiting);
-        let slots = queue.leases().select(|lease| lease.map() == key).len();
+        let leases = queue.leases().iter();
+        let slots = leases.filter(|(_, lease)| lease.map() == key).count();
         let others = (waiting > 0 && slots == 0).then(|| BlockedMap {
             held: self.gang_slots(),
             leases: queue.leases().iter().len(),

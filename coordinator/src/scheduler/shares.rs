@@ -311,10 +311,14 @@ impl FairShares {
     /// Returns the demands of a queue in scheduling order.
     pub(super) fn in_order(&self, queue: Queue) -> impl Iterator<Item = DemandKey> {
         let mut cursor = Cursor::default();
+        let mut last = None;
         std::iter::from_fn(move || {
-            let key = self.next(queue, &cursor)?;
-            self.skip(&mut cursor, key);
-            Some(key)
+            // Advancing allocates, so wait until the caller asks for another demand.
+            if let Some(key) = last {
+                self.skip(&mut cursor, key);
+            }
+            last = self.next(queue, &cursor);
+            last
         })
     }
 
