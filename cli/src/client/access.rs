@@ -9,7 +9,7 @@ use evoring_protocol::transport::{
     Announcement, Connection, Connector, Identity, Role, is_renewal_due, look_up, read_small_file,
     renew,
 };
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize};
 use std::fs::Permissions;
 use std::io::Write as _;
 use std::net::SocketAddr;
@@ -43,8 +43,7 @@ pub struct ClusterFile {
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",
-        deserialize_with = "one_or_several",
-        serialize_with = "one_alone"
+        deserialize_with = "one_or_several"
     )]
     pub announce: Vec<PathBuf>,
     /// Addresses of coordinators, `HOST:PORT`; used when there is no `announce`.
@@ -65,14 +64,6 @@ fn one_or_several<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Path
         Files::One(path) => vec![path],
         Files::Several(paths) => paths,
     })
-}
-
-/// Serializes a single path as a plain string, for compatibility with older cluster files.
-fn one_alone<S: Serializer>(paths: &[PathBuf], serializer: S) -> Result<S::Ok, S::Error> {
-    match paths {
-        [path] => path.serialize(serializer),
-        paths => paths.serialize(serializer),
-    }
 }
 
 impl ClusterFile {
@@ -361,8 +352,7 @@ mod tests {
         assert!(refusal(&" ".repeat(100_000)).contains("more than 65536 bytes"));
     }
 
-    // `announce` accepts a single path or a list and round-trips; a single path is written as a
-    // string.
+    // `announce` accepts a single path or a list and round-trips.
     #[test]
     fn announcements() {
         for (announce, count) in [
@@ -374,7 +364,6 @@ mod tests {
             let file: ClusterFile = serde_json::from_str(&text).unwrap();
             assert_eq!(file.announce.len(), count);
             let written = serde_json::to_string(&file).unwrap();
-            assert_eq!(written.contains('['), count > 1, "{written}");
             assert_eq!(serde_json::from_str::<ClusterFile>(&written).unwrap(), file);
         }
         assert!(refusal(r#"{"identity": "x", "announce": 3}"#).contains("or a list of paths"));

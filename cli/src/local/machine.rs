@@ -42,7 +42,6 @@ pub struct Machine {
     /// Number of CPU slots; 0 means no CPU worker.
     pub slots: u32,
     /// Number of GPU slots, served by a separate worker.
-    #[serde(default)]
     pub gpus: u32,
     /// Addresses of the coordinators at the time of joining.
     pub others: Vec<String>,

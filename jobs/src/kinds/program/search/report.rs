@@ -23,7 +23,6 @@ pub(super) struct ResultFile {
     evaluations: u32,
     failed: u32,
     /// Number of evaluations stopped early.
-    #[serde(default)]
     stopped_early: u32,
     /// `minimize` or `maximize` for each objective.
     directions: Vec<String>,
