@@ -19,21 +19,22 @@ pub const EVALUATE_CLASSIFY: KernelName = KernelName::new("evaluate.classify/1")
 /// cosine decay.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Recipe {
-    /// Passes over the training images.
+    /// Number of training epochs.
     pub epochs: u32,
     /// Global batch size, summed over all shards.
     pub batch_size: u32,
     /// Peak learning rate.
     pub learning_rate: f64,
-    /// Linear warm-up, in steps; then half a cosine down to 1 % of the peak.
+    /// Number of linear warmup steps, after which the learning rate follows a cosine decay to 1% of
+    /// its peak.
     pub warmup_steps: u32,
-    /// Momentum (Nesterov is off).
+    /// SGD momentum factor (no Nesterov momentum).
     pub momentum: f64,
-    /// Weight decay on weights of convolutions and dense layers (not on biases or batch norm).
+    /// Weight decay, applied to convolution and dense weights but not to biases or batch norm.
     pub weight_decay: f64,
-    /// Mirror each image left to right with probability ½.
+    /// Whether to flip each image horizontally with probability 0.5.
     pub horizontal_flip: bool,
-    /// Shift each image by up to this many pixels in each direction, zeros outside.
+    /// Zero padding for random crops, in pixels per side.
     pub crop_padding: u32,
 }
 
@@ -41,7 +42,7 @@ pub struct Recipe {
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OptimizerKind {
-    /// Stochastic gradient descent; Nesterov is off.
+    /// Stochastic gradient descent, without Nesterov momentum.
     Sgd {
         /// Momentum factor.
         momentum: f64,
@@ -58,9 +59,9 @@ pub enum OptimizerKind {
 pub struct Training {
     /// Minimum and maximum world size.
     pub ranks: [u32; 2],
-    /// Hyper-parameters of the training.
+    /// Training hyperparameters.
     pub recipe: Recipe,
-    /// Steps between checkpoints.
+    /// Number of steps between checkpoints.
     pub checkpoint_steps: u32,
 }
 
@@ -77,8 +78,10 @@ pub enum Classifier {
         /// Pretrained weights: a path on the workers, or relative to their dataset directory.
         weights: Option<String>,
     },
-    /// A TorchScript file that workers see, from `[images, channels, height, width]` to `[images, classes]`.
-    /// Its batch norm stays as it is: running statistics cannot be reached from outside.
+    /// Path on the workers of a TorchScript model that maps `[batch, channels, height, width]` to
+    /// `[batch, classes]`.
+    ///
+    /// Its batch norm layers are frozen, because their running statistics are not accessible.
     Script(String),
 }
 
@@ -115,7 +118,7 @@ impl Classifier {
 /// unpruned weights, which are pruned to `chromosome`, if set, before training.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TrainCall {
-    /// The full network.
+    /// Architecture of the unpruned network.
     pub network: Classifier,
     /// Filters to keep in a sequential network; `None` keeps all.
     pub chromosome: Option<Chromosome>,
@@ -124,13 +127,13 @@ pub struct TrainCall {
     /// Settings to infer from the dataset; set for a job's first training run. That run also reads
     /// the test set, so that a corrupt image fails the job early.
     pub left_out: Option<InferredSettings>,
-    /// Hyper-parameters of the training.
+    /// Training hyperparameters.
     pub recipe: Recipe,
-    /// Seed of weights, order, augmentation and dropout.
+    /// Seed for weight initialization, data order, augmentation and dropout.
     pub seed: u64,
     /// Micro-batches per step, a power of two. Fixes the floating-point reduction order.
     pub shards: u32,
-    /// Steps between checkpoints.
+    /// Number of steps between checkpoints.
     pub checkpoint_steps: u32,
     /// Whether to evaluate on the validation set after each epoch and on the test set at the end.
     pub is_scored: bool,
@@ -152,7 +155,7 @@ impl TrainCall {
         self.fit_network()?;
         if left_out.batch_size {
             let most = (images / MIN_STEPS_PER_EPOCH).max(SMALL_BATCH).min(images);
-            // Batch norm needs two values of each channel in every shard.
+            // Batch norm needs at least two values per channel in every shard.
             let least = if self.network.has_batch_norm() { 2 } else { 1 };
             let shards = self.shards.max(1);
             let most = (most / shards).max(least) * shards;
@@ -176,7 +179,7 @@ impl TrainCall {
         };
         *network = network.for_images(self.data.shape, self.data.num_classes);
         let checked = network.validate();
-        checked.map_err(|error| format!("the network does not fit the images: {error}"))
+        checked.map_err(|error| format!("the network is incompatible with the dataset: {error}"))
     }
 }
 
@@ -193,7 +196,8 @@ fn check_batch(section: &str, batch: u32, images: u32) -> Result<(), String> {
 /// Result of [`TRAIN_CLASSIFY`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TrainResult {
-    /// The trained weights (safetensors; names as [`crate::network`] gives them), or the TorchScript file.
+    /// Blob with the trained weights: a safetensors file with the tensor names of
+    /// [`crate::network`], or a TorchScript model.
     pub weights: Digest,
     /// Number of optimizer steps taken.
     pub steps: u64,
@@ -203,7 +207,7 @@ pub struct TrainResult {
     pub data: Digest,
     /// Dataset metadata, if the call had settings to infer.
     pub found: Option<DatasetMetadata>,
-    /// Evaluation results, if requested.
+    /// Validation and test results, if the call requested evaluation.
     pub scored: Option<ClassifierEvaluation>,
 }
 
@@ -212,7 +216,7 @@ pub struct TrainResult {
 pub struct ClassifierEvaluation {
     /// Validation score after the last epoch.
     pub validation: Score,
-    /// Test score.
+    /// Accuracy on the test set.
     pub test: Score,
     /// Blob with the per-epoch loss and score, in the job kind's format.
     pub history: Digest,
@@ -239,11 +243,11 @@ impl Score {
 /// Argument of [`EVALUATE_CLASSIFY`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct EvaluateCall {
-    /// The full network.
+    /// Architecture of the unpruned network.
     pub network: NetworkSpec,
     /// Dataset whose test split is evaluated.
     pub data: DataSpec,
-    /// Images in one forward pass.
+    /// Number of images per forward pass.
     pub batch_size: u32,
 }
 
@@ -252,7 +256,7 @@ pub struct EvaluateCall {
 pub struct EvaluateItem {
     /// Index of the input blob that holds the weights.
     pub input: u32,
-    /// Filters to keep; `None` keeps all.
+    /// Mask of the filters to keep; `None` keeps all.
     pub chromosome: Option<Chromosome>,
     /// Whether the input weights are already pruned, as after fine-tuning.
     pub is_small: bool,
@@ -261,7 +265,7 @@ pub struct EvaluateItem {
 /// Result of [`EVALUATE_CLASSIFY`].
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct EvaluateResult {
-    /// Test score.
+    /// Accuracy on the test set.
     pub score: Score,
     /// Digest of the test data.
     pub data: Digest,

@@ -17,7 +17,7 @@ pub enum DataSource {
     /// A directory with `train/CLASS/*.png|jpg` and `test/CLASS/…`. Without `train` and `test`,
     /// every fifth file in name order is a test image.
     Folder(String),
-    /// One `.npz` with `x_train`, `y_train`, `x_test`, `y_test`.
+    /// An `.npz` archive with the arrays `x_train`, `y_train`, `x_test` and `y_test`.
     Npz(String),
 }
 
@@ -38,7 +38,7 @@ impl DataSource {
     }
 }
 
-/// The name of a set, without the path to its files.
+/// Strips the path prefix from a dataset name.
 fn set_name(name: &str) -> &str {
     name.rsplit_once('/').map_or(name, |(_, name)| name)
 }
@@ -55,8 +55,9 @@ fn as_name<S: Serializer>(name: &str, serializer: S) -> Result<S::Ok, S::Error> 
 pub struct DataSpec {
     /// Location of the dataset.
     pub source: DataSource,
-    /// Input shape that the network wants, `[channels, height, width]`; images of another size
-    /// are reduced by a whole number (IDX; see [`reduction`]), refused (NPZ) or resized (folders).
+    /// Input shape of the network, `[channels, height, width]`. Images of another size are
+    /// downsampled by an integer factor (IDX; see [`reduction`]), rejected (NPZ) or resized (image
+    /// directories).
     pub shape: [u32; 3],
     /// Number of classes.
     pub num_classes: u32,
@@ -78,7 +79,7 @@ pub struct DataSpec {
 /// Pixels in 0..=255 are normalized as `(value / 255 − PIXEL_MEAN) / PIXEL_STD` for all channels
 /// and datasets. Crop padding is applied first, with value 0.
 pub const PIXEL_MEAN: f32 = 0.5;
-/// See [`PIXEL_MEAN`].
+/// Standard deviation for pixel normalization; see [`PIXEL_MEAN`].
 pub const PIXEL_STD: f32 = 0.5;
 
 /// Returns the integer downsampling factor from `stored` to `wanted`, or `None` if no single factor
@@ -94,9 +95,9 @@ pub fn reduction(stored: [u32; 3], wanted: [u32; 3]) -> Option<u32> {
 pub struct BuiltinDataset {
     /// Dataset name in job files, and its directory name.
     pub name: &'static str,
-    /// `[channels, height, width]`.
+    /// Image shape, `[channels, height, width]`.
     pub shape: [u32; 3],
-    /// Names of the classes, by label.
+    /// Class names, indexed by label.
     pub class_names: &'static [&'static str],
     /// Number of non-test images.
     pub train_side_images: u32,
@@ -148,13 +149,14 @@ pub struct InferredSettings {
     pub num_classes: bool,
     /// Infer the channels of `network.input_size`: three if any image is in color, otherwise one.
     pub channels: bool,
-    /// `data.fitness_images`: [`default_split_sizes`].
+    /// Infer `data.fitness_images` with [`default_split_sizes`].
     pub fitness_images: bool,
-    /// `data.validation_images`: [`default_split_sizes`].
+    /// Infer `data.validation_images` with [`default_split_sizes`].
     pub validation_images: bool,
     /// Reduce `train.batch_size` if an epoch would have too few steps.
     pub batch_size: bool,
-    /// `finetune.batch_size`, where the job file has one: it is checked before the first training, too.
+    /// Explicit `finetune.batch_size` of the job file, if any, so that it can be checked against
+    /// the dataset before the first training run.
     pub finetune_batch_size: Option<u32>,
 }
 
@@ -169,7 +171,7 @@ pub struct DatasetMetadata {
     pub images: u32,
     /// Digest of the non-test data; see [`DataSpec::digest`].
     pub digest: Digest,
-    /// Blob with the names of the classes: a JSON list, by label.
+    /// Blob with a JSON list of the class names, indexed by label.
     pub class_names: Digest,
 }
 

@@ -16,7 +16,7 @@ use crate::random::{Purpose, Stream};
 use evoring_protocol::Digest;
 use evoring_protocol::work::{FailureCause, KernelName, WorkError};
 
-/// A job that goes through every stage of `evolve.prune`.
+/// Job file that exercises every stage of `evolve.prune`.
 pub const JOB: &str = r#"
 name = "made-up"
 kind = "evolve.prune"
@@ -61,7 +61,7 @@ pub const KERNELS: [KernelName; 7] = [
 pub const TRAIN_DATA: Digest = Digest([1; 32]);
 /// Digest of the fake test data.
 const TEST_DATA: Digest = Digest([2; 32]);
-/// Number of the test images.
+/// Number of test images.
 const TEST_IMAGES: u32 = 1_000;
 /// Number of non-test images.
 const TRAIN_SIDE_IMAGES: u32 = 10_000;
@@ -103,7 +103,7 @@ pub fn compute(kernel: &KernelName, payload: &[u8], item: &[u8]) -> Result<Vec<u
             let call: TrainCall = decode(payload).map_err(malformed)?;
             let item: TuneItem = decode(item).map_err(malformed)?;
             let network = call.network.layers();
-            let network = network.ok_or_else(|| malformed("a network without layers"))?;
+            let network = network.ok_or_else(|| malformed("expected a sequential network"))?;
             encode(&tuned(network, &item))
         }
         kernel if *kernel == EVALUATE_CLASSIFY => {
@@ -119,7 +119,7 @@ pub fn compute(kernel: &KernelName, payload: &[u8], item: &[u8]) -> Result<Vec<u
                 nanoseconds_per_image: 1234,
             })
         }
-        // A program that prints its item.
+        // Emulate a program that echoes its input item.
         kernel if *kernel == program::RUN => match decode(item).map_err(malformed)? {
             Item::Text(text) | Item::Watched { text, .. } => encode(&ProgramResult {
                 kind: ProgramResultKind::Value,
@@ -127,15 +127,17 @@ pub fn compute(kernel: &KernelName, payload: &[u8], item: &[u8]) -> Result<Vec<u
                 files: None,
                 intermediate: Vec::new(),
             }),
-            Item::Line(_) => return Err(malformed("a line of a file that is nowhere")),
+            Item::Line(_) => {
+                return Err(malformed("the fake kernel cannot read items from a file"));
+            }
         },
         kernel if *kernel == function::EVALUATE => {
             let call: FunctionCall = decode(payload).map_err(malformed)?;
             let point: Point = decode(item).map_err(malformed)?;
             let value = call.function.value(&point);
-            encode(&value.ok_or_else(|| malformed("a point of the other sort"))?)
+            encode(&value.ok_or_else(|| malformed("the point's type does not match the function"))?)
         }
-        other => return Err(malformed(format_args!("{other} is not a map's kernel"))),
+        other => return Err(malformed(format_args!("{other} is not a map kernel"))),
     };
     Ok(result)
 }
@@ -196,7 +198,8 @@ fn ranks(network: &NetworkSpec, item: RankItem) -> Vec<u16> {
     filters.filter_map(rank).map(|rank| rank as u16).collect()
 }
 
-/// Every step of training brings a net closer to what its filters can do.
+/// Computes a fake fine-tuning result, whose accuracy approaches the chromosome's limit as the step
+/// count grows.
 fn tuned(network: &NetworkSpec, item: &TuneItem) -> TuneResult {
     let trained = f64::from(item.steps) / (f64::from(item.steps) + 20.0);
     let score = |part: &Part| {
@@ -217,7 +220,8 @@ fn tuned(network: &NetworkSpec, item: &TuneItem) -> TuneResult {
     }
 }
 
-/// Accuracy falls with the importance that is lost in any layer.
+/// Computes a fake accuracy that decreases with the importance of the filters removed from each
+/// layer.
 fn score(network: &NetworkSpec, genome: &Chromosome, images: u32, part: Part) -> Score {
     let mut share = 0.9;
     for layer in network.prunable() {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// Artifact directory of the history chunks.
 const FOLDER: &str = "history/";
-/// Minimum size of every chunk but the last.
+/// Minimum size in bytes of every history chunk but the last.
 const PIECE_BYTES: usize = 1 << 20;
 
 /// Returns whether the artifact is a history chunk.
@@ -17,7 +17,7 @@ pub fn is_piece(name: &str) -> bool {
     name.starts_with(FOLDER)
 }
 
-/// The history of a job that runs; a part of the replicated state.
+/// Records the history of a running job. Part of the replicated state.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Recorder {
     /// Bytes not yet emitted as a chunk.
@@ -28,7 +28,7 @@ pub struct Recorder {
     pieces: u32,
 }
 
-/// One step: an event, and the digest of the actions that followed.
+/// A recorded driver step: an event and the digest of the resulting actions.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct Recorded {
     event: DriverEvent,
@@ -101,7 +101,7 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// Replays the next chunk, calling `heard` with each event and its actions.
+    /// Replays the next chunk, calling the callback with each step's number, event and actions.
     ///
     /// # Errors
     /// Returns an error if the chunk is malformed or the actions differ from the recording.
@@ -153,13 +153,13 @@ impl Replay {
 /// Returns a human-readable description of an event.
 pub fn describe(event: &DriverEvent) -> String {
     match event {
-        DriverEvent::Start => "the start".to_owned(),
-        DriverEvent::GangFinished { demand, .. } => format!("training {demand} ended"),
+        DriverEvent::Start => "job started".to_owned(),
+        DriverEvent::GangFinished { demand, .. } => format!("training {demand} finished"),
         DriverEvent::MapFinished { results, .. } => format!("{} results", results.len()),
         DriverEvent::Results { results, .. } => format!("{} results", results.len()),
-        DriverEvent::DemandFailed { error, .. } => format!("a failure: {error}"),
+        DriverEvent::DemandFailed { error, .. } => format!("failure: {error}"),
         DriverEvent::Retracted { results, .. } => format!("{} results retracted", results.len()),
-        DriverEvent::ClientMessage(message) => format!("{} bytes from its client", message.len()),
+        DriverEvent::ClientMessage(message) => format!("client message of {} bytes", message.len()),
     }
 }
 
@@ -173,7 +173,7 @@ mod tests {
 
     const JOB: &str = "name = \"x\"\nkind = \"evolve.function\"\n[function]\nname = \"sphere\"\n[search]\npopulation_size = 8\ngenerations = 5\n";
 
-    /// The pieces of a search that ran to its end.
+    /// Runs a search to completion and returns its history chunks.
     fn recorded() -> Vec<(String, Vec<u8>)> {
         let mut driver = parse("x.toml", JOB).unwrap().driver;
         let mut recorder = Recorder::new(&driver);
@@ -237,7 +237,7 @@ mod tests {
                 demand: DemandId(3),
                 result: Vec::new()
             }),
-            "training 3 ended"
+            "training 3 finished"
         );
     }
 }

@@ -16,7 +16,7 @@ pub use evoring_jobs_api::kind::Kind;
 
 /// Registry entry of a job kind.
 pub struct KindEntry {
-    /// `kind` in the job file.
+    /// Value of the `kind` key in job files.
     pub name: &'static str,
     /// Version of the driver's serialized state.
     version: u16,
@@ -97,7 +97,7 @@ impl JobDriver {
     /// Returns the kernels of the work that a job requests when it starts.
     ///
     /// # Errors
-    /// If the driver cannot start.
+    /// Returns an error if the driver fails to start.
     pub fn first_kernels(&self) -> Result<Vec<KernelName>, DriverError> {
         let actions = self.clone().on(&DriverEvent::Start)?;
         let kernel = |action| match action {
@@ -110,7 +110,7 @@ impl JobDriver {
         Ok(actions.into_iter().filter_map(kernel).collect())
     }
 
-    /// The driver itself, if it is of this kind and version.
+    /// Returns the concrete driver if it has type `K`.
     pub fn downcast<K: Kind>(&self) -> Option<&K> {
         self.0.as_any().downcast_ref()
     }
@@ -173,7 +173,7 @@ impl SerializedDriver {
     pub(crate) fn driver<E: serde::de::Error>(&self, kinds: &[KindEntry]) -> Result<JobDriver, E> {
         let Some(entry) = kinds.iter().find(|entry| entry.id() == self.kind) else {
             let kind: String = self.kind.chars().take(80).collect();
-            let message = format!("a job of kind {kind:?}, which this build does not know");
+            let message = format!("job kind {kind:?} is not supported by this build");
             return Err(E::custom(message));
         };
         (entry.decode)(&self.state).map_err(E::custom)

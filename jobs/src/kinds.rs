@@ -34,7 +34,7 @@ pub const KINDS: &[KindEntry] = &[
     KindEntry::of::<program::SearchDriver>(),
 ];
 
-/// The last version of each kind, which new jobs get.
+/// Returns the latest version of each job kind, which new jobs use.
 pub fn newest() -> impl Iterator<Item = &'static KindEntry> {
     let is_last = |(at, kind): &(usize, &KindEntry)| {
         KINDS.iter().rposition(|other| other.name == kind.name) == Some(*at)

@@ -26,33 +26,35 @@ pub use sizes::SizeFormula;
 
 use serde::{Deserialize, Serialize};
 
-/// A layer; shapes are `[channels, height, width]` until [`Layer::Flatten`], `[features]` after.
+/// A layer of a sequential network. Activations have shape `[channels, height, width]` before
+/// [`Layer::Flatten`] and `[features]` after it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Layer {
-    /// Convolution with bias, stride 1; `padding` zeros on each side.
+    /// 2D convolution with bias, stride 1 and zero padding.
     Conv {
-        /// Filters = output channels.
+        /// Number of filters (output channels).
         filters: u32,
-        /// Side of the square kernel.
+        /// Height and width of the square kernel.
         kernel_size: u32,
         /// Zero padding on each side.
         padding: u32,
     },
     /// Batch normalization with learned scale and shift; ε = 1e-5, momentum 0.1.
     BatchNorm,
-    /// max(x, 0).
+    /// Rectified linear unit, `max(x, 0)`.
     Relu,
     /// Non-overlapping max pooling; partial windows are dropped.
     MaxPool {
-        /// Side and stride of the window.
+        /// Size and stride of the square pooling window.
         kernel_size: u32,
     },
-    /// `[channels, height, width]` to `[channels · height · width]`, channel-major.
+    /// Flattens `[channels, height, width]` to `[channels · height · width]` in channel-major
+    /// order.
     Flatten,
-    /// Fully connected with bias. The last one gives the logits and is never pruned.
+    /// Fully connected layer with bias. The last one outputs the logits and is never pruned.
     Dense {
-        /// Units = output features.
+        /// Number of units (output features).
         units: u32,
     },
     /// Dropout, active only in training mode.
@@ -62,13 +64,13 @@ pub enum Layer {
     },
     /// Non-overlapping average pooling; partial windows are dropped.
     AveragePool {
-        /// Side and stride of the window.
+        /// Size and stride of the square pooling window.
         kernel_size: u32,
     },
 }
 
 impl Layer {
-    /// Name of the kind, as in job files and `model.json`.
+    /// Returns the name of the layer type, as used in job files and `model.json`.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Conv { .. } => "conv",
@@ -97,13 +99,13 @@ impl NetworkSpec {
     }
 }
 
-/// A network: input shape and layers.
+/// Architecture of a sequential network: its input shape and layers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkSpec {
-    /// Name, as in the job file.
+    /// Preset name from the job file, or `custom`.
     pub name: String,
-    /// `[channels, height, width]`.
+    /// Input shape, `[channels, height, width]`.
     pub input: [u32; 3],
-    /// From input to logits.
+    /// Layers in order, from input to logits.
     pub layers: Vec<Layer>,
 }

@@ -8,48 +8,52 @@ pub use evoring_jobs_api::random::Stream;
 pub enum Purpose {
     /// Splitting into training, fitness and validation sets.
     Split = 1,
-    /// Initial weights: (layer, 0).
+    /// Weight initialization, keyed by (layer, 0).
     Weights = 2,
-    /// Order of the training images: (epoch, 0).
+    /// Training data order, keyed by (epoch, 0).
     Order = 3,
-    /// Augmentation: (step, sample).
+    /// Data augmentation, keyed by (step, sample).
     Augmentation = 4,
-    /// Dropout: (step, sample).
+    /// Dropout masks, keyed by (step, sample).
     Dropout = 5,
-    /// First generation: (0, individual) for genes, (1 + individual, try) for widths.
+    /// Initial population, keyed by (0, individual) for genes and (1 + individual, attempt) for
+    /// layer widths.
     FirstGeneration = 6,
-    /// Breeding: (generation, slot).
+    /// Selection, crossover and mutation, keyed by (generation, position in the population).
     Breeding = 7,
-    /// Random search: (0, individual).
+    /// Random-search baseline, keyed by (0, individual).
     RandomSearch = 8,
-    /// Layer widths of the L1-norm baseline: (1 + allocation, try).
+    /// Layer widths of the L1-norm baseline, keyed by (1 + allocation, attempt).
     Allocation = 9,
-    /// Seed of fine-tuning, drawn from the job's: (0, 0).
+    /// Derivation of fine-tuning seeds from the job's seed, keyed by (0, data order).
     FineTune = 10,
-    /// Synthetic identities: (domain, identity).
+    /// Synthetic re-ID identities, keyed by (domain, identity).
     Person = 11,
-    /// Synthetic cameras: (domain, camera), and shared parameters: (domain, `u64::MAX`).
+    /// Synthetic re-ID cameras, keyed by (domain, camera), or (domain, `u64::MAX`) for shared
+    /// parameters.
     Camera = 12,
-    /// Synthetic re-ID images: (domain, image).
+    /// Synthetic re-ID images, keyed by (domain, image).
     Picture = 13,
-    /// Identity and instance sampling: (step, 0).
+    /// Sampling of identities and instances for a re-ID batch, keyed by (step, 0).
     Batch = 14,
-    /// Label noise: (epoch, 0).
+    /// Label noise, keyed by (epoch, 0).
     Flip = 15,
-    /// Synthetic scenes: (0, scene).
+    /// Synthetic scenes, keyed by (0, scene).
     Scene = 16,
-    /// Objects removed from scenes: (0, scene) and (1, scene) for tests, (2 + step, sample) in training.
+    /// Masking of scene objects, keyed by (0, scene) and (1, scene) for testing and (2 + step,
+    /// sample) for training.
     Removal = 17,
-    /// Synthetic shapes: (split, image).
+    /// Images of the synthetic shapes dataset, keyed by (split, image).
     Shape = 18,
-    /// Image noise: (image, sample).
+    /// Image noise, keyed by (image, sample).
     Noise = 19,
-    /// Synthetic graphs and distillation: (use, index).
+    /// Synthetic graphs and distillation, keyed by (sub-purpose, index).
     Graph = 20,
-    /// Scene rendering: (0, class) for appearance, (1, 0) for training layouts, (2, batch) for test
-    /// layouts.
+    /// Scene rendering, keyed by (0, class) for appearance, (1, 0) for training layouts and (2,
+    /// batch) for test layouts.
     Painting = 21,
-    /// Results that are compared with another worker's: (demand, item). Its seed is secret.
+    /// Choice of the results to verify on a second worker, keyed by (demand, item). The seed is
+    /// secret.
     Verification = 22,
 }
 

@@ -16,7 +16,7 @@ pub(crate) fn error(message: impl Into<String>) -> DriverError {
     DriverError(message.into())
 }
 
-/// Pending demands.
+/// Demands that a driver has submitted and that have not completed yet.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub(crate) struct Demands {
     given: u32,
@@ -42,7 +42,7 @@ impl Demands {
     }
 }
 
-/// Actions of one step.
+/// Collects the actions that a driver emits in response to one event.
 pub(crate) struct Step<'a> {
     pub(crate) actions: Vec<DriverAction>,
     pub(crate) demands: &'a mut Demands,
@@ -62,7 +62,7 @@ impl Step<'_> {
         demand
     }
 
-    /// Starts a stage with its only gang.
+    /// Starts a stage that consists of a single gang.
     pub(crate) fn gang<C: Serialize>(&mut self, gang: Gang<'_, C>, inputs: Vec<Digest>) {
         self.start_stage(gang.stage);
         let what = Demand::Gang {
@@ -96,7 +96,7 @@ impl Step<'_> {
         });
     }
 
-    /// Stores `result.json`, which ends most jobs.
+    /// Stores `result.json`, the final artifact of most job kinds.
     pub(crate) fn result_file<J: Serialize + Clone>(
         &mut self,
         format: &str,
@@ -107,7 +107,7 @@ impl Step<'_> {
     }
 }
 
-/// The gang of a job that runs one.
+/// Description of a gang to submit as a stage.
 pub(crate) struct Gang<'a, C> {
     pub(crate) stage: &'static str,
     /// Title shown in progress output.
@@ -190,7 +190,7 @@ impl Sequence {
     }
 }
 
-/// A map over items of one type, whose equal items have equal results.
+/// Builds a map demand for a deterministic kernel, so that results of equal items can be reused.
 pub(crate) fn map<'a, P: Serialize, I: Serialize + 'a>(
     kernel: KernelName,
     payload: &P,

@@ -170,7 +170,7 @@ fn plots_show_the_results() {
             vec![
                 "tiny: filters".to_owned(),
                 format!(
-                    "lenet: {} of {} parameters are left",
+                    "lenet: {} of {} parameters kept",
                     thousands(&model["parameters"]),
                     thousands(&model["full_parameters"])
                 ),

@@ -89,7 +89,7 @@ fn broken_data_fails_the_job_at_once() {
             file: "t10k-images-idx3-ubyte",
             damage: |bytes| bytes.push(0),
             offset: IMAGES_HEADER + u64::from(TEST) * image,
-            reason: "more data than the header says",
+            reason: "more data than the header declares",
             stage: "train",
         },
     ];

@@ -19,11 +19,11 @@ pub enum Operator {
     Initial,
     /// Elite carried over unchanged, with its score.
     Elite,
-    /// A selected parent, unchanged.
+    /// Unchanged copy of a selected parent.
     Copy,
-    /// Child of two parents.
+    /// Offspring of a crossover of two parents.
     Crossover,
-    /// Child of one parent.
+    /// Mutated copy of one parent.
     Mutation,
 }
 
@@ -38,7 +38,7 @@ pub struct Individual {
     pub parents: Vec<u32>,
     /// Accuracy, once evaluated. Elites keep their score, so the best fitness never decreases.
     pub score: Option<Score>,
-    /// Parameters of the net that it describes.
+    /// Parameter count of the pruned network that the chromosome encodes.
     pub parameters: u64,
     /// Fitness value, valid once evaluated.
     pub fitness: f64,
@@ -58,7 +58,7 @@ impl Individual {
     }
 }
 
-/// Better individuals first: higher fitness, then fewer parameters, then genes.
+/// Orders individuals best first: by higher fitness, then fewer parameters, then chromosome.
 pub fn order(a: &Individual, b: &Individual) -> Ordering {
     let by_fitness = b.fitness.total_cmp(&a.fitness);
     by_fitness
@@ -66,11 +66,12 @@ pub fn order(a: &Individual, b: &Individual) -> Ordering {
         .then_with(|| a.genome.cmp(&b.genome))
 }
 
-/// Breeds generation number `generation` from the evaluated one before it, which must not be empty.
+/// Breeds generation number `generation` from the evaluated `parents`, which must not be empty.
 ///
-/// Slot by slot: s < copy rate copies a parent; s < copy rate + crossover rate makes two children
-/// for this slot and the next (one, if a single slot is left); else a parent is mutated. Empty
-/// layers are repaired, and children of crossovers and mutations are brought to `size`, if given.
+/// After the elites, each position is filled by reproduction, crossover or mutation, sampled at the
+/// configured rates. A crossover fills two positions, or one if only one is left. Empty layers are
+/// repaired, and offspring of crossover and mutation are fitted to the parameter budget `size`, if
+/// given.
 pub fn breed(
     breeding: &Breeding,
     layers: &[Range<u32>],
@@ -107,13 +108,13 @@ struct Breeder<'a> {
     layers: &'a [Range<u32>],
     size: Option<BudgetRepair<'a>>,
     parents: &'a [Individual],
-    /// Positions of the parents, best first.
+    /// Indices of the parents, best first.
     ranking: Vec<u32>,
     wheel: Wheel,
 }
 
 impl Breeder<'_> {
-    /// One child, or the two of a crossover.
+    /// Samples a genetic operator and returns its offspring: two for a crossover, otherwise one.
     fn children(&self, stream: &mut Stream) -> Vec<Individual> {
         let breeding = self.breeding;
         let draw = stream.uniform();
@@ -184,7 +185,7 @@ impl Breeder<'_> {
     }
 }
 
-/// The best individuals of different genes, unchanged.
+/// Returns unchanged copies of the best individuals with distinct chromosomes.
 fn elites(breeding: &Breeding, parents: &[Individual], ranking: &[u32]) -> Vec<Individual> {
     let mut elites: Vec<Individual> = Vec::new();
     for index in ranking {
@@ -285,7 +286,8 @@ pub(super) mod tests {
         assert!(new_genomes > 100, "{new_genomes} new genomes");
     }
 
-    /// Operators fill slots in the ratio s1 : s2 : s3, with a crossover filling two.
+    /// Reproduction, crossover and mutation occur at their configured rates, and a crossover yields
+    /// two individuals.
     #[test]
     fn operators_are_drawn_at_their_rates() {
         let mut parents = first_generation(&settings(), &LAYERS, &[], &[], 3);
@@ -297,7 +299,9 @@ pub(super) mod tests {
                     Operator::Copy => counts[0] += 1,
                     Operator::Crossover => counts[1] += 1,
                     Operator::Mutation => counts[2] += 1,
-                    Operator::Initial | Operator::Elite => panic!("not bred"),
+                    Operator::Initial | Operator::Elite => {
+                        panic!("unexpected operator for an offspring")
+                    }
                 }
             }
         }

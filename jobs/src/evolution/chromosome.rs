@@ -1,10 +1,10 @@
-//! Bit strings: one gene for each filter, 1 = kept.
+//! Chromosomes: bit strings with one gene per filter, where 1 means that the filter is kept.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// A bit string of fixed length. Decoding refuses every other form of the same bits, so equal
-/// chromosomes have equal bytes.
+/// A fixed-length bit string. Deserialization rejects non-canonical encodings, so equal chromosomes
+/// serialize to equal bytes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "Encoded")]
 pub struct Chromosome {
@@ -24,8 +24,7 @@ impl TryFrom<Encoded> for Chromosome {
 
     fn try_from(Encoded { genes, words }: Encoded) -> Result<Self, Self::Error> {
         let chromosome = Self { genes, words };
-        let message =
-            "chromosome: expected one word for each 64 genes and zeros behind the last gene";
+        let message = "invalid chromosome: expected one word per 64 genes and zero padding after the last gene";
         if chromosome.is_canonical() {
             Ok(chromosome)
         } else {
@@ -35,7 +34,7 @@ impl TryFrom<Encoded> for Chromosome {
 }
 
 impl fmt::Display for Chromosome {
-    /// One character for each gene, `1` = kept.
+    /// Formats the chromosome as one digit per gene, `1` for a kept filter.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut digits = String::with_capacity(self.genes as usize);
         let mut left = self.genes;
@@ -67,17 +66,17 @@ impl Chromosome {
         }
     }
 
-    /// Number of genes.
+    /// Returns the number of genes.
     pub fn len(&self) -> u32 {
         self.genes
     }
 
-    /// Whether there is no gene at all.
+    /// Returns whether the chromosome has no genes.
     pub fn is_empty(&self) -> bool {
         self.genes == 0
     }
 
-    /// Gene `index`; false beyond the end.
+    /// Returns the gene at `index`, or `false` if out of range.
     pub fn gene(&self, index: u32) -> bool {
         index < self.genes && self.words[index as usize / 64] >> (index % 64) & 1 == 1
     }
@@ -91,7 +90,7 @@ impl Chromosome {
         }
     }
 
-    /// Reads what [`fmt::Display`] writes; `None` for any other character.
+    /// Parses the [`fmt::Display`] format. Returns `None` for any character other than `0` and `1`.
     pub fn parse(digits: &str) -> Option<Self> {
         let mut chromosome = Self::zeros(digits.len().try_into().ok()?);
         for (gene, digit) in digits.bytes().enumerate() {
@@ -104,14 +103,14 @@ impl Chromosome {
         Some(chromosome)
     }
 
-    /// Ones in `range`; genes beyond the end count as zeros.
+    /// Counts the set genes in `range`, clamped to the chromosome length.
     pub fn count(&self, range: std::ops::Range<u32>) -> u32 {
         self.masks(range)
             .map(|(word, mask)| (self.words[word] & mask).count_ones())
             .sum()
     }
 
-    /// Inverts the genes in `range`; nothing beyond the end.
+    /// Inverts the genes in `range`, clamped to the chromosome length.
     pub fn invert(&mut self, range: std::ops::Range<u32>) {
         for (word, mask) in self.masks(range) {
             self.words[word] ^= mask;
@@ -133,7 +132,7 @@ impl Chromosome {
     /// Swaps the genes selected by `mask` with `other`, which must have the same length. Each call
     /// of `mask` covers 64 genes.
     pub fn swap_where(&mut self, other: &mut Self, mut mask: impl FnMut() -> u64) {
-        // Behind the last gene both have zeros, so swapping there changes nothing.
+        // The padding bits of both chromosomes are zero, so swapping them has no effect.
         for (a, b) in self.words.iter_mut().zip(&mut other.words) {
             let difference = (*a ^ *b) & mask();
             *a ^= difference;
@@ -141,7 +140,7 @@ impl Chromosome {
         }
     }
 
-    /// The words that `range` touches, each with a mask of its genes.
+    /// Yields the index of each word that overlaps `range`, with a mask of the overlapping bits.
     fn masks(&self, range: std::ops::Range<u32>) -> impl Iterator<Item = (usize, u64)> + use<> {
         let (start, end) = (range.start, range.end.min(self.genes));
         let words = if start < end {
@@ -156,7 +155,8 @@ impl Chromosome {
         })
     }
 
-    /// Whether a decoded value is in its one valid form: right number of words, zeros after the end.
+    /// Returns whether the encoding is canonical: the word count matches the length and all padding
+    /// bits are zero.
     pub fn is_canonical(&self) -> bool {
         let rest = self.genes % 64;
         let has_clear_tail = rest == 0 || self.words.last().is_none_or(|last| last >> rest == 0);

@@ -4,8 +4,8 @@ use super::{Breeding, Chromosome, Individual, Operator, PopulationInit, repair};
 use crate::random::{Purpose, Stream};
 use std::ops::Range;
 
-/// The chromosome that keeps the strongest filters: `widths[l]` of layer `l` in the order of
-/// `l1[l]`, which lists the layer's filters from the largest L1 norm to the smallest.
+/// Builds the chromosome that keeps the first `widths[l]` filters of `l1[l]` in each layer `l`.
+/// `l1[l]` lists the layer's filters by descending L1 norm.
 pub fn strongest(layers: &[Range<u32>], l1: &[Vec<u32>], widths: &[u32]) -> Chromosome {
     let mut chromosome = Chromosome::zeros(layers.last().map_or(0, |last| last.end));
     for ((layer, order), width) in layers.iter().zip(l1).zip(widths) {
@@ -17,9 +17,11 @@ pub fn strongest(layers: &[Range<u32>], l1: &[Vec<u32>], widths: &[u32]) -> Chro
     chromosome
 }
 
-/// Generation 0. Untuned random masks give chance accuracy, after which the size term alone would
-/// rule; so all kinds but [`Start::Bernoulli`] contain the full net as their first individual.
-/// `allocations` are the widths that [`Start::L1Target`] uses.
+/// Creates the initial population.
+///
+/// Random masks perform at chance without fine-tuning, so the size term would dominate the fitness.
+/// Every method except [`PopulationInit::Bernoulli`] therefore includes the unpruned network as the
+/// first individual. `allocations` holds the layer widths for [`PopulationInit::L1Target`].
 pub fn first_generation(
     breeding: &Breeding,
     layers: &[Range<u32>],
@@ -50,7 +52,8 @@ pub fn first_generation(
                 let widths: Vec<u32> = layers.iter().map(width).collect();
                 strongest(layers, l1, &widths)
             }
-            // A small net may have fewer allocations than the population has members.
+            // Reuse width allocations if a small network has fewer of them than the population
+            // size.
             PopulationInit::L1Target => {
                 let place = (index as usize - 1) % allocations.len().max(1);
                 let whole: Vec<u32> = layers.iter().map(|layer| layer.end - layer.start).collect();

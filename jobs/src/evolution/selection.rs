@@ -1,9 +1,9 @@
-//! Choosing parents.
+//! Parent selection: roulette wheel and tournament.
 
 use super::Scaling;
 use crate::random::Stream;
 
-/// A roulette wheel: index `k` comes up with probability `weight[k] / Σ weight`.
+/// A roulette wheel that samples index `k` with probability `weight[k] / Σ weight`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Wheel {
     /// Cumulative sums of the weights.
@@ -11,8 +11,8 @@ pub struct Wheel {
 }
 
 impl Wheel {
-    /// A wheel for these fitness values, each finite; a negative weight counts as 0 (a net above the
-    /// wanted size, where that matters). If all weights are 0, every index is equally likely.
+    /// Creates a wheel from finite fitness values. Negative weights, which over-budget networks can
+    /// have, count as 0. If all weights are 0, sampling is uniform.
     pub fn new(fitness: &[f64], scaling: Scaling) -> Self {
         let lowest = match scaling {
             Scaling::Raw => 0.0,
@@ -37,19 +37,19 @@ impl Wheel {
         Self { sums }
     }
 
-    /// Draws an index; 0 if the wheel is empty.
+    /// Samples an index. Returns 0 if the wheel is empty.
     pub fn spin(&self, stream: &mut Stream) -> usize {
         let total = self.sums.last().copied().unwrap_or(0.0);
         let at = stream.uniform() * total;
-        // Rounding may push `at` to the total; the last index is the right answer then.
+        // Rounding can make `at` equal to the total, so clamp to the last index.
         self.sums
             .partition_point(|sum| *sum <= at)
             .min(self.sums.len().saturating_sub(1))
     }
 }
 
-/// Draws `size` indices of `count` with replacement and returns the smallest: with individuals
-/// sorted from best to worst, the best of the tournament.
+/// Runs a tournament among `size` indices sampled with replacement from `0..count`. Returns the
+/// smallest, which is the winner if individuals are sorted best first.
 pub fn tournament(count: usize, size: u32, stream: &mut Stream) -> usize {
     (0..size.max(1))
         .map(|_| stream.below(count as u64) as usize)

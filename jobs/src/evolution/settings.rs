@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 pub enum Selection {
     /// Fitness-proportionate selection.
     Roulette,
-    /// The best of [`Breeding::tournament_size`] drawn with replacement.
+    /// Tournament selection: the best of [`Breeding::tournament_size`] individuals sampled with
+    /// replacement.
     Tournament,
 }
 
@@ -18,7 +19,8 @@ pub enum Selection {
 pub enum Scaling {
     /// Unscaled fitness, as in the paper.
     Raw,
-    /// Fitness minus the lowest of the generation, which restores pressure between close values.
+    /// Fitness minus the generation's minimum, which restores selection pressure when values are
+    /// close.
     Windowed,
 }
 
@@ -40,7 +42,7 @@ pub enum Mutation {
     Segment,
     /// Flip each gene with the same small probability.
     BitFlip,
-    /// Exchange kept filters for removed ones of the same layer: widths stay.
+    /// Swap kept filters with removed filters of the same layer, preserving layer widths.
     Swap,
 }
 
@@ -48,13 +50,15 @@ pub enum Mutation {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum PopulationInit {
-    /// The full net; others keep each gene with a rate of their own, drawn from the keep rates.
+    /// The unpruned network, plus random masks that each sample their keep rate from `keep_rates`.
     KeepRates,
-    /// Each gene with probability ½.
+    /// Random masks that keep each filter with probability 0.5.
     Bernoulli,
-    /// The full net; others by L1 norm, with a rate for each layer drawn from the keep rates.
+    /// The unpruned network, plus L1-norm prunings with per-layer keep rates sampled from
+    /// `keep_rates`.
     L1,
-    /// The full net; others by L1 norm, each with other widths that fill the wanted size.
+    /// The unpruned network, plus L1-norm prunings with distinct layer widths that fill the
+    /// parameter budget.
     L1Target,
 }
 
@@ -65,28 +69,29 @@ pub struct Breeding {
     pub population_size: u32,
     /// Population initialization method.
     pub init: PopulationInit,
-    /// Range of keep rates of the first generation, 0 to 1.
+    /// Range of the fraction of filters kept in the initial population, within `[0, 1]`.
     pub keep_rates: [f64; 2],
     /// Parent selection method.
     pub selection: Selection,
-    /// Individuals of one tournament.
+    /// Number of individuals per tournament.
     pub tournament_size: u32,
     /// Fitness scaling for roulette selection.
     pub fitness_scaling: Scaling,
-    /// Share of slots filled by a copy (s1).
+    /// Probability of copying a parent unchanged (s1 in the paper).
     pub reproduction_rate: f64,
-    /// Share of slots filled by crossover (s2).
+    /// Probability of crossover (s2 in the paper).
     pub crossover_rate: f64,
-    /// Share of slots filled by mutation (s3); the three add up to 1.
+    /// Probability of mutation (s3 in the paper). The three rates sum to 1.
     pub mutation_rate: f64,
     /// Crossover operator.
     pub crossover: Crossover,
     /// Mutation operator.
     pub mutation: Mutation,
-    /// Mean number of genes that a bit flip changes, or of filters that an exchange replaces.
+    /// Mean number of genes changed by a bit-flip mutation, or of filters replaced by a swap
+    /// mutation.
     pub genes_per_mutation: f64,
-    /// Probability that a child of a crossover is mutated too; 0 in the paper.
+    /// Probability that a crossover's offspring is also mutated; 0 in the paper.
     pub offspring_mutation_prob: f64,
-    /// Best individuals copied unchanged as the first members.
+    /// Number of best individuals carried over unchanged to the next generation.
     pub num_elites: u32,
 }

@@ -5,7 +5,7 @@ use crate::network::SizeFormula;
 use crate::random::Stream;
 use std::ops::Range;
 
-/// A random segment; both ends are drawn from `0..=genes`, so that the last gene can be inside.
+/// Samples a range of genes. Both ends come from `0..=genes`, so the last gene can be included.
 fn segment(genes: u32, stream: &mut Stream) -> Range<u32> {
     let ends = [(); 2].map(|()| stream.below(u64::from(genes) + 1) as u32);
     ends[0].min(ends[1])..ends[0].max(ends[1])
@@ -35,20 +35,20 @@ pub fn flip(chromosome: &mut Chromosome, mean_genes: f64, stream: &mut Stream) {
     if probability <= 0.0 {
         return;
     }
-    // Draws the distances between flipped genes, which are geometric, instead of every gene.
+    // Sample the geometrically distributed gaps between flips instead of testing every gene.
     let log_of_staying = libm::log1p(-probability);
     let mut gene = 0;
     while gene < chromosome.len() {
         let distance = libm::log1p(-stream.uniform()) / log_of_staying;
-        // A float too large for the integer becomes its largest value.
+        // The float-to-integer cast saturates.
         gene = u32::saturating_add(gene, distance as u32);
         chromosome.invert(gene..gene.saturating_add(1));
         gene = gene.saturating_add(1);
     }
 }
 
-/// Exchanges, for each layer and each of its kept filters with probability `mean_genes / genes
-/// kept`, the filter for a random removed one of the same layer. Widths stay.
+/// Swap mutation: replaces kept filters with random removed filters of the same layer, `mean_genes`
+/// of them on average. Layer widths are preserved.
 pub fn exchange(
     chromosome: &mut Chromosome,
     layers: &[Range<u32>],
@@ -74,7 +74,7 @@ pub fn exchange(
     }
 }
 
-/// Gives every empty layer one random filter back.
+/// Restores one random filter in every empty layer.
 pub fn repair(chromosome: &mut Chromosome, layers: &[Range<u32>], stream: &mut Stream) {
     for layer in layers {
         if chromosome.count(layer.clone()) == 0 {
@@ -87,7 +87,7 @@ pub fn repair(chromosome: &mut Chromosome, layers: &[Range<u32>], stream: &mut S
 /// Parameter budget and filter ranking used to repair offspring.
 #[derive(Debug, Clone, Copy)]
 pub struct BudgetRepair<'a> {
-    /// Parameters as a function of the widths.
+    /// Parameter count as a function of the layer widths.
     pub formula: &'a SizeFormula,
     /// Maximum parameter count.
     pub budget: u64,
@@ -104,7 +104,8 @@ enum Preferred {
 }
 
 impl BudgetRepair<'_> {
-    /// Draws two of `filters` (layer, gene), with replacement, and takes the preferred one out.
+    /// Runs a binary tournament among the `(layer, gene)` pairs in `filters`, then removes and
+    /// returns the preferred one.
     fn take(
         &self,
         filters: &mut Vec<(usize, u32)>,
@@ -119,14 +120,15 @@ impl BudgetRepair<'_> {
     }
 }
 
-/// Removes filters until the net is within the budget, but never a layer's last one; then gives
-/// filters back for as long as one fits, so that no parameter is left unused. Of two random filters
-/// the one further back in its layer's order by L1 norm goes, and the one further in front comes
-/// back.
+/// Fits a chromosome to the parameter budget.
 ///
-/// Where accuracy alone decides among nets that are small enough, a child above the budget would be
-/// an evaluation for nothing, and one far below it a handicap. The lean towards large norms is for
-/// what comes after the search: filters chosen by accuracy alone gained less from fine-tuning.
+/// Removes filters until the network is within the budget, keeping at least one per layer, then
+/// restores filters until no more fit. Binary tournaments favor removing filters with a low L1 norm
+/// and restoring those with a high one.
+///
+/// When networks within the budget are ranked by accuracy alone, an over-budget offspring wastes an
+/// evaluation and one far below the budget is at a disadvantage. Large norms are favored because
+/// filters chosen by accuracy alone gained less from fine-tuning.
 pub fn fit(
     chromosome: &mut Chromosome,
     layers: &[Range<u32>],
@@ -156,7 +158,7 @@ pub fn fit(
     let mut removed = filters_with(chromosome, false);
     while parameters <= size.budget && !removed.is_empty() {
         let (layer, gene) = size.take(&mut removed, Preferred::Stronger, stream);
-        // What one filter more needs does not depend on the width of its own layer.
+        // The parameter cost of one more filter does not depend on the width of its own layer.
         let more = size.formula.of_one_filter(&widths, layer);
         if more <= size.budget - parameters {
             parameters += more;
@@ -300,7 +302,7 @@ mod tests {
                 let share = f64::from(counts[gene]) / 40_000.0;
                 assert!(
                     (share - expected).abs() < 0.01,
-                    "gene {gene}: {share} against {expected}"
+                    "gene {gene}: got {share}, expected {expected}"
                 );
             }
         }

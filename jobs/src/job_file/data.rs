@@ -24,7 +24,7 @@ pub(crate) struct Data {
 pub(crate) fn read(section: &mut Section<'_>, seed: u64, has_search: bool) -> Option<Data> {
     let source = source(section);
     let known = source.as_ref().and_then(DataSource::known);
-    // For a custom dataset, these are inferred once the images are read.
+    // For a custom dataset, split sizes and the class count are inferred once the images are read.
     let [fitness, selection] =
         default_split_sizes(known.map_or(u32::MAX, |set| set.train_side_images));
     let classes = known.map_or(10, |set| set.class_names.len() as u32);

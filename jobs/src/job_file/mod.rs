@@ -40,7 +40,7 @@ const MAX_PIECES: usize = 1 << 14;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}", .messages.join("\n"))]
 pub struct JobFileError {
-    /// `FILE:LINE: field: expected …, got …; did you mean …?`
+    /// Error messages, each of the form `FILE:LINE: field: expected …, got …; did you mean …?`.
     pub messages: Vec<String>,
 }
 
@@ -49,7 +49,7 @@ pub struct JobFileError {
 pub struct JobSpec {
     /// Display name of the job.
     pub name: String,
-    /// Kind, as in the job file.
+    /// Job kind, as named in the job file.
     pub kind: String,
     /// Minimum number of slots that the job's gangs need at once.
     pub min_ranks: u32,
@@ -210,7 +210,7 @@ fn gpu_need(top: &mut Section<'_>, kind: &KindEntry) -> Option<GpuRequirement> {
     }
     let memory = bytes(top, "gpu_memory");
     if let Some(field) = top.find("gpu_memory").filter(|_| gpus == 0) {
-        top.invalid("gpu_memory", field, "`gpus = 1` beside it");
+        top.invalid("gpu_memory", field, "`gpus = 1` to be set as well");
     }
     (gpus > 0).then(|| GpuRequirement {
         memory_mib: memory.unwrap_or(0).div_ceil(1 << 20) as u32,

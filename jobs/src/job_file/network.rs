@@ -16,11 +16,11 @@ pub(crate) struct Network {
 
 /// A network's requirements on its input data.
 pub(crate) struct InputRequirements {
-    /// `[channels, height, width]`.
+    /// Input shape, `[channels, height, width]`.
     pub(crate) shape: [u32; 3],
     /// Whether the shape is a preset's default rather than explicit.
     pub(crate) has_usual_shape: bool,
-    /// Number of classes, where layers are written out.
+    /// Number of classes, if the job file lists the layers explicitly.
     pub(crate) classes: Option<u32>,
 }
 
@@ -45,7 +45,7 @@ pub(crate) fn read(section: &mut Section<'_>, classes: Option<u32>) -> Option<Ne
             let Some(input) = input? else {
                 section.missing(
                     "input_size",
-                    "[channels, height, width] beside layers",
+                    "[channels, height, width] when layers is set",
                     "nothing",
                 );
                 return None;
@@ -82,8 +82,9 @@ pub(crate) fn read(section: &mut Section<'_>, classes: Option<u32>) -> Option<Ne
     })
 }
 
-/// Returns the path of the initial weights: `weights` if given, else the ImageNet checkpoint if `pretrained`
-/// (default: `is_usual`), else `None`.
+/// Returns the path of the initial weights: the `weights` key if set, otherwise the ImageNet
+/// checkpoint if `pretrained` is true, otherwise `None`. The last argument is the default of
+/// `pretrained`.
 pub(crate) fn weights(
     section: &mut Section<'_>,
     backbone: Backbone,
@@ -112,7 +113,7 @@ fn check(
     }
     if network.genes() > MAX_GENES {
         report(format!(
-            "expected at most {MAX_GENES} filters in all, got {}",
+            "expected at most {MAX_GENES} filters in total, got {}",
             network.genes()
         ));
         return None;

@@ -1,4 +1,4 @@
-//! Relative paths of a job file.
+//! Resolution and rewriting of the paths in a job file.
 
 use super::input::{Input, InputKind};
 use evoring_protocol::Digest;
@@ -34,7 +34,7 @@ pub(super) fn resolve(
 /// Prefix of a reference to an uploaded file.
 const BLOB: &str = "blob:";
 
-/// The blob that a field names as `blob:DIGEST`.
+/// Parses a `blob:DIGEST` reference to an uploaded file.
 pub fn blob_of(text: &str) -> Option<Digest> {
     text.strip_prefix(BLOB)?.parse().ok()
 }
@@ -58,7 +58,7 @@ pub fn refuse_tilde(path: &Path) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "expected a path without `~`, got {:?}: only a shell expands it; write the whole path (or ./~ for a directory of that name)",
+        "expected a path without `~`, got {:?}: only a shell expands it; use the full path (or ./~ for a directory of that name)",
         path.display().to_string()
     ))
 }
@@ -72,7 +72,7 @@ mod tests {
     fn only_a_leading_tilde_counts() {
         for path in ["~", "~/x", "~/"] {
             let message = refuse_tilde(Path::new(path)).unwrap_err();
-            assert!(message.contains("the whole path"), "{message}");
+            assert!(message.contains("the full path"), "{message}");
         }
         for path in ["./~/x", "/~/x", "x/~", "~x", "backup~", ""] {
             refuse_tilde(Path::new(path)).unwrap();

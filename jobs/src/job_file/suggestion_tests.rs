@@ -1,4 +1,5 @@
-//! Keys that users bring from other tools are accepted, or the error names the right key.
+//! Tests that keys familiar from other tools are either accepted or answered with a hint naming the
+//! right key.
 
 use super::parse;
 use crate::kinds::reid::ReidDriver;

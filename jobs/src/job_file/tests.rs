@@ -27,7 +27,8 @@ fn messages(text: &str) -> Vec<String> {
     parse("job.toml", text).unwrap_err().messages
 }
 
-/// The only message about the smallest job with `lines` added to `section`.
+/// Adds `lines` to `section` of the minimal job file and returns the single resulting error
+/// message.
 fn message(section: &str, lines: &str) -> String {
     let header = format!("[{section}]\n");
     let text = match SMALLEST.contains(&header) {
@@ -359,7 +360,7 @@ fn finalists_are_bounded_by_their_genes() {
     assert_eq!(job(&text(63)).search.num_finalists, 63);
 }
 
-/// The smallest job about data of unknown size, with `from` replaced by `to`.
+/// Returns the minimal job file with a custom dataset and with `from` replaced by `to`.
 fn own_images(from: &str, to: &str) -> String {
     SMALLEST
         .replace(from, to)
@@ -447,7 +448,7 @@ fn size_and_depth_are_bounded() {
         messages(&format!("{}a = 1", "a.".repeat(dots)));
         messages(&format!("[{}a]\n", "a.".repeat(dots)));
     }
-    // Extending one table step by step must not get around the limit of the parser.
+    // Nesting built up over many table headers must not bypass the parser's depth limit.
     let steps: String = (1..600)
         .map(|k| format!("[{}]\n", vec!["a"; k].join(".")))
         .collect();
@@ -490,7 +491,7 @@ fn networks_layer_by_layer() {
         ),
         (
             inline.replace("input_size = [1, 28, 28]\n", ""),
-            "network.input_size: expected [channels, height, width] beside layers",
+            "network.input_size: expected [channels, height, width] when layers is set",
         ),
         (
             inline.replace("[1, 28, 28]", "[28, 28]"),
@@ -501,7 +502,7 @@ fn networks_layer_by_layer() {
         let found = messages(&text);
         assert!(
             found[0].contains(expected),
-            "{found:#?} should hold {expected}"
+            "{found:#?} should contain {expected}"
         );
     }
 }
@@ -562,7 +563,7 @@ fn every_field_is_documented() {
     }
 }
 
-/// Fields that jobs of all kinds have.
+/// Fields common to all job kinds.
 const OF_ALL: [&str; 8] = [
     "name",
     "kind",

@@ -84,7 +84,7 @@ pub(crate) fn check_norm(
     }
 }
 
-/// Micro-batches of one step, a power of two.
+/// Parses `shards`, the number of micro-batches per step, which must be a power of two.
 pub(crate) fn shards(section: &mut Section<'_>) -> u32 {
     let Some(field) = section.field("shards") else {
         return 4;
@@ -152,7 +152,7 @@ fn batch(section: &mut Section<'_>, shards: u32, default: u32) -> u32 {
     }
 }
 
-/// `"1..4"` (both ends included), `"2"` or `2`.
+/// Parses the world size range `ranks`: `"1..4"` (inclusive), `"2"` or `2`.
 pub(crate) fn ranks(section: &mut Section<'_>, shards: u32, default: [u32; 2]) -> [u32; 2] {
     let default = [default[0].min(shards), default[1].min(shards)];
     let Some(field) = section.field("ranks") else {

@@ -25,7 +25,7 @@ pub enum Backbone {
 }
 
 impl Backbone {
-    /// Names in job files.
+    /// All backbones with their names in job files.
     pub const NAMES: [(&str, Self); 4] = [
         ("small", Self::Small),
         ("resnet18", Self::ResNet18),
@@ -33,7 +33,7 @@ impl Backbone {
         ("mobilenetv2", Self::MobileNetV2),
     ];
 
-    /// Parameters and running statistics, rounded up.
+    /// Returns an upper bound on the number of parameters and batch-norm running statistics.
     pub fn values(self) -> u64 {
         match self {
             Self::Small => 100_000,

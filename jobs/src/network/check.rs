@@ -23,7 +23,8 @@ pub struct NetworkError {
 }
 
 impl NetworkSpec {
-    /// Checks that the layers fit each other and the declared limits.
+    /// Checks that consecutive layer shapes are compatible and that the network is within the size
+    /// limits.
     pub fn validate(&self) -> Result<(), NetworkError> {
         let whole = |reason: String| NetworkError {
             layer: None,
@@ -41,7 +42,7 @@ impl NetworkSpec {
             .any(|side| !(1..=MAX_WIDTH).contains(side))
         {
             return Err(whole(format!(
-                "expected an input of 1 to {MAX_WIDTH} in each size, got {:?}",
+                "expected each input dimension to be from 1 to {MAX_WIDTH}, got {:?}",
                 self.input
             )));
         }
@@ -54,7 +55,7 @@ impl NetworkSpec {
             })?;
             if shape.values() > MAX_VALUES {
                 let reason =
-                    format!("expected at most {MAX_VALUES} values for one image, got {shape}");
+                    format!("expected at most {MAX_VALUES} activations per image, got {shape}");
                 return Err(NetworkError {
                     layer: Some(index),
                     reason,
@@ -65,12 +66,12 @@ impl NetworkSpec {
             Some(Layer::Dense { units }) if *units >= 2 => {}
             Some(Layer::Dense { units }) => {
                 return Err(whole(format!(
-                    "the last layer gives the logits: expected 2 units or more, got {units}"
+                    "the last layer outputs the logits: expected 2 units or more, got {units}"
                 )));
             }
             _ => {
                 return Err(whole(
-                    "expected a dense layer at the end, which gives the logits".to_owned(),
+                    "expected a dense layer at the end to output the logits".to_owned(),
                 ));
             }
         }

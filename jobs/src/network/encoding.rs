@@ -3,15 +3,15 @@
 use super::{Layer, NetworkSpec, Shape};
 use crate::evolution::Chromosome;
 
-/// A layer whose filters (or units) have genes: every convolution, and every dense layer but the
-/// last one, whose outputs are the classes.
+/// A layer with one gene per filter or unit: any convolution, or any dense layer except the final
+/// classifier.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PrunableLayer {
-    /// Position in [`NetworkSpec::layers`].
+    /// Index in [`NetworkSpec::layers`].
     pub layer: usize,
-    /// Filters or units of the full network.
+    /// Number of filters or units in the unpruned network.
     pub filters: u32,
-    /// Gene of its first filter.
+    /// Gene index of the layer's first filter.
     pub first_gene: u32,
 }
 
@@ -25,7 +25,7 @@ impl PrunableLayer {
 /// Indices that pruning keeps in one layer's tensors.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeptIndices {
-    /// Position in [`NetworkSpec::layers`].
+    /// Index in [`NetworkSpec::layers`].
     pub layer: usize,
     /// Sorted indices kept along dimension 0 of every tensor of the layer.
     pub outputs: Vec<u32>,
@@ -35,7 +35,7 @@ pub struct KeptIndices {
 }
 
 impl NetworkSpec {
-    /// The layers that have genes, in order.
+    /// Returns the prunable layers, in order.
     pub fn prunable(&self) -> Vec<PrunableLayer> {
         let mut first_gene = 0u32;
         let mut prunable = Vec::new();
@@ -55,12 +55,12 @@ impl NetworkSpec {
         prunable
     }
 
-    /// Length of a chromosome.
+    /// Returns the chromosome length, which is the total number of prunable filters.
     pub fn genes(&self) -> u32 {
         self.prunable().last().map_or(0, |last| last.genes().end)
     }
 
-    /// Whether `chromosome` is well-formed, has one gene for each filter and leaves at least one
+    /// Returns whether `chromosome` is canonical, has one gene per filter, and keeps at least one
     /// filter in each layer.
     pub fn fits(&self, chromosome: &Chromosome) -> bool {
         chromosome.is_canonical()
@@ -68,7 +68,7 @@ impl NetworkSpec {
             && self.widths(chromosome).iter().all(|width| *width > 0)
     }
 
-    /// Kept filters of each prunable layer.
+    /// Returns the number of kept filters in each prunable layer.
     pub fn widths(&self, chromosome: &Chromosome) -> Vec<u32> {
         self.prunable()
             .iter()
@@ -76,7 +76,7 @@ impl NetworkSpec {
             .collect()
     }
 
-    /// Indices of the kept filters of each prunable layer, within the layer, ascending.
+    /// Returns the sorted indices of the kept filters within each prunable layer.
     pub fn kept(&self, chromosome: &Chromosome) -> Vec<Vec<u32>> {
         let kept = |layer: &PrunableLayer| {
             let genes = layer.genes().filter(|gene| chromosome.gene(*gene));
@@ -85,7 +85,7 @@ impl NetworkSpec {
         self.prunable().iter().map(kept).collect()
     }
 
-    /// The network with these widths in its prunable layers.
+    /// Returns a copy of the network with the given widths for its prunable layers.
     pub fn with_widths(&self, widths: &[u32]) -> Self {
         let mut small = self.clone();
         for (prunable, width) in self.prunable().iter().zip(widths) {
@@ -98,7 +98,7 @@ impl NetworkSpec {
         small
     }
 
-    /// Description of the small dense network that `chromosome` leaves.
+    /// Returns the architecture that remains after pruning with `chromosome`.
     pub fn pruned(&self, chromosome: &Chromosome) -> Self {
         self.with_widths(&self.widths(chromosome))
     }

@@ -1,4 +1,4 @@
-//! Shapes and sizes.
+//! Activation shapes, tensor shapes, parameter counts and MACs of a network spec.
 
 use super::{Layer, NetworkSpec};
 use serde::{Deserialize, Serialize};
@@ -7,14 +7,14 @@ use std::fmt;
 /// Activation shape for one image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Shape {
-    /// `[channels, height, width]`.
+    /// Feature map of shape `[channels, height, width]`.
     Image([u32; 3]),
-    /// `[features]`.
+    /// Flat vector of shape `[features]`.
     Features(u32),
 }
 
 impl Shape {
-    /// Channels of an image, or features.
+    /// Returns the number of channels, or of features for a flat shape.
     pub fn channels(self) -> u32 {
         match self {
             Self::Image([channels, _, _]) => channels,
@@ -42,10 +42,10 @@ impl fmt::Display for Shape {
     }
 }
 
-/// A tensor of a network's weights.
+/// Name and shape of a parameter or buffer of a network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tensor {
-    /// `INDEX.weight` and so on.
+    /// Tensor name: the layer index and a suffix, such as `0.weight`.
     pub name: String,
     /// Tensor dimensions.
     pub shape: Vec<u64>,
@@ -59,14 +59,14 @@ impl Tensor {
             .fold(1, |product, size| product.saturating_mul(*size))
     }
 
-    /// Whether it is learned (running statistics are not).
+    /// Returns whether the tensor is a trainable parameter rather than a running statistic.
     pub fn is_parameter(&self) -> bool {
         !self.name.contains(".running_")
     }
 }
 
 impl NetworkSpec {
-    /// Number of classes: units of the last layer.
+    /// Returns the number of classes, which is the width of the last layer.
     pub fn classes(&self) -> u32 {
         match self.layers.last() {
             Some(Layer::Dense { units }) => *units,
@@ -74,7 +74,7 @@ impl NetworkSpec {
         }
     }
 
-    /// Output shape of each layer; `shapes()[i]` is what layer `i` gives.
+    /// Returns the output shape of each layer.
     pub fn shapes(&self) -> Vec<Shape> {
         let mut shape = Shape::Image(self.input);
         let step = |layer| {
@@ -84,7 +84,7 @@ impl NetworkSpec {
         self.layers.iter().map(step).collect()
     }
 
-    /// Input shape of each layer; `input_shapes()[i]` is what layer `i` reads.
+    /// Returns the input shape of each layer.
     pub fn input_shapes(&self) -> Vec<Shape> {
         let mut shapes = self.shapes();
         shapes.pop();
@@ -93,7 +93,8 @@ impl NetworkSpec {
         shapes
     }
 
-    /// Every tensor in the order of the layers (weight, bias, running mean, running variance).
+    /// Returns all tensors in layer order: weight, bias, running mean and running variance of each
+    /// layer.
     pub fn tensors(&self) -> Vec<Tensor> {
         let mut tensors = Vec::new();
         for (index, (layer, input)) in self.layers.iter().zip(self.input_shapes()).enumerate() {
@@ -171,7 +172,7 @@ impl NetworkSpec {
             })
     }
 
-    /// Bytes of all tensors in f32, running statistics included.
+    /// Returns the size in bytes of all tensors as `f32`, including running statistics.
     pub fn bytes(&self) -> u64 {
         self.tensors().iter().fold(0, |sum: u64, tensor| {
             sum.saturating_add(tensor.values().saturating_mul(4))
@@ -200,7 +201,8 @@ impl NetworkSpec {
     }
 }
 
-/// Output shape without a check; sizes that do not fit become 0 instead of wrapping.
+/// Returns a layer's output shape without validation. Dimensions saturate instead of wrapping, so
+/// an oversized kernel gives 0.
 pub(super) fn output(layer: &Layer, input: Shape) -> Shape {
     match (layer, input) {
         (

@@ -10,12 +10,12 @@ struct Model<'a> {
     format: &'static str,
     name: &'a str,
     weights: &'static str,
-    /// `[channels, height, width]`.
+    /// Input shape, `[channels, height, width]`.
     input: [u32; 3],
     classes: u32,
     /// File with the class names, indexed by label.
     class_names: &'static str,
-    /// The network reads `(value / 255 − mean) / std` for pixel values 0 to 255.
+    /// Input normalization: `(value / 255 − mean) / std` for pixel values in `0..=255`.
     pixels: Pixels,
     parameters: u64,
     full_parameters: u64,
@@ -30,7 +30,7 @@ struct Pixels {
     std: f32,
 }
 
-/// One layer; fields that a kind does not have are left out.
+/// Layer entry in `model.json`. Fields that do not apply to the layer type are omitted.
 #[derive(Serialize)]
 struct LayerEntry {
     index: usize,
@@ -43,7 +43,7 @@ struct LayerEntry {
     padding: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     p: Option<f64>,
-    /// Filters or units of this layer in the full net.
+    /// Number of filters or units of this layer in the unpruned network.
     #[serde(skip_serializing_if = "Option::is_none")]
     full_filters: Option<u32>,
     /// Indices of the kept filters.

@@ -1,12 +1,13 @@
-//! Networks that a job file may name.
+//! Preset network architectures that job files can select by name.
 
 use super::{Layer, NetworkSpec};
 
-/// Every name that [`NetworkSpec::preset`] knows.
+/// Names accepted by [`NetworkSpec::preset`].
 pub const PRESET_NAMES: [&str; 2] = ["lenet", "vgg-small"];
 
 impl NetworkSpec {
-    /// The network of this name with its usual input, for `classes` classes.
+    /// Returns the named preset with its default input shape and `classes` outputs, or `None` for
+    /// an unknown name.
     pub fn preset(name: &str, classes: u32) -> Option<Self> {
         match name {
             "lenet" => Some(Self::lenet(classes)),
@@ -15,10 +16,12 @@ impl NetworkSpec {
         }
     }
 
-    /// LeNet 20-50-500 for `[1, 28, 28]`: 570 genes and 431,080 parameters with 10 classes
-    /// (LeCun et al. 1998 in the widths of Caffe and MatConvNet, as in the paper on evolutionary
-    /// compression). ReLU stands behind the pooling, where it gives the same values on a quarter
-    /// of the numbers.
+    /// Returns LeNet 20-50-500 for `[1, 28, 28]` input: 570 genes and 431,080 parameters with 10
+    /// classes.
+    ///
+    /// LeCun et al. 1998, with the Caffe and MatConvNet widths used in *Towards Evolutionary
+    /// Compression*. ReLU is applied after max pooling, which is equivalent and processes a quarter
+    /// of the values.
     pub fn lenet(classes: u32) -> Self {
         let conv = |filters| Layer::Conv {
             filters,
@@ -43,8 +46,9 @@ impl NetworkSpec {
         }
     }
 
-    /// A VGG-style net with batch norm for `[3, 32, 32]`: 704 genes, three blocks of two 3 × 3
-    /// convolutions (32, 64, 128 filters), one hidden dense layer of 256 units.
+    /// Returns a VGG-style network with batch norm for `[3, 32, 32]` input: three blocks of two 3 ×
+    /// 3 convolutions (32, 64 and 128 filters) and one hidden dense layer of 256 units, 704 genes
+    /// in total.
     pub fn vgg_small(classes: u32) -> Self {
         let mut layers = Vec::new();
         for filters in [32, 64, 128] {

@@ -2,8 +2,8 @@
 
 use super::{Layer, NetworkSpec, Shape};
 
-/// Parameters of a network as a function of the widths of its prunable layers:
-/// constant + Σ width · (per output + per input · width of the layer in front).
+/// Parameter count of a network as a function of its prunable layer widths: `constant + Σ width ·
+/// (per_output + per_input · previous width)`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SizeFormula {
     constant: u64,
@@ -12,7 +12,8 @@ pub struct SizeFormula {
     terms: Vec<Term>,
 }
 
-/// One convolution or dense layer with the batch norm behind it.
+/// Parameter count coefficients of one convolution or dense layer and the batch norm that follows
+/// it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Term {
     per_input: u64,
@@ -20,7 +21,7 @@ struct Term {
 }
 
 impl SizeFormula {
-    /// Parameters at these widths of the prunable layers.
+    /// Returns the parameter count for the given prunable layer widths.
     pub fn parameters(&self, widths: &[u32]) -> u64 {
         let outputs = widths
             .iter()
@@ -58,7 +59,8 @@ impl SizeFormula {
 }
 
 impl NetworkSpec {
-    /// The formula of [`NetworkSpec::parameters`] of [`NetworkSpec::with_widths`].
+    /// Returns a closed form of [`NetworkSpec::with_widths`] followed by
+    /// [`NetworkSpec::parameters`].
     pub fn size_formula(&self) -> SizeFormula {
         let mut formula = SizeFormula {
             constant: 0,
@@ -66,7 +68,7 @@ impl NetworkSpec {
             classes: self.classes().into(),
             terms: Vec::new(),
         };
-        // Features behind a flatten layer that stand for one channel in front of it.
+        // Number of features that one channel expands to after a flatten layer.
         let mut block = 1;
         for (layer, input) in self.layers.iter().zip(self.input_shapes()) {
             match (layer, input) {

@@ -1,13 +1,14 @@
-//! Runs a job file without a cluster: the driver and the kernels in one process on one thread.
+//! Runs a job file without a cluster: the driver and the kernels share one process and one thread.
 //!
-//! For choosing hyper-parameters and for measurements. What it writes has the same bytes as the
-//! artifacts of a cluster of this numerics class, but for the times in `measured.json`: the program
-//! starts itself again in the environment of executors.
+//! Useful for hyperparameter tuning and benchmarks. The program re-executes itself with the
+//! executors' environment variables, so its output is byte-identical to the artifacts of a cluster
+//! of the same numerics class, except for the timings in `measured.json`.
 //!
 //! ```text
 //! cargo run --release -p evoring-torch --example in_process -- JOB.toml DIR
 //! ```
-//! `DIR` keeps weights, so that a job that differs only in its search does not train again.
+//! Trained weights are cached in `DIR`, so a job that differs only in its search settings skips
+//! training.
 
 use evoring_jobs::driver::{Call, DriverAction};
 use evoring_protocol::work::Progress;
@@ -23,7 +24,7 @@ struct Printer {
 }
 
 impl Printer {
-    /// Where an artifact goes.
+    /// Returns the output path of the artifact `name`, creating its parent directories.
     fn artifact(&self, name: &str) -> std::io::Result<PathBuf> {
         let path = self.folder.join(name);
         if let Some(folder) = path.parent() {
@@ -91,7 +92,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         folder: folder.to_owned(),
     };
     let mut driver = spec.driver;
-    // Nothing stops the job but its end.
+    // This runner never stops a job early, so the control flow can be ignored.
     let _ = drive(&mut driver, &mut printer)?;
     Ok(())
 }

@@ -1,10 +1,11 @@
-//! The built-in methods, computed with libtorch on one thread of an executor.
+//! Kernels of the built-in methods, run with single-threaded libtorch in an executor.
 //!
-//! [`KERNELS`] lists the kernels; each method has one directory. They share [`nn`] (networks and weights),
-//! [`optim`], [`data`] (datasets) and [`training`]. [`local`] runs a whole job without a cluster, unless it has
-//! open maps.
+//! [`KERNELS`] lists the kernels; each method has its own module. They share [`nn`] (networks and
+//! weights), [`optim`], [`data`] (datasets) and [`training`]. [`local`] runs a whole job without a
+//! cluster, unless the job has open maps.
 //!
-//! Equal calls give equal bits on machines of one numerics class ([`evoring_runtime::numerics_class`]).
+//! Identical calls produce bitwise identical results on machines of the same numerics class
+//! ([`evoring_runtime::numerics_class`]).
 
 pub mod attribution;
 pub mod classify;

@@ -1,9 +1,9 @@
-//! Jobs without a cluster: the driver and the kernels in one process, on one thread.
+//! Runs jobs without a cluster: the driver and the kernels share one process and one thread.
 //!
-//! For measurements, for choosing hyper-parameters and for tests. [`drive`] hands a driver's
-//! demands to a [`Runner`]; [`Local`] answers them with the real kernels. In the environment of
-//! executors ([`enter_executor_environment`]) the driver then stores the same bytes as in a cluster
-//! of this numerics class, but for the times in `measured.json`.
+//! Intended for benchmarks, hyperparameter tuning and tests. [`drive`] passes a driver's demands to
+//! a [`Runner`]; [`Local`] executes them with the real kernels. With the executors' environment
+//! variables set ([`enter_executor_environment`]), the output is byte-identical to that of a
+//! cluster of the same numerics class, except for the timings in `measured.json`.
 
 #[cfg(test)]
 mod tests;
@@ -56,7 +56,7 @@ pub trait Runner {
     fn handle_action(&mut self, action: DriverAction) -> Result<ControlFlow<()>, Self::Error>;
 }
 
-/// Runs a job from its start; a break if `runner` stopped it.
+/// Runs a job from start to completion. Returns `Break` if `runner` stopped it early.
 pub fn drive<R: Runner>(
     driver: &mut impl Driver,
     runner: &mut R,
@@ -133,8 +133,8 @@ impl Observer for Printer {
 }
 
 impl Local {
-    /// Keeps weights and results of trainings in `folder`, which is made; another process that is
-    /// given the same directory does not train again.
+    /// Creates a local runner that caches weights and training results in the directory `folder`,
+    /// creating it if needed. Other processes that use the same directory reuse the cached results.
     pub fn new(
         folder: &Path,
         progress: impl FnMut(&Progress) + 'static,
@@ -149,12 +149,13 @@ impl Local {
         })
     }
 
-    /// File of a blob that a training run made.
+    /// Returns the path of the blob with this digest, as written by a training run.
     pub fn blob(&self, digest: &Digest) -> PathBuf {
         self.folder.join(format!("{digest}.safetensors"))
     }
 
-    /// Trains, or takes the result of an equal training on equal images.
+    /// Runs a gang call on a single rank, or returns the cached result of an identical call on
+    /// identical data.
     pub fn gang(&mut self, call: &Call) -> Result<Vec<u8>, KernelError> {
         let data = match call.kernel == TRAIN_CLASSIFY {
             true => {
@@ -191,7 +192,8 @@ impl Local {
         Ok(output.value)
     }
 
-    /// Runs the items that are not cached.
+    /// Runs the items of a map. If `reuse` is set, cached results are returned without
+    /// recomputation.
     pub fn map(
         &mut self,
         call: &Call,
@@ -220,7 +222,7 @@ impl Local {
         Ok(answers)
     }
 
-    /// Makes blobs of files.
+    /// Moves output files into the blob directory, naming each by its digest.
     fn keep(&self, files: &[PathBuf]) -> Result<(), KernelError> {
         for path in files {
             let bytes = std::fs::read(path).map_err(KernelError::io(path))?;

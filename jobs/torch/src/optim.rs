@@ -22,7 +22,7 @@ pub struct Optimizer {
 }
 
 impl Optimizer {
-    /// Creates an optimizer for `parameters` values.
+    /// Creates an optimizer for a flat vector of `parameters` elements.
     pub fn new(rule: OptimizerKind, weight_decay: f64, parameters: usize) -> Self {
         let squares = match rule {
             OptimizerKind::Sgd { .. } => 0,
@@ -127,7 +127,8 @@ pub fn learning_rate(peak: f64, warmup_steps: u64, step: u64, steps: u64) -> f64
 mod tests {
     use super::*;
 
-    /// Steps of `rule` with weight decay 0.1 and rate 0.5 on one weight of 1 and one bias of 1.
+    /// Runs one optimizer step per gradient on a weight and a bias, both initially 1, with weight
+    /// decay 0.1 and learning rate 0.5. Returns the final values.
     fn steps(rule: OptimizerKind, gradients: &[f32]) -> [f32; 2] {
         let mut optimizer = Optimizer::new(rule, 0.1, 2);
         let mut values = [1.0; 2];
@@ -144,8 +145,8 @@ mod tests {
         values
     }
 
-    /// Each rule gives PyTorch's numbers, with decay on weights alone. Method: three steps, against
-    /// what `torch.optim` of PyTorch 2.13 gave for the same gradients.
+    /// Each optimizer matches reference values from three steps of `torch.optim` (PyTorch 2.13),
+    /// with weight decay applied to weights only.
     #[test]
     fn steps_are_those_of_pytorch() {
         for (rule, expected) in [
@@ -161,14 +162,14 @@ mod tests {
         }
     }
 
-    /// The learning rate rises linearly and falls as half a cosine to 1 % of the peak.
+    /// The learning rate warms up linearly, then follows cosine decay to 1% of the peak.
     #[test]
     fn learning_rate_follows_its_curve() {
         for (step, expected) in [(0, 0.2), (9, 2.0), (10, 2.0), (60, 1.01), (110, 0.02)] {
             let rate = learning_rate(2.0, 10, step, 110);
             assert!((rate - expected).abs() < 1e-12, "{step}: {rate}");
         }
-        // Warm-up longer than the training.
+        // The warmup may be longer than the whole run.
         assert!(learning_rate(2.0, 10, 3, 4) <= 2.0);
     }
 }

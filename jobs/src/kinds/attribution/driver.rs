@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 const TRAIN: &str = "train";
 const MAPS: &str = "maps";
 
-/// `evoring attribute`.
+/// Definition of the `evoring attribute` subcommand.
 const COMMAND: JobCommand = JobCommand {
     name: "attribute",
     about: "Compute attribution maps for a trained classifier",
@@ -110,7 +110,7 @@ impl Kind for AttributionDriver {
 }
 
 impl AttributionDriver {
-    /// Argument of the kernel.
+    /// Returns the attribution kernel's argument.
     pub fn call(&self) -> &AttributionCall {
         &self.call
     }

@@ -1,4 +1,4 @@
-//! Argument, result and files of the kernel that makes attribution maps.
+//! Argument, result and artifacts of the attribution kernel.
 
 use crate::calls::TrainCall;
 use crate::job_file::Trust;
@@ -6,7 +6,8 @@ use evoring_protocol::Digest;
 use evoring_protocol::work::KernelName;
 use serde::{Deserialize, Serialize};
 
-/// Makes and compares attribution maps (gang): [`AttributionCall`], [`AttributionResult`].
+/// Gang kernel that computes and compares attribution maps: [`AttributionCall`],
+/// [`AttributionResult`].
 pub const EXPLAIN: KernelName = KernelName::new("attribution.maps/1");
 /// Micro-batches per step. Fixes the reduction order.
 pub const EXPLAIN_SHARDS: u32 = 4;
@@ -44,7 +45,7 @@ pub struct AttributionResult {
     pub maps: Digest,
     /// `overview.png`: sample images with every method's map.
     pub overview: Digest,
-    /// `scores.json`: [`Scores`].
+    /// Blob of `scores.json`, which holds [`Scores`].
     pub scores: Digest,
     /// Insertion minus deletion AUC of the primary method and of the best baseline.
     pub faithfulness: [f64; 2],
@@ -52,7 +53,7 @@ pub struct AttributionResult {
     pub num_images: u32,
 }
 
-/// `scores.json`.
+/// Contents of `scores.json`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Scores {
     /// Scores of each method, primary method first.
@@ -67,7 +68,7 @@ pub struct Scores {
 pub enum AttributionMethod {
     /// Input × gradient with activation gates learned per image.
     LearnedRules,
-    /// Gradient of the class (Simonyan et al. 2013).
+    /// Gradient of the class score with respect to the input (Simonyan et al. 2013).
     Gradient,
     /// Gradient × input.
     InputXGradient,
@@ -79,7 +80,7 @@ pub enum AttributionMethod {
     RectGrad,
     /// Integrated gradients from a mean-color baseline (Sundararajan et al. 2017).
     IntegratedGradients,
-    /// Mean gradient under noise (Smilkov et al. 2017).
+    /// Gradient averaged over noisy copies of the input (Smilkov et al. 2017).
     SmoothGrad,
     /// Last feature maps weighted by their mean gradient (Selvaraju et al. 2017).
     GradCam,
@@ -123,8 +124,8 @@ pub struct Curves {
 }
 
 impl Curves {
-    /// Area under insertion minus area under deletion, −1 to 1: the higher, the better (Petsiuk et al., *RISE*,
-    /// 2018, §4.3).
+    /// Returns insertion AUC minus deletion AUC, in `[-1, 1]`; higher is better (Petsiuk et al.,
+    /// *RISE*, 2018, §4.3).
     pub fn faithfulness(&self) -> f64 {
         Self::area(&self.insertion) - Self::area(&self.deletion)
     }

@@ -18,7 +18,7 @@ const SIZES: usize = 8;
 /// Bytes per megabyte.
 const MEGABYTE: f64 = 1e6;
 
-/// Gang kernel that times all-reduces: takes a [`AllReduceCall`], returns [`AllReduceTimings`].
+/// Gang kernel that times all-reduces: [`AllReduceCall`], [`AllReduceTimings`].
 pub const ALL_REDUCE: KernelName = KernelName::new("benchmark.allreduce/1");
 
 /// Argument of [`ALL_REDUCE`].

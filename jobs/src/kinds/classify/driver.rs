@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 const STAGE: &str = "train";
 
-/// `evoring classify`.
+/// Definition of the `evoring classify` subcommand.
 const COMMAND: JobCommand = JobCommand {
     name: "classify",
     about: "Train an image classifier on a directory of images",

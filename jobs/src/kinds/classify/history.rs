@@ -3,7 +3,7 @@
 use crate::calls::Score;
 use serde::{Deserialize, Serialize};
 
-/// An epoch in `history.json`, which is a list of them.
+/// Per-epoch entry of the list in `history.json`.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Epoch {
     /// Mean training loss.

@@ -1,4 +1,4 @@
-//! Sections of a job file of kind `train.classify`.
+//! Job file parser for `train.classify`.
 
 use crate::calls::{Classifier, Recipe, TrainCall, Training};
 use crate::data::InferredSettings;
@@ -104,7 +104,7 @@ fn classifier(
         section.invalid(
             "script",
             field,
-            "a script, or else name, weights and pretrained",
+            "either script or name, weights and pretrained",
         );
         return None;
     }
@@ -198,7 +198,7 @@ mod tests {
             ),
             (
                 "[network]\nscript = \"/a.pt\"\nname = \"resnet18\"\n",
-                "network.script: expected a script, or else",
+                "network.script: expected either script or",
             ),
             (
                 "[train]\nbatch_size = 4\n",

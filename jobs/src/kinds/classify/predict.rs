@@ -20,7 +20,7 @@ pub const PREDICT_SHARDS: u32 = 4;
 /// Maximum rows in the predictions table.
 const SHOWN: usize = 10;
 
-/// `evoring predict`.
+/// Definition of the `evoring predict` subcommand.
 const COMMAND: JobCommand = JobCommand {
     name: "predict",
     about: "Classify images with a model trained by `evoring classify`",
@@ -130,7 +130,7 @@ fn classes(all: &[Prediction]) -> Table {
     Table {
         columns: vec![("class", false), ("images", true)],
         rows: counts.into_iter().map(row).collect(),
-        note: "predictions.json has every image\n".to_owned(),
+        note: "predictions.json lists the prediction for every image\n".to_owned(),
     }
 }
 

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 /// Maximum classes in the table, ordered by error count.
 const SHOWN: usize = 20;
 
-/// `report.json`, of which `result.json` is a part.
+/// Contents of `report.json`, which embeds `result.json`.
 #[derive(Debug, Deserialize)]
 pub struct ReportFile {
     result: ResultFile<TrainCall>,
@@ -41,7 +41,7 @@ struct ModelFile {
     pixels: Pixels,
 }
 
-/// The network reads `(value / 255 − mean) / std` for pixel values 0 to 255.
+/// Input normalization: `(value / 255 − mean) / std` for pixel values in `0..=255`.
 #[derive(Serialize)]
 struct Pixels {
     mean: [f32; 3],

@@ -4,9 +4,10 @@ use evoring_protocol::Digest;
 use evoring_protocol::work::KernelName;
 use serde::{Deserialize, Serialize};
 
-/// Trains a graph network that proposes missing objects (gang): [`TrainCall`], [`TrainResult`].
+/// Gang kernel that trains a graph network to propose missing objects: [`TrainCall`],
+/// [`TrainResult`].
 pub const TRAIN: KernelName = KernelName::new("enrich.gce/1");
-/// Proposes objects for a scene (gang of one): [`ProposeCall`], [`ProposeResult`].
+/// Single-rank gang kernel that proposes objects for a scene: [`ProposeCall`], [`ProposeResult`].
 pub const PROPOSE: KernelName = KernelName::new("enrich.propose/1");
 
 /// Source of scene graphs.
@@ -18,16 +19,17 @@ pub enum Scenes {
         /// Seed of the scene generator.
         seed: u64,
     },
-    /// A file in the format of Visual Genome's `relationships.json`; every fifth scene is for testing.
+    /// A file in the format of Visual Genome's `relationships.json`. Every fifth scene goes to the
+    /// test set.
     File(String),
 }
 
 /// Scene graph vocabulary. Predicates 2k and 2k + 1 are inverses.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Vocabulary {
-    /// Names of objects.
+    /// Object class names.
     pub classes: Vec<String>,
-    /// Names of relations.
+    /// Relation (predicate) names.
     pub predicates: Vec<String>,
 }
 
@@ -38,28 +40,28 @@ pub struct TrainCall {
     pub scenes: Scenes,
     /// Numbers of most frequent classes and predicates to keep from a file.
     pub vocabulary_sizes: [u32; 2],
-    /// Training epochs. Each masks different objects.
+    /// Number of training epochs. Each epoch masks different objects.
     pub epochs: u32,
-    /// Scenes per step.
+    /// Number of scenes per step.
     pub batch_size: u32,
     /// Peak learning rate of Adam.
     pub learning_rate: f64,
-    /// Seed of weights, order and removed objects.
+    /// Seed for weight initialization, data order and object masking.
     pub seed: u64,
     /// Micro-batches per step, a power of two. Fixes the reduction order.
     pub shards: u32,
-    /// Steps between checkpoints.
+    /// Number of steps between checkpoints.
     pub checkpoint_steps: u32,
 }
 
 /// Result of [`TRAIN`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TrainResult {
-    /// `model.safetensors`.
+    /// Blob of `model.safetensors`, the trained weights.
     pub weights: Digest,
-    /// `model.json`: a [`ModelFile`].
+    /// Blob of `model.json`, which holds a [`ModelFile`].
     pub model: Digest,
-    /// `scores.json`: [`Scores`].
+    /// Blob of `scores.json`, which holds [`Scores`].
     pub scores: Digest,
     /// Recall@3 of the removed objects.
     pub recall: f64,
@@ -67,7 +69,8 @@ pub struct TrainResult {
     pub cooccurrence_recall: f64,
     /// Recall@3 of the exact posterior; synthetic data only.
     pub recall_upper_bound: Option<f64>,
-    /// Share of the proposed relations that the grammar allows.
+    /// Fraction of the proposed relations that are valid under the scene grammar; synthetic data
+    /// only.
     pub valid_relations: Option<f64>,
     /// Room classification accuracy on rendered test scenes; synthetic data only.
     pub rooms: Option<RoomAccuracy>,
@@ -85,7 +88,7 @@ pub struct RoomAccuracy {
 /// Contents of `model.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ModelFile {
-    /// `enrich.gce/1`.
+    /// File format identifier, `enrich.gce/1`.
     pub format: String,
     /// Vocabulary, in tensor index order.
     pub vocabulary: Vocabulary,
@@ -96,7 +99,8 @@ pub struct ModelFile {
 pub struct Scores {
     /// Scores of each method.
     pub methods: Vec<MethodScores>,
-    /// Share of the proposed relations that the grammar allows, where there is one.
+    /// Fraction of the proposed relations that are valid under the scene grammar; synthetic data
+    /// only.
     pub valid_relations: Option<f64>,
     /// Sample scenes for qualitative inspection.
     pub examples: Vec<Example>,
@@ -113,21 +117,21 @@ pub struct MethodScores {
     pub room_accuracy: Option<f64>,
 }
 
-/// A test scene.
+/// An example test scene shown in the report.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Example {
     /// The masked scene, with one proposal per removed object.
     pub scene: EnrichedScene,
-    /// Objects that were removed.
+    /// Objects that were masked out of the scene.
     pub removed: Vec<String>,
 }
 
-/// A scene with what was proposed for it.
+/// A scene together with the objects proposed for it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct EnrichedScene {
     /// Input objects.
     pub given: Vec<String>,
-    /// Objects that were proposed, the likeliest first.
+    /// Proposed objects, most likely first.
     pub proposed: Vec<String>,
     /// `(subject, predicate, object)` triples. Input objects are indexed before proposed ones.
     pub relations: Vec<(u32, String, u32)>,
@@ -138,22 +142,22 @@ pub struct EnrichedScene {
 pub struct ProposeCall {
     /// Results directory of a training job.
     pub model: String,
-    /// `bed, lamp on table`: objects, and relations between them.
+    /// Scene description listing objects and their relations, such as `bed, lamp on table`.
     pub scene: String,
-    /// Objects to propose.
+    /// Number of objects to propose.
     pub top_k: u32,
 }
 
 /// Result of [`PROPOSE`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProposeResult {
-    /// `proposals.json`: a list of [`Proposal`].
+    /// Blob of `proposals.json`, which holds a list of [`Proposal`].
     pub proposals: Digest,
-    /// `scene.json`: an [`EnrichedScene`] scene.
+    /// Blob of `scene.json`, which holds an [`EnrichedScene`].
     pub scene: Digest,
 }
 
-/// An object that a scene may lack.
+/// An object predicted to be missing from a scene.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Proposal {
     /// Object class name.

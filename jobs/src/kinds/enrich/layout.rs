@@ -7,7 +7,7 @@ use crate::report::{NamedBox, Panel};
 const SIZE: [f64; 2] = [0.31, 0.1];
 /// Object count above which boxes shrink.
 const FEW: f64 = 10.0;
-/// Layout iterations. The last `PARTING` only resolve overlaps.
+/// Number of layout iterations. The last [`PARTING`] iterations only resolve overlaps.
 const ROUNDS: usize = 400;
 const PARTING: usize = 100;
 
@@ -45,7 +45,7 @@ fn places(scene: &EnrichedScene) -> (Vec<[f64; 2]>, [f64; 2]) {
                 };
                 for axis in 0..2 {
                     let wanted = places[other][axis] + offset[axis] * size[axis];
-                    // Each goes half of the way.
+                    // Move each of the two boxes by half of the remaining offset.
                     let step = 0.5 * (wanted - places[one][axis]);
                     places[one][axis] += step;
                     places[other][axis] -= step;
@@ -70,7 +70,7 @@ fn places(scene: &EnrichedScene) -> (Vec<[f64; 2]>, [f64; 2]) {
 /// Separates two overlapping boxes along the axis of least overlap.
 fn part(places: &mut [[f64; 2]], one: usize, other: usize, size: [f64; 2]) {
     let distance = [0, 1].map(|axis| places[other][axis] - places[one][axis]);
-    // In sizes of a box, with a small gap.
+    // Overlap along each axis in units of the box size, including a small margin.
     let overlap = [0, 1].map(|axis| 1.04 - distance[axis].abs() / size[axis]);
     if overlap[0] <= 0.0 || overlap[1] <= 0.0 {
         return;

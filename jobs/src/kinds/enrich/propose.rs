@@ -15,7 +15,7 @@ const MAX_SCENE_CHARS: usize = 1024;
 
 const STAGE: &str = "propose";
 
-/// `evoring enrich`.
+/// Definition of the `evoring enrich` subcommand.
 const COMMAND: JobCommand = JobCommand {
     name: "enrich",
     about: "Predict missing objects for a scene description",

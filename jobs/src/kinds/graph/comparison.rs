@@ -3,9 +3,9 @@
 /// Paired comparison of two methods.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Comparison {
-    /// Mean difference.
+    /// Mean of the per-seed score differences.
     pub mean: f64,
-    /// Seeds with a positive difference.
+    /// Number of seeds with a positive score difference.
     pub better: usize,
     /// Two-sided p-value; see [`sign_flip`].
     pub p: f64,
@@ -28,15 +28,17 @@ pub(super) fn mean(values: &[f64]) -> f64 {
     values.iter().sum::<f64>() / values.len().max(1) as f64
 }
 
-/// Standard deviation of a sample; 0 for a single value.
+/// Returns the sample standard deviation, or 0 for a single value.
 pub(super) fn sample_std(values: &[f64]) -> f64 {
     let mean = mean(values);
     let squares = values.iter().map(|value| (value - mean) * (value - mean));
     (squares.sum::<f64>() / values.len().saturating_sub(1).max(1) as f64).sqrt()
 }
 
-/// Exact two-sided sign-flip test (Fisher 1935, §21): share of all patterns of signs with which the differences
-/// have a sum at least as far from 0. Sums of either half are sorted, so that 24 differences take 2 · 2¹² sums.
+/// Returns the p-value of the exact two-sided sign-flip test (Fisher 1935, §21): the fraction of
+/// sign assignments whose sum is at least as extreme as the observed one.
+///
+/// Uses meet-in-the-middle, so 24 differences need only 2 · 2¹² sums.
 fn sign_flip(differences: &[f64]) -> f64 {
     // Tolerate rounding error when comparing sums.
     let seen = differences.iter().sum::<f64>().abs() - 1e-9;
@@ -74,7 +76,7 @@ mod tests {
     fn patterns_of_signs_are_counted() {
         assert_eq!(sign_flip(&[1.0; 10]), 2.0 / 1024.0);
         assert_eq!(sign_flip(&[1.0, 1.0, -1.0]), 1.0);
-        // Only ±(1 + 2 + 4 + 8) and ±(−1 + 2 + 4 + 8) are as far.
+        // Only ±(1 + 2 + 4 + 8) and ±(−1 + 2 + 4 + 8) are at least as extreme as the observed sum.
         assert_eq!(sign_flip(&[-1.0, 2.0, 4.0, 8.0]), 4.0 / 16.0);
         assert_eq!(sign_flip(&[]), 1.0);
         let comparison = Comparison::new(&[3.0, 5.0, 1.0], &[1.0, 1.0, 1.0]);

@@ -44,7 +44,7 @@ impl Kind for GraphDriver {
 }
 
 impl GraphDriver {
-    /// Arguments of the kernel.
+    /// Returns the distillation kernel's argument.
     pub fn call(&self) -> &DistillCall {
         &self.call
     }
@@ -59,7 +59,7 @@ fn map(job: &DistillCall, seeds: &[u64]) -> Demand {
     Demand::Map {
         items: seeds.iter().map(|seed| encode(&item(seed))).collect(),
         call: call(DISTILL, job, Vec::new()),
-        // Files may have changed since an earlier job.
+        // Bypass the result cache: the data files may have changed since an earlier job.
         rule: ItemRule::Each,
         open: false,
     }

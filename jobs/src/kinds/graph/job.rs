@@ -4,7 +4,8 @@ use evoring_protocol::Digest;
 use evoring_protocol::work::KernelName;
 use serde::{Deserialize, Serialize};
 
-/// Trains a teacher and its students for one seed (map): [`DistillCall`], [`DistillItem`], [`DistillResult`].
+/// Map kernel that trains a teacher and its students for one seed: [`DistillCall`],
+/// [`DistillItem`], [`DistillResult`].
 pub const DISTILL: KernelName = KernelName::new("graph.distill/1");
 
 /// Training method of a compared model.
@@ -23,13 +24,13 @@ pub enum Method {
     Attention,
     /// Local structure preserving: matches each node's neighbor similarities (Yang et al. 2020).
     Lsp,
-    /// LSP and logits together.
+    /// LSP combined with logit distillation.
     Both,
     /// Ablation: LSP with the teacher's values shuffled among neighbors.
     Shuffled,
 }
 
-/// All methods in the order of the table, with their names.
+/// All methods with their display names, in report order.
 pub const METHODS: [(Method, &str); 8] = [
     (Method::Teacher, "teacher"),
     (Method::Labels, "labels only"),
@@ -55,18 +56,20 @@ pub enum Source {
     Npz(String),
     /// Edges, labels and features in separate files.
     Tables {
-        /// Pairs of nodes: text with two numbers a line, or `.npy`.
+        /// Path of the edge list: a text file with two node indices per line, or an `.npy` file.
         edges: String,
-        /// `.npy`, `[nodes]` (classes) or `[nodes, labels]` (0 or 1).
+        /// Path of an `.npy` file with node labels: `[nodes]` class indices, or `[nodes, labels]`
+        /// multi-hot.
         labels: String,
-        /// `.npy`, `[nodes, features]`; without them, features are made from the edges.
+        /// Path of an `.npy` file of shape `[nodes, features]`. If `None`, features are derived
+        /// from the edges.
         features: Option<String>,
     },
-    /// Point clouds.
+    /// Point clouds and their labels in separate files.
     Points {
-        /// `.npy`, `[clouds, points, 3]`.
+        /// Path of an `.npy` file of shape `[clouds, points, 3]`.
         points: String,
-        /// `.npy`, `[clouds]`: classes.
+        /// Path of an `.npy` file of shape `[clouds]` with class indices.
         labels: String,
     },
     /// One directory of `.off` and `.ply` files per class.
@@ -86,7 +89,7 @@ impl Source {
     }
 }
 
-/// Size of a network: graph attention on edges, EdgeConv on point clouds.
+/// Dimensions of a network, which uses graph attention for graphs and EdgeConv for point clouds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkSize {
     /// Channels per attention head in each hidden layer.
@@ -106,7 +109,7 @@ pub struct Distillation {
     pub attention_weight: f64,
     /// Weight of the LSP loss.
     pub lsp_weight: f64,
-    /// Factor on similarities before the softmax over a node's neighbours.
+    /// Scale applied to similarities before the softmax over a node's neighbors.
     pub inverse_temperature: f64,
     /// RBF kernel width, in units of the RMS distance over edges.
     pub sigma: f64,
@@ -121,7 +124,7 @@ pub struct DistillCall {
     pub teacher: NetworkSize,
     /// Student architecture.
     pub student: NetworkSize,
-    /// Share of the training nodes (or clouds) whose labels students see.
+    /// Fraction of the training nodes (or point clouds) whose labels are available to students.
     pub label_rate: f64,
     /// Minimum optimizer steps per model.
     pub steps: u32,
@@ -129,7 +132,7 @@ pub struct DistillCall {
     pub epochs: u32,
     /// Peak Adam learning rate, with cosine decay.
     pub learning_rate: f64,
-    /// Weight decay of students.
+    /// Weight decay for the student models.
     pub weight_decay: f64,
     /// Distillation loss settings.
     pub distillation: Distillation,
@@ -161,11 +164,11 @@ pub struct DistillResult {
 /// Artifacts saved by a distillation item.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DistillArtifacts {
-    /// `models.safetensors`: all networks, tensors named `METHOD/…`.
+    /// Blob of `models.safetensors`: the weights of all models, with tensors named `METHOD/…`.
     pub weights: Digest,
     /// `model.json`: the model architectures.
     pub model: Digest,
-    /// `graph.json`: a [`AgreementGraph`].
+    /// Blob of `graph.json`, which holds an [`AgreementGraph`].
     pub picture: Digest,
 }
 
@@ -174,7 +177,7 @@ pub struct DistillArtifacts {
 pub struct AgreementGraph {
     /// Node coordinates in `[0, 1]`.
     pub nodes: Vec<[f64; 2]>,
-    /// Pairs of nodes.
+    /// Edges as pairs of node indices.
     pub edges: Vec<[u32; 2]>,
     /// Student names with per-node agreement with the teacher: the fraction of matching labels, or
     /// of matching neighbors for point clouds.

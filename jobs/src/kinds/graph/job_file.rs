@@ -1,4 +1,4 @@
-//! The sections of a job file of `graph.lsp`.
+//! Job file parser for `graph.lsp`.
 
 use super::job::{DistillCall, Distillation, NetworkSize, Source};
 use crate::job_file::Section;
@@ -76,7 +76,8 @@ pub(super) fn read(file: &mut Section<'_>) -> Option<(DistillCall, u32)> {
     section.finish();
     let mut section = file.section("train");
     let seeds = section.count("num_seeds", 10, 1..=MAX_SEEDS);
-    // A large set of clouds has more batches than the usual steps.
+    // Enforce a minimum epoch count, since the default steps may not cover a large point cloud
+    // dataset.
     let epochs = if section.find("steps").is_some() {
         0
     } else {
@@ -119,7 +120,7 @@ pub(super) fn read(file: &mut Section<'_>) -> Option<(DistillCall, u32)> {
     Some((call, seeds))
 }
 
-/// Exactly one of `set`, `npz`, `edges`, `points` and `folder`.
+/// Parses the data source, which is exactly one of `set`, `npz`, `edges`, `points` and `folder`.
 fn source(section: &mut Section<'_>) -> Option<Source> {
     let names = ["set", "npz", "edges", "points", "folder"];
     let fields = names.map(|name| Some((name, section.field(name)?)));
@@ -172,7 +173,7 @@ fn source(section: &mut Section<'_>) -> Option<Source> {
     }
 }
 
-/// `hidden_channels`, and `heads` where there is attention.
+/// Parses `hidden_channels` and, for graph attention networks, `heads`.
 fn size(section: &mut Section<'_>, usual: (&[u32], u32), is_clouds: bool) -> NetworkSize {
     let hidden_channels = section.field("hidden_channels").and_then(|field| {
         let width = |value: &toml_edit::Value| {

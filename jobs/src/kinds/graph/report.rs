@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 /// Contents of `scores.json`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Scores {
-    /// `F1` or `accuracy`.
+    /// Name of the test metric, `F1` or `accuracy`.
     metric: String,
-    /// Seeds, in the order of all scores.
+    /// Seeds, in the same order as each method's scores.
     seeds: Vec<u64>,
     methods: Vec<Row>,
 }
@@ -20,7 +20,7 @@ struct Row {
     name: String,
     /// Test score per seed, in percent.
     scores: Vec<f64>,
-    /// Divergence of the local structure from the teacher's.
+    /// KL divergence of the local structure from the teacher's, per seed.
     kl_divergences: Vec<f64>,
 }
 

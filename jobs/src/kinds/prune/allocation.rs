@@ -16,9 +16,9 @@ const MISSES: u64 = 32;
 /// scaled to the budget.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct WidthRatios {
-    /// Range for convolutions.
+    /// Range of width ratios for convolution layers.
     pub conv: [f64; 2],
-    /// Range for dense layers.
+    /// Range of width ratios for dense layers.
     pub dense: [f64; 2],
 }
 
@@ -71,15 +71,16 @@ fn different(count: u32, mut draw: impl FnMut(u64, u64) -> Vec<u32>) -> Vec<Vec<
     found
 }
 
-/// The largest widths in these proportions with at most `budget` parameters; at least one filter
-/// in each layer.
+/// Returns the largest layer widths proportional to `shares` that fit in `budget` parameters, with
+/// at least one filter per layer.
 pub(super) fn grown(
     formula: &SizeFormula,
     filters: &[u32],
     shares: &[f64],
     budget: u64,
 ) -> Vec<u32> {
-    // At the last step every layer is whole, so that growing one by one has little left to do.
+    // The largest scale keeps every filter, so the search covers all sizes and few filters remain
+    // to be added one by one.
     let smallest_share = shares.iter().copied().min_by(f64::total_cmp).unwrap_or(1.0);
     let scaled = |step: u32| -> Vec<u32> {
         let scale = f64::from(step) / f64::from(SCALE_STEPS) / smallest_share;
@@ -89,7 +90,7 @@ pub(super) fn grown(
         filters.iter().zip(shares).map(width).collect()
     };
     let fits = |widths: &[u32]| formula.parameters(widths) <= budget;
-    // Parameters grow with the step, so bisection finds the last one that fits.
+    // The parameter count is monotonic in the scale, so bisect for the largest scale that fits.
     let (mut fitting, mut too_large) = (0, SCALE_STEPS + 1);
     while too_large - fitting > 1 {
         let middle = (fitting + too_large) / 2;
@@ -117,7 +118,7 @@ pub(super) fn grown(
     widths
 }
 
-/// Random chromosome number `index` with these widths.
+/// Samples a random chromosome with the given layer widths, determined by `seed` and `index`.
 pub fn random_of_widths(
     layers: &[Range<u32>],
     widths: &[u32],
@@ -127,7 +128,7 @@ pub fn random_of_widths(
     let mut stream = Stream::new(seed, Purpose::RandomSearch, 0, index);
     let mut chromosome = Chromosome::zeros(layers.last().map_or(0, |last| last.end));
     for (layer, width) in layers.iter().zip(widths) {
-        // The first steps of Fisher–Yates choose without replacement.
+        // Sample without replacement using a partial Fisher–Yates shuffle.
         let mut genes: Vec<u32> = layer.clone().collect();
         for place in 0..(*width as usize).min(genes.len()) {
             let other = place + stream.below((genes.len() - place) as u64) as usize;

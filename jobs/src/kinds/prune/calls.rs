@@ -8,7 +8,7 @@ use evoring_protocol::Digest;
 use evoring_protocol::work::KernelName;
 use serde::{Deserialize, Serialize};
 
-/// Order of a layer's filters by L1 norm (map): [`RankCall`], [`RankItem`].
+/// Map kernel that ranks a layer's filters by L1 norm: [`RankCall`], [`RankItem`].
 pub const RANK: KernelName = KernelName::new("prune.rank/1");
 /// Map kernel that measures a pruned network's accuracy on a split: [`PruneEvaluateCall`].
 pub const EVALUATE: KernelName = KernelName::new("prune.evaluate/1");
@@ -18,31 +18,32 @@ pub const EVALUATE: KernelName = KernelName::new("prune.evaluate/1");
 /// Returns [`TuneResult`].
 pub const TUNE: KernelName = KernelName::new("prune.tune/1");
 
-/// Argument of [`RANK`]; input: the full net's weights.
+/// Argument of [`RANK`]. The input blob holds the unpruned weights.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RankCall {
-    /// The full network.
+    /// Architecture of the unpruned network.
     pub network: NetworkSpec,
 }
 
-/// Item of [`RANK`]: filters `first..first + count` of the
-/// prunable layer `layer` (index among the prunable ones). Result: for each its rank by L1 norm of
-/// its weights within the layer, 0 = largest, ties by index (`Vec<u16>`; so `count` ≤ 100).
+/// Item of [`RANK`]: filters `first..first + count` of one prunable layer.
+///
+/// The result is a `Vec<u16>` with each filter's L1-norm rank within the layer (0 for the largest
+/// norm, ties broken by index). The result size limits `count` to 100.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RankItem {
     /// Index among the prunable layers.
     pub layer: u32,
-    /// First filter.
+    /// Index of the first filter to rank.
     pub first: u32,
-    /// Number of filters.
+    /// Number of filters to rank.
     pub count: u32,
 }
 
-/// Argument of [`EVALUATE`]; input: the full net's weights.
-/// Items are [`crate::evolution::Chromosome`]s, results [`crate::calls::Score`]s.
+/// Argument of [`EVALUATE`]. The input blob holds the unpruned weights. Each item is a
+/// [`crate::evolution::Chromosome`] and each result a [`crate::calls::Score`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct PruneEvaluateCall {
-    /// The full network.
+    /// Architecture of the unpruned network.
     pub network: NetworkSpec,
     /// Dataset and splits.
     pub data: DataSpec,
@@ -50,14 +51,15 @@ pub struct PruneEvaluateCall {
     pub part: Part,
 }
 
-/// Item of [`TUNE`]: one training on one slot. Equal items have equal results on any worker.
+/// Item of [`TUNE`]: one fine-tuning run on a single slot. Equal items give equal results on any
+/// worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TuneItem {
-    /// Filters to keep.
+    /// Mask of the filters to keep.
     pub chromosome: Chromosome,
     /// Fine-tuning steps, of which at most a fifth are warmup; 0 means one-shot pruning.
     pub steps: u32,
-    /// Seed of the order of images.
+    /// Seed of the training data order.
     pub seed: u64,
     /// Splits to evaluate after fine-tuning.
     pub parts: Vec<Part>,
@@ -70,7 +72,7 @@ pub struct TuneItem {
 pub struct TuneResult {
     /// Score on each requested split.
     pub scores: Vec<TunedScore>,
-    /// The trained weights, if they are kept.
+    /// Blob with the fine-tuned weights, if the item asked to save them.
     pub weights: Option<Digest>,
 }
 

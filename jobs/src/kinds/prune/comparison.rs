@@ -15,10 +15,11 @@ use crate::step::{Step, error, map};
 use evoring_protocol::{DemandId, Digest};
 use serde::{Deserialize, Serialize};
 
-/// Genes of all random chromosomes of one map; keeps a step within a few milliseconds.
+/// Maximum total genes of the random chromosomes in one map, which keeps a driver step within a few
+/// milliseconds.
 const RANDOM_GENES: u64 = 1 << 20;
 
-/// The final individual.
+/// The individual selected as the result of the evolutionary search.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Winner {
     pub(super) candidate: Candidate,
@@ -41,7 +42,7 @@ pub(super) struct SelectedBaseline {
 pub(super) struct Comparison {
     l1: Track,
     random: Track,
-    /// Target number of random chromosomes; `made` counts those generated.
+    /// Total number of random chromosomes to evaluate.
     wanted: u64,
     made: u64,
     shortlist: Shortlist,
@@ -84,7 +85,7 @@ fn baseline_allocations(job: &PruneJob, budget: u64) -> Vec<Vec<u32>> {
 }
 
 impl Comparison {
-    /// Starts both searches.
+    /// Starts the L1-norm and random-search baselines, if enabled.
     pub(super) fn start(
         job: &PruneJob,
         base: &BaseModel,
@@ -224,12 +225,13 @@ impl Comparison {
             job,
             base,
             genomes,
-            "random search: choosing among the best",
+            "random search: validating finalists",
             step,
         )
     }
 
-    /// Best L1-norm pruning and best random chromosome, once both are chosen or switched off.
+    /// Returns the selected L1-norm and random-search baselines, or `None` while either is still
+    /// running. A disabled baseline is an inner `None`.
     pub(super) fn chosen(&self) -> Option<[Option<SelectedBaseline>; 2]> {
         let chosen = |track: &Track| match track {
             Track::Off => Some(None),
@@ -243,13 +245,13 @@ impl Comparison {
 /// Trained unpruned network and its filter ranking.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct BaseModel {
-    /// Weights of the full net.
+    /// Blob with the weights of the unpruned network.
     pub(super) full: Digest,
     /// Filters of each prunable layer, largest L1 norm first.
     pub(super) l1: Vec<Vec<u32>>,
 }
 
-/// Evaluates chromosomes on a part of the data.
+/// Submits a map that evaluates chromosomes on a dataset split.
 pub(super) fn evaluate(
     job: &PruneJob,
     base: &BaseModel,

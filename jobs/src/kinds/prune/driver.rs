@@ -20,10 +20,10 @@ use crate::step::{self, Demands, Step, call, error, map, result};
 use evoring_protocol::DemandId;
 use serde::{Deserialize, Serialize};
 
-/// Stages, in order.
+/// Stage names of a one-shot pruning job, in execution order.
 const STAGES: [&str; 4] = ["train", "search", "finetune", "evaluate"];
 
-/// The driver: train, search, fine-tune, evaluate.
+/// Driver of a one-shot pruning job, which trains, searches, fine-tunes and evaluates.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct PruneDriver {
     job: PruneJob,
@@ -98,7 +98,7 @@ impl PruneDriver {
         }
     }
 
-    /// The job's parameters.
+    /// Returns the job's parameters.
     pub fn job(&self) -> &PruneJob {
         &self.job
     }
@@ -176,7 +176,7 @@ fn start(job: &PruneJob, left_out: InferredSettings, step: &mut Step<'_>) -> Pha
         ranks: min..=max,
         call: call(TRAIN_CLASSIFY, &train, Vec::new()),
     };
-    step.run("train", "training the full net".to_owned(), what);
+    step.run("train", "training the unpruned network".to_owned(), what);
     Phase::Train
 }
 
@@ -245,7 +245,7 @@ fn on_gang(
             };
             step.run(
                 "evaluate",
-                "evaluating every net on the test images".to_owned(),
+                "evaluating all networks on the test set".to_owned(),
                 what,
             );
             Ok(Phase::Evaluate {
@@ -333,7 +333,7 @@ fn unequal_test_data(results: &[EvaluateResult]) -> Option<String> {
     let first = results.first()?.data;
     let other = results.iter().find(|result| result.data != first)?.data;
     Some(format!(
-        "evaluating every net on the test images: expected the same images for all nets, got those of digest {first} and those of digest {other}; give every worker the same files"
+        "evaluating all networks on the test set: expected the same images for all networks, got digests {first} and {other}; give every worker the same files"
     ))
 }
 
@@ -439,7 +439,7 @@ fn on_generation(
     let (shortlist, counts) = search.finish();
     let finalists = shortlist.finalists();
     let genomes = finalists.iter().map(|each| each.genome.clone()).collect();
-    let title = format!("choosing among the {} best", finalists.len());
+    let title = format!("validating {} finalists", finalists.len());
     evaluate(job, &base, Part::Validation, genomes, title, step);
     let found = SearchOutcome {
         base,

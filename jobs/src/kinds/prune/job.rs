@@ -1,4 +1,4 @@
-//! Parameters of a job, validated.
+//! Validated parameters of a one-shot pruning job.
 
 use super::allocation::WidthRatios;
 use super::calls::PruneEvaluateCall;
@@ -9,34 +9,36 @@ use crate::network::NetworkSpec;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
-/// Size term of the fitness, from 0 for the full net to 1.
+/// Form of the fitness term that rewards small networks, from 0 for the unpruned network up to 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SizeTerm {
-    /// 1 − parameters / N, as in the paper.
+    /// One minus the fraction of parameters kept, as in the paper.
     Linear,
-    /// 1 up to N / [`Search::min_compression`] parameters, where accuracy alone decides; a larger net
-    /// ranks below any of these, the lower the larger it is.
+    /// Constant 1 for networks that reach [`Search::min_compression`], so accuracy alone ranks
+    /// them. Larger networks rank below all of these, with a penalty that grows with size.
     Target,
 }
 
 /// Search settings.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Search {
-    /// Generations bred after generation 0.
+    /// Number of generations after the initial population.
     pub generations: u32,
-    /// Operators and rates.
+    /// Genetic operators and their rates.
     pub breeding: Breeding,
-    /// Widths of a first generation of the wanted size ([`crate::evolution::Start::L1Target`]).
+    /// Sampling ranges of the layer widths for [`crate::evolution::PopulationInit::L1Target`]
+    /// initialization.
     pub width_ratios: WidthRatios,
-    /// Whether children are brought to N / [`Search::min_compression`] parameters
-    /// ([`crate::evolution::BudgetRepair`]).
+    /// Whether to fit offspring to the parameter budget implied by [`Search::min_compression`]; see
+    /// [`crate::evolution::BudgetRepair`].
     pub repair: bool,
-    /// λ: weight of the size term beside the accuracy.
+    /// Weight λ of the size term in `fitness = accuracy + λ · size term`.
     pub lambda: f64,
-    /// Size term.
+    /// Form of the fitness term that rewards small networks.
     pub size_term: SizeTerm,
-    /// The final individual has at most N / this many parameters.
+    /// Minimum compression ratio of the final individual: unpruned parameters divided by kept
+    /// parameters.
     pub min_compression: f64,
     /// Number of top individuals compared on the validation set.
     pub num_finalists: u32,
@@ -45,13 +47,15 @@ pub struct Search {
 /// Baselines to compare the evolved network with.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Baselines {
-    /// L1-norm pruning at the winner's layer widths.
+    /// Whether to run L1-norm pruning at the evolved network's layer widths.
     pub l1_same_widths: bool,
-    /// Width allocations tried for the best L1-norm pruning of at most the winner's size; 0 = none.
+    /// Number of width allocations tried for the best L1-norm pruning no larger than the evolved
+    /// network; 0 disables this baseline.
     pub l1_allocations: u32,
-    /// Random search at the winner's widths: as many chromosomes as the search evaluated.
+    /// Whether to run a random search at the evolved network's layer widths, with as many
+    /// chromosomes as the evolutionary search evaluated.
     pub random_search: bool,
-    /// The full net with the same extra epochs.
+    /// Whether to also fine-tune the unpruned network for the same number of epochs.
     pub full_finetuned: bool,
 }
 
@@ -60,19 +64,19 @@ pub struct Baselines {
 pub struct PruneJob {
     /// Display name of the job.
     pub name: String,
-    /// Seed of everything but the split.
+    /// Seed of all randomness except the dataset split.
     pub seed: u64,
     /// Dataset and splits, completed by [`PruneJob::apply_metadata`].
     pub data: DataSpec,
-    /// The full network.
+    /// Architecture of the unpruned network.
     pub network: NetworkSpec,
-    /// Micro-batches of one step; a power of two.
+    /// Micro-batches per step, a power of two.
     pub shards: u32,
-    /// Training of the full net.
+    /// Training settings of the unpruned network.
     pub train: Training,
     /// Search settings.
     pub search: Search,
-    /// Fine-tuning, equal for all rows.
+    /// Fine-tuning settings, shared by the evolved network and all baselines.
     pub finetune: Training,
     /// Baselines to run.
     pub baselines: Baselines,
@@ -81,7 +85,7 @@ pub struct PruneJob {
 }
 
 impl PruneJob {
-    /// Argument of the full net's training.
+    /// Builds the kernel argument for training the unpruned network.
     pub fn train_call(&self, left_out: InferredSettings) -> TrainCall {
         TrainCall {
             network: Classifier::Layers(self.network.clone()),
@@ -116,7 +120,7 @@ impl PruneJob {
         Ok(())
     }
 
-    /// Gene ranges of the prunable layers.
+    /// Returns the gene range of each prunable layer.
     pub fn layers(&self) -> Vec<Range<u32>> {
         self.network
             .prunable()
@@ -140,7 +144,7 @@ impl PruneJob {
         }
     }
 
-    /// Argument for evaluating chromosomes on a part of the data.
+    /// Builds the kernel argument for evaluating chromosomes on a dataset split.
     pub fn evaluate_call(&self, part: Part) -> PruneEvaluateCall {
         PruneEvaluateCall {
             network: self.network.clone(),
@@ -150,7 +154,7 @@ impl PruneJob {
     }
 }
 
-/// f = accuracy + λ · size term.
+/// Fitness function: `accuracy + λ · size term`.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct FitnessRule {
     full: u64,
@@ -160,7 +164,7 @@ pub struct FitnessRule {
 }
 
 impl FitnessRule {
-    /// Fitness of a net of this many parameters.
+    /// Returns the fitness of a network with the given score and parameter count.
     pub fn fitness(&self, score: Score, parameters: u64) -> f64 {
         let accuracy = score.accuracy();
         match self.size_term {

@@ -1,4 +1,4 @@
-//! Sections of a job file of kind `evolve.prune`.
+//! Job file parser for `evolve.prune`.
 
 use super::allocation::WidthRatios;
 use super::job::{Baselines, PruneJob, Search, SizeTerm};
@@ -11,16 +11,16 @@ use crate::job_file::training::Images;
 use crate::job_file::{Section, network, training};
 use crate::network::NetworkSpec;
 
-/// Bytes of one generation's file, estimated: individuals × (genes + [`INDIVIDUAL_BYTES`]). Keeps
-/// a step of the driver within its 10 ms.
+/// Maximum size of a generation's file, estimated as individuals × (genes + [`INDIVIDUAL_BYTES`]).
+/// Keeps a driver step within its 10 ms budget.
 const GENERATION_BYTES: u64 = 1 << 20;
-/// Width allocations times prunable layers, for the same reason; those of a start at the wanted
-/// size count too.
+/// Maximum product of width allocations and prunable layers, which keeps a driver step within its
+/// time budget. Also applies to `l1-target` initialization.
 pub(super) const ALLOCATION_LAYERS: usize = 10_000;
-/// Bytes of an individual beside its genes.
+/// Estimated bytes per individual in a generation's file, excluding its genes.
 const INDIVIDUAL_BYTES: u64 = 256;
-/// Bytes of `finalists.json`, estimated: finalists × (genes + [`FINALIST_BYTES`]). Far below what a
-/// driver may store, and keeps the step that writes it within its 10 ms.
+/// Maximum size of `finalists.json`, estimated as finalists × (genes + [`FINALIST_BYTES`]). Well
+/// below the driver's artifact limit, and keeps the step that writes it within 10 ms.
 const SELECTION_BYTES: u64 = 1 << 20;
 
 /// Settings of the unpruned network, shared by both searches. A field is `None` after a reported
@@ -37,7 +37,7 @@ pub(super) struct FullNet {
     pub(super) has_usual_batch: bool,
 }
 
-/// Reads the sections up to `[train]`.
+/// Parses the seed and the `[data]`, `[network]` and `[train]` sections.
 pub(super) fn full_net(top: &mut Section<'_>) -> FullNet {
     let seed = top.integer("seed", 1, 0..=i64::MAX as u64);
 
@@ -192,7 +192,8 @@ fn train_defaults() -> Training {
     }
 }
 
-/// The training's own recipe for one epoch at a tenth of the learning rate.
+/// Returns the fine-tuning defaults: the training recipe for one epoch at a tenth of the learning
+/// rate.
 fn finetune_defaults(train: &Training) -> Training {
     let learning_rate = train.recipe.learning_rate / 10.0;
     Training {
@@ -205,8 +206,8 @@ fn finetune_defaults(train: &Training) -> Training {
     }
 }
 
-/// Defaults of `search.preset = "paper"`: the operators and numbers of the paper, with a start
-/// from high keep rates (see `docs/job-file.md`).
+/// Returns the defaults of `search.preset = "paper"`: the paper's operators and hyperparameters,
+/// with an initial population of high keep rates (see `docs/job-file.md`).
 fn paper() -> Search {
     Search {
         generations: 50,
@@ -239,8 +240,9 @@ fn paper() -> Search {
     }
 }
 
-/// Defaults of `search.preset = "default"`: the paper's sizes, rates and λ, but a start at the
-/// wanted size, tournaments, small mutations, and accuracy alone among nets that are small enough.
+/// Returns the defaults of `search.preset = "default"`. Keeps the paper's sizes, rates and λ, but
+/// uses initialization at the target size, tournament selection, bit-flip mutation, and ranking by
+/// accuracy alone within the parameter budget.
 fn default() -> Search {
     let paper = paper();
     Search {

@@ -9,7 +9,7 @@ use crate::kind::Kind;
 use crate::report::{Files, Report, ReportError};
 use serde::{Deserialize, Serialize};
 
-/// A job of kind `evolve.prune`, by `search.fitness`.
+/// Driver of an `evolve.prune` job. The `search.fitness` key selects the variant.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum PruneKind {
     /// Candidates are evaluated right after pruning.

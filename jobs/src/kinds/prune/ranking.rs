@@ -5,7 +5,7 @@ use crate::driver::DriverError;
 use crate::network::NetworkSpec;
 use crate::step::{error, results};
 
-/// Filters of one ranking item: their ranks fit into one result.
+/// Maximum filters per ranking item, so that their ranks fit in one result.
 const RANK_FILTERS: u32 = 100;
 
 /// Returns map items that cover every prunable filter once.
@@ -24,7 +24,7 @@ pub(super) fn rank_items(network: &NetworkSpec) -> Vec<RankItem> {
     items
 }
 
-/// Filters of each layer by rank, from the ranks of filters.
+/// Converts per-filter ranks into each layer's filter indices, sorted by descending L1 norm.
 pub(super) fn l1_order(
     network: &NetworkSpec,
     bytes: &[Vec<u8>],

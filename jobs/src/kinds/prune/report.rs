@@ -28,7 +28,7 @@ struct Row {
     compression: f64,
 }
 
-/// The net that the search chose.
+/// Size and fitness score of the network selected by the search.
 #[derive(Deserialize)]
 struct Winner {
     parameters: u64,
@@ -60,7 +60,7 @@ pub(super) struct ModelFile {
 #[derive(Deserialize)]
 struct Layer {
     kind: String,
-    /// Filters of the full net, where the layer can be pruned.
+    /// Filter count of this layer in the unpruned network; `None` if the layer is not prunable.
     full_filters: Option<u32>,
     kept: Option<Vec<u32>>,
 }
@@ -108,8 +108,8 @@ pub(super) fn report(title: &str, files: &dyn Files) -> Result<Report, ReportErr
 /// Returns a row's display name. Fine-tuned rows are indented below their one-shot rows.
 fn row_title(name: &str) -> &str {
     match name {
-        "full" => "full net",
-        "full_finetuned" => "full, extra epochs",
+        "full" => "unpruned network",
+        "full_finetuned" => "  fine-tuned",
         "compressed_before" => "evolved",
         "l1_same_widths_before" => "L1, same widths",
         "l1_best_before" => "L1, best widths",
@@ -169,7 +169,7 @@ pub(super) fn series(name: &'static str, style: Style, points: Vec<(f64, f64)>) 
     }
 }
 
-/// Best and mean fitness of each generation.
+/// Plots the best and mean fitness of each generation.
 fn fitness(title: &str, generations: &[Vec<Individual>]) -> Figure {
     let points = |value: fn(&[Individual]) -> f64| {
         let numbered = generations.iter().enumerate();
@@ -189,7 +189,7 @@ fn fitness(title: &str, generations: &[Vec<Individual>]) -> Figure {
         name: "fitness",
         title: format!("{title}: fitness"),
         subtitle: format!(
-            "fitness = accuracy on the fitness images + size term; {} generations, generation 0 is the first",
+            "fitness = accuracy on the fitness set + size term; {} generations, numbered from 0",
             generations.len()
         ),
         drawing: Drawing::Chart(Chart {
@@ -209,14 +209,15 @@ fn fitness(title: &str, generations: &[Vec<Individual>]) -> Figure {
     }
 }
 
-/// A net: parameters, correct answers, images.
+/// An evaluated network as `(parameters, correct predictions, images)`.
 type Net = (u64, u64, u64);
 
 fn point((parameters, correct, total): Net) -> (f64, f64) {
     (parameters as f64, percent(correct, total))
 }
 
-/// Whether the search tried nets of different sizes: one that brings all to the wanted size has no front.
+/// Returns whether candidate sizes vary enough to plot a Pareto front. They do not if the search
+/// fits every candidate to the target size.
 fn has_trade_off(generations: &[Vec<Individual>]) -> bool {
     let nets = generations.iter().flatten();
     let mut sizes: Vec<u64> = nets.map(|net| net.parameters).collect();
@@ -229,7 +230,7 @@ fn has_trade_off(generations: &[Vec<Individual>]) -> bool {
     }
 }
 
-/// Size against accuracy of the nets in the final table.
+/// Plots accuracy against size for the networks in the results table.
 fn comparison(title: &str, result: &ResultFile) -> Figure {
     let points = |is_wanted: &dyn Fn(&str) -> bool| {
         let rows = result.rows.iter().filter(|row| is_wanted(&row.name));
@@ -246,7 +247,7 @@ fn comparison(title: &str, result: &ResultFile) -> Figure {
     let is_other = |name: &str| name.ends_with("_after") && name != "compressed_after";
     let drawn = vec![
         series(
-            "full net",
+            "unpruned network",
             Style::Square,
             points(&|name| name.starts_with("full")),
         ),
@@ -260,7 +261,7 @@ fn comparison(title: &str, result: &ResultFile) -> Figure {
     size_and_accuracy("comparison", title, subtitle, drawn)
 }
 
-/// Size against accuracy of everything evaluated.
+/// Plots accuracy against size for all evaluated candidates, with their Pareto front.
 fn front(
     title: &str,
     generations: &[Vec<Individual>],
@@ -279,7 +280,7 @@ fn front(
     ];
     let full_size = model.map(|model| model.full_parameters);
     let full = nets.iter().find(|(size, _, _)| Some(*size) == full_size);
-    drawn.extend(full.map(|full| series("full net", Style::Square, vec![point(*full)])));
+    drawn.extend(full.map(|full| series("unpruned network", Style::Square, vec![point(*full)])));
     drawn.extend(result.map(|result| {
         let winner = &result.winner;
         let (correct, total) = (winner.fitness_correct, winner.fitness_total);
@@ -334,7 +335,7 @@ fn pareto(nets: &[(f64, f64)]) -> Vec<(f64, f64)> {
 /// Plots the kept filters of each layer.
 pub(super) fn filters(title: &str, model: ModelFile) -> Figure {
     let subtitle = format!(
-        "{}: {} of {} parameters are left ({:.1} times fewer)",
+        "{}: {} of {} parameters kept ({:.1}x compression)",
         model.name,
         thousands(model.parameters),
         thousands(model.full_parameters),

@@ -12,7 +12,7 @@ use evoring_protocol::Digest;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// Version of these files.
+/// Format identifier and version of the result files.
 const FORMAT: &str = "evolve.prune/1";
 
 /// Inputs for writing the result files.
@@ -29,7 +29,7 @@ pub(super) struct Findings<'a> {
 #[derive(Serialize)]
 struct ResultFile<'a> {
     format: &'static str,
-    /// Numbers by name, as every kind has them.
+    /// Summary metrics by name, in the format common to all job kinds.
     metrics: BTreeMap<String, f64>,
     job: &'a PruneJob,
     /// Digest of the test images and labels.
@@ -41,7 +41,7 @@ struct ResultFile<'a> {
     weights: Vec<WeightsEntry>,
 }
 
-/// A row of the final table.
+/// A row of the results table.
 #[derive(Serialize)]
 struct ResultRow<'a> {
     name: &'a str,
@@ -83,9 +83,9 @@ struct RivalEntry {
 
 #[derive(Serialize)]
 struct SearchEntry {
-    /// Individuals of all generations.
+    /// Total number of individuals over all generations.
     individuals: u64,
-    /// Different chromosomes among them.
+    /// Number of distinct chromosomes over all generations.
     unique: u64,
 }
 
@@ -130,7 +130,7 @@ struct TrainingEntry {
 #[derive(Serialize)]
 struct SelectionFile {
     format: &'static str,
-    /// Position of the winner among the finalists.
+    /// Index of the winner among the finalists.
     winner: usize,
     finalists: Vec<FinalistEntry>,
 }
@@ -148,7 +148,7 @@ struct FinalistEntry {
 }
 
 impl Findings<'_> {
-    /// `result.json`.
+    /// Serializes `result.json`.
     pub(super) fn result_file(&self) -> Vec<u8> {
         let full = ("full", Some(self.found.base.full));
         let tuned = self
@@ -177,7 +177,7 @@ impl Findings<'_> {
         })
     }
 
-    /// `measured.json`.
+    /// Serializes `measured.json`.
     pub(super) fn measured_file(&self) -> Vec<u8> {
         let tuned = self
             .contestants
@@ -297,10 +297,10 @@ impl Findings<'_> {
     }
 }
 
-/// Bytes of a finalist in [`selection`] beside its genome, at most.
+/// Upper bound on the bytes per finalist in `finalists.json`, excluding its genome.
 pub(crate) const FINALIST_BYTES: u64 = 448;
 
-/// `finalists.json`: the finalists on both parts of the data.
+/// Serializes `finalists.json`, with each finalist's fitness and validation scores.
 pub(super) fn selection(finalists: &[Candidate], scores: &[Score], winner: usize) -> Vec<u8> {
     let entry = |(candidate, score): (&Candidate, &Score)| FinalistEntry {
         genome: candidate.genome.to_string(),

@@ -4,7 +4,7 @@ use crate::calls::Score;
 use crate::driver::DriverError;
 use crate::step::{error, results};
 
-/// Decodes the scores of a map of `count` chromosomes over `images` images.
+/// Decodes `count` scores and checks that each covers exactly `images` images.
 pub(crate) fn scores(
     what: &str,
     bytes: &[Vec<u8>],

@@ -20,7 +20,8 @@ pub(super) struct SearchState {
     generation: u32,
     population: Vec<Individual>,
     shortlist: Shortlist,
-    /// Digests of the different chromosomes, cut to 128 bits: only their number is used.
+    /// Digests of the distinct chromosomes seen, truncated to 128 bits because they are only
+    /// counted.
     seen: BTreeSet<[u8; 16]>,
     counts: Counts,
 }
@@ -28,9 +29,9 @@ pub(super) struct SearchState {
 /// Evaluation counts. `evaluated` and `cache_hits` depend on the cluster's cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct Counts {
-    /// Individuals of all generations.
+    /// Total number of individuals over all generations.
     pub(super) individuals: u64,
-    /// Different chromosomes among them.
+    /// Number of distinct chromosomes over all generations.
     pub(super) different: u64,
     /// Evaluations computed, including maps after the search.
     pub(super) evaluated: u64,
@@ -38,7 +39,7 @@ pub(super) struct Counts {
     pub(super) cache_hits: u64,
 }
 
-/// One individual as `population/NNN.json` shows it.
+/// Entry for one individual in `population/NNN.json`.
 #[derive(Serialize)]
 struct Line<'a> {
     genome: String,
@@ -51,7 +52,7 @@ struct Line<'a> {
 }
 
 impl SearchState {
-    /// Generation 0.
+    /// Creates the search state with its initial population.
     pub(super) fn new(job: &PruneJob, l1: &[Vec<u32>]) -> Self {
         let breeding = &job.search.breeding;
         let allocations = match breeding.init {
@@ -78,12 +79,12 @@ impl SearchState {
         }
     }
 
-    /// Number of the generation that is evaluated now.
+    /// Returns the index of the generation being evaluated.
     pub(super) fn generation(&self) -> u32 {
         self.generation
     }
 
-    /// Chromosomes to evaluate.
+    /// Returns the chromosomes of the current generation.
     pub(super) fn genomes(&self) -> impl ExactSizeIterator<Item = &Chromosome> {
         self.population.iter().map(|individual| &individual.genome)
     }
@@ -171,8 +172,8 @@ impl SearchState {
         )
     }
 
-    /// Name and text of the file of the evaluated generation: a JSON array with one individual a
-    /// line.
+    /// Returns the artifact name and contents for the evaluated generation: a JSON array with one
+    /// individual per line.
     pub(super) fn file(&self) -> (String, Vec<u8>) {
         let line = |individual: &Individual| {
             let score = individual.score.unwrap_or(Score {
@@ -188,7 +189,7 @@ impl SearchState {
                 parents: &individual.parents,
                 operator: individual.operator,
             };
-            // Plain data with finite numbers always has a JSON form.
+            // Serializing plain data with finite numbers cannot fail.
             serde_json::to_string(&line).unwrap_or_default()
         };
         let lines: Vec<String> = self.population.iter().map(line).collect();
@@ -196,8 +197,8 @@ impl SearchState {
         (name, format!("[\n{}\n]\n", lines.join(",\n")).into_bytes())
     }
 
-    /// Breeds the next generation; false if the evaluated one was the last. `l1` lists each layer's
-    /// filters from the largest L1 norm to the smallest.
+    /// Breeds the next generation, or returns `false` if the current one is the last. `l1` lists
+    /// each layer's filters by descending L1 norm.
     pub(super) fn advance(&mut self, job: &PruneJob, l1: &[Vec<u32>]) -> bool {
         if self.generation >= job.search.generations {
             return false;
@@ -223,8 +224,8 @@ impl SearchState {
     }
 }
 
-/// For each gene its place in its layer's order, 0 for the first, towards 1; every layer of `l1`
-/// lists each of its filters once.
+/// Returns each gene's L1-norm rank within its layer, normalized to `[0, 1)` with 0 for the largest
+/// norm. Each entry of `l1` must be a permutation of the layer's filters.
 fn weakness(l1: &[Vec<u32>]) -> Vec<f64> {
     let mut all = Vec::new();
     for order in l1 {

@@ -1,4 +1,4 @@
-//! The best chromosomes seen so far, each once.
+//! Shortlist of the best distinct chromosomes seen so far.
 
 use crate::calls::Score;
 use crate::evolution::Chromosome;
@@ -16,13 +16,13 @@ pub struct Candidate {
     pub score: Score,
     /// Fitness value.
     pub fitness: f64,
-    /// Generation in which it was first seen; 0 outside a search.
+    /// Generation in which the candidate first appeared; 0 for baseline candidates.
     pub generation: u32,
 }
 
 impl Candidate {
-    /// Better candidates first: higher fitness, then fewer parameters, then genes. Equal only for
-    /// the same chromosome.
+    /// Orders candidates best first: by higher fitness, then fewer parameters, then chromosome.
+    /// Only identical chromosomes compare equal.
     fn by_fitness(&self, other: &Self) -> Ordering {
         let by_fitness = other.fitness.total_cmp(&self.fitness);
         by_fitness.then_with(|| self.by_size(other))
@@ -35,7 +35,8 @@ impl Candidate {
     }
 }
 
-/// The best `size` different candidates of at most `budget` parameters, and the smallest of all.
+/// The best `size` distinct candidates with at most `budget` parameters, plus the smallest
+/// candidate seen as a fallback.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Shortlist {
     size: u32,
@@ -45,7 +46,7 @@ pub struct Shortlist {
 }
 
 impl Shortlist {
-    /// An empty list.
+    /// Creates an empty shortlist.
     pub fn new(size: u32, budget: u64) -> Self {
         Self {
             size,
@@ -73,7 +74,8 @@ impl Shortlist {
         }
     }
 
-    /// The candidates inside the budget, best first; if there is none, the smallest of all.
+    /// Returns the candidates within the parameter budget, best first, or the smallest candidate if
+    /// none fits.
     pub fn finalists(&self) -> Vec<Candidate> {
         match &self.smallest {
             Some(smallest) if self.best.is_empty() => vec![smallest.clone()],
@@ -81,7 +83,7 @@ impl Shortlist {
         }
     }
 
-    /// Whether any candidate was inside the budget.
+    /// Returns whether any candidate was within the parameter budget.
     pub fn is_budget_met(&self) -> bool {
         !self.best.is_empty()
     }

@@ -63,7 +63,7 @@ struct Record {
     stores: BTreeMap<String, Vec<u8>>,
     artifacts: BTreeMap<String, Digest>,
     best: Vec<f64>,
-    /// Genomes asked for, part by part, in order.
+    /// Split and chromosomes of each requested evaluation, in order.
     asked: Vec<(Part, Vec<Chromosome>)>,
     gangs: Vec<TrainCall>,
     /// Dataset digest of each call, in order.
@@ -72,7 +72,7 @@ struct Record {
     failure: Option<String>,
 }
 
-/// Result of an item; workers of the job "torn" have different test images.
+/// Computes a fake item result. For a job named "torn", workers report different test data.
 fn map_result(job: &PruneJob, call: &Call, item: &[u8]) -> Vec<u8> {
     let result = fake::compute(&call.kernel, &call.payload, item).unwrap();
     if call.kernel != EVALUATE_CLASSIFY {
@@ -89,7 +89,7 @@ fn map_result(job: &PruneJob, call: &Call, item: &[u8]) -> Vec<u8> {
     })
 }
 
-/// Runs a job; `fail` names a demand by the start of its title.
+/// Runs a job to completion. Demands whose title starts with `fail` fail permanently.
 fn run(text: &str, order: Order, fail: Option<&str>) -> Record {
     let driver = parse("job.toml", text).unwrap().driver;
     let job = driver
@@ -206,7 +206,7 @@ impl Record {
             | DriverAction::Repeat { .. }
             | DriverAction::Cancel { .. }
             | DriverAction::Close { .. } => {
-                panic!("no map of this kind is open")
+                panic!("unexpected action: pruning jobs have no open maps")
             }
             DriverAction::Store { name, bytes } => {
                 assert!(bytes.len() <= limits::DRIVER_BLOB_BYTES);
@@ -271,7 +271,7 @@ impl Record {
 #[test]
 fn a_whole_job() {
     let record = run(JOB, Order::First, None);
-    let mut expected = vec!["start train", "run train: training the full net"];
+    let mut expected = vec!["start train", "run train: training the unpruned network"];
     expected.extend(["artifact full.safetensors", "artifact classes.json"]);
     expected.extend(["finish train", "start search"]);
     expected.extend([
@@ -290,7 +290,7 @@ fn a_whole_job() {
     generations
         .iter()
         .for_each(|steps| expected.extend(steps.iter().map(String::as_str)));
-    *expected.last_mut().unwrap() = "run search: choosing among the 8 best";
+    *expected.last_mut().unwrap() = "run search: validating 8 finalists";
     expected.extend([
         "store finalists.json",
         "run search: L1-norm pruning: width allocations",
@@ -301,12 +301,12 @@ fn a_whole_job() {
     let random = format!("run search: random search: {different} of {different} chromosomes");
     expected.extend([
         random.as_str(),
-        "run search: random search: choosing among the best",
+        "run search: random search: validating finalists",
     ]);
     expected.extend(["finish search", "start finetune"]);
     let tuned = [
-        "full net, extra epochs",
-        "compressed net",
+        "unpruned network",
+        "evolved network",
         "L1-norm pruning at the same widths",
     ];
     let tuned = [
@@ -322,7 +322,7 @@ fn a_whole_job() {
     expected.extend([
         "finish finetune",
         "start evaluate",
-        "run evaluate: evaluating every net on the test images",
+        "run evaluate: evaluating all networks on the test set",
     ]);
     expected.extend([
         "store model.json",
@@ -590,7 +590,7 @@ fn failures_end_the_job() {
         "training",
         "ranking",
         "generation 3",
-        "choosing",
+        "validating",
         "L1-norm",
         "random search",
         "fine-tuning: L1",

@@ -10,24 +10,24 @@ use crate::step::{Step, call, error, result};
 use evoring_protocol::{DemandId, Digest};
 use serde::{Deserialize, Serialize};
 
-/// A net of the final table.
+/// Role of a network in the results table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Role {
-    /// The full net with the same extra epochs.
+    /// The unpruned network, fine-tuned for the same number of epochs.
     FullFinetuned,
     /// The evolved network.
     Compressed,
-    /// L1-norm pruning at the search's widths.
+    /// L1-norm pruning at the evolved network's layer widths.
     L1SameWidths,
-    /// L1-norm pruning at the best of many allocations.
+    /// Best L1-norm pruning over many layer width allocations.
     L1Best,
-    /// The best random chromosome of the search's widths.
+    /// Best random chromosome with the evolved network's layer widths.
     Random,
 }
 
 impl Role {
-    /// Name in files.
+    /// Returns the name used in result files.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::FullFinetuned => "full_finetuned",
@@ -41,8 +41,8 @@ impl Role {
     /// Returns the display name.
     pub(super) fn title(self) -> &'static str {
         match self {
-            Self::FullFinetuned => "full net, extra epochs",
-            Self::Compressed => "compressed net",
+            Self::FullFinetuned => "unpruned network",
+            Self::Compressed => "evolved network",
             Self::L1SameWidths => "L1-norm pruning at the same widths",
             Self::L1Best => "L1-norm pruning at the best widths",
             Self::Random => "random search",
@@ -54,7 +54,7 @@ impl Role {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct FineTuneRun {
     pub(super) role: Role,
-    /// `None` = the full net.
+    /// Mask of the filters to keep; `None` for the unpruned network.
     pub(super) genome: Option<Chromosome>,
     /// Fine-tuning gang, shared between identical chromosomes.
     pub(super) demand: DemandId,
@@ -69,8 +69,8 @@ impl FineTuneRun {
     }
 }
 
-/// Starts one gang for each different net. The full net comes first: it takes longest, and
-/// the small ones fit beside it.
+/// Starts one fine-tuning gang per distinct network. The unpruned network goes first because it
+/// takes longest, and the pruned ones can run alongside it.
 pub(super) fn start(
     job: &PruneJob,
     base: &BaseModel,
@@ -140,14 +140,14 @@ pub(super) fn enter(
         .all(|contestant| contestant.tuned.is_some()))
 }
 
-/// A row of the final table, before it is evaluated.
+/// A row of the results table, before evaluation.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Row {
     pub(super) name: String,
     pub(super) item: EvaluateItem,
 }
 
-/// The rows and the blobs that they read.
+/// Returns the rows to evaluate and the weight blobs that they reference.
 pub(super) fn rows(base: &BaseModel, contestants: &[FineTuneRun]) -> (Vec<Row>, Vec<Digest>) {
     let mut inputs = vec![base.full];
     let mut rows = Vec::new();

@@ -14,7 +14,7 @@ pub const BIN: f64 = 0.05;
 pub struct History {
     /// Evaluation before training.
     pub before: Option<RetrievalEvaluation>,
-    /// Every epoch so far.
+    /// Statistics of each completed epoch.
     pub epochs: Vec<Epoch>,
     /// Evaluation after training.
     pub after: Option<RetrievalEvaluation>,
@@ -41,6 +41,6 @@ pub struct Epoch {
     /// Adjusted Rand index of the clusters against ground-truth identities, if known. Never used
     /// for training.
     pub ari: Option<f64>,
-    /// Mean loss.
+    /// Mean training loss of the epoch.
     pub loss: f64,
 }

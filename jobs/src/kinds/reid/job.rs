@@ -65,7 +65,7 @@ impl Encoder {
 pub struct Recipe {
     /// Number of epochs. Pseudo-labels are recomputed for each.
     pub epochs: u32,
-    /// Steps of an epoch.
+    /// Number of steps per epoch.
     pub steps_per_epoch: u32,
     /// Identities per batch.
     pub num_identities: u32,
@@ -79,7 +79,8 @@ pub struct Recipe {
     pub optimizer: OptimizerKind,
     /// Peak learning rate.
     pub learning_rate: f64,
-    /// Linear warm-up, in steps; then half a cosine down to 1 % of the peak.
+    /// Number of linear warmup steps, after which the learning rate follows a cosine decay to 1% of
+    /// its peak.
     pub warmup_steps: u32,
     /// Weight decay.
     pub weight_decay: f64,
@@ -90,13 +91,13 @@ pub struct Recipe {
 /// Data augmentation settings.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct AugmentationConfig {
-    /// Mirror left to right with probability ½.
+    /// Whether to flip each image horizontally with probability 0.5.
     pub horizontal_flip: bool,
-    /// Shift by up to this many pixels in each direction.
+    /// Padding for random crops, in pixels per side.
     pub crop_padding: u32,
     /// Standard deviation of each color channel's log gain.
     pub color_jitter: f64,
-    /// Probability that a rectangle is erased.
+    /// Probability of random erasing, which blanks out a rectangle of the image.
     pub random_erasing_prob: f64,
 }
 
@@ -110,7 +111,8 @@ pub enum Labels {
     Clusters(Clusters),
 }
 
-/// k-reciprocal Jaccard distance (Zhong et al., *Re-ranking*, 2017, §3) and DBSCAN (Ester et al. 1996).
+/// Pseudo-label clustering settings: k-reciprocal Jaccard distance (Zhong et al., *Re-ranking*,
+/// 2017, §3) and DBSCAN (Ester et al. 1996).
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Clusters {
     /// Size of the k-reciprocal neighborhood (k₁).
@@ -128,7 +130,7 @@ pub struct Clusters {
 /// Loss settings. The batch-hard triplet loss always has weight 1.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Objective {
-    /// Weight of the cross-entropy with the label.
+    /// Weight of the cross-entropy classification loss.
     pub ce_weight: f64,
     /// Weight of the distillation loss against the EMA teacher's prediction for the other view.
     pub distill_weight: f64,
@@ -176,7 +178,7 @@ pub struct TrainCall {
     pub seed: u64,
     /// Micro-batches per step, a power of two. Fixes the reduction order.
     pub shards: u32,
-    /// Steps between checkpoints.
+    /// Number of steps between checkpoints.
     pub checkpoint_steps: u32,
 }
 
@@ -199,11 +201,11 @@ pub struct Scores {
 /// Result of [`TRAIN`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TrainResult {
-    /// The trained encoder (safetensors).
+    /// Blob with the trained encoder weights, in safetensors format.
     pub weights: Digest,
-    /// `history.json`: clusters and losses by epoch, distances.
+    /// Blob of `history.json`: per-epoch cluster counts and losses, and distance histograms.
     pub history: Digest,
-    /// `gallery.png`, if evaluation ran.
+    /// Blob of `gallery.png`, which shows sample retrievals, if evaluation ran.
     pub gallery: Option<Digest>,
     /// Scores before and after training, if available.
     pub scores: Option<[Scores; 2]>,
@@ -218,7 +220,7 @@ pub struct SearchCall {
     pub query: String,
     /// Directory of gallery images.
     pub gallery: String,
-    /// Results to show.
+    /// Number of matches to return.
     pub top_k: u32,
 }
 

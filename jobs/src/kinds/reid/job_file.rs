@@ -1,4 +1,4 @@
-//! Sections of a job file of kind `reid.train`.
+//! Job file parser for `reid.train`.
 
 use super::driver::{Stage, StageName};
 use super::job::{
@@ -113,7 +113,7 @@ fn supervised(call: &TrainCall, dataset: ReidDataSource) -> TrainCall {
         recipe: Recipe {
             epochs: 1,
             steps_per_epoch: PRETRAIN_STEPS,
-            // At least two images per shard.
+            // Keep the batch large enough for two images per shard.
             num_identities: (call.shards / 2).max(16),
             num_instances: 4,
             num_views: 1,

@@ -51,7 +51,7 @@ impl ModelFile {
     }
 }
 
-/// Names and values of scores, in percent.
+/// Returns the retrieval metrics as `(name, percent)` pairs.
 fn named(scores: &Scores) -> [(&'static str, f64); 5] {
     let [first, fifth, tenth] = scores.cmc;
     [
@@ -76,7 +76,8 @@ pub(super) fn metrics(trained: &TrainResult) -> Vec<(String, f64)> {
     metrics
 }
 
-/// Scores before and after, clusters over the epochs, distances.
+/// Builds the report: scores before and after training, clusters per epoch, and distance
+/// histograms.
 pub(super) fn report(title: &str, files: &dyn Files) -> Result<Report, ReportError> {
     let Some(history) = read_json::<History>(files, "history.json")? else {
         return Ok(Report::default());

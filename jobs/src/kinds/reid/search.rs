@@ -13,7 +13,7 @@ const STAGE: &str = "search";
 /// Maximum world size.
 const RANKS: u32 = 4;
 
-/// `evoring reid search`.
+/// Definition of the `evoring reid search` subcommand.
 const COMMAND: JobCommand = JobCommand {
     name: "reid search",
     about: "Rank gallery images by similarity to a query",

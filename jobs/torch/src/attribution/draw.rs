@@ -6,19 +6,20 @@ use font8x8::UnicodeFonts;
 use image::{ImageFormat, Rgb, RgbImage, imageops};
 use std::io::Cursor;
 
-/// Color of the pixels that matter most: vermilion of Okabe and Ito, on dimmed gray.
+/// Heatmap color for the highest attribution (Okabe-Ito vermilion), and the brightness factor of
+/// the grayscale background.
 const HOT: [f32; 3] = [255.0, 120.0, 20.0];
 const DIMMED: f32 = 0.6;
 /// Fraction of top values clipped so that outliers do not dominate the color scale.
 const CLIPPED: f64 = 0.01;
 /// Minimum side of a rendered image, in pixels.
 const MIN_SIDE: u32 = 192;
-/// Side of a tile on the sheet, the gap between two, and the height of a line of text.
+/// Layout of the overview figure, in pixels: tile side, gap between tiles, and text line height.
 const TILE: u32 = 128;
 const GAP: u32 = 8;
 const LINE: u32 = 12;
 
-/// An image normalized for the network, `[channels, height, width]`.
+/// A normalized input image with channels-first pixels and shape `[channels, height, width]`.
 pub struct InputImage<'a> {
     pub pixels: &'a [f32],
     pub shape: [u32; 3],
@@ -75,7 +76,7 @@ fn highest(map: &[f32]) -> f32 {
         .max(f32::MIN_POSITIVE)
 }
 
-/// Rows of images under headings, with a line of text below each row.
+/// Renders a grid of images as PNG, with column headings and a caption below each row.
 pub fn sheet(headings: &[&str], rows: &[(String, Vec<RgbImage>)]) -> Result<Vec<u8>, KernelError> {
     let [column, row] = [TILE + GAP, TILE + LINE + GAP];
     let size = [
@@ -96,7 +97,7 @@ pub fn sheet(headings: &[&str], rows: &[(String, Vec<RgbImage>)]) -> Result<Vec<
     png(&sheet)
 }
 
-/// Writes black text, 8 pixels high.
+/// Draws black text in an 8 × 8 pixel font.
 fn write(sheet: &mut RgbImage, [left, top]: [u32; 2], text: &str) {
     for (left, character) in (left..).step_by(8).zip(text.chars()) {
         let rows = font8x8::BASIC_FONTS.get(character).unwrap_or_default();

@@ -32,9 +32,9 @@ const PIXELS_AT_ONCE: usize = 1 << 16;
 const AT_ONCE: usize = 64;
 /// Maximum total pixels of a job's maps, which stay in memory until it completes.
 const MAX_TOTAL_PIXELS: usize = 1 << 28;
-/// Steps between checkpoints, each of which has all maps so far.
+/// Number of steps between checkpoints. Each checkpoint contains all maps computed so far.
 const CHECKPOINT_STEPS: u64 = if cfg!(test) { 1 } else { 25 };
-/// Images on the sheet.
+/// Maximum number of images in the overview figure.
 const SHOWN: usize = 8;
 
 pub(super) struct Explain;
@@ -116,9 +116,9 @@ fn spread(count: usize, most: usize) -> Vec<usize> {
 
 /// Source of the images to attribute.
 enum ImageSource {
-    /// Files below a directory.
+    /// Root directory and the image files found under it.
     Files(PathBuf, Vec<PathBuf>),
-    /// The test images of the training, and their names, if they have any.
+    /// Test split of the model's dataset. `names` is empty if its images are unnamed.
     Test {
         images: Arc<Images>,
         names: Vec<String>,
@@ -158,7 +158,7 @@ impl ImageSource {
         }
     }
 
-    /// An image normalized for the network; `None` if its file cannot be read.
+    /// Returns the normalized pixels of an image, or `None` if its file cannot be read.
     fn pixels(&self, number: usize, shape: [u32; 3], values: usize) -> Option<Vec<f32>> {
         match self {
             Self::Test { images, .. } => {
@@ -181,9 +181,9 @@ impl ImageSource {
 /// Attribution result for one image.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct ImageAttribution {
-    /// Class and probability; `None` if the image cannot be read.
+    /// Predicted class and its probability; `None` if the image cannot be read.
     answer: Option<(u32, f32)>,
-    /// Map from the primary method.
+    /// Attribution map of the primary method, row-major `[height, width]`.
     map: Vec<f32>,
     /// Per-method results, if the image is in the comparison subset.
     compared: Vec<Compared>,
@@ -193,7 +193,8 @@ struct ImageAttribution {
 struct Compared {
     kind: AttributionMethod,
     curves: Curves,
-    /// See [`MapScores::relevance_mass`].
+    /// Fraction of the attribution on the shape and on the stripes; see
+    /// [`MapScores::relevance_mass`].
     places: Option<[f64; 2]>,
     /// Attribution map, kept only for images in the overview figure.
     map: Vec<f32>,
@@ -203,9 +204,10 @@ struct Explaining {
     call: AttributionCall,
     network: TrainedClassifier,
     pictures: ImageSource,
-    /// Indices of the images to attribute.
+    /// Dataset indices of the images to attribute.
     numbers: Vec<usize>,
-    /// Positions in `numbers` of the comparison subset and of the overview images.
+    /// Positions in the list of attributed images: of the comparison subset, and of the images in
+    /// the overview figure.
     compared: Vec<usize>,
     shown: Vec<usize>,
     found: Vec<ImageAttribution>,
@@ -217,7 +219,7 @@ impl Explaining {
         (PIXELS_AT_ONCE / (height * width).max(1)).clamp(1, AT_ONCE)
     }
 
-    /// Images of a step.
+    /// Returns the number of images processed per step across all shards.
     fn step_size(&self) -> usize {
         self.at_once() * EXPLAIN_SHARDS as usize
     }
@@ -228,7 +230,7 @@ impl Explaining {
             .pixels(self.numbers[place], data.shape, image_values(data))
     }
 
-    /// Explains images at these places in the list.
+    /// Computes attributions for a range of positions in the list of attributed images.
     fn explain(&self, places: Range<usize>) -> Result<Vec<ImageAttribution>, KernelError> {
         let (mut read, mut pixels) = (Vec::new(), Vec::new());
         for place in places.clone() {
@@ -389,7 +391,7 @@ impl Explaining {
                 let pictures = std::iter::once(seen.overlay(None)).chain(maps).collect();
                 let class = answer.prediction.as_deref().unwrap_or_default();
                 let text = format!(
-                    "{}: {class}, {:.0} %",
+                    "{}: {class}, {:.0}%",
                     answer.file,
                     100.0 * answer.probability
                 );
@@ -402,7 +404,7 @@ impl Explaining {
     }
 }
 
-/// Mean of each place of equally long rows; nothing without rows.
+/// Returns the element-wise mean of equally long rows, or an empty vector if there are none.
 fn mean<'a>(rows: impl Iterator<Item = &'a [f64]>) -> Vec<f64> {
     let (mut sums, mut count) = (Vec::new(), 0.0);
     for row in rows {

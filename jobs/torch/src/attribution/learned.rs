@@ -13,17 +13,20 @@ use evoring_jobs::calls::OptimizerKind;
 use evoring_runtime::KernelError;
 use tch::{Kind, Tensor};
 
-/// Learning rate of Adam.
+/// Adam learning rate for the gates.
 const RATE: f64 = 0.2;
 /// Weight of the mask-area penalty, without which the mask would keep everything.
 const AREA: f64 = 3.0;
-/// Multiple of the map's mean at which the mask is 0.5.
+/// Attribution, as a multiple of the map's mean, at which the soft mask equals 0.5.
 const HALF: f64 = 3.0;
 
 /// Optimizes each image's gates and returns the maps: `[batch, 1, height, width]`, `f32`.
 ///
 /// A gate θ covers all channels at one position of an activation and scales the gradient by
 /// `2σ(θ)`; θ = 0 gives input × gradient.
+///
+/// # Errors
+/// Returns an error if a libtorch operation fails.
 pub fn learned(
     batch: &ExplainedBatch<'_>,
     trace: &Trace,

@@ -32,9 +32,10 @@ pub struct ExplainedBatch<'a> {
     pub log_probs: Tensor,
     /// One-hot predicted class: `[batch, num_classes]`, `f32`.
     pub class: Tensor,
-    /// Mean-color and blurred baselines, shaped like `images`.
+    /// Mean-color and blurred baselines: each `[batch, channels, height, width]`, `f32`.
     pub baselines: [Tensor; 2],
-    /// `None` if the layers cannot be reached, or there are no feature maps.
+    /// Recorded activations; `None` if the model's layers are inaccessible (TorchScript) or none is
+    /// spatial.
     trace: Option<Trace>,
 }
 
@@ -145,7 +146,7 @@ impl<'a> ExplainedBatch<'a> {
         Ok(sum / f64::from(SAMPLES))
     }
 
-    /// The images with other noise for each sample.
+    /// Returns the images plus the Gaussian noise of SmoothGrad sample `sample`.
     fn noisy(&self, sample: u32) -> Tensor {
         let each = self.images.numel() / self.numbers.len().max(1);
         let noise = self.numbers.iter().flat_map(|number| {
@@ -211,7 +212,8 @@ pub fn reduce_and_smooth(values: &Tensor) -> Tensor {
     blur(&sum, SMOOTH)
 }
 
-/// Blurs each channel by a Gaussian whose deviation is this part of the shorter side.
+/// Applies a Gaussian blur to each channel. The standard deviation is `part` times the shorter
+/// side.
 fn blur(images: &Tensor, part: f64) -> Tensor {
     let size = images.size();
     let [height, width] = [size[2], size[3]];

@@ -1,4 +1,4 @@
-//! Attribution maps: the pixels that a prediction depends on.
+//! Attribution maps, which score each pixel's contribution to a prediction.
 //!
 //! Paper: *Learning Propagation Rules for Attribution Map Generation*,
 //! <https://arxiv.org/abs/2010.07210>.
@@ -14,7 +14,7 @@ mod tests;
 use evoring_runtime::device::GpuUse;
 use evoring_runtime::kernel::{Kernel, Run};
 
-/// Computes attribution maps and compares methods.
+/// Kernel that computes attribution maps and compares attribution methods.
 pub const EXPLAIN: Kernel = Kernel {
     name: evoring_jobs::kinds::attribution::EXPLAIN,
     run: Run::Gang(&gang::Explain),

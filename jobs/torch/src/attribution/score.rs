@@ -6,7 +6,7 @@ use evoring_jobs::kinds::attribution::Curves;
 use evoring_runtime::KernelError;
 use tch::{Kind, Tensor};
 
-/// Steps in which all pixels are replaced.
+/// Number of steps from no pixels to all pixels in the insertion and deletion curves.
 const STEPS: i64 = 12;
 
 /// Returns each image's insertion and deletion curves, averaged over both baselines.

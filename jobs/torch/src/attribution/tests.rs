@@ -1,4 +1,4 @@
-//! Maps of a network that was trained for a few seconds.
+//! End-to-end attribution tests on a small, briefly trained classifier.
 
 use super::gang::Explain;
 use crate::classify::train_single_rank;
@@ -59,7 +59,7 @@ fn work<'a>(
     }
 }
 
-/// The training of the job, and a file with the weights that it leaves.
+/// Trains the classifier of [`JOB`] and returns its training call and the path of its weights.
 fn trained(folder: &Path) -> (TrainCall, PathBuf) {
     crate::initialize();
     let job = evoring_jobs::job_file::parse("stripes.toml", JOB).unwrap();
@@ -74,7 +74,8 @@ fn trained(folder: &Path) -> (TrainCall, PathBuf) {
     ((**call).clone(), path)
 }
 
-/// Result of the first rank, its scratch directory, and its checkpoints.
+/// Runs the kernel on `ranks` ranks. Returns the result, scratch directory and checkpoints of rank
+/// 0.
 fn run(
     folder: &Path,
     call: &AttributionCall,
@@ -120,11 +121,20 @@ fn maps_follow_what_the_network_looks_at() {
     let [_, unlearned] = of(AttributionMethod::InputXGradient)
         .relevance_mass
         .unwrap();
-    assert!(stripes > 0.7 && shape < 0.15, "{shape} {stripes}");
-    assert!(stripes > unlearned, "{stripes} {unlearned}");
+    assert!(
+        stripes > 0.7 && shape < 0.15,
+        "relevance mass: shape {shape}, stripes {stripes}"
+    );
+    assert!(
+        stripes > unlearned,
+        "relevance mass on stripes: learned rules {stripes}, input × gradient {unlearned}"
+    );
     let [learned, gradient] =
         [learned, of(AttributionMethod::Gradient)].map(|map| map.curves.faithfulness());
-    assert!(learned > gradient, "{learned} {gradient}");
+    assert!(
+        learned > gradient,
+        "faithfulness: learned rules {learned}, gradient {gradient}"
+    );
 
     let archive = Archive::open(&scratch.join("maps.zip")).unwrap();
     let (bytes, _) = archive.read("00000.npy", 1 << 20).unwrap();
@@ -135,15 +145,15 @@ fn maps_follow_what_the_network_looks_at() {
     assert_eq!(resumed.0, one);
 }
 
-/// Images of any size are explained, and one that cannot be read costs only itself. Method: a
-/// directory with a wide image and a corrupt one.
+/// An image of a different size is attributed, and a corrupt image is skipped without failing the
+/// job.
 #[test]
 fn a_broken_picture_costs_only_itself() {
     let folder = tempfile::tempdir().unwrap();
     let (training, weights) = trained(folder.path());
     let pictures = folder.path().join("pictures");
     std::fs::create_dir(&pictures).unwrap();
-    std::fs::write(pictures.join("broken.png"), b"no picture").unwrap();
+    std::fs::write(pictures.join("broken.png"), b"not an image").unwrap();
     picture(&pictures.join("wide.png"), 60, 40, [200, 90, 10]);
     let call = AttributionCall {
         network: ModelSource::Trained(Box::new(training)),
@@ -202,7 +212,8 @@ fn scripts_have_the_maps_of_input_gradients() {
     );
 }
 
-/// The coordinator cannot see into an uploaded model directory, so the kernels check what it refers to.
+/// The coordinator cannot inspect an uploaded model directory, so the kernel must reject
+/// TorchScript modules and worker paths from non-operators.
 #[test]
 fn uploaded_models_grant_submitters_no_scripts_or_worker_paths() {
     use evoring_jobs::data::DataSource;

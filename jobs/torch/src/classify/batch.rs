@@ -8,10 +8,10 @@ use evoring_protocol::Digest;
 use evoring_runtime::KernelError;
 use std::sync::Arc;
 
-/// One shard's part of a step.
+/// One shard's portion of a global batch.
 #[derive(Debug)]
 pub struct MicroBatch {
-    /// `[image][channel][row][column]`, normalized and augmented.
+    /// Normalized and augmented pixels in NCHW order.
     pub pixels: Vec<f32>,
     /// Class of each image.
     pub labels: Vec<i64>,
@@ -20,7 +20,7 @@ pub struct MicroBatch {
 }
 
 impl MicroBatch {
-    /// Random numbers for dropout, one stream for each image.
+    /// Returns one dropout RNG stream per image.
     pub fn streams(&self, seed: u64, step: u64) -> Vec<Stream> {
         let samples = self.first_sample..self.first_sample + self.labels.len() as u64;
         let stream = |sample| Stream::new(seed, Purpose::Dropout, step, sample);
@@ -28,7 +28,7 @@ impl MicroBatch {
     }
 }
 
-/// Makes micro-batches of a training run.
+/// Builds the micro-batches of a training run.
 #[derive(Clone)]
 pub struct BatchMaker {
     call: Arc<TrainCall>,
@@ -50,11 +50,11 @@ impl BatchMaker {
             || batch as usize > indices.len()
         {
             let message = format!(
-                "batch of {batch} for {shards} shards and {} training images",
+                "invalid batch size {batch} for {shards} shards and {} training images",
                 indices.len()
             );
             return Err(KernelError::InvalidArgument(format!(
-                "{message}: expected a multiple of the shards, at most the images"
+                "{message}: it must be a positive multiple of the shard count (a power of two) and at most the number of images"
             )));
         }
         Ok(Self {
@@ -65,7 +65,7 @@ impl BatchMaker {
         })
     }
 
-    /// All images of the training split.
+    /// Returns all images of the training split.
     pub fn images(&self) -> &Images {
         &self.loaded.images
     }

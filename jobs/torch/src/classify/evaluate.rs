@@ -1,4 +1,4 @@
-//! Kernel `evaluate.classify`: correct answers and time of a network on the test part, by libtorch.
+//! Kernel `evaluate.classify`: measures a network's test accuracy and inference time with libtorch.
 
 use super::{check_call, check_fits};
 use crate::data;
@@ -25,7 +25,7 @@ impl MapKernel for Evaluate {
     }
 }
 
-/// Evaluates one net.
+/// Measures the test accuracy and inference time of one network.
 fn evaluate(work: &Work<'_>, item: &EvaluateItem) -> Result<EvaluateResult, KernelError> {
     let call: EvaluateCall = work.call()?;
     check_call(&call.network, &call.data)?;
@@ -39,7 +39,7 @@ fn evaluate(work: &Work<'_>, item: &EvaluateItem) -> Result<EvaluateResult, Kern
         .map(|label| i64::from(*label))
         .collect();
     let labels = Tensor::from_slice(&labels);
-    // Copied, so that memory is aligned alike whatever the batch.
+    // Copy each batch so that its memory alignment does not depend on its offset.
     let run = |start, count| {
         evaluate_layers(
             &spec,
@@ -55,7 +55,7 @@ fn evaluate(work: &Work<'_>, item: &EvaluateItem) -> Result<EvaluateResult, Kern
     let images = total.min(i64::from(call.batch_size.max(1)));
     let nanoseconds = least_nanoseconds(|| {
         let logits = run(0, images);
-        // Reading a value makes sure that everything is computed.
+        // Read a value to force the computation to complete.
         let _ = logits.double_value(&[0, 0]);
     });
     let nanoseconds_per_image = nanoseconds / images.max(1) as u64;
@@ -132,12 +132,15 @@ mod tests {
         });
         assert!(
             Duration::from_nanos(measured) < stretch,
-            "{measured} ns of {stretch:?} that were only waited for"
+            "measured {measured} ns, but the thread only waited for {stretch:?}"
         );
         let work = least_nanoseconds(|| {
             let begin = thread_time();
             while thread_time() - begin < Duration::from_millis(2) {}
         });
-        assert!(work >= 2_000_000, "{work} ns of 2 ms that were computed");
+        assert!(
+            work >= 2_000_000,
+            "measured {work} ns for 2 ms of computation"
+        );
     }
 }

@@ -31,7 +31,7 @@ pub const TRAIN: Kernel = Kernel {
     gpu: GpuUse::ByLibtorch,
 };
 
-/// Correct predictions and time per image on the test part.
+/// Measures test accuracy and inference time per image.
 pub const EVALUATE: Kernel = Kernel {
     name: calls::EVALUATE_CLASSIFY,
     run: Run::Map(|| Box::new(NoGrad(evaluate::Evaluate))),
@@ -45,14 +45,14 @@ pub const PREDICT: Kernel = Kernel {
     gpu: GpuUse::ByLibtorch,
 };
 
-/// Rejects a network that cannot run on its data.
+/// Checks that a network is valid and matches the dataset's image shape and number of classes.
 pub(crate) fn check_call(network: &NetworkSpec, data: &DataSpec) -> Result<(), KernelError> {
     network
         .validate()
         .map_err(|error| KernelError::InvalidArgument(error.to_string()))?;
     if network.input != data.shape || network.classes() != data.num_classes {
         return Err(KernelError::InvalidArgument(format!(
-            "network {:?} takes {:?} and has {} classes, the data are {:?} with {} classes",
+            "network {:?} expects input shape {:?} and has {} classes, but the dataset has shape {:?} and {} classes",
             network.name,
             network.input,
             network.classes(),
@@ -63,7 +63,7 @@ pub(crate) fn check_call(network: &NetworkSpec, data: &DataSpec) -> Result<(), K
     Ok(())
 }
 
-/// Rejects a chromosome of another network, or one that empties a layer.
+/// Checks that a chromosome has the right length for the network and keeps a filter in every layer.
 pub(crate) fn check_fits(
     network: &NetworkSpec,
     chromosome: &Chromosome,

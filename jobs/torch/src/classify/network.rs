@@ -42,7 +42,7 @@ pub fn model(call: &TrainCall, inputs: &[PathBuf]) -> Result<Model, KernelError>
             let weights = match (inputs.first(), &call.chromosome) {
                 (None, None) => Weights::initial(network, call.seed),
                 (None, Some(_)) => {
-                    let message = "train.classify: a chromosome without weights to cut";
+                    let message = "train.classify: a chromosome requires input weights to prune";
                     return Err(KernelError::InvalidArgument(message.to_owned()));
                 }
                 (Some(path), None) => Weights::load(path, network)?,
@@ -118,7 +118,7 @@ fn trained_layers(call: &TrainCall, network: &NetworkSpec) -> Result<NetworkSpec
 pub fn with_classes(name: Backbone, data: &DataSpec) -> Result<Vec<Module>, KernelError> {
     if ![1, 3].contains(&data.shape[0]) {
         let message = format!(
-            "network {name:?} takes images of 1 channel or 3, the data have {}",
+            "network {name:?} requires images with 1 or 3 channels, but the dataset has {}",
             data.shape[0]
         );
         return Err(KernelError::InvalidArgument(message));

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 
 /// Steps between checkpoints.
 const CHECKPOINT_STEPS: u64 = 20;
-/// Images of a step.
+/// Number of images classified per step.
 const STEP: usize = if cfg!(test) { 32 } else { 1 << 10 };
 
 pub(super) struct Predict;

@@ -1,4 +1,4 @@
-//! Training on a small synthetic dataset, with one process and with threads as ranks.
+//! Tests of training on a small synthetic dataset, on a single rank and with threads as ranks.
 
 mod networks;
 
@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use tempfile::TempDir;
 
-/// Every kind of layer, as small as they get.
+/// Returns a tiny network with convolution, batch norm, pooling, linear and dropout layers.
 fn network() -> NetworkSpec {
     let conv = |filters, kernel, padding| Layer::Conv {
         filters,
@@ -55,7 +55,7 @@ struct Fixture {
     call: TrainCall,
 }
 
-/// A directory with data and a call that takes 20 steps of 32 images.
+/// Creates a temporary dataset and a call that trains for 20 steps with batch size 32.
 fn fixture() -> Fixture {
     crate::initialize();
     let folder = tempfile::tempdir().unwrap();
@@ -173,14 +173,14 @@ fn work<'a>(payload: &'a [u8], inputs: &'a [PathBuf], scratch: &'a Path) -> Work
     }
 }
 
-/// The result, and the bytes of the weights.
+/// Returns the decoded training result and the content of the weights file.
 fn finished(output: Output) -> Result<(TrainResult, Vec<u8>), KernelError> {
     let bytes = std::fs::read(&output.files[0]).unwrap();
     Ok((decode(&output.value)?, bytes))
 }
 
-/// 1, 2, 3 and 4 ranks write the same bytes and report the same loss as one process. Method:
-/// threads as ranks, a network with every kind of layer, with augmentation and dropout.
+/// Training on 1 to 4 ranks gives the same weights and loss as a single process, bitwise, with
+/// augmentation and dropout enabled.
 #[test]
 fn any_number_of_ranks_gives_the_same_bits() {
     let fixture = fixture();
@@ -313,8 +313,9 @@ fn resuming_gives_the_same_bits() {
     );
 }
 
-/// Training learns, another seed gives other weights, and a small network cut from the trained one
-/// is fine-tuned to an accuracy of its own. Method: three classes of synthetic shapes.
+/// Training reduces the loss and reaches high validation accuracy on three classes of synthetic
+/// shapes. A different seed gives different weights, and a pruned copy of the trained network can
+/// be fine-tuned.
 #[test]
 fn trained_nets_answer_and_small_nets_are_fine_tuned() {
     let mut fixture = fixture();
@@ -389,7 +390,7 @@ fn calls_that_cannot_run_are_refused() {
     let cases = [
         (
             recipe(|recipe| recipe.batch_size = 30),
-            "batch of 30 for 4 shards",
+            "batch size 30 for 4 shards",
         ),
         (
             recipe(|recipe| recipe.batch_size = 400),
@@ -404,14 +405,14 @@ fn calls_that_cannot_run_are_refused() {
                 shards: 0,
                 ..fixture.call.clone()
             },
-            "batch of 32 for 0 shards",
+            "batch size 32 for 0 shards",
         ),
         (
             TrainCall {
                 shards: 3,
                 ..fixture.call.clone()
             },
-            "batch of 32 for 3 shards",
+            "batch size 32 for 3 shards",
         ),
         (
             TrainCall {
@@ -425,7 +426,7 @@ fn calls_that_cannot_run_are_refused() {
                 chromosome: Some(Chromosome::ones(25)),
                 ..fixture.call.clone()
             },
-            "without weights to cut",
+            "requires input weights to prune",
         ),
     ];
     for (call, expected) in cases {
@@ -439,8 +440,9 @@ fn calls_that_cannot_run_are_refused() {
     }
 }
 
-/// A last update that breaks the weights is rejected, naming tensor and step, although every loss
-/// was finite. Method: one step of an infinite learning rate; a variance of one value.
+/// Non-finite weights after the final update are rejected with the tensor name and step, even if
+/// every loss was finite. The test triggers this with an infinite learning rate and with the
+/// variance of a single sample.
 #[test]
 fn broken_weights_are_refused() {
     let fixture = fixture();
@@ -459,7 +461,7 @@ fn broken_weights_are_refused() {
     );
     assert!(!error.can_retry());
 
-    // One image in a shard: batch norm behind the dense layer has no variance.
+    // With one image per shard, the batch norm after the linear layer has an undefined variance.
     call.recipe = Recipe {
         epochs: 1,
         batch_size: 4,
@@ -475,7 +477,7 @@ fn broken_weights_are_refused() {
     );
 }
 
-/// A training run does not resume from a checkpoint that was made with other images.
+/// Training refuses to resume from a checkpoint created with a different dataset.
 #[test]
 fn checkpoints_of_other_images_are_refused() {
     let fixture = fixture();

@@ -92,11 +92,11 @@ pub(crate) fn train_single_rank(
 /// Kind of a task step.
 #[derive(Clone, Copy)]
 enum Step {
-    /// Takes this step of the training.
+    /// Runs the optimizer step with this index.
     Train(u64),
-    /// Classifies the validation images, after an epoch.
+    /// Evaluates on the validation set after an epoch.
     Validate,
-    /// Classifies the test images, at the end.
+    /// Evaluates on the test set after the last epoch.
     Test,
 }
 
@@ -105,7 +105,7 @@ struct ScoredImages {
     /// Validation indices into the training split.
     selection: Vec<u32>,
     test: Arc<Images>,
-    /// Names of the test images, if they have any.
+    /// File names of the test images; empty if the dataset format has none.
     names: Vec<String>,
 }
 
@@ -131,11 +131,11 @@ struct Training {
     /// Batch prefetcher, started at this process's first step.
     batches: Option<Prefetch<Vec<MicroBatch>>>,
     steps: u64,
-    /// Sum of the mean losses of this epoch's steps, and their number.
+    /// Sum of the per-step mean losses in the current epoch, and the number of steps summed.
     epoch_loss: (f64, u64),
     /// Validation and test data, if the run is evaluated.
     scored_images: Option<ScoredImages>,
-    /// Epochs that were scored.
+    /// Training loss and validation score of each completed epoch.
     history: Vec<Epoch>,
     /// Test predictions, set by the last step.
     answers: Vec<ImagePrediction>,
@@ -203,7 +203,7 @@ impl Training {
         }
     }
 
-    /// Step `number` of the training, from 0.
+    /// Runs training step `number` (zero-based) and returns its progress metrics.
     fn train(
         &mut self,
         number: u64,

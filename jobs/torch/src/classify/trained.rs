@@ -14,7 +14,7 @@ use std::path::Path;
 /// Maximum size of a job's JSON result file.
 const JSON_BYTES: u64 = 64 << 20;
 
-/// A trained network.
+/// A trained classifier with its class names and training configuration.
 pub struct TrainedClassifier {
     /// Configuration of the training job.
     pub job: TrainCall,
@@ -39,7 +39,7 @@ impl TrainedClassifier {
         let classes: Vec<String> = read(&path)?;
         if classes.len() != job.data.num_classes as usize {
             let message = format!(
-                "{} names for {} classes",
+                "found {} class names, expected {}",
                 classes.len(),
                 job.data.num_classes
             );

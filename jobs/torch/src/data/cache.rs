@@ -40,7 +40,7 @@ struct FileState {
     device: u64,
     inode: u64,
     size: u64,
-    /// Seconds and nanoseconds.
+    /// Modification time as seconds and nanoseconds since the Unix epoch.
     modified: (i64, i64),
     changed: (i64, i64),
 }
@@ -78,7 +78,7 @@ impl Origin {
             && (self.shape, self.classes, self.side) == (other.shape, other.classes, other.side)
     }
 
-    /// Rejects files that were written while they were read; the next attempt reads them again.
+    /// Returns a retryable error if the files have changed since this key was built.
     fn check_unchanged(&self, spec: &DataSpec) -> Result<(), KernelError> {
         let now = Self::now(spec, self.side)?;
         if now == *self {
@@ -88,12 +88,12 @@ impl Origin {
         let changed = both.find(|(before, now)| before != now);
         let path = match changed {
             Some((before, _)) => before.path.clone(),
-            // An image was added or removed behind all others.
+            // An image was added or removed at the end of the list.
             None => place(&self.source)?,
         };
         Err(KernelError::Io {
             path,
-            source: std::io::Error::other("the data were changed while they were read"),
+            source: std::io::Error::other("the dataset was modified while it was being read"),
         })
     }
 }

@@ -50,18 +50,18 @@ fn count_classes(data: &DataSpec) -> Result<u32, KernelError> {
         DataSource::Named(_) | DataSource::Idx(_) => idx::labels(&place, Split::Train)?,
     };
     let labels: BTreeSet<i64> = labels.into_iter().collect();
-    // A gap is more likely a damaged file than a class without images.
+    // A gap in the labels more likely indicates a corrupt file than an empty class.
     let mut expected = (0i64..).zip(&labels);
     if let Some((missing, label)) = expected.find(|(expected, label)| expected != *label) {
         return Err(KernelError::InvalidArgument(format!(
-            "{}: training images have label {label}, and none has label {missing}: if that is right, say how many classes there are with data.num_classes",
+            "{}: the training set contains label {label} but not label {missing}; if this is intended, set data.num_classes",
             place.display()
         )));
     }
     Ok(labels.len() as u32)
 }
 
-/// Names by label; numbers where the dataset has no names.
+/// Returns the class names indexed by label, or the label numbers if the dataset has no names.
 pub fn class_names(data: &DataSpec) -> Result<Vec<String>, KernelError> {
     if let DataSource::Folder(folder) = &data.source {
         return folder::class_names(folder.as_ref());

@@ -5,7 +5,7 @@ use image::imageops::FilterType;
 use image::{DynamicImage, ImageReader, Limits};
 use std::path::Path;
 
-/// Longest side of an image that is decoded.
+/// Maximum width and height of a decoded image, in pixels.
 const MAX_PICTURE_SIDE: u32 = 1 << 14;
 /// Maximum memory for decoding one image.
 const MAX_PICTURE_BYTES: u64 = 1 << 30;
@@ -15,8 +15,8 @@ const MAX_EXPANSION: u64 = 1_100;
 /// Decoding memory allowed regardless of file size.
 const SMALL_PICTURE_BYTES: u64 = 4 << 20;
 
-/// Reads a PNG or JPEG file; one that would take much more memory than its size suggests is
-/// rejected.
+/// Decodes a PNG or JPEG file. Rejects images that need implausibly much memory for their file
+/// size.
 pub fn decode(path: &Path) -> Result<DynamicImage, KernelError> {
     let corrupt = |message: String| KernelError::corrupt(path, 0, message);
     let reader = ImageReader::open(path).and_then(ImageReader::with_guessed_format);
@@ -24,7 +24,7 @@ pub fn decode(path: &Path) -> Result<DynamicImage, KernelError> {
     let file = std::fs::metadata(path).map_err(KernelError::io(path))?;
     let expanded = file.len().saturating_mul(MAX_EXPANSION);
     if reader.format().is_none() {
-        return Err(corrupt("neither PNG nor JPEG".to_owned()));
+        return Err(corrupt("not a PNG or JPEG file".to_owned()));
     }
     let mut limits = Limits::default();
     limits.max_image_width = Some(MAX_PICTURE_SIDE);
@@ -34,8 +34,8 @@ pub fn decode(path: &Path) -> Result<DynamicImage, KernelError> {
     reader.decode().map_err(|e| corrupt(e.to_string()))
 }
 
-/// Appends an image's values, channels first, resized to `[channels, height, width]` with one
-/// channel (gray) or three.
+/// Resizes an image to `shape` (`[channels, height, width]`) and appends its pixels in CHW order.
+/// `channels` is 1 for grayscale or 3 for RGB.
 pub fn write_values(picture: &DynamicImage, shape: [u32; 3], pixels: &mut Vec<u8>) {
     let [channels, height, width] = shape;
     let fits = (picture.width(), picture.height()) == (width, height);

@@ -13,7 +13,8 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-/// Without directories `train` and `test`, every fifth image of a class is for testing.
+/// Holdout interval: without `train` and `test` directories, every fifth image of a class is a test
+/// image.
 const TEST_EVERY: usize = 5;
 /// Names of the test directory, in order of preference.
 const TEST_FOLDERS: [&str; 4] = ["test", "val", "valid", "validation"];
@@ -21,7 +22,7 @@ const TEST_FOLDERS: [&str; 4] = ["test", "val", "valid", "validation"];
 const LOOKED_AT: usize = 20;
 /// OS metadata files to ignore.
 const IGNORED_FILES: [&str; 4] = ["thumbs.db", "ehthumbs.db", "desktop.ini", "__macosx"];
-/// Maximum recursion depth.
+/// Maximum recursion depth when searching a directory for files.
 const DEPTH: usize = 4;
 /// Maximum class names listed in an error.
 const NAMED: usize = 5;
@@ -34,7 +35,7 @@ pub fn list_images(
 ) -> Result<Vec<(PathBuf, u16)>, KernelError> {
     if ![1, 3].contains(&spec.shape[0]) {
         let message = format!(
-            "images have 1 channel (grey) or 3 (RGB), but the network expects {}",
+            "images have 1 channel (gray) or 3 (RGB), but the network expects {}",
             spec.shape[0]
         );
         return Err(KernelError::InvalidArgument(message));
@@ -48,7 +49,7 @@ pub fn list_images(
     let classes = classes(&root)?;
     if classes.len() != spec.num_classes as usize {
         let message = format!(
-            "{}: {} class folders, expected {} as data.num_classes or the units of the last layer say",
+            "{}: found {} class directories, expected {} (from data.num_classes or the size of the last layer)",
             root.display(),
             classes.len(),
             spec.num_classes
@@ -75,7 +76,7 @@ pub fn list_images(
         let message = match is_cut {
             true => "no images in the class directories".to_owned(),
             false => format!(
-                "no test images: every {TEST_EVERY}th image of a class is held out, and no class has as many"
+                "no test images: every {TEST_EVERY}th image of a class is held out, but no class has enough images"
             ),
         };
         return Err(KernelError::InvalidArgument(format!(
@@ -98,7 +99,7 @@ fn root(folder: &Path, side: Split) -> PathBuf {
     }
 }
 
-/// Names of the classes, by label.
+/// Returns the class names indexed by label.
 pub fn class_names(folder: &Path) -> Result<Vec<String>, KernelError> {
     let classes = classes(&root(folder, Split::Train))?;
     let name = |path: &PathBuf| {
@@ -145,13 +146,13 @@ pub fn load(folder: &Path, spec: &DataSpec, side: Split) -> Result<Images, Kerne
     Ok(images)
 }
 
-/// Class directories by name.
+/// Returns the class directories sorted by name.
 fn classes(root: &Path) -> Result<Vec<PathBuf>, KernelError> {
     let mut classes = entries(root)?;
     classes.retain(|path| path.is_dir());
     if classes.len() < 2 {
         return Err(KernelError::InvalidArgument(format!(
-            "{}: expected a directory of PNG or JPEG images for each class, two at least, got {}",
+            "{}: expected a directory of PNG or JPEG images for each class and at least 2 classes, got {}",
             root.display(),
             classes.len()
         )));
@@ -183,26 +184,25 @@ fn check_equal_classes(
         return Ok(());
     }
     Err(KernelError::InvalidArgument(format!(
-        "{}: expected the same class folders in train/ and test/, got {} in train/ alone and {} in test/ alone",
+        "{}: expected the same class directories in train/ and test/, got {} only in train/ and {} only in test/",
         folder.display(),
         only(&train, &test),
         only(&test, &train)
     )))
 }
 
-/// PNG and JPEG files below a directory in the order of their names.
+/// Recursively lists the PNG and JPEG files in a directory, sorted by path.
 ///
 /// # Errors
-/// Returns an error if a directory cannot be read, or there are none.
+/// Returns an error if a directory cannot be read or no images are found.
 pub fn find_images(folder: &Path) -> Result<Vec<PathBuf>, KernelError> {
     files_below(folder, &["png", "jpg", "jpeg"])
 }
 
-/// Files with one of these endings (in small letters) below a directory, in the order of their
-/// names.
+/// Recursively lists the files that have one of the lowercase extensions `endings`, sorted by path.
 ///
 /// # Errors
-/// Returns an error if a directory cannot be read, or there are none.
+/// Returns an error if a directory cannot be read or no files match.
 pub fn files_below(folder: &Path, endings: &[&str]) -> Result<Vec<PathBuf>, KernelError> {
     let mut found = Vec::new();
     collect(folder, endings, DEPTH, &mut found)?;

@@ -1,7 +1,8 @@
-//! IDX files (the format of MNIST), plain or gzip.
+//! Reader for IDX files (the MNIST format), uncompressed or gzipped.
 //!
-//! `magic: u32` (0x0803 images, 0x0801 labels), one `u32` for each dimension, then bytes;
-//! big-endian. Sizes are checked against the network's and the limits before memory is taken.
+//! A file holds a big-endian `u32` magic number (0x0803 for images, 0x0801 for labels), one
+//! big-endian `u32` per dimension, and the data bytes. Sizes are validated against the network's
+//! input shape and the memory limits before allocating.
 
 use super::{Images, Pixels, Split, check_size, wrong_label};
 use evoring_jobs::data::{DataSpec, reduction};
@@ -11,6 +12,7 @@ use std::fs::File;
 use std::io::{BufReader, Read};
 use std::path::{Path, PathBuf};
 
+/// Returns the paths of a split's image and label files,
 /// `{train,t10k}-{images-idx3,labels-idx1}-ubyte[.gz]`.
 pub fn files(folder: &Path, side: Split) -> Result<[PathBuf; 2], KernelError> {
     let name = match side {
@@ -33,7 +35,7 @@ pub fn load(folder: &Path, spec: &DataSpec, side: Split) -> Result<Images, Kerne
     let Some(factor) = reduction([1, height, width], spec.shape) else {
         let [channels, rows, columns] = spec.shape;
         let message = format!(
-            "images of 1 × {height} × {width}, expected {channels} × {rows} × {columns} (network.input_size) or a whole multiple of both sides"
+            "images of 1 × {height} × {width}, expected {channels} × {rows} × {columns} (network.input_size) or an integer multiple of that height and width"
         );
         return Err(images.corrupt(8, message));
     };
@@ -44,7 +46,7 @@ pub fn load(folder: &Path, spec: &DataSpec, side: Split) -> Result<Images, Kerne
     {
         return Err(labels.corrupt(
             4,
-            format!("{labelled} labels, expected {count} as there are images"),
+            format!("{labelled} labels, expected {count} (one per image)"),
         ));
     }
     let pixels = images.rest(u64::from(count) * u64::from(height) * u64::from(width))?;
@@ -95,7 +97,7 @@ fn find(folder: &Path, name: &str) -> Result<PathBuf, KernelError> {
             path: folder.join(name),
             source: std::io::Error::new(
                 std::io::ErrorKind::NotFound,
-                "no such file, neither plain nor with .gz",
+                "file not found, with or without a .gz extension",
             ),
         })
 }
@@ -134,7 +136,7 @@ impl Idx {
         KernelError::corrupt(&self.path, offset, format!("{message}{counted}"))
     }
 
-    /// Magic number and dimensions.
+    /// Reads the header, checks the magic number and returns the size of each dimension.
     fn header(&mut self, dimensions: u32) -> Result<Vec<u32>, KernelError> {
         let (magic, expected) = (self.number()?, 0x0800 + dimensions);
         if magic != expected {
@@ -155,7 +157,7 @@ impl Idx {
         Ok(u32::from_be_bytes(bytes))
     }
 
-    /// Exactly `bytes` bytes and the end of the file.
+    /// Reads exactly `bytes` bytes and checks that the file ends there.
     fn rest(&mut self, bytes: u64) -> Result<Vec<u8>, KernelError> {
         // `take` limits memory to the actual file size, whatever the header claims.
         let mut data = Vec::new();
@@ -171,10 +173,10 @@ impl Idx {
                 ),
             ));
         }
-        // Reading on also makes the decompressor compare the checksum.
+        // Reading past the data also makes the decompressor verify the checksum.
         match self.reader.read(&mut [0u8]) {
             Ok(0) => Ok(data),
-            Ok(_) => Err(self.corrupt(end, "more data than the header says")),
+            Ok(_) => Err(self.corrupt(end, "more data than the header declares")),
             Err(e) => Err(self.corrupt(end, format!("cannot be read: {e}"))),
         }
     }

@@ -1,7 +1,7 @@
 //! Dataset loading, splitting and normalization.
 //!
-//! A job's first training run validates all images ([`find_out`]). The most recently used splits
-//! are cached for the process ([`load`]).
+//! A job's first training run validates all images ([`inspect_dataset`]). The most recently used
+//! splits are cached for the process ([`load`]).
 
 mod cache;
 mod check;
@@ -24,9 +24,9 @@ use evoring_protocol::{Digest, named_files};
 use evoring_runtime::KernelError;
 use std::path::{Path, PathBuf};
 
-/// Maximum in-memory size of one split's pixels.
+/// Maximum in-memory size of one split's pixels, in bytes.
 pub const MAX_PIXEL_BYTES: u64 = 8 << 30;
-/// Values that are hashed at once.
+/// Number of pixel values hashed per chunk.
 const DIGEST_VALUES: usize = 1 << 20;
 
 /// A dataset split.
@@ -41,7 +41,7 @@ pub enum Split {
 /// Decoded images of one split.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Images {
-    /// `[image][channel][row][column]`.
+    /// Raw pixels in NCHW order.
     pub pixels: Pixels,
     /// Class of each image.
     pub labels: Vec<u16>,
@@ -56,10 +56,10 @@ pub enum Pixels {
     Floats(Vec<f32>),
 }
 
-/// A part of a dataset normalized for the network.
+/// A subset of a dataset, normalized for input to the network.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Prepared {
-    /// `[image][channel][row][column]`, normalized.
+    /// Normalized pixels in NCHW order.
     pub images: Vec<f32>,
     /// Class of each image.
     pub labels: Vec<u32>,
@@ -68,12 +68,13 @@ pub struct Prepared {
 }
 
 impl Images {
-    /// Number of images.
+    /// Returns the number of images.
     pub fn count(&self) -> usize {
         self.labels.len()
     }
 
-    /// Writes image `index` normalized for the network; `out` has the length of one image.
+    /// Writes the normalized pixels of image `index` to `out`, which must be exactly one image
+    /// long.
     pub fn write(&self, index: usize, out: &mut [f32]) {
         let range = index * out.len()..(index + 1) * out.len();
         match &self.pixels {
@@ -147,7 +148,7 @@ pub fn load(spec: &DataSpec, side: Split) -> Result<Loaded, KernelError> {
     }
 }
 
-/// File or directory of a source on this machine.
+/// Returns the local path of a data source's file or directory.
 fn place(source: &DataSource) -> Result<PathBuf, KernelError> {
     match source {
         DataSource::Named(name) => {
@@ -179,7 +180,7 @@ pub fn read(spec: &DataSpec, side: Split) -> Result<Images, KernelError> {
     };
     if images.labels.is_empty() {
         return Err(KernelError::InvalidArgument(format!(
-            "{}: no images ({side:?} side)",
+            "{}: the {side:?} split contains no images",
             place.display()
         )));
     }
@@ -280,7 +281,8 @@ pub fn prepare(spec: &DataSpec, part: Part) -> Result<Prepared, KernelError> {
     })
 }
 
-/// Rejects `count` images of `spec`'s shape that would take too much memory.
+/// Checks that `count` images of `spec`'s shape take at least one byte and at most
+/// [`MAX_PIXEL_BYTES`].
 pub(crate) fn check_size(
     path: &Path,
     offset: u64,

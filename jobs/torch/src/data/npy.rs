@@ -1,4 +1,4 @@
-//! Arrays as numpy stores them (`.npy`, versions 1 to 3), in C order.
+//! NumPy `.npy` arrays (format versions 1 to 3) in C order.
 
 use evoring_runtime::KernelError;
 use npyz::{DType, NpyHeader, Order, WriteOptions, WriterBuilder};
@@ -11,9 +11,9 @@ const MAX_SHAPE_DIGITS: usize = 19;
 /// Element type of an array.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Unsigned, of this many bytes.
+    /// Unsigned integer of this many bytes.
     Unsigned(usize),
-    /// Signed, of this many bytes.
+    /// Signed integer of this many bytes.
     Signed(usize),
     /// 32-bit float.
     Float,
@@ -33,7 +33,7 @@ pub struct Array<'a> {
 }
 
 impl Kind {
-    /// The type that numpy's `descr` names; `None` for those that are not read.
+    /// Parses a NumPy `descr` string. Returns `None` for unsupported dtypes.
     fn described(description: &str) -> Option<Self> {
         Some(match description {
             "|u1" => Self::Unsigned(1),
@@ -49,7 +49,7 @@ impl Kind {
         })
     }
 
-    /// Bytes of one number.
+    /// Returns the size of one element in bytes.
     pub fn bytes(self) -> usize {
         match self {
             Self::Unsigned(bytes) | Self::Signed(bytes) => bytes,
@@ -58,7 +58,7 @@ impl Kind {
     }
 }
 
-/// An array of 32-bit floats as a file.
+/// Serializes an `f32` array in `.npy` format.
 ///
 /// # Errors
 /// Returns an error if the number of values does not match `shape`.
@@ -80,7 +80,7 @@ pub fn write_floats(shape: &[u32], values: &[f32]) -> Result<Vec<u8>, KernelErro
 }
 
 impl<'a> Array<'a> {
-    /// Reads `bytes`; an error names the offset within them.
+    /// Parses an `.npy` file. On failure, returns the byte offset and a message.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, (u64, String)> {
         let error = |offset: usize, message: &str| Err((offset as u64, message.to_owned()));
         check_header(bytes).map_err(|message| (0, message.to_owned()))?;
@@ -149,9 +149,11 @@ fn check_header(bytes: &[u8]) -> Result<(), &'static str> {
     let (length, rest) = match bytes.strip_prefix(b"\x93NUMPY") {
         Some([1, _, a, b, rest @ ..]) => (u32::from_le_bytes([*a, *b, 0, 0]), rest),
         Some([_, _, a, b, c, d, rest @ ..]) => (u32::from_le_bytes([*a, *b, *c, *d]), rest),
-        _ => return Err("no numpy array (magic number \\x93NUMPY)"),
+        _ => return Err("not a NumPy array (expected magic number \\x93NUMPY)"),
     };
-    let header = rest.get(..length as usize).ok_or("the header is cut off")?;
+    let header = rest
+        .get(..length as usize)
+        .ok_or("the header is truncated")?;
     let brackets = header.iter().filter(|byte| b"([{".contains(byte));
     let shape = header.iter().skip_while(|byte| **byte != b'(').skip(1);
     let shape = shape

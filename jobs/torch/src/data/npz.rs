@@ -1,8 +1,7 @@
-//! One `.npz` with `x_train`, `y_train`, `x_test` and `y_test`.
+//! Datasets stored as one `.npz` file with the arrays `x_train`, `y_train`, `x_test` and `y_test`.
 //!
-//! Images are `[images, height, width]` (one channel), `[images, channels, height, width]` or
-//! `[images, height, width, channels]`, of bytes (0 to 255) or 32-bit floats (0 to 1); labels are
-//! integers, `[images]` or `[images, 1]`.
+//! Images have shape `[N, H, W]` (one channel), `[N, C, H, W]` or `[N, H, W, C]`, and are `uint8`
+//! (0 to 255) or `float32` (0 to 1). Labels are integers of shape `[N]` or `[N, 1]`.
 
 use super::npy::{Array, Kind};
 use super::zip::Archive;
@@ -18,7 +17,7 @@ const HEADER_BYTES: u64 = 64 << 10;
 /// Maximum size of a split's labels.
 const LABEL_BYTES: u64 = 1 << 30;
 
-/// Order of the values of one image.
+/// Dimension order of the stored images.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Order {
     ChannelsFirst,
@@ -52,7 +51,7 @@ pub fn load(path: &Path, spec: &DataSpec, side: Split) -> Result<Images, KernelE
         }
         other => {
             return Err(fail(format!(
-                "numbers of kind {other:?}, expected uint8 or float32"
+                "unsupported dtype {other:?}, expected uint8 or float32"
             )));
         }
     };
@@ -61,7 +60,7 @@ pub fn load(path: &Path, spec: &DataSpec, side: Split) -> Result<Images, KernelE
     let fail = |message: String| KernelError::corrupt(path, place, format!("{y}: {message}"));
     if array.shape != [count] && array.shape != [count, 1] {
         return Err(fail(format!(
-            "shape {:?}, expected [{count}] as there are images",
+            "shape {:?}, expected [{count}] (one label per image)",
             array.shape
         )));
     }
@@ -117,7 +116,7 @@ fn order(array: &Array<'_>, spec: &DataSpec) -> Result<Order, String> {
     }
 }
 
-/// Values with channels first.
+/// Converts images stored in `order` to channels-first order.
 fn arranged<T: Copy>(values: Vec<T>, spec: &DataSpec, order: Order) -> Vec<T> {
     let [channels, height, width] = spec.shape.map(|side| side as usize);
     match order {

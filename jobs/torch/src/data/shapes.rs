@@ -8,11 +8,11 @@ use evoring_jobs::random::{Purpose, Stream};
 
 /// Height and width of an image.
 pub const SIDE: usize = 24;
-/// Images of the training split and of the test split.
+/// Number of images in the training and test splits.
 const IMAGES: [u64; 2] = [4_000, 1_000];
-/// Sides of the box of the shape and of the striped patch, in pixels.
+/// Side lengths of the shape's bounding box and of the striped patch, in pixels.
 const BOXES: [usize; 2] = [9, 10];
-/// Kinds of shapes, and directions of stripes.
+/// Number of shape classes and of stripe directions.
 const SHAPES: u64 = 6;
 const DIRECTIONS: u64 = 4;
 /// Standard deviation of the noise, relative to a signal of 1.
@@ -23,9 +23,9 @@ const LOUDNESS: f64 = 0.6;
 /// A synthetic image with its ground truth.
 pub struct ShapeImage {
     pixels: Vec<u8>,
-    /// Kind of the shape, and direction of the stripes.
+    /// Shape class and stripe direction.
     labels: [u16; 2],
-    /// Left and upper pixel of the box of each.
+    /// Top-left corners (`[x, y]`) of the shape's bounding box and of the striped patch.
     corners: [[usize; 2]; 2],
 }
 
@@ -96,7 +96,8 @@ fn below(stream: &mut Stream, bound: usize) -> usize {
     stream.below(bound as u64) as usize
 }
 
-/// Whether a pixel of the shape's box belongs to it: square, disc, triangle, plus, cross, frame.
+/// Returns whether a pixel of the bounding box lies inside the shape. Shapes 0 to 5 are square,
+/// disk, triangle, plus, cross and frame.
 fn is_in_shape(shape: u64, pixel: [usize; 2]) -> bool {
     let [x, y] = pixel.map(|place| place as i64 - BOXES[0] as i64 / 2);
     let is_in_square = x.abs() <= 3 && y.abs() <= 3;

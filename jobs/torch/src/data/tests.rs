@@ -1,4 +1,4 @@
-//! Reading datasets, sound and corrupt, and small ones made up for other tests.
+//! Tests of reading valid and corrupt datasets, and small synthetic datasets for other tests.
 
 use super::*;
 use evoring_jobs::data::InferredSettings;
@@ -10,14 +10,15 @@ use tempfile::TempDir;
 
 mod content;
 
-/// A synthetic dataset of three classes.
+/// Split sizes and image side length of a synthetic three-class dataset.
 pub(crate) struct Shapes {
     pub(crate) train: u32,
     pub(crate) test: u32,
     pub(crate) side: u32,
 }
 
-/// Writes IDX files: horizontal bars, vertical bars and blots on a noisy ground.
+/// Writes a dataset of horizontal bars, vertical bars and squares on a noisy background as IDX
+/// files.
 pub(crate) fn write_shapes(folder: &Path, shapes: Shapes) -> DataSource {
     use evoring_jobs::random::{Purpose, Stream};
     let Shapes { train, test, side } = shapes;
@@ -83,7 +84,8 @@ fn text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
-/// A directory with four images of 2 × 3 as IDX files; pixels count up from 0.
+/// Creates a temporary IDX dataset with four 2 × 3 training images whose pixel values count up from
+/// 0.
 fn idx_folder(is_compressed: bool) -> (TempDir, DataSpec) {
     let folder = tempfile::tempdir().unwrap();
     for (name, dimensions, data) in [
@@ -108,7 +110,7 @@ fn idx_folder(is_compressed: bool) -> (TempDir, DataSpec) {
     (folder, spec)
 }
 
-/// IDX files are read as they are, plain and gzip, both splits.
+/// Both splits load correctly from uncompressed and gzipped IDX files.
 #[test]
 fn idx_files_are_read() {
     for is_compressed in [false, true] {
@@ -135,7 +137,7 @@ fn idx_files_are_read() {
     }
 }
 
-/// A corrupt or unfit IDX file is rejected without a retry, naming file and offset.
+/// A corrupt or mismatched IDX file gives a non-retryable error with the file name and offset.
 #[test]
 fn broken_idx_files_are_refused() {
     let images = idx(&[4, 2, 3], &(0..24).collect::<Vec<u8>>());
@@ -199,7 +201,7 @@ fn broken_idx_files_are_refused() {
     let (folder, spec) = idx_folder(true);
     let path = folder.path().join("train-images-idx3-ubyte.gz");
     let whole = std::fs::read(&path).unwrap();
-    // Cut off, and one bit of the checksum wrong.
+    // Test a truncated file, then a flipped bit in the checksum.
     std::fs::write(&path, &whole[..whole.len() - 9]).unwrap();
     let error = read(&spec, Split::Train).unwrap_err().to_string();
     assert!(
@@ -216,7 +218,7 @@ fn broken_idx_files_are_refused() {
     assert!(read(&spec, Split::Train).unwrap_err().can_retry());
 }
 
-/// An array as numpy writes it.
+/// Encodes an array in `.npy` format.
 pub(crate) fn npy(kind: &str, shape: &str, data: &[u8]) -> Vec<u8> {
     // A Python tuple of one element needs a trailing comma.
     let comma = if shape.contains(',') { "" } else { "," };
@@ -229,7 +231,7 @@ pub(crate) fn npy(kind: &str, shape: &str, data: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// A zip archive as numpy writes it; local headers leave sizes to the central directory.
+/// Builds a zip archive like those that NumPy writes, with stored or deflated members.
 pub(crate) fn zip(members: &[(&str, Vec<u8>)], is_deflated: bool) -> Vec<u8> {
     let (mut bytes, mut directory) = (Vec::new(), Vec::new());
     for (name, content) in members {
@@ -294,8 +296,8 @@ fn npz(images: Vec<u8>, labels: Vec<u8>, is_deflated: bool) -> (TempDir, String,
     (folder, text(&path), bytes)
 }
 
-/// `.npz` files are read, stored and deflated, channels first and last, bytes and floats, with
-/// every kind of integer as label.
+/// `.npz` files load with stored or deflated members, channels first or last, `uint8` or `float32`
+/// pixels, and various integer label types.
 #[test]
 fn npz_files_are_read() {
     let bytes: Vec<u8> = (0..12).collect();
@@ -351,7 +353,7 @@ fn npz_files_are_read() {
     }
 }
 
-/// Broken or unfit `.npz` files are rejected without a retry, naming file and offset.
+/// A corrupt or mismatched `.npz` file gives a non-retryable error with the file name and offset.
 #[test]
 fn broken_npz_files_are_refused() {
     let good = || (npy("|u1", "2, 2, 3", &[7; 12]), npy("|u1", "2,", &[1, 0]));
@@ -417,7 +419,7 @@ fn broken_npz_files_are_refused() {
         "image 0 has label 9223372036854775807, expected 0 to 2",
     );
     check(good().0, npy("<f4", "2,", &[0; 8]), "expected integers");
-    check(b"junk".to_vec(), good().1, "no numpy array");
+    check(b"junk".to_vec(), good().1, "not a NumPy array");
 
     let (folder, file, bytes) = npz(good().0, good().1, false);
     let spec = spec(DataSource::Npz(file.clone()), [1, 2, 3], 3);
@@ -453,7 +455,7 @@ fn broken_npz_files_are_refused() {
     drop(folder);
 }
 
-/// Writes an image of one color.
+/// Writes a solid-color image.
 pub(crate) fn picture(path: &Path, width: u32, height: u32, color: [u8; 3]) {
     std::fs::create_dir_all(path.parent().unwrap()).unwrap();
     image::RgbImage::from_pixel(width, height, image::Rgb(color))
@@ -461,8 +463,8 @@ pub(crate) fn picture(path: &Path, width: u32, height: u32, color: [u8; 3]) {
         .unwrap();
 }
 
-/// Class directories are read in the order of names, images of both formats are resized, gray or
-/// RGB as the network wants; without `train` and `test` every fifth is for testing.
+/// Classes are labeled in name order, and PNG and JPEG images are resized and converted to the
+/// network's channel count. Without `train` and `test` directories, every fifth image is held out.
 #[test]
 fn folders_are_read() {
     let folder = tempfile::tempdir().unwrap();
@@ -480,15 +482,15 @@ fn folders_are_read() {
             [200, 200, 200],
         );
     }
-    std::fs::write(folder.path().join("bees/.hidden"), "not a picture").unwrap();
+    std::fs::write(folder.path().join("bees/.hidden"), "not an image").unwrap();
     let rgb = spec(DataSource::Folder(text(folder.path())), [3, 4, 4], 2);
     let train = read(&rgb, Split::Train).unwrap();
     assert_eq!(train.labels, [[0; 5], [1; 5]].concat());
     let Pixels::Bytes(bytes) = &train.pixels else {
-        panic!("bytes expected")
+        panic!("expected u8 pixels")
     };
     assert!(bytes[..5 * 48].iter().all(|value| value.abs_diff(200) < 4));
-    // The last bee is number 5: number 4 is for testing.
+    // The last training image of `bees` is index 5, because index 4 is held out.
     assert_eq!(bytes[9 * 48..], [[0; 16], [0; 16], [5; 16]].concat());
     let test = read(&rgb, Split::Test).unwrap();
     assert_eq!(test.labels, [0, 1]);
@@ -550,9 +552,9 @@ fn a_check_finds_out_everything() {
     assert_eq!(names, br#"["duck","goose","hen"]"#);
     assert_eq!(found.class_names, Digest::of(&names));
 
-    // Number 4 of each five is for testing.
+    // Index 4 is held out, so this corrupts a test image.
     let broken = folder.path().join("hen/4.png");
-    std::fs::write(&broken, "no picture").unwrap();
+    std::fs::write(&broken, "not an image").unwrap();
     let error = check().unwrap_err();
     assert!(
         error.to_string().contains("hen/4.png") && !error.can_retry(),
@@ -571,7 +573,7 @@ fn a_check_finds_out_everything() {
     assert_eq!(check().unwrap().0.channels, 1);
 }
 
-/// Directories that do not fit and corrupt images are rejected, naming the file.
+/// Class or channel count mismatches are rejected, and errors for corrupt images name the file.
 #[test]
 fn broken_folders_are_refused() {
     let folder = tempfile::tempdir().unwrap();
@@ -584,14 +586,14 @@ fn broken_folders_are_refused() {
             num_classes: 3,
             ..two.clone()
         })
-        .contains("2 class folders, expected 3")
+        .contains("2 class directories, expected 3")
     );
     assert!(
         message(&DataSpec {
             shape: [2, 4, 4],
             ..two.clone()
         })
-        .contains("1 channel (grey) or 3 (RGB)")
+        .contains("1 channel (gray) or 3 (RGB)")
     );
     let path = folder.path().join("b/1.png");
     let whole = std::fs::read(&path).unwrap();
@@ -599,15 +601,15 @@ fn broken_folders_are_refused() {
     assert!(message(&two).contains("b/1.png"), "{}", message(&two));
     std::fs::write(&path, "text").unwrap();
     assert!(message(&two).contains("b/1.png"));
-    // An image that claims to be huge is rejected before memory is taken.
+    // An image whose header declares a huge size is rejected before allocation.
     let mut huge = whole.clone();
     huge[16..24].copy_from_slice(&[0x7f, 0xff, 0xff, 0xff, 0x7f, 0xff, 0xff, 0xff]);
     std::fs::write(&path, huge).unwrap();
     assert!(message(&two).contains("b/1.png"));
 }
 
-/// Images that do not lie in class directories are rejected with the layout that is expected.
-/// Method: images without classes, only a training split, and one directory too many.
+/// Unsupported directory layouts are rejected with an explanation: no class directories, only a
+/// training split, too few images, and an extra level of nesting.
 #[test]
 fn other_layouts_are_explained() {
     for (pictures, expected) in [
@@ -615,8 +617,11 @@ fn other_layouts_are_explained() {
             ["1.png", "2.png"],
             "expected a directory of PNG or JPEG images for each class",
         ),
-        (["train/a/1.png", "train/b/1.png"], "two at least, got 1"),
-        (["a/1.png", "b/1.png"], "no class has as many"),
+        (
+            ["train/a/1.png", "train/b/1.png"],
+            "at least 2 classes, got 1",
+        ),
+        (["a/1.png", "b/1.png"], "no class has enough images"),
         (
             ["set/a/1.png", "other/a/1.png"],
             "unexpected subdirectory in a class directory",
@@ -663,8 +668,8 @@ fn claimed_sizes_fit_the_file() {
     );
 }
 
-/// The parts are disjoint, have their sizes, and do not overlap with the test split; parts that do
-/// not fit are rejected.
+/// The training, fitness and validation subsets are disjoint and have the configured sizes.
+/// Oversized subsets and missing datasets are rejected.
 #[test]
 fn parts_are_disjoint() {
     let folder = tempfile::tempdir().unwrap();

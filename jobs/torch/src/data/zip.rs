@@ -64,16 +64,17 @@ impl Archive {
         Ok(Self { path, zip, members })
     }
 
-    /// Whether there is a member of this name.
+    /// Returns whether the archive has a member named `name`.
     pub fn has(&self, name: &str) -> bool {
         self.members.iter().any(|member| member.name == name)
     }
 
-    /// Reads a whole member of at most `limit` bytes; returns it with its place in the file.
+    /// Reads a member of at most `limit` bytes. Returns its content and the offset of its data in
+    /// the archive.
     pub fn read(&self, name: &str, limit: u64) -> Result<(Vec<u8>, u64), KernelError> {
         let Some(member) = self.members.iter().find(|member| member.name == name) else {
             let names: Vec<&str> = self.members.iter().map(|it| it.name.as_str()).collect();
-            let message = format!("no member {name:?}, there are {names:?}");
+            let message = format!("no member {name:?}; the archive contains {names:?}");
             return Err(KernelError::corrupt(&self.path, 0, message));
         };
         let corrupt = |message| {

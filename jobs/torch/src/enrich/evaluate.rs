@@ -25,12 +25,13 @@ pub const GIVEN: &str = "none (input objects only)";
 const COMPLETE: &str = "none (complete scene)";
 /// The `k` of recall@k.
 const PROPOSALS: usize = 3;
-/// Scenes that go through the network at once.
+/// Number of scenes per forward pass.
 const AT_ONCE: usize = 64;
-/// Scenes that are shown.
+/// Number of example scenes included in the report.
 const EXAMPLES: usize = 6;
 
-/// Share of the removed objects among the best scores, mean over scenes.
+/// Returns recall@k: the fraction of removed objects among the top-scoring classes, averaged over
+/// scenes.
 fn recall(puzzles: &[MaskedScene], scores: &[Vec<f64>]) -> f64 {
     let share = |(puzzle, scores): (&MaskedScene, &Vec<f64>)| {
         let best = best(scores, &puzzle.given, PROPOSALS);
@@ -46,9 +47,9 @@ fn recall(puzzles: &[MaskedScene], scores: &[Vec<f64>]) -> f64 {
 
 /// Class frequency and co-occurrence statistics.
 struct Counts {
-    /// Logarithm of the share of scenes with the class.
+    /// Log frequency of each class among the training scenes.
     alone: Vec<f64>,
-    /// `[class][class]`: pointwise mutual information.
+    /// Pointwise mutual information, indexed by `[class][class]`.
     together: Vec<Vec<f64>>,
 }
 

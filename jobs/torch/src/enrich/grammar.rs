@@ -33,7 +33,7 @@ const CLASSES: [&str; 24] = [
     "rug",
     "towel",
 ];
-/// First class of each kind: furniture, items, what hangs on walls, textiles.
+/// Index of the first class in each category: furniture, small items, wall decorations, textiles.
 const KINDS: [usize; 4] = [0, 8, 18, 21];
 const ROOMS: [&str; 6] = [
     "bed pillow wardrobe lamp rug mirror curtain radio",
@@ -49,7 +49,7 @@ const PREDICATES: [&str; 8] = [
 ];
 /// Predicate index that means "no relation".
 pub const NONE: u32 = PREDICATES.len() as u32;
-/// Predicates from an object of one kind to one of the same or a later kind.
+/// Valid predicates for each pair of categories `(a, b)` with `a <= b`.
 const LEGAL: [(usize, usize, &[u32]); 10] = [
     (0, 0, &[4, 5, 6, 7]),
     (0, 1, &[1, 4, 5]),
@@ -62,22 +62,25 @@ const LEGAL: [(usize, usize, &[u32]); 10] = [
     (2, 3, &[2, 7, 5]),
     (3, 3, &[4, 5, 6, 7]),
 ];
-/// Odds of a typical class, in turn, and of others relative to that.
+/// Odds of a class that is typical of the room (indexed by `class % 3`), and the factor applied to
+/// them for atypical classes.
 const POPULAR: [f64; 3] = [2.0, 1.0, 0.5];
 const UNTYPICAL: f64 = 0.08;
-/// Probability that two objects are related, and that they are so in the way that the room prefers.
+/// Probability that two objects are related, and that a relation uses the room's preferred
+/// predicate.
 const RELATED: f64 = 0.5;
 const PREFERRED: f64 = 0.8;
 
 /// Object and relation probabilities for each room type.
 pub struct Grammar {
-    /// `[room][class]`: odds of being in the scene.
+    /// Odds that a class occurs in a scene, indexed by `[room][class]`.
     odds: [[f64; 24]; 6],
-    /// `[room][class][class][predicate]`.
+    /// Predicate probabilities for related objects, indexed by
+    /// `[room][subject class][object class][predicate]`.
     relations: Vec<[[[f64; 8]; 24]; 24]>,
 }
 
-/// All pairs of so many things, the first before the second.
+/// Returns all index pairs `(i, j)` with `i < j < count`.
 fn pairs(count: usize) -> impl Iterator<Item = (usize, usize)> {
     (0..count).flat_map(move |one| (one + 1..count).map(move |other| (one, other)))
 }
@@ -87,7 +90,7 @@ fn kind(class: usize) -> usize {
 }
 
 impl Grammar {
-    /// Number of rooms.
+    /// Number of room types.
     pub const ROOMS: usize = ROOMS.len();
 
     /// Creates the built-in grammar.
@@ -126,15 +129,15 @@ impl Grammar {
         }
     }
 
-    /// The room of which scene `number` is, from 0 to 5.
+    /// Returns the room type, from 0 to 5, of the scene with index `number`.
     pub fn room(seed: u64, number: u64) -> u64 {
         Stream::new(seed, Purpose::Scene, 0, number).below(ROOMS.len() as u64)
     }
 
-    /// Scene `number` of a seed: four to seven objects.
+    /// Generates the scene with index `number` for `seed`. It has four to seven objects.
     pub fn scene(&self, seed: u64, number: u64) -> Scene {
         let mut stream = Stream::new(seed, Purpose::Scene, 0, number);
-        // Must match the draw in `room`.
+        // This must be the same random draw as in `room`.
         let room = stream.below(ROOMS.len() as u64) as usize;
         let count = 4 + stream.below(4) as usize;
         let mut objects = loop {
@@ -168,16 +171,18 @@ impl Grammar {
         scene
     }
 
-    /// Whether two objects can have this relation.
+    /// Returns whether `predicate` can relate class `one` to class `other` in any room.
     pub fn is_legal(&self, one: u32, other: u32, predicate: u32) -> bool {
         let chance =
             |room: &[[[f64; 8]; 24]; 24]| room[one as usize][other as usize][predicate as usize];
         self.relations.iter().any(|room| chance(room) > 0.0)
     }
 
-    /// Probability of each class that it was removed, given what is left of a scene and how many objects were
-    /// removed. Exact: P(objects | room, number) is proportional to the product of their odds, so sums over
-    /// all sets of missing objects are elementary symmetric polynomials.
+    /// Returns the exact posterior probability that each class was removed, given the remaining
+    /// scene and the number of removed objects.
+    ///
+    /// `P(objects | room, count)` is proportional to the product of the objects' odds, so the sums
+    /// over all sets of missing objects are elementary symmetric polynomials.
     pub fn posterior(&self, given: &Scene, removed: usize) -> Vec<f64> {
         let is_given = |class: usize| given.objects.contains(&(class as u32));
         let left: Vec<usize> = (0..24).filter(|class| !is_given(*class)).collect();
@@ -203,7 +208,7 @@ impl Grammar {
             }
             sum += weight;
             for (class, odds) in left.iter().zip(&left_odds) {
-                // The polynomial without this class, one degree less.
+                // Elementary symmetric polynomial of degree `removed - 1` over the other classes.
                 let without =
                     (1..removed).fold(1.0, |without, degree| sets[degree] - odds * without);
                 missing[*class] += weight * odds * without / sets[removed];
@@ -213,7 +218,8 @@ impl Grammar {
     }
 }
 
-/// Elementary symmetric polynomials of degree 0 to `degree`: the weight of all sets of each size.
+/// Returns the elementary symmetric polynomials of `odds` for degrees 0 to `degree`: the total
+/// weight of all subsets of each size.
 fn symmetric(odds: &[f64], degree: usize) -> Vec<f64> {
     let mut sums = vec![0.0; degree + 1];
     sums[0] = 1.0;
@@ -229,8 +235,8 @@ fn symmetric(odds: &[f64], degree: usize) -> Vec<f64> {
 mod tests {
     use super::*;
 
-    /// The posterior is the definition. Method: all sets of two missing objects, summed one by one,
-    /// for a scene with a relation.
+    /// The posterior matches brute-force enumeration of all pairs of missing objects, for a scene
+    /// with one relation.
     #[test]
     fn posterior_is_the_definition() {
         let grammar = Grammar::new();
@@ -257,12 +263,16 @@ mod tests {
             }
         }
         for (found, expected) in found.iter().zip(&expected) {
-            assert!((found - expected / sum).abs() < 1e-12, "{found} {expected}");
+            assert!(
+                (found - expected / sum).abs() < 1e-12,
+                "got {found}, expected {expected}"
+            );
         }
         assert!((found.iter().sum::<f64>() - 2.0).abs() < 1e-9);
     }
 
-    /// Every relation of every scene is legal, from both splits.
+    /// Generated scenes have four to seven objects, and all their relations are valid in both
+    /// directions.
     #[test]
     fn scenes_follow_the_grammar() {
         let grammar = Grammar::new();

@@ -18,14 +18,14 @@ use evoring_jobs::kinds::enrich;
 use evoring_runtime::device::GpuUse;
 use evoring_runtime::kernel::{Kernel, Run};
 
-/// Trains the graph network.
+/// Kernel that trains the scene graph enrichment network.
 pub const TRAIN: Kernel = Kernel {
     name: enrich::TRAIN,
     run: Run::Gang(&train::Train),
     gpu: GpuUse::Never,
 };
 
-/// Proposes objects for a described scene.
+/// Kernel that proposes missing objects for a scene described in text.
 pub const PROPOSE: Kernel = Kernel {
     name: enrich::PROPOSE,
     run: Run::Gang(&propose::Propose),

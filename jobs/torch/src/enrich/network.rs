@@ -13,19 +13,20 @@ use evoring_jobs::network::Tensor as Described;
 use evoring_runtime::KernelError;
 use tch::{Kind, Tensor};
 
-/// Width of a node's state, of the layers behind it, and the number of rounds of messages.
+/// Width of the node embeddings, hidden width of the MLPs, and number of message-passing layers.
 const WIDTH: u32 = 32;
 const HIDDEN: u32 = 64;
 const LAYERS: usize = 3;
-/// Tokens of query nodes: the first, second and third missing object.
+/// Number of query node tokens: one per object that can be missing.
 const QUERIES: u32 = super::scenes::REMOVED as u32;
 /// Logit penalty for classes already in the scene.
 const TAKEN: f32 = -20.0;
 
-/// The modules, each part run by itself.
+/// Submodules of the network, which the forward pass runs individually.
 struct Parts {
     token: Vec<Module>,
-    /// Receiver, relation, sender, node.
+    /// Modules of each message-passing layer: receiver, relation and sender projections, and the
+    /// node update MLP.
     layers: Vec<[Vec<Module>; 4]>,
     classify: Vec<Module>,
     relate: Vec<Module>,
@@ -65,7 +66,7 @@ impl Parts {
         }
     }
 
-    /// All modules in the order in which a pass runs them.
+    /// Returns all modules in forward-pass order.
     fn all(&self) -> Vec<Module> {
         let layers = self.layers.iter().flatten();
         let parts = [&self.token].into_iter().chain(layers);
@@ -77,7 +78,7 @@ impl Parts {
     }
 }
 
-/// The network with its parameters.
+/// The scene graph network and its parameters.
 pub struct Network {
     parts: Parts,
     /// Parameter storage; the modules are not sequential.
@@ -86,19 +87,20 @@ pub struct Network {
     predicates: usize,
 }
 
-/// Scenes with query nodes, as tensors.
+/// A padded batch of scene graphs with query nodes, as tensors.
 struct Graphs {
-    /// `[scenes, nodes, tokens]`.
+    /// One-hot node tokens: `[scenes, nodes, tokens]`, `f32`.
     tokens: Tensor,
-    /// `[scenes, nodes, nodes, relations]`.
+    /// One-hot relation of each node pair: `[scenes, nodes, nodes, relations]`, `f32`.
     relations: Tensor,
-    /// `[scenes, nodes, nodes, 1]`: weight of each sender for each receiver.
+    /// Aggregation weight of each sender for each receiver: `[scenes, nodes, nodes, 1]`, `f32`.
     shares: Tensor,
-    /// Rows of the query nodes among all nodes.
+    /// Row of each query node in the flattened `[scenes * nodes]` node list.
     queries: Vec<i64>,
-    /// `[queries, classes]`: [`TAKEN`] for classes that the scene has.
+    /// Additive logit mask, [`TAKEN`] for classes already in the scene: `[queries, classes]`,
+    /// `f32`.
     taken: Tensor,
-    /// Query, its row and the row of the given object, of each pair.
+    /// Query index, query node row and input object row of each query-object pair.
     pairs: Vec<[i64; 3]>,
 }
 
@@ -232,8 +234,8 @@ impl QueryOutput<'_> {
     }
 }
 
-/// Returns a shard's scalar loss. The class and relation terms are divided by `queries` and
-/// `pairs`, their counts in the global batch.
+/// Returns a shard's loss, whose `output` is an `f32` scalar. The class and relation terms are
+/// divided by `queries` and `pairs`, their counts in the global batch.
 ///
 /// # Errors
 /// Returns an error if a libtorch operation fails.

@@ -6,7 +6,7 @@ use crate::nn::weights::float_values;
 use evoring_jobs::kinds::enrich::{EnrichedScene, Vocabulary};
 use tch::Kind;
 
-/// Relations reported per proposed object.
+/// Maximum number of relations reported per proposed object.
 const RELATIONS: usize = 2;
 
 /// Returns, per scene, the probability that at least one query predicts each class.
@@ -28,7 +28,7 @@ pub fn class_probabilities(
     puzzles.iter().map(chance).collect()
 }
 
-/// The classes with the highest scores that the scene does not have, best first.
+/// Returns the `count` highest-scoring classes that are not in the scene, best first.
 pub fn best(scores: &[f64], given: &Scene, count: usize) -> Vec<usize> {
     let is_new = |class: &usize| !given.objects.contains(&(*class as u32));
     let mut classes: Vec<usize> = (0..scores.len()).filter(is_new).collect();
@@ -37,7 +37,7 @@ pub fn best(scores: &[f64], given: &Scene, count: usize) -> Vec<usize> {
     classes
 }
 
-/// A scene that lacks as many objects as the network has queries.
+/// Wraps a scene for inference, with the maximum number of query nodes and placeholder targets.
 pub fn question(given: Scene) -> MaskedScene {
     MaskedScene {
         given,
@@ -46,8 +46,8 @@ pub fn question(given: Scene) -> MaskedScene {
     }
 }
 
-/// The likeliest relations of a new object of this class to the given ones: the predicate, and the place of the
-/// given object.
+/// Returns the most likely relations between a new object of `class` and the input objects, as
+/// `(predicate, object index)` pairs.
 pub fn relations(network: &Network, given: &Scene, class: usize) -> Vec<(usize, usize)> {
     let question = [question(given.clone())];
     let asked = network.predict_classes(&question);
@@ -75,7 +75,8 @@ pub fn relations(network: &Network, given: &Scene, class: usize) -> Vec<(usize, 
     all.into_iter().map(|(_, relation)| relation).collect()
 }
 
-/// A scene together with proposed classes and their relations, in words.
+/// Returns the scene extended by the proposed `classes` and their relations, with indices resolved
+/// to names.
 pub fn enrich(
     network: &Network,
     words: &Vocabulary,
@@ -90,12 +91,14 @@ pub fn enrich(
         }
     }
     for (number, class) in classes.iter().enumerate() {
-        // Only the likeliest one: the next is often another place for the same object.
+        // Keep only the most likely relation; the runner-up often implies a different position for
+        // the same object.
         let own = relations(network, given, *class).into_iter().take(1);
         relations_told.extend(own.map(|(predicate, object)| (count + number, predicate, object)));
     }
     let told = |(one, predicate, other): (usize, usize, usize)| {
-        // Of a pair of predicates, the first: "on" and not "carries".
+        // Express each relation with the forward predicate of its inverse pair: "on" rather than
+        // "carries".
         let name = words.predicates.get(predicate & !1)?.clone();
         let [one, other] = [one, other].map(|place| place as u32);
         Some(match predicate % 2 {

@@ -33,7 +33,7 @@ impl GangKernel for Propose {
         let path = folder.join("model.json");
         let text = read_bounded(&path, JOB_FILE_BYTES as u64)?;
         let file: ModelFile = serde_json::from_slice(&text).map_err(|error| {
-            let message = format!("expected the model of an `enrich.gce` job: {error}");
+            let message = format!("expected a model produced by an `enrich.gce` job: {error}");
             KernelError::corrupt(&path, 0, message)
         })?;
         let words = file.vocabulary;
@@ -51,14 +51,15 @@ impl GangKernel for Propose {
     }
 }
 
-/// Reads `bed, lamp on table`: objects, and relations between two of them.
+/// Parses a scene description like `bed, lamp on table`: a comma-separated list of objects and
+/// relations.
 fn parse(text: &str, words: &Vocabulary) -> Result<Scene, String> {
     let class = |name: &str| {
         let name = name.trim().to_lowercase();
         let found = words.classes.iter().position(|class| *class == name);
         found.map(|class| class as u32).ok_or_else(|| {
             let hint = did_you_mean(&name, words.classes.iter().map(String::as_str));
-            format!("scene: {name:?} is no object that the network knows{hint}")
+            format!("scene: {name:?} is not in the model's vocabulary{hint}")
         })
     };
     let (mut objects, mut relations): (Vec<u32>, Vec<(u32, u32, u32)>) = (Vec::new(), Vec::new());
@@ -156,7 +157,8 @@ impl Task for Proposing {
         _: &mut dyn ProcessGroup,
     ) -> Result<Vec<(&'static str, f64)>, KernelError> {
         let all = self.chances(&self.scene);
-        // The same scene without each of its objects.
+        // Leave-one-out probabilities: rerun the scene without each object to measure that object's
+        // contribution.
         let count = self.scene.objects.len();
         let without = |object: usize| {
             let kept: Vec<usize> = (0..count).filter(|other| *other != object).collect();
@@ -206,8 +208,8 @@ mod tests {
     use super::*;
     use crate::enrich::grammar::Grammar;
 
-    /// A scene is read with its relations from either side; an unknown word is named with the
-    /// nearest known one.
+    /// Parsing sets each relation and its inverse, rejects invalid scenes, and suggests the closest
+    /// class for an unknown word.
     #[test]
     fn scenes_are_read() {
         let words = Grammar::vocabulary();
@@ -217,7 +219,7 @@ mod tests {
         assert_eq!([scene.relation(3, 0), scene.relation(0, 3)], [4, 5]);
         for (text, expected) in [
             ("lamb", "did you mean \"lamp\""),
-            ("lamb on table", "\"lamb\" is no object"),
+            ("lamb on table", "\"lamb\" is not in the model's vocabulary"),
             ("", "expected one to 23 objects"),
             ("bed on bed", "to itself"),
         ] {

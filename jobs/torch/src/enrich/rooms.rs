@@ -14,10 +14,10 @@ use evoring_jobs::random::{Purpose, Stream};
 use evoring_runtime::KernelError;
 use tch::{Kind, Reduction, Tensor};
 
-/// Width and height of an image, and its channels.
+/// Side length of a rendered image in pixels, and its number of channels.
 const SIDE: usize = 16;
 const CHANNELS: usize = 4;
-/// Standard deviation of an object's place, in pixels.
+/// Standard deviation of an object's position, in pixels.
 const SPREAD: f64 = 1.5;
 /// Training hyperparameters.
 const EPOCHS: usize = 12;
@@ -27,7 +27,7 @@ const LEARNING_RATE: f64 = 0.002;
 /// Appearance of an object class.
 struct Appearance {
     colour: [f32; CHANNELS],
-    /// Centre, and half of its size, in pixels across and down.
+    /// Mean center and half extent of the object, as `[x, y]` in pixels.
     centre: [f64; 2],
     reach: [f64; 2],
 }
@@ -134,7 +134,8 @@ impl RoomClassifier {
         Ok(())
     }
 
-    /// Images of lists of objects, `[pictures, channels, height, width]`.
+    /// Renders each list of object classes as an image. Returns `[batch, channels, height, width]`,
+    /// `f32`.
     fn paint<'a>(&self, scenes: impl Iterator<Item = &'a [u32]>, stream: &mut Stream) -> Tensor {
         let mut pixels = Vec::new();
         for objects in scenes {

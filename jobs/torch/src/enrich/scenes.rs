@@ -1,4 +1,4 @@
-//! Scenes: objects of distinct classes, and relations between them.
+//! Scene graphs: objects of distinct classes and the relations between them.
 
 use super::grammar::Grammar;
 use evoring_jobs::kinds::enrich::{Scenes, Vocabulary};
@@ -10,31 +10,31 @@ use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Objects that are removed from a scene, at most.
+/// Maximum number of objects removed from a scene.
 pub const REMOVED: usize = 3;
-/// Objects of a scene, at most; those with the fewest relations are left out.
+/// Maximum number of objects per scene. Objects with the fewest relations are dropped first.
 pub const OBJECTS: usize = 30;
-/// Of a file, every fifth scene is for testing.
+/// One in this many scenes from a file is held out for testing.
 const TEST_EVERY: usize = 5;
-/// Bytes of a file of scenes; Visual Genome's has 700 MB.
+/// Maximum size of a scene file, in bytes. Visual Genome's is 700 MB.
 const FILE_BYTES: u64 = 1 << 30;
 /// Suffix of inverse predicate names.
 pub const INVERSE: &str = " (from the other side)";
-/// Scenes that the grammar draws, to train on and to test.
+/// Number of synthetic training and test scenes.
 const DRAWN: [u64; 2] = [3_000, 1_000];
 
-/// A scene.
+/// A scene graph.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Scene {
-    /// Class of each object, none twice.
+    /// Class of each object. A class occurs at most once.
     pub objects: Vec<u32>,
-    /// Predicate from the first to the second object of each pair, by row; the number of predicates where
-    /// there is none.
+    /// Row-major `[objects, objects]` matrix of predicate indices. "No relation" is encoded as the
+    /// number of predicates.
     pub relations: Vec<u32>,
 }
 
 impl Scene {
-    /// Creates a scene without relations.
+    /// Creates a scene without relations. `none` is the predicate index that means "no relation".
     pub fn new(objects: Vec<u32>, none: u32) -> Self {
         let relations = vec![none; objects.len() * objects.len()];
         Self { objects, relations }
@@ -47,7 +47,7 @@ impl Scene {
         self.relations[other * count + one] = predicate ^ 1;
     }
 
-    /// Predicate from one object to another.
+    /// Returns the predicate from the object at index `one` to the object at index `other`.
     pub fn relation(&self, one: usize, other: usize) -> u32 {
         self.relations[one * self.objects.len() + other]
     }
@@ -73,12 +73,12 @@ pub struct MaskedScene {
     pub given: Scene,
     /// Classes of the removed objects.
     pub removed: Vec<u32>,
-    /// Predicate from each removed to each given object, by row.
+    /// Row-major `[removed, remaining]` matrix of predicates from removed to remaining objects.
     pub relations: Vec<u32>,
 }
 
 impl MaskedScene {
-    /// Removes one to three objects; at least one stays.
+    /// Masks a scene by removing one to three random objects, leaving at least one.
     pub fn new(scene: &Scene, stream: &mut Stream) -> Self {
         let count = scene.objects.len();
         let most = REMOVED.min(count.saturating_sub(1)) as u64;
@@ -146,7 +146,7 @@ pub fn read(scenes: &Scenes, words: [u32; 2]) -> Result<SceneSet, KernelError> {
     let set = of_images(&images, words);
     if set.train.is_empty() || set.test.is_empty() {
         let message = format!(
-            "{} scenes with two objects or more among {} images, expected {TEST_EVERY} at least",
+            "found {} scenes with two or more objects in {} images, expected at least {TEST_EVERY}",
             set.train.len() + set.test.len(),
             images.len()
         );
@@ -186,7 +186,7 @@ fn tidy(word: &str) -> String {
     word.trim().to_lowercase()
 }
 
-/// The most frequent words, with their numbers.
+/// Builds a vocabulary of up to `most` words, mapping each to its frequency rank.
 fn frequent(words: impl Iterator<Item = String>, most: u32) -> BTreeMap<String, u32> {
     let mut counts: BTreeMap<String, u64> = BTreeMap::new();
     for word in words.filter(|word| !word.is_empty()) {
@@ -284,9 +284,8 @@ impl SceneSet {
 mod tests {
     use super::*;
 
-    /// A file in Visual Genome's format gives scenes with the most frequent words; relations
-    /// between equal classes, rare words and scenes of one object are left out; a file that is none
-    /// is named. Method: six images, of which the fifth is for testing.
+    /// Loading a Visual Genome file keeps the most frequent words and drops same-class relations,
+    /// rare words and single-object scenes. The error for a malformed file includes its name.
     #[test]
     fn scenes_of_a_file() {
         let triple = |subject: &str, predicate: &str, object: &str| {
@@ -303,7 +302,7 @@ mod tests {
         };
         let mut images = vec![image(&[]); 5];
         images.push(image(&[triple("zebra", "on", "grass")]));
-        // One object, to which nothing else is related.
+        // This scene has a single object class and is dropped.
         images.push(serde_json::json!({"relationships": [&common[1]]}));
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("relationships.json");

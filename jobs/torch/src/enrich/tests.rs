@@ -1,4 +1,4 @@
-//! Training on a part of the rooms.
+//! End-to-end tests of training and proposals on synthetic room scenes.
 
 use super::propose::Propose;
 use super::train::Train;

@@ -53,7 +53,7 @@ impl GangKernel for Train {
         let set = read(&call.scenes, call.vocabulary_sizes)?;
         if call.batch_size as usize > set.train.len() || call.batch_size < call.shards {
             let message = format!(
-                "train.batch_size: expected from {} (shards) to {} (scenes to train on), got {}",
+                "train.batch_size: expected a value from {} (number of shards) to {} (number of training scenes), got {}",
                 call.shards,
                 set.train.len(),
                 call.batch_size
@@ -74,8 +74,7 @@ impl GangKernel for Train {
             training.optimizer.restore("optimizer", &mut state)?;
             let (expected, got) = (state.take_bytes("scenes")?, training.set.digest());
             if expected != got.0 {
-                let message =
-                    "the scenes are not those that the training began with: submit the job again";
+                let message = "the dataset has changed since the checkpoint was written; submit the job again";
                 return Err(KernelError::InvalidArgument(message.to_owned()));
             }
         }
@@ -103,7 +102,7 @@ impl Training {
         self.steps_per_epoch() * u64::from(self.call.epochs)
     }
 
-    /// Scenes of a step, with objects removed.
+    /// Returns the global batch of masked scenes for `step`.
     fn batch(&self, step: u64) -> Vec<MaskedScene> {
         let (epoch, place) = (step / self.steps_per_epoch(), step % self.steps_per_epoch());
         let mut order: Vec<usize> = (0..self.set.train.len()).collect();

@@ -1,7 +1,7 @@
-//! Edges, and the local structure of features on them.
+//! Sparse adjacency and the local structure preserving (LSP) loss over its edges.
 //!
-//! All of this is plain loops: libtorch's operations over edges take several times as long, most of it for
-//! gradients of `[edges, features]`.
+//! Edge operations are plain loops. The libtorch equivalents are several times slower, mostly
+//! because of their `[edges, features]` gradients.
 
 use evoring_jobs::kinds::graph::Distillation;
 use evoring_jobs::random::Stream;
@@ -27,12 +27,12 @@ impl Adjacency {
         Self { starts, sources }
     }
 
-    /// Number of nodes.
+    /// Returns the number of nodes.
     pub fn nodes(&self) -> usize {
         self.starts.len() - 1
     }
 
-    /// Number of edges.
+    /// Returns the number of directed edges.
     pub fn edges(&self) -> usize {
         self.sources.len()
     }
@@ -64,7 +64,7 @@ impl Adjacency {
         }))
     }
 
-    /// Shuffles the values of the edges into each node.
+    /// Shuffles the per-edge `values` among the incoming edges of each node.
     pub fn shuffle(&self, values: &mut [f32], mut stream: Stream) {
         (0..self.nodes()).for_each(|node| stream.shuffle(&mut values[self.incoming(node)]));
     }
@@ -109,10 +109,13 @@ impl Adjacency {
         }
     }
 
-    /// Kullback–Leibler divergence of the structure of `features` from the teacher's, mean over nodes (ibid.,
-    /// §3.3), and its gradient.
+    /// Returns the LSP loss and its gradient with respect to `features`. The loss is the KL
+    /// divergence between the local structure of `features` and the teacher's, averaged over nodes
+    /// (Yang et al. 2020, §3.3).
     ///
-    /// The gradient passes through the mean distance: with a constant one, features shrink.
+    /// `features` and the gradient are row-major `[nodes, width]`; `teacher` has one
+    /// log-probability per edge. The gradient flows through the mean distance, because detaching it
+    /// makes the features shrink.
     pub fn divergence(
         &self,
         features: &[f32],
@@ -165,11 +168,11 @@ impl Adjacency {
 
 /// Per-edge similarities and their intermediate values.
 struct EdgeSimilarity {
-    /// Squared distances.
+    /// Squared Euclidean distance between the endpoints of each edge.
     distances: Vec<f32>,
     /// Factor applied to distances in the RBF kernel.
     scale: f32,
-    /// Similarities.
+    /// RBF similarity of each edge, multiplied by the inverse temperature.
     values: Vec<f32>,
     /// Log-softmax of the similarities over each node's incoming edges.
     logs: Vec<f32>,
@@ -188,9 +191,8 @@ mod tests {
         sigma: 0.8,
     };
 
-    /// Neighbors at equal distances have equal shares, a lonely node has none, equal features do
-    /// not diverge, and the gradient is that of the divergence. Method: a path and a lonely node;
-    /// differences of f(x ± h).
+    /// Equidistant neighbors get equal probabilities, identical features have zero divergence, and
+    /// the gradient matches central finite differences. The graph is a path plus an isolated node.
     #[test]
     fn gradient_is_that_of_the_divergence() {
         let links = Adjacency::of([vec![1], vec![0, 2], vec![1], vec![]]);
@@ -200,7 +202,7 @@ mod tests {
         let is_near = |(a, b): (&f32, &f32)| (a - b).abs() < 1e-5;
         assert!(logs.iter().zip(&expected).all(is_near), "{logs:?}");
         assert!(links.divergence(&even, 1, &SETTINGS, &logs).0.abs() < 1e-6);
-        // Two features of each node.
+        // Two features per node.
         let features = [0.3f32, 1.0, -0.5, 0.2, 0.9, -1.1, 4.0, 4.0];
         let (_, gradient) = links.divergence(&features, 2, &SETTINGS, &logs);
         for (place, slope) in gradient.iter().enumerate() {
@@ -212,13 +214,14 @@ mod tests {
             let expected = (at(0.01) - at(-0.01)) / 0.02;
             assert!(
                 (slope - expected).abs() < 2e-3,
-                "{place}: {slope} {expected}"
+                "feature {place}: analytic gradient {slope}, numerical gradient {expected}"
             );
         }
         assert!(gradient[0].abs() > 0.01, "{gradient:?}");
     }
 
-    /// A union has each edge once, and shuffling keeps the values of each node. Method: by hand.
+    /// `union` deduplicates edges, `with_loops` adds self-loops, and `shuffle` permutes values only
+    /// within a node's incoming edges.
     #[test]
     fn edges_are_put_together() {
         let links = Adjacency::of([vec![2, 1], vec![0]]);

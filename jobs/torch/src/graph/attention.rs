@@ -9,10 +9,10 @@ use super::adjacency::Adjacency;
 use crate::nn::weights::float_values;
 use tch::{Kind, Tensor};
 
-/// Slope of the leaky ReLU below 0 (ibid., §2.1).
+/// Negative slope of the leaky ReLU on attention scores (Veličković et al. 2018, §2.1).
 const SLOPE: f32 = 0.2;
 
-/// Size of a layer.
+/// Dimensions of a graph attention (GAT) layer.
 #[derive(Debug, Clone, Copy)]
 pub struct Attention {
     /// Number of attention heads.
@@ -24,9 +24,9 @@ pub struct Attention {
 /// Forward values saved for the backward pass.
 #[derive(Debug)]
 pub struct Trace {
-    /// `[nodes, inputs]`.
+    /// Layer input: `[nodes, inputs]`, `f32`.
     input: Tensor,
-    /// `[nodes, units]`: see [`Attention::units`].
+    /// Output of the fused projection, row-major `[nodes, units]`; see [`Attention::units`].
     parts: Vec<f32>,
     /// Attention coefficient of each edge and head.
     shares: Vec<f32>,

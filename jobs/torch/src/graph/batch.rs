@@ -10,24 +10,24 @@ use tch::Tensor;
 pub enum RngStream {
     /// Parameters shared by all synthetic graphs.
     World = 0,
-    /// A synthetic graph.
+    /// Sampling of one synthetic graph or point cloud.
     Graph = 1,
     /// Train/test split.
     Test = 2,
-    /// Nodes whose labels students see, by batch.
+    /// Selection of the labeled subset that students train on.
     Labeled = 3,
     /// Permutation of the teacher's local structure, per step.
     Shuffled = 4,
-    /// Seeds of weights and order.
+    /// Seeds for the weight initialization of teacher and students.
     Seeds = 5,
     /// Initialization of spectral features.
     Features = 6,
-    /// Points of a surface, by mesh.
+    /// Sampling of surface points, per mesh.
     Points = 7,
 }
 
 impl RngStream {
-    /// A stream of random numbers.
+    /// Returns the RNG stream with this ID for `seed` and the index `number`.
     pub fn stream(self, seed: u64, number: u64) -> Stream {
         Stream::new(seed, Purpose::Graph, self as u64, number)
     }
@@ -40,7 +40,7 @@ pub enum Connectivity {
     Edges(Adjacency),
     /// Dynamic k-NN edges, computed by the network.
     Knn {
-        /// Points of each cloud.
+        /// Number of points per cloud.
         points: i64,
     },
 }
@@ -52,7 +52,7 @@ pub struct Batch {
     pub features: Tensor,
     /// Edges used for message passing.
     pub connectivity: Connectivity,
-    /// `[rows, labels]`, 0 or 1: a row for each node or each cloud.
+    /// One-hot or multi-hot targets: `[rows, labels]`, `f32`, with one row per node or point cloud.
     pub labels: Tensor,
     /// Teacher's loss weights: `[rows, 1]`, `f32`, summing to 1. In the test split, nonzero for
     /// evaluated rows.

@@ -1,9 +1,9 @@
-//! Point clouds with classes.
+//! Normalization and batching of labeled point clouds.
 
 use super::batch::{Batch, Connectivity, RngStream, Splits, sample_fraction, table, weights};
 use std::collections::BTreeSet;
 
-/// A cloud and its class.
+/// The points of a point cloud and its class index.
 pub type Cloud = (Vec<[f64; 3]>, usize);
 
 /// Centers the points and scales them to unit mean squared norm.

@@ -1,4 +1,4 @@
-//! Tests of graphs and point clouds from a user's files.
+//! Tests for loading graphs and point clouds from user-supplied files.
 
 use super::batch::Connectivity;
 use super::{meshes, tables};
@@ -17,7 +17,7 @@ fn floats(numbers: &[f32], shape: &str) -> Vec<u8> {
     npy("<f4", shape, &data)
 }
 
-/// Writes a file, and gives its path.
+/// Writes a file and returns its path.
 fn file(folder: &Path, name: &str, bytes: &[u8]) -> std::path::PathBuf {
     let path = folder.join(name);
     std::fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -25,23 +25,23 @@ fn file(folder: &Path, name: &str, bytes: &[u8]) -> std::path::PathBuf {
     path
 }
 
-/// The message of what must be rejected.
+/// Returns the error message of `result`; panics if it is `Ok`.
 fn refusal<T>(result: Result<T, KernelError>) -> String {
     match result {
-        Ok(_) => panic!("a wrong file is accepted"),
+        Ok(_) => panic!("an invalid file was accepted"),
         Err(error) => error.to_string(),
     }
 }
 
-/// A graph is the same from an archive, from arrays either way round, and from a text with both
-/// directions, loops, weights and comments; a node without edges and features made from edges are
-/// no harm. Method: six nodes.
+/// The same graph loads from an `.npz` archive, from `[2, edges]` and `[edges, 2]` arrays, and from
+/// a text edge list with duplicates, self-loops, weights and comments. Spectral features stay
+/// finite with an isolated node.
 #[test]
 fn graphs_are_read_from_files() {
     crate::initialize();
     let folder = tempfile::tempdir().unwrap();
     let write = |name: &str, bytes: &[u8]| file(folder.path(), name, bytes);
-    // Node 5 has no edge.
+    // Node 5 is isolated.
     let (from, to) = ([0, 1, 2, 3, 0], [1, 2, 3, 4, 4]);
     let wide = integers(&[from, to].concat(), "2, 5");
     let pairs: Vec<i64> = from.iter().zip(to).flat_map(|(a, b)| [*a, b]).collect();
@@ -77,7 +77,7 @@ fn graphs_are_read_from_files() {
     for sides in &found {
         let batch = &sides.train[0];
         let Connectivity::Edges(links) = &batch.connectivity else {
-            panic!("a graph without edges");
+            panic!("expected a graph with fixed edges");
         };
         let own: Vec<_> = (0..6)
             .map(|node| links.sources(links.incoming(node)))
@@ -87,7 +87,7 @@ fn graphs_are_read_from_files() {
             [&[1u32, 4][..], &[0, 2], &[1, 3], &[2, 4], &[0, 3], &[]]
         );
         assert!(sides.has_classes);
-        // A column with one value says nothing.
+        // A constant feature column is standardized to 0.
         let features = float_values(&batch.features);
         assert!(
             features
@@ -103,8 +103,7 @@ fn graphs_are_read_from_files() {
     }
 }
 
-/// What does not fit in a graph's files is rejected with its place. Method: one wrong file after
-/// another.
+/// Invalid graph files are rejected with the location of the problem.
 #[test]
 fn wrong_graphs_are_refused() {
     crate::initialize();
@@ -118,7 +117,7 @@ fn wrong_graphs_are_refused() {
     };
     for (bytes, expected) in [
         (&b"0 1\n1 4\n"[..], "line 2: node 4, expected 0 to 3"),
-        (b"0 1\nx 2\n", "line 2: expected two numbers of nodes"),
+        (b"0 1\nx 2\n", "line 2: expected two node indices"),
         (b"0 -1\n", "line 1: node -1"),
         (&integers(&[0, 1, 9, 1], "2, 2"), "edge 0: node 9"),
         (&integers(&[0, 1, 2], "3"), "expected integers, [2, edges]"),
@@ -130,13 +129,13 @@ fn wrong_graphs_are_refused() {
         );
     }
     for (bytes, expected) in [
-        (integers(&[0, 1, -1, 1], "4"), "node 2 has -1"),
+        (integers(&[0, 1, -1, 1], "4"), "node 2 has label -1"),
         (
             integers(&[0, 1, 5, 1, 0, 0, 1, 1], "4, 2"),
-            "node 1 has 5, expected 0 to 1",
+            "node 1 has label 5, expected 0 to 1",
         ),
         (integers(&[0, 1], "2"), "2 nodes"),
-        (integers(&[1; 4], "4"), "every node has 1"),
+        (integers(&[1; 4], "4"), "every node has label 1"),
         (floats(&[0.0; 4], "4"), "got floats"),
         (b"no array".to_vec(), "labels: "),
     ] {
@@ -155,19 +154,20 @@ fn wrong_graphs_are_refused() {
     assert!(found.contains("labels.npy"), "{found}");
 }
 
-/// A cube of side 2 as OFF with square faces, its counts on the first line as in some files of ModelNet.
+/// An OFF cube with side 2 and quad faces. The counts are on the header line, as in some ModelNet
+/// files.
 const CUBE: &str = "OFF8 6 12\n-1 -1 -1\n1 -1 -1\n1 1 -1\n-1 1 -1\n-1 -1 1\n1 -1 1\n1 1 1\n-1 1 1\n\
     4 0 1 2 3\n4 4 5 6 7\n4 0 1 5 4\n4 2 3 7 6\n4 1 2 6 5\n4 0 3 7 4\n";
 
-/// Points in a row as PLY.
+/// Returns an ASCII PLY file with `count` collinear points.
 fn line_of_points(count: usize) -> String {
     let points: String = (0..count).map(|each| format!("{each} 0 0\n")).collect();
     let axes = "property float x\nproperty float y\nproperty float z\n";
     format!("ply\nformat ascii 1.0\nelement vertex {count}\n{axes}end_header\n{points}")
 }
 
-/// Meshes become points on their surface, clouds stay clouds; the directory says class and side;
-/// 256 points come of every file. Method: a cube as OFF and 300 points as PLY.
+/// Meshes (OFF) are sampled on their surface and point clouds (PLY) are subsampled, to 256 points
+/// each. Directory names determine the class and split.
 #[test]
 fn point_clouds_are_read_from_folders() {
     crate::initialize();
@@ -189,7 +189,8 @@ fn point_clouds_are_read_from_folders() {
         [clouds(&sides.train), clouds(&sides.test)],
         [3 * 256, 2 * 256]
     );
-    // All points of a cube are on its surface: the largest coordinate is the same for each, up to the centring.
+    // Points on a cube's surface all have the same largest absolute coordinate, up to the centering
+    // error.
     let cube = &sides.test[0];
     let places = float_values(&cube.features);
     let corner = |row: usize| {
@@ -204,10 +205,13 @@ fn point_clouds_are_read_from_folders() {
         .fold((f32::MAX, 0f32), |(least, most), each| {
             (least.min(each), most.max(each))
         });
-    assert!(least > 0.75 * most && least > 0.4, "{least} {most}");
+    assert!(
+        least > 0.75 * most && least > 0.4,
+        "min {least}, max {most}"
+    );
 }
 
-/// What is no mesh is rejected by name, also a file outside any class. Method: one after another.
+/// Malformed meshes and files outside a class directory are rejected with a descriptive error.
 #[test]
 fn wrong_meshes_are_refused() {
     crate::initialize();
@@ -215,19 +219,19 @@ fn wrong_meshes_are_refused() {
         (
             "a/1.off",
             "OFF\n3 1 0\n0 0 0\n1 0 0\n",
-            "ends before its points",
+            "end of file while reading points",
         ),
         (
             "a/1.off",
             "OFF\n1 1 0\n0 0 0\n3 0 1 2\n",
-            "a face names point 1, there are 1",
+            "a face references vertex 1, but the vertex count is 1",
         ),
         ("a/1.off", "OFF\n1 0 0\n0 nan 0\n", "finite"),
         ("a/1.off", "OFF\n1 0 0\n0 0\n", "expected a point"),
         (
             "a/1.off",
             "OFF\n99999999999 0 0\n",
-            "ends before its points",
+            "end of file while reading points",
         ),
         ("a/1.off", "solid", "begins with `OFF`"),
         (
@@ -260,7 +264,7 @@ fn wrong_meshes_are_refused() {
             "ply\nformat ascii 1.0\nelement vertex 1\nproperty float x\nproperty float y\nproperty float z\nelement face 1\nproperty list uchar int vertex_indices\nend_header\n0 0 0\n3 0 -1 0\n",
             "face 0",
         ),
-        ("1.off", CUBE, "in the folder of a class"),
+        ("1.off", CUBE, "in a class directory"),
         ("a/1.off", CUBE, "two classes"),
     ] {
         let folder = tempfile::tempdir().unwrap();
@@ -270,9 +274,9 @@ fn wrong_meshes_are_refused() {
     }
 }
 
-/// Clouds in an array go to both splits with the points that they have; students see the classes of
-/// a share of the whole training split, whatever the batches; a number that is none, and classes
-/// that are too few, are rejected.
+/// Point clouds from an array keep their point count in both splits, and the label rate applies to
+/// the whole training split rather than per batch. Non-finite coordinates and too few labels are
+/// rejected.
 #[test]
 fn point_clouds_are_read_from_arrays() {
     crate::initialize();
@@ -305,7 +309,7 @@ fn point_clouds_are_read_from_arrays() {
         .sum();
     assert_eq!(seen, 3.0);
     let few = file(folder.path(), "few.npy", &integers(&[0, 1], "2"));
-    assert!(refusal(meshes::arrays([&points, &few], 1, 1.0)).contains("expected 8 classes"));
+    assert!(refusal(meshes::arrays([&points, &few], 1, 1.0)).contains("expected 8 class labels"));
     values[5 * 3 + 4] = f32::INFINITY;
     let points = file(folder.path(), "points.npy", &floats(&values, "8, 5, 3"));
     assert!(refusal(meshes::arrays([&points, &labels], 1, 1.0)).contains("cloud 1, point 1: inf"));

@@ -1,4 +1,4 @@
-//! Point clouds from a user's files.
+//! Loading of point clouds from NumPy arrays and from OFF and PLY meshes.
 
 use super::batch::{RngStream, Splits};
 use super::clouds::{self, Cloud, normalize};
@@ -15,9 +15,9 @@ use std::path::Path;
 
 /// Maximum points per cloud. The k-NN search is quadratic and runs in every layer.
 const POINTS: usize = 256;
-/// Clouds of a batch.
+/// Number of point clouds per batch.
 const AT_ONCE: usize = 16;
-/// Bytes of all clouds, and of one mesh.
+/// Maximum size of an array file and of a single mesh file, in bytes.
 const FILE_BYTES: u64 = 4 << 30;
 const MESH_BYTES: u64 = 256 << 20;
 /// Maximum number of classes.
@@ -25,10 +25,12 @@ const MAX_CLASSES: i64 = 10_000;
 /// Without a predefined split, one in this many clouds is held out for testing.
 const TEST_EVERY: usize = 4;
 
-/// Clouds of an array `[clouds, points, 3]` with the classes of another.
+/// Loads point clouds from a `[clouds, points, 3]` float32 `.npy` file and their classes from a
+/// second `.npy` file.
 ///
 /// # Errors
-/// Returns an error if they do not fit, or a number is not finite.
+/// Returns an error if a file cannot be read, a shape or class is invalid, or a coordinate is not
+/// finite.
 pub fn arrays(
     [points, labels]: [&Path; 2],
     seed: u64,
@@ -41,7 +43,7 @@ pub fn arrays(
         (Kind::Float, [count, each, 3]) if *each > 1 => (*count as usize, *each as usize),
         (kind, shape) => {
             let message = format!(
-                "{kind:?} {shape:?}, expected float32 [clouds, points, 3] with 2 points or more"
+                "got {kind:?} {shape:?}, expected float32 [clouds, points, 3] with at least 2 points per cloud"
             );
             return Err(KernelError::corrupt(points, array.start, message));
         }
@@ -66,7 +68,7 @@ pub fn arrays(
     let classes = classes.filter(|all| all.iter().all(|each| (0..MAX_CLASSES).contains(each)));
     let Some(classes) = classes else {
         let message = format!(
-            "expected {count} classes, integers from 0 to {}",
+            "expected {count} class labels, integers from 0 to {}",
             MAX_CLASSES - 1
         );
         return Err(KernelError::corrupt(labels, array.start, message));
@@ -113,7 +115,7 @@ pub fn folder(folder: &Path, seed: u64, labelled: f64) -> Result<Splits, KernelE
             inner.partition(|part| ["train", "test"].contains(&part.as_ref()));
         let Some(class) = classes.into_iter().next() else {
             let message = format!(
-                "{}: expected it in the folder of a class, {}/CLASS/",
+                "{}: expected the file to be in a class directory, like {}/CLASS/",
                 path.display(),
                 folder.display()
             );
@@ -154,14 +156,14 @@ fn sides(
         _ => {
             let [train, test] = both.map(|side| side.len());
             Err(KernelError::InvalidArgument(format!(
-                "{}: {train} clouds to train on and {test} to test, expected some of both and two classes",
+                "{}: found {train} training and {test} test point clouds; expected non-empty splits and at least two classes",
                 path.display()
             )))
         }
     }
 }
 
-/// Points and the triangles between them; a cloud has none.
+/// A triangle mesh, or a point cloud if there are no triangles.
 struct Mesh {
     points: Vec<[f64; 3]>,
     corners: Vec<[u32; 3]>,
@@ -188,7 +190,7 @@ fn sample_points(mesh: &Mesh, mut stream: Stream) -> Vec<[f64; 3]> {
     let mut points: Vec<[f64; 3]> = (0..count)
         .map(|number| {
             if area <= 0.0 {
-                // Evenly over the cloud.
+                // Without faces, subsample the points at a fixed stride.
                 return mesh.points[number * mesh.points.len() / count];
             }
             let wanted = area * stream.uniform();
@@ -196,7 +198,7 @@ fn sample_points(mesh: &Mesh, mut stream: Stream) -> Vec<[f64; 3]> {
                 .partition_point(|sum| *sum <= wanted)
                 .min(sums.len() - 1);
             let [a, b, c] = mesh.corners[triangle].map(corner);
-            // Even over the triangle (Osada et al. 2002, §4.2).
+            // Sample uniformly within the triangle (Osada et al. 2002, §4.2).
             let (root, part) = (stream.uniform().sqrt(), stream.uniform());
             let weights = [1.0 - root, root * (1.0 - part), root * part];
             [0, 1, 2].map(|axis| weights[0] * a[axis] + weights[1] * b[axis] + weights[2] * c[axis])
@@ -210,7 +212,7 @@ fn less(one: [f64; 3], other: [f64; 3]) -> [f64; 3] {
     [0, 1, 2].map(|axis| one[axis] - other[axis])
 }
 
-/// Reads a file by its ending.
+/// Reads and validates a PLY or OFF file, depending on its extension.
 fn read(path: &Path) -> Result<Mesh, KernelError> {
     let bytes = read_bounded(path, MESH_BYTES)?;
     let is_ply = path
@@ -233,20 +235,21 @@ fn read(path: &Path) -> Result<Mesh, KernelError> {
         .flatten()
         .find(|corner| **corner >= count)
     {
-        let message = format!("a face names point {corner}, there are {count}");
+        let message = format!("a face references vertex {corner}, but the vertex count is {count}");
         return Err(KernelError::corrupt(path, 0, message));
     }
     Ok(mesh)
 }
 
-/// Triangles around the first corner of a face.
+/// Triangulates a polygon as a fan around its first vertex.
 fn fan(face: &[u32]) -> impl Iterator<Item = [u32; 3]> + '_ {
     face.windows(2)
         .skip(1)
         .map(|pair| [face[0], pair[0], pair[1]])
 }
 
-/// Object File Format. Some files of ModelNet have the counts on the line of the magic word.
+/// Parses an Object File Format (OFF) mesh. Accepts the counts on the header line, as in some
+/// ModelNet files.
 fn off(text: &str) -> Result<Mesh, String> {
     let text = text.trim_start().strip_prefix("OFF");
     let text = text.ok_or("expected an OFF file, which begins with `OFF`")?;
@@ -259,7 +262,7 @@ fn off(text: &str) -> Result<Mesh, String> {
     let mut line = |what: &str| {
         let line = numbers
             .next()
-            .ok_or_else(|| format!("the file ends before its {what}"))?;
+            .ok_or_else(|| format!("unexpected end of file while reading {what}"))?;
         let values: Result<Vec<f64>, _> = line.clone().map(str::parse).collect();
         values.map_err(|_| {
             format!(
@@ -271,7 +274,7 @@ fn off(text: &str) -> Result<Mesh, String> {
     let counts = line("counts")?;
     let [points, faces, ..] = counts[..] else {
         return Err(format!(
-            "expected the numbers of points and faces, got {counts:?}"
+            "expected the vertex and face counts, got {counts:?}"
         ));
     };
     let mut mesh = Mesh {
@@ -286,7 +289,7 @@ fn off(text: &str) -> Result<Mesh, String> {
     }
     for _ in 0..faces as usize {
         let values = line("faces")?;
-        // Colors may follow.
+        // Ignore any color values after the vertex indices.
         let corners = values
             .split_first()
             .and_then(|(count, rest)| rest.get(..*count as usize));
@@ -331,12 +334,13 @@ impl PropertyAccess for Element {
 
 const AXES: [&str; 3] = ["x", "y", "z"];
 
-/// Polygon File Format, text or binary.
+/// Parses an ASCII or binary Polygon File Format (PLY) mesh.
 fn ply(bytes: &[u8]) -> Result<Mesh, String> {
     let parser = Parser::<Element>::new();
     let header = parser.read_ply_header(&mut &bytes[..]);
     let header = header.map_err(|error| error.to_string())?;
-    // Elements without properties take no bytes, and there may be any number of them.
+    // Reject elements without properties: they occupy no bytes, so the file size does not bound
+    // their count.
     let mut elements = header.elements.iter();
     if let Some((name, _)) = elements.find(|(_, element)| element.properties.is_empty()) {
         return Err(format!("{name}: expected properties, got none"));
@@ -354,7 +358,9 @@ fn ply(bytes: &[u8]) -> Result<Mesh, String> {
     let mut corners = Vec::new();
     for (number, face) in take("face").enumerate() {
         let face = face.corners;
-        let face = face.ok_or_else(|| format!("face {number}: expected numbers of points"))?;
+        let face = face.ok_or_else(|| {
+            format!("face {number}: expected non-negative integer vertex indices")
+        })?;
         corners.extend(fan(&face));
     }
     Ok(Mesh { points, corners })

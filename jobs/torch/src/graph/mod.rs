@@ -36,7 +36,7 @@ use network::{ADAPTER, Network};
 use std::collections::{BTreeMap, BTreeSet};
 use train::Study;
 
-/// A teacher and its students.
+/// Kernel that trains a teacher and distills it into one student per method.
 pub const DISTIL: Kernel = Kernel {
     name: graph::DISTILL,
     run: Run::Map(|| Box::new(NoGrad(Distil))),
@@ -75,7 +75,7 @@ impl MapKernel for Distil {
     }
 }
 
-/// Graphs of a job, with the labels that students see.
+/// Loads or generates the job's training and test splits, and samples the students' labeled subset.
 fn sides(call: &DistillCall, seed: u64) -> Result<Splits, KernelError> {
     let labelled = call.label_rate;
     match &call.source {
@@ -129,7 +129,7 @@ fn digest(sides: &Splits) -> Digest {
     Digest::of(parts.concat().as_bytes())
 }
 
-/// Writes the networks and the image.
+/// Writes the weights of all networks, the model metadata and the plot data.
 fn keep(
     call: &DistillCall,
     sides: &Splits,

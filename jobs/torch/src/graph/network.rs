@@ -1,4 +1,5 @@
-//! Teachers and students: graph attention where edges are given, EdgeConv where nodes are points.
+//! Teacher and student networks: GAT for graphs with fixed edges, EdgeConv (DGCNN) for point
+//! clouds.
 
 use super::adjacency::Adjacency;
 use super::attention::{Attention, Trace};
@@ -11,11 +12,11 @@ use evoring_jobs::kinds::graph::NetworkSize;
 use evoring_runtime::KernelError;
 use tch::{Device, Kind, Tensor};
 
-/// Slope of EdgeConv's leaky ReLU below 0.
+/// Negative slope of EdgeConv's leaky ReLU.
 const SLOPE: f32 = 0.2;
-/// Neighbors of a point.
+/// Number of nearest neighbors per point in EdgeConv.
 const NUM_NEIGHBORS: i64 = 8;
-/// Gain of the first weights.
+/// Gain of the random weight initialization.
 const GAIN: f64 = 2.0;
 
 /// A network with its parameters.
@@ -24,26 +25,29 @@ pub struct Network {
     /// Parameter storage; the modules are not sequential.
     pub model: Model,
     body: Body,
-    /// Learned beside the network to compare its features with the teacher's.
+    /// FitNet adapter: a jointly trained linear projection to the teacher's feature width. Empty
+    /// for other methods.
     adapter: Vec<Module>,
 }
 
 #[derive(Debug)]
 enum Body {
-    /// Layers of graph attention; the mean over the last one's heads are the logits.
+    /// GAT layers. The logits are the mean over the last layer's heads.
     Attention(Vec<Attention>),
-    /// Layers of EdgeConv with their widths, and a dense layer behind them.
+    /// EdgeConv layers with their output widths, followed by a linear classifier.
     EdgeConv(Vec<([Module; 2], i64)>, [Module; 1]),
 }
 
 /// Outputs of a forward pass.
 #[derive(Debug)]
 pub struct NetworkOutput {
-    /// `[rows, labels]`, a row for each node or each cloud.
+    /// Logits: `[rows, labels]`, `f32`, with one row per node or point cloud.
     pub logits: Tensor,
-    /// Features of the last hidden layer, `[nodes, features]`; with graph attention before the activation.
+    /// Features of the last hidden layer: `[nodes, features]`, `f32`. Pre-activation values for
+    /// GAT.
     pub hidden: Tensor,
-    /// `hidden` projected by the FitNet adapter, if there is one.
+    /// Hidden features projected by the FitNet adapter: `[nodes, teacher_features]`, `f32`. Equal
+    /// to `hidden` if there is no adapter.
     pub adapted: Tensor,
     /// The last layer's k-NN edges, for point clouds.
     pub links: Option<Adjacency>,
@@ -186,7 +190,7 @@ impl Network {
         batch: &Batch,
     ) -> NetworkOutput {
         let Connectivity::Knn { points } = batch.connectivity else {
-            panic!("EdgeConv takes point clouds, and got a graph with edges");
+            panic!("EdgeConv requires point clouds, got a graph with fixed edges");
         };
         let slope = Tensor::from_slice(&[SLOPE]);
         let (mut x, mut near, mut kept) = (batch.features.shallow_clone(), None, Vec::new());
@@ -245,7 +249,7 @@ impl Network {
             true => float_values(&found[index]),
             false => vec![0.0; leaves[index].numel()],
         };
-        // Each head has its part in the mean.
+        // The logits are the mean over heads, so each head receives `1 / heads` of their gradient.
         let (labels, heads) = (seen.logits.size()[1] as usize, layers[0].heads);
         let rows = slopes(0);
         let rows = rows.chunks_exact(labels).flat_map(|row| row.repeat(heads));
@@ -271,7 +275,7 @@ impl Network {
                 .iter_mut()
                 .zip(float_values(&seen.traces[number - 1].1))
             {
-                // ELU derivative.
+                // Multiply by the derivative of the ELU.
                 *slope *= if value < 0.0 { libm::expf(value) } else { 1.0 };
             }
             if number + 1 == layers.len() {
@@ -286,19 +290,19 @@ impl Network {
     }
 }
 
-/// Rows of the nearest points of the same cloud, `[nodes, neighbours]`.
+/// Returns the row indices of each point's nearest neighbors within its cloud: `[nodes, k]`, `i64`.
 fn nearest(x: &Tensor, points: i64) -> Tensor {
     let clouds = x.view([-1, points, x.size()[1]]);
     let count = NUM_NEIGHBORS.min(points - 1);
     let (_, near) = Tensor::cdist(&clouds, &clouds, 2.0, None).topk(count + 1, 2, false, true);
-    // The first one is the point itself.
+    // Drop the nearest neighbor, which is the point itself.
     let near = near.narrow(2, 1, count);
     let first = Tensor::arange(clouds.size()[0], (Kind::Int64, Device::Cpu)) * points;
     (near + first.view([-1, 1, 1])).view([-1, count])
 }
 
-/// Largest value of each feature among these rows. Only the rows that have it get a gradient, so that there is none
-/// of `[nodes, neighbours, features]`.
+/// Max-aggregates `x` (`[nodes, features]`) over the neighbor indices `rows` (`[nodes, k]`).
+/// Gathers only the argmax entries, which avoids a `[nodes, k, features]` gradient.
 fn largest(x: &Tensor, rows: &Tensor) -> Tensor {
     let best = tch::no_grad(|| {
         let all = x.index_select(0, &rows.flatten(0, -1));

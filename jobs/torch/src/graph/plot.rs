@@ -8,9 +8,9 @@ use crate::nn::weights::float_values;
 use evoring_jobs::kinds::graph::AgreementGraph;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Nodes that are shown; all edges among so many can be drawn.
+/// Maximum number of plotted nodes, small enough to draw all edges between them.
 const NODES: usize = 140;
-/// Rounds of the layout.
+/// Number of iterations of the force-directed layout.
 const ROUNDS: u32 = 300;
 
 /// Returns the layout of a test subgraph and each student's per-node agreement with the teacher.
@@ -90,7 +90,8 @@ fn around(links: &Adjacency) -> Vec<usize> {
     nodes
 }
 
-/// Edges between these nodes, by their position, each once.
+/// Returns the undirected edges of the subgraph induced by `nodes`, as pairs of positions in
+/// `nodes`.
 fn edges_among(nodes: &[usize], links: &Adjacency) -> Vec<[u32; 2]> {
     let places: BTreeMap<usize, u32> = nodes.iter().copied().zip(0..).collect();
     let mut edges = BTreeSet::new();
@@ -110,7 +111,7 @@ fn laid_out(count: usize, edges: &[[u32; 2]]) -> Vec<[f64; 2]> {
     let mut places: Vec<[f64; 2]> = (0..count)
         .map(|_| [stream.uniform(), stream.uniform()])
         .collect();
-    // The distance at which two nodes of an even layout would stand.
+    // Ideal distance between nodes if they were spread evenly over the unit square.
     let usual = (1.0 / count.max(1) as f64).sqrt();
     for round in 0..ROUNDS {
         let mut moves = vec![[0.0; 2]; count];

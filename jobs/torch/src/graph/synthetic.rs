@@ -4,14 +4,15 @@ use super::adjacency::Adjacency;
 use super::batch::{Batch, Connectivity, RngStream, Splits, sample_fraction, table, weights};
 use evoring_jobs::random::Stream;
 
-/// Communities, nodes of a graph, hidden features of a node, and its labels.
+/// Stochastic block model sizes: communities, nodes per graph, and latent features and labels per
+/// node.
 const COMMUNITIES: usize = 5;
 const NODES: usize = 150;
 const HIDDEN: usize = 8;
 const LABELS: usize = 10;
-/// Probability of an edge within a community, and between two.
+/// Edge probability within a community and between communities.
 const EDGES: [f64; 2] = [0.25, 0.03];
-/// Graphs per split and per batch.
+/// Number of graphs per split and per batch.
 const GRAPHS: u64 = 8;
 const AT_ONCE: u64 = 2;
 
@@ -97,15 +98,16 @@ fn add_graph(
     }
 }
 
-/// Points of a synthetic cloud, and clouds of each solid on either side.
+/// Number of points per cloud, and of clouds per class in the training and test splits.
 const POINTS: usize = 128;
 const CLOUDS: [usize; 2] = [20, 50];
-/// Clouds of a training batch.
+/// Number of point clouds per batch.
 const CLOUDS_AT_ONCE: usize = 16;
-/// Deviation of the points from the surface.
+/// Standard deviation of the Gaussian noise added to each coordinate.
 const NOISE: f64 = 0.05;
 
-/// Solids by their gauge: the surface is where it is 1; `r` is the distance from the z axis.
+/// Gauge function of each solid, which equals 1 on its surface. `r` is the distance from the z
+/// axis.
 const SOLIDS: [fn([f64; 3], f64) -> f64; 8] = [
     |[_, _, z], r| (r * r + z * z).sqrt(),
     |[x, y, z], _| x.abs().max(y.abs()).max(z.abs()),
@@ -117,8 +119,8 @@ const SOLIDS: [fn([f64; 3], f64) -> f64; 8] = [
     |[x, y, z], _| z.abs().max(2.0 * x).max(1.73 * y - x).max(-1.73 * y - x),
 ];
 
-/// Point clouds of a ball, cube, octahedron, cylinder, double cone, cone, tetrahedron and prism, stretched along
-/// their axes and turned around one.
+/// Generates point clouds of eight solids: sphere, cube, octahedron, cylinder, double cone, cone,
+/// tetrahedron and prism. Each is randomly scaled along its axes and rotated about the z axis.
 pub fn solids(seed: u64, labelled: f64) -> Splits {
     let clouds = |side: usize| {
         let count = CLOUDS[side] * SOLIDS.len();

@@ -1,4 +1,4 @@
-//! One graph from a user's arrays: edges, labels, and features if its nodes have some.
+//! Loading of a single graph from user-supplied edges, labels and optional node features.
 
 use super::adjacency::Adjacency;
 use super::batch::{Batch, Connectivity, RngStream, Splits, sample_fraction, table, weights};
@@ -10,20 +10,21 @@ use evoring_runtime::files::read_bounded;
 use std::path::Path;
 use tch::Tensor;
 
-/// Bytes of one array or text.
+/// Maximum size of an array or edge list file, in bytes.
 const FILE_BYTES: u64 = 4 << 30;
 /// Maximum elements in an array, or in a graph's labels or features.
 const MAX_ELEMENTS: usize = 1 << 29;
 /// Maximum number of classes or labels.
 const MAX_LABELS: usize = 10_000;
-/// Features made from the edges, beside the logarithm of the degree, and rounds of their iteration.
+/// Number of spectral features per node (excluding the log degree), and of subspace iterations that
+/// compute them.
 const SPECTRAL: usize = 64;
 const ROUNDS: usize = 20;
 
-/// A file, or a member of an archive.
+/// Contents of an input file or of an archive member.
 struct Source<'a> {
     path: &'a Path,
-    /// `edges`, `labels` or `features`.
+    /// Name of the input in error messages: `edges`, `labels` or `features`.
     what: &'static str,
     bytes: Vec<u8>,
     /// Offset of `bytes` in the file.
@@ -50,7 +51,8 @@ impl<'a> Source<'a> {
         let array = array.map_err(|(offset, message)| self.wrong(offset, message))?;
         let numbers = array.shape.iter().product::<u64>();
         if numbers > MAX_ELEMENTS as u64 {
-            let message = format!("{numbers} numbers, expected at most {MAX_ELEMENTS}");
+            let message =
+                format!("the array has {numbers} elements, expected at most {MAX_ELEMENTS}");
             return Err(self.wrong(array.start, message));
         }
         Ok(array)
@@ -125,7 +127,7 @@ fn sides(
         None if nodes > MAX_ELEMENTS / (SPECTRAL + 1) => {
             let most = MAX_ELEMENTS / (SPECTRAL + 1);
             let message = format!(
-                "{nodes} nodes, expected at most {most} where features are made from the edges: give features"
+                "{nodes} nodes, but spectral features are limited to {most}; provide node features"
             );
             return Err(edges.wrong(0, message));
         }
@@ -151,7 +153,8 @@ fn sides(
     })
 }
 
-/// Rows of 0 and 1, their width, and whether each node has exactly one class.
+/// Reads node labels. Returns the row-major 0/1 target matrix, its width, and whether the task is
+/// single-label.
 fn read_labels(source: &Source<'_>) -> Result<(Vec<f32>, usize, bool), KernelError> {
     let array = source.array()?;
     let wrong = |message: String| source.wrong(array.start, message);
@@ -164,7 +167,7 @@ fn read_labels(source: &Source<'_>) -> Result<(Vec<f32>, usize, bool), KernelErr
         _ => {
             let shape = &array.shape;
             return Err(wrong(format!(
-                "shape {shape:?}, expected [nodes] with classes, or [nodes, labels] with 0 and 1"
+                "shape {shape:?}, expected [nodes] of class indices or [nodes, labels] of 0 and 1"
             )));
         }
     };
@@ -180,7 +183,7 @@ fn read_labels(source: &Source<'_>) -> Result<(Vec<f32>, usize, bool), KernelErr
         let node = place / width.unwrap_or(1);
         let number = numbers[place];
         return Err(wrong(format!(
-            "node {node} has {number}, expected 0 to {most}"
+            "node {node} has label {number}, expected 0 to {most}"
         )));
     }
     let columns = match width {
@@ -189,13 +192,13 @@ fn read_labels(source: &Source<'_>) -> Result<(Vec<f32>, usize, bool), KernelErr
     };
     if nodes < 4 || !(1..=MAX_LABELS).contains(&columns) || nodes * columns > MAX_ELEMENTS {
         return Err(wrong(format!(
-            "{nodes} nodes and {columns} labels, expected 4 nodes or more, 1 to {MAX_LABELS} labels, and a product of at most {MAX_ELEMENTS}"
+            "{nodes} nodes and {columns} labels, expected at least 4 nodes, 1 to {MAX_LABELS} labels, and at most {MAX_ELEMENTS} entries in total"
         )));
     }
     if numbers.iter().all(|number| *number == numbers[0]) {
         let only = numbers[0];
         return Err(wrong(format!(
-            "every node has {only}, expected nodes that differ"
+            "every node has label {only}, expected at least two distinct values"
         )));
     }
     if width.is_some() {
@@ -209,7 +212,7 @@ fn read_labels(source: &Source<'_>) -> Result<(Vec<f32>, usize, bool), KernelErr
     Ok((values, columns, true))
 }
 
-/// Edges in both directions, each once, without loops.
+/// Reads an edge list (`.npy` or text) as an undirected graph, removing duplicates and self-loops.
 fn read_edges(source: &Source<'_>, nodes: usize) -> Result<Adjacency, KernelError> {
     let mut neighbours = vec![Vec::new(); nodes];
     let mut add = |[one, other]: [i64; 2], place: &dyn Fn() -> String| {
@@ -263,7 +266,7 @@ fn read_edges(source: &Source<'_>, nodes: usize) -> Result<Adjacency, KernelErro
             // Further columns, such as weights or timestamps, are ignored.
             let mut end = || ends.next()?.parse::<i64>().ok();
             let (Some(one), Some(other)) = (end(), end()) else {
-                let message = format!("line {number}: expected two numbers of nodes, got {line:?}");
+                let message = format!("line {number}: expected two node indices, got {line:?}");
                 return Err(source.wrong(0, message));
             };
             add([one, other], &|| format!("line {number}"))?;
@@ -276,7 +279,7 @@ fn read_edges(source: &Source<'_>, nodes: usize) -> Result<Adjacency, KernelErro
     Ok(Adjacency::of(neighbours))
 }
 
-/// Features and how many a node has.
+/// Reads node features. Returns the row-major values and the number of features per node.
 fn read_features(source: &Source<'_>, nodes: usize) -> Result<(Vec<f32>, usize), KernelError> {
     let array = source.array()?;
     let columns = match array.shape[..] {
@@ -313,7 +316,7 @@ fn spectral_features(links: &Adjacency) -> (Vec<f32>, usize) {
     let scale: Vec<f32> = (0..nodes)
         .map(|node| 1.0 / (links.incoming(node).len() as f32).sqrt())
         .collect();
-    // The same for every seed: these are features of the data.
+    // Use a fixed seed: the features belong to the dataset and must not vary between runs.
     let mut stream = RngStream::Features.stream(0, 0);
     let mut values: Vec<f32> = (0..nodes * columns)
         .map(|_| stream.normal() as f32)

@@ -5,7 +5,7 @@ use evoring_jobs::kinds::graph::AgreementGraph;
 use evoring_runtime::kernel::MapKernel;
 use std::path::Path;
 
-/// Result of the first item of a job of `graph.lsp` with these lines.
+/// Runs one item of a `graph.lsp` job whose job file contains `lines`.
 fn run(lines: &str, folder: &Path) -> Result<DistillResult, KernelError> {
     crate::initialize();
     let text = format!("name = \"x\"\nkind = \"graph.lsp\"\n{lines}\n");
@@ -27,9 +27,8 @@ fn run(lines: &str, folder: &Path) -> Result<DistillResult, KernelError> {
     Ok(decode(&output.value).unwrap())
 }
 
-/// A short training teaches the teacher, LSP brings the student's local structure closer to the
-/// teacher's than labels alone, and the same item gives the same bytes again. Method: 80 of the 240
-/// steps.
+/// After 80 steps the teacher outperforms the labels-only student, LSP reduces the KL divergence
+/// from the teacher's local structure, and rerunning the item gives an identical result.
 #[test]
 fn students_learn_structure() {
     let folder = tempfile::tempdir().unwrap();
@@ -55,9 +54,8 @@ fn students_learn_structure() {
     assert_eq!(run(lines, folder.path()).unwrap(), found);
 }
 
-/// Networks on point clouds, and on a graph whose nodes have one class each, learn as well; on an
-/// image a node agrees with the teacher or does not. Method: synthetic solids; two cliques of 40
-/// nodes as a user's file.
+/// Training also succeeds on point clouds and on a single-label graph loaded from files (two
+/// 40-node cliques). Per-node agreement with the teacher is 0 or 1 in the single-label plot.
 #[test]
 fn clouds_and_classes_are_learned() {
     let folder = tempfile::tempdir().unwrap();
@@ -67,7 +65,7 @@ fn clouds_and_classes_are_learned() {
     };
     let lines = "[data]\nset = \"solids\"\n[train]\nsteps = 30\n";
     let found = run(lines, folder.path()).unwrap();
-    // One of eight solids is right by chance.
+    // Chance accuracy is 12.5% with eight classes.
     assert!(found.scores.iter().all(|score| *score > 20.0), "{found:?}");
     assert_eq!(read().nodes.len(), 128);
 
@@ -100,8 +98,8 @@ fn clouds_and_classes_are_learned() {
     );
 }
 
-/// Gradients of graph attention are those of the loss, through logits, hidden features and the
-/// adapter. Method: every 7th parameter of a small network is moved up and down.
+/// The manual GAT backward pass matches central finite differences for every seventh parameter,
+/// with a loss on logits, hidden features and the adapter.
 #[test]
 fn gradients_of_attention_are_those_of_the_loss() {
     crate::initialize();
@@ -135,6 +133,10 @@ fn gradients_of_attention_are_those_of_the_loss() {
         at(0.01);
         let expected = ((above - below) / 0.02) as f32;
         let gap = (found[place] - expected).abs();
-        assert!(gap < 0.02 * largest, "{place}: {} {expected}", found[place]);
+        assert!(
+            gap < 0.02 * largest,
+            "parameter {place}: analytic gradient {}, numerical gradient {expected}",
+            found[place]
+        );
     }
 }

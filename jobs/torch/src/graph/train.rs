@@ -1,4 +1,4 @@
-//! One seed: a teacher, its students, and their scores.
+//! Training and evaluation of a teacher and its students for one seed.
 
 use super::adjacency::Adjacency;
 use super::batch::{Batch, Connectivity, RngStream, Splits};
@@ -19,13 +19,13 @@ pub struct Study<'a> {
     call: &'a DistillCall,
     sides: &'a Splits,
     seed: u64,
-    /// The teacher's output for each training batch, once it is trained.
+    /// Cached teacher output for each training batch; empty until the teacher is trained.
     train_outputs: Vec<TeacherOutput>,
-    /// The teacher's output for each test batch.
+    /// Cached teacher output for each test batch.
     test_outputs: Vec<TeacherOutput>,
 }
 
-/// The teacher's output for a batch. It is computed once, as batches stay the same.
+/// Teacher output for one batch, computed once because batches are fixed.
 struct TeacherOutput {
     seen: NetworkOutput,
     /// Row-major hidden features and their width.
@@ -100,11 +100,10 @@ impl<'a> Study<'a> {
         Ok((study, teacher))
     }
 
-    /// Trains a network. All students begin with the same weights and see batches in the same
-    /// order.
+    /// Trains a network with `method`. All students share the same initialization and batch order.
     ///
     /// # Errors
-    /// Returns the same errors as [`Study::new`].
+    /// Returns an error if training diverges or a libtorch operation fails.
     pub fn trained(&self, method: Method) -> Result<Network, KernelError> {
         let mut seeds = RngStream::Seeds.stream(self.seed, 0);
         let [teacher, student] = [(); 2].map(|()| seeds.bits());
@@ -165,7 +164,7 @@ impl<'a> Study<'a> {
         }
         if let Some((name, value)) = network.model.find_non_finite() {
             return Err(KernelError::InvalidArgument(format!(
-                "seed {}, {method:?}: after {steps} steps {name} has a value of {value}; lower train.learning_rate or the weights in [distillation]",
+                "training diverged (seed {}, method {method:?}): {name} contains {value} after {steps} steps; lower train.learning_rate or the loss weights in [distillation]",
                 self.seed
             )));
         }
@@ -231,10 +230,11 @@ impl<'a> Study<'a> {
         let (links, mut teacher) = match (&batch.connectivity, &output.structure) {
             (Connectivity::Edges(links), Some(structure)) => (links, structure.clone()),
             _ => {
-                // Neighbors differ between teacher and student: both are compared on all of them.
+                // Teacher and student have different k-NN graphs, so compare them on the union of
+                // their edges.
                 let found = [&output.seen, seen].map(|seen| seen.links.as_ref());
                 let [Some(one), Some(other)] = found else {
-                    panic!("a pass over point clouds finds edges");
+                    panic!("a forward pass over point clouds must return k-NN edges");
                 };
                 union = one.union(other);
                 let (hidden, width) = &output.hidden;
@@ -242,7 +242,7 @@ impl<'a> Study<'a> {
             }
         };
         if let Some(step) = shuffled {
-            // Given edges keep one order.
+            // With fixed edges, use the same permutation in every step.
             let step = if output.structure.is_some() { 0 } else { step };
             links.shuffle(&mut teacher, RngStream::Shuffled.stream(self.seed, step));
         }

@@ -1,4 +1,4 @@
-//! Whole jobs on tiny images, in this process.
+//! End-to-end tests that run whole jobs on tiny images in this process.
 
 use super::*;
 use crate::data::tests::{npy, picture, zip};
@@ -16,13 +16,13 @@ use evoring_jobs::random::{Purpose, Stream};
 use std::error::Error;
 use tch::Tensor;
 
-/// Classes, images of a class on each side, and the side of an image.
+/// Number of classes, training and test images per class, and image side length in pixels.
 const CLASSES: u8 = 3;
 const TRAIN: u8 = 20;
 const TEST: u8 = 5;
 const SIDE: u32 = 8;
 
-/// A job that goes through every stage in a moment.
+/// Job file of a tiny pruning job that runs every stage quickly.
 const JOB: &str = r#"
 name = "tiny"
 kind = "evolve.prune"
@@ -65,7 +65,7 @@ fn job(source: &str, path: &Path) -> JobDriver {
         .driver
 }
 
-/// Everything that a job gave out.
+/// Runner that collects a job's stored files and artifacts.
 struct Collector {
     local: Local,
     stores: BTreeMap<String, Vec<u8>>,
@@ -113,7 +113,7 @@ impl Collector {
         }
     }
 
-    /// Runs a job to its end.
+    /// Runs a job to completion, discarding the outputs of the previous job.
     fn run(&mut self, mut driver: JobDriver) {
         self.stores.clear();
         self.artifacts.clear();
@@ -124,7 +124,7 @@ impl Collector {
         serde_json::from_slice(&self.stores["result.json"]).unwrap()
     }
 
-    /// Files of the generations.
+    /// Returns the contents of the population files, one per generation.
     fn populations(&self) -> Vec<&Vec<u8>> {
         let files = self.stores.iter();
         files
@@ -134,14 +134,14 @@ impl Collector {
     }
 }
 
-/// Color of an image: bright in the channel of its class, and a little different each time.
+/// Returns an image's color: bright in its class's channel, and varying slightly with `index`.
 fn color(class: u8, index: u8) -> [u8; 3] {
     let mut color = [30 + 3 * index, 60 + index, 90];
     color[usize::from(class)] = 220 - 5 * index;
     color
 }
 
-/// Images and labels of one side as arrays, class by class.
+/// Returns one split's images and labels as `.npy` arrays, ordered by class.
 fn arrays(count: u8, relabel: impl Fn(usize, u8) -> u8) -> [Vec<u8>; 2] {
     let (mut pixels, mut labels) = (Vec::new(), Vec::new());
     for class in 0..CLASSES {
@@ -157,7 +157,7 @@ fn arrays(count: u8, relabel: impl Fn(usize, u8) -> u8) -> [Vec<u8>; 2] {
     [npy("|u1", &shape, &pixels), labels]
 }
 
-/// The images as one file, put in place whole, as an editor or a copy does.
+/// Writes the dataset as an `.npz` file, atomically replacing any existing one.
 fn write_npz(path: &Path, relabel: impl Fn(usize, u8) -> u8) {
     let [x_train, y_train] = arrays(TRAIN, relabel);
     let [x_test, y_test] = arrays(TEST, |_, label| label);
@@ -172,7 +172,7 @@ fn write_npz(path: &Path, relabel: impl Fn(usize, u8) -> u8) {
     std::fs::rename(temporary, path).unwrap();
 }
 
-/// The same images as images in class directories.
+/// Writes the same dataset as PNG files in class directories.
 fn write_folder(folder: &Path) {
     for (side, count) in [("train", TRAIN), ("test", TEST)] {
         for class in 0..CLASSES {
@@ -184,9 +184,8 @@ fn write_folder(folder: &Path) {
     }
 }
 
-/// Jobs on an `.npz` file and on a directory of images go through all four stages, and what comes
-/// out depends on the images alone, not on the files that they came in. Method: the same images in
-/// both forms, every file but for the source in `result.json` compared.
+/// Jobs on an `.npz` file and on a directory with the same images complete all four stages and
+/// produce identical results, except for the data source and class names.
 #[test]
 fn equal_images_give_equal_results() {
     let room = tempfile::tempdir().unwrap();
@@ -211,7 +210,7 @@ fn equal_images_give_equal_results() {
         result["job"]["data"]["source"].take();
     }
     assert_eq!(one, other);
-    // Only a directory has names.
+    // Only the directory dataset has class names; the `.npz` dataset uses label numbers.
     let names = [&mut first, &mut second].map(|job| job.artifacts.remove("classes.json"));
     assert!(names[0].is_some() && names[1].is_some() && names[0] != names[1]);
     assert_eq!(first.artifacts, second.artifacts);
@@ -223,9 +222,9 @@ fn equal_images_give_equal_results() {
     );
 }
 
-/// A job on a corrected file is answered for the corrected images, although path, job file and
-/// weights of the full network are those of the job before. Method: the labels of the fitness
-/// images, which no gradient sees, are corrected between two jobs of one process.
+/// Editing the dataset invalidates cached results, even if the path, job file and trained weights
+/// are unchanged. The test changes only the fitness labels, which do not affect training, between
+/// two jobs in one process.
 #[test]
 fn a_corrected_file_is_another_job() {
     let room = tempfile::tempdir().unwrap();
@@ -241,7 +240,7 @@ fn a_corrected_file_is_another_job() {
     let digest = collector.result()["job"]["data"]["digest"].clone();
     let first = collector.stores["population/000.json"].clone();
 
-    // Once more on the same file: everything is known.
+    // Rerunning on the unchanged file serves every evaluation from the cache.
     collector.run(driver.clone());
     let measured = |collector: &Collector| -> serde_json::Value {
         serde_json::from_slice(&collector.stores["measured.json"]).unwrap()
@@ -263,8 +262,8 @@ fn a_corrected_file_is_another_job() {
     assert_ne!(measured(&collector)["evaluated"], 0);
 }
 
-/// Vgg-small trains on RGB images and its chromosomes are scored as the masked network scores them.
-/// Method: a few steps on random images, the full network and a random half of its filters.
+/// VGG-small trains for a few steps on random RGB images. Its scores match the masked network, both
+/// unpruned and with a random half of the filters.
 #[test]
 fn vgg_small_trains_and_is_evaluated() {
     let room = tempfile::tempdir().unwrap();

@@ -34,7 +34,7 @@ fn norm(name: String, channels: u32) -> Module {
     Module::BatchNorm { name, channels }
 }
 
-/// Four convolutions of 3 × 3, for images of a few dozen pixels.
+/// Builds a backbone of four 3 × 3 convolutions, for images a few dozen pixels wide.
 fn small() -> Vec<Module> {
     let mut modules = Vec::new();
     let mut inputs = 3;
@@ -54,7 +54,7 @@ fn small() -> Vec<Module> {
 /// channels.
 type Block = fn(&str, u32, u32, u32) -> (Vec<Module>, u32);
 
-/// He et al., *Deep Residual Learning*, 2015, table 1.
+/// Builds a ResNet. See He et al., *Deep Residual Learning*, 2015, table 1.
 fn resnet(blocks: [u32; 4], block: Block, last_stride: u32) -> Vec<Module> {
     let mut modules = vec![
         conv("conv1".to_owned(), [3, 64], 7, 2),
@@ -90,7 +90,7 @@ fn resnet(blocks: [u32; 4], block: Block, last_stride: u32) -> Vec<Module> {
     modules
 }
 
-/// Two convolutions of 3 × 3.
+/// Builds the residual branch of a basic block: two 3 × 3 convolutions.
 fn basic_block(name: &str, inputs: u32, width: u32, stride: u32) -> (Vec<Module>, u32) {
     let body = vec![
         conv(format!("{name}.conv1"), [inputs, width], 3, stride),
@@ -102,7 +102,8 @@ fn basic_block(name: &str, inputs: u32, width: u32, stride: u32) -> (Vec<Module>
     (body, width)
 }
 
-/// 1 × 1, 3 × 3, 1 × 1; the stride is that of the middle one, as in torchvision.
+/// Builds the residual branch of a bottleneck block: 1 × 1, 3 × 3 and 1 × 1 convolutions. As in
+/// torchvision, the 3 × 3 convolution has the stride.
 fn bottleneck(name: &str, inputs: u32, width: u32, stride: u32) -> (Vec<Module>, u32) {
     let outputs = 4 * width;
     let body = vec![
@@ -118,9 +119,9 @@ fn bottleneck(name: &str, inputs: u32, width: u32, stride: u32) -> (Vec<Module>,
     (body, outputs)
 }
 
-/// Sandler et al., *MobileNetV2*, 2018, table 2.
+/// Builds MobileNetV2. See Sandler et al., *MobileNetV2*, 2018, table 2.
 fn mobilenet_v2() -> Vec<Module> {
-    /// Expansion, output channels, blocks, stride of the first.
+    /// Per-stage expansion factor, output channels, number of blocks and stride of the first block.
     const STAGES: [[u32; 4]; 7] = [
         [1, 16, 1, 1],
         [6, 24, 2, 2],

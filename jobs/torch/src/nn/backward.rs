@@ -15,7 +15,7 @@ pub struct Trace {
     steps: Vec<Step>,
 }
 
-/// Values at an activation function.
+/// Output and derivative recorded at one activation function.
 pub struct Activation {
     /// Activation output: `[batch, channels, height, width]`, `f32`, or `[batch, features]`.
     pub output: Tensor,
@@ -23,7 +23,7 @@ pub struct Activation {
     pub derivative: Tensor,
 }
 
-/// The transpose of a module.
+/// The backward operation of one module.
 enum Step {
     Conv {
         weight: Tensor,
@@ -42,7 +42,7 @@ enum Step {
     MaxPool {
         input: Tensor,
         indices: Tensor,
-        /// Side, stride, padding.
+        /// Kernel size, stride and padding.
         window: [i64; 3],
     },
     /// Average pooling with this kernel size.
@@ -137,12 +137,13 @@ fn forward(
     (x, steps)
 }
 
-/// The transpose of a module that is linear in evaluation, before it runs on `x`.
+/// Returns the backward operation of a module that is affine in eval mode. Must be called before
+/// the module runs on `x`.
 fn transpose(pass: &Pass<'_>, module: &Module, x: &Tensor) -> Option<Step> {
     let size = x.size();
     let weight = || match pass.next_parameter() {
         Some(weight) => weight.detach(),
-        None => panic!("a pass with fewer parameters than its modules have"),
+        None => panic!("the forward pass has fewer parameters than its modules require"),
     };
     Some(match module {
         Module::Conv {
@@ -176,7 +177,7 @@ fn transpose(pass: &Pass<'_>, module: &Module, x: &Tensor) -> Option<Step> {
         // Dropout is the identity in eval mode.
         Module::Dropout { .. } => return None,
         Module::Sum(..) | Module::MaxPool { .. } | Module::Relu | Module::Relu6 => {
-            unreachable!("not linear, or made of others")
+            unreachable!("nonlinear and composite modules are handled by the caller")
         }
     })
 }
@@ -228,7 +229,7 @@ fn backward(
     r
 }
 
-/// The transpose of a convolution.
+/// Returns a convolution's input gradient, given its output gradient `r`.
 fn convolve_back(
     r: &Tensor,
     weight: &Tensor,
@@ -237,7 +238,7 @@ fn convolve_back(
 ) -> Tensor {
     let kernel = weight.size()[2];
     let above = [r.size()[2], r.size()[3]];
-    // Pixels at the border that no window reached.
+    // Output padding restores the border pixels that no window covered.
     let rest = [0, 1].map(|axis| size[axis] - (above[axis] - 1) * stride - kernel + 2 * padding);
     r.conv_transpose2d(weight, None::<Tensor>, stride, padding, rest, groups, 1)
 }
@@ -251,9 +252,9 @@ mod tests {
     use evoring_jobs::network::{Backbone, NetworkSpec};
     use tch::Device;
 
-    /// With the rule of gradients, the pass gives what autograd gives. Method: residual blocks,
-    /// grouped convolutions, pooling with overlap, batch norm, dense layers; images whose size no
-    /// stride divides.
+    /// With the ordinary gradient rule, the custom backward pass matches autograd. Covers residual
+    /// blocks, grouped convolutions, overlapping pooling, batch norm, linear layers and image sizes
+    /// that the strides do not divide.
     #[test]
     fn backward_is_the_gradient() {
         crate::initialize();
@@ -287,7 +288,7 @@ mod tests {
             let largest = expected.abs().max().double_value(&[]);
             assert!(
                 largest > 0.0 && difference < 1e-4 * largest,
-                "{difference} of {largest}"
+                "max difference {difference}, max gradient {largest}"
             );
         }
     }

@@ -34,9 +34,9 @@ pub enum Module {
         /// Number of channels.
         channels: u32,
     },
-    /// max(x, 0).
+    /// ReLU, `max(x, 0)`.
     Relu,
-    /// min(max(x, 0), 6).
+    /// ReLU6, `min(max(x, 0), 6)`.
     Relu6,
     /// Max pooling.
     MaxPool {
@@ -54,9 +54,9 @@ pub enum Module {
     },
     /// Global average pooling to `[batch, channels]`.
     GlobalAvgPool,
-    /// `[images, channels, height, width]` to `[images, channels · height · width]`.
+    /// Flattens `[batch, channels, height, width]` to `[batch, channels · height · width]`.
     Flatten,
-    /// Fully connected, with bias.
+    /// Linear (fully connected) layer with bias.
     Dense {
         /// Parameter name prefix in the weights file.
         name: String,

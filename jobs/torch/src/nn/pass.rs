@@ -8,13 +8,13 @@ use evoring_jobs::random::Stream;
 use std::slice::Iter;
 use tch::Tensor;
 
-/// Added to the variance by batch norm.
+/// Epsilon that batch norm adds to the variance for numerical stability.
 pub const BATCH_NORM_EPSILON: f64 = 1e-5;
 /// Input convolutions with at most this many channels use im2col, because libtorch vectorizes them
 /// poorly (gradients of 128 one-channel images on one thread: 7 ms instead of 16 ms).
 const FEW_CHANNELS: u32 = 4;
 
-/// One forward pass. Modules take their tensors in the order of [`super::tensors`].
+/// State of one forward pass. Modules consume their tensors in the order of [`super::tensors`].
 pub struct Pass<'a> {
     parameters: Iter<'a, Tensor>,
     mode: Mode<'a>,
@@ -24,10 +24,10 @@ enum Mode<'a> {
     /// Batch norm uses and records batch statistics.
     Training {
         statistics: Vec<Tensor>,
-        /// Random numbers for dropout, one stream for each image.
+        /// One dropout RNG stream per image.
         streams: Vec<Stream>,
     },
-    /// Batch norm takes running means and variances.
+    /// Batch norm uses the running means and variances.
     Evaluation { running: Iter<'a, Tensor> },
 }
 
@@ -98,7 +98,9 @@ impl<'a> Pass<'a> {
 
     fn parameter(&mut self) -> &'a Tensor {
         let next = self.parameters.next();
-        next.unwrap_or_else(|| panic!("a pass with fewer parameters than its modules have"))
+        next.unwrap_or_else(|| {
+            panic!("the forward pass has fewer parameters than its modules require")
+        })
     }
 
     fn apply(&mut self, module: &Module, x: &Tensor) -> Tensor {
@@ -191,7 +193,9 @@ impl<'a> Pass<'a> {
             }
             Mode::Evaluation { running } => match (running.next(), running.next()) {
                 (Some(mean), Some(variance)) => norm(mean, variance, false),
-                _ => panic!("a pass with fewer running statistics than its modules have"),
+                _ => {
+                    panic!("the forward pass has fewer running statistics than its modules require")
+                }
             },
         }
     }
@@ -218,7 +222,7 @@ impl<'a> Pass<'a> {
     }
 }
 
-/// See [`Module::ImageNet`].
+/// Applies ImageNet normalization; see [`Module::ImageNet`].
 fn imagenet(x: &Tensor) -> Tensor {
     let channels = |values: [f32; 3]| {
         let values = Tensor::from_slice(&values).to_device(x.device());

@@ -18,7 +18,7 @@ const MAX_FILE_BYTES: u64 = 8 << 30;
 /// He-initialized weights.
 pub const DEFAULT_INIT_GAIN: f64 = 1.0;
 
-/// Tensors by name, as [`NetworkSpec::tensors`] names and shapes them; 32-bit floats.
+/// A state dict of `f32` tensors, named and shaped as [`NetworkSpec::tensors`] lists them.
 #[derive(Debug)]
 pub struct Weights(BTreeMap<String, Tensor>);
 
@@ -36,7 +36,7 @@ impl Weights {
         let key = format!("{layer}.{name}");
         self.0
             .get(&key)
-            .unwrap_or_else(|| panic!("weights have no {key}"))
+            .unwrap_or_else(|| panic!("missing tensor {key} in the weights"))
     }
 
     /// Returns all tensors by name: `f32`, shaped as in PyTorch's `state_dict`.
@@ -67,7 +67,7 @@ impl Weights {
                     .map(|_| ((2.0 * stream.uniform() - 1.0) * bound) as f32)
                     .collect()
             } else {
-                // Only batch norm has scales of one dimension.
+                // The only one-dimensional weights are batch-norm scales.
                 let is_scale =
                     tensor.name.ends_with(".weight") || tensor.name.ends_with("running_var");
                 vec![if is_scale { 1f32 } else { 0f32 }; values]
@@ -83,7 +83,7 @@ impl Weights {
         Self::read(path, spec.tensors(), Some(&spec.name))
     }
 
-    /// Reads tensors from a safetensors file, which may hold others too.
+    /// Reads the `expected` tensors from a safetensors file, ignoring any others.
     pub fn load_subset(path: &Path, expected: Vec<Described>) -> Result<Self, KernelError> {
         Self::read(path, expected, None)
     }
@@ -101,7 +101,7 @@ impl Weights {
             && file.len() != expected.len()
         {
             let (got, expected) = (file.len(), expected.len());
-            let message = format!("{got} tensors, expected {expected} of network {name:?}");
+            let message = format!("{got} tensors, expected {expected} for network {name:?}");
             return Err(KernelError::corrupt(path, 8, message));
         }
         let mut tensors = BTreeMap::new();
@@ -198,7 +198,7 @@ pub fn resolve_pretrained(path: &str) -> Result<PathBuf, KernelError> {
     }
 }
 
-/// 64-bit indices as a tensor.
+/// Converts indices to a one-dimensional `i64` tensor.
 fn index_tensor(indices: &[u32]) -> Tensor {
     Tensor::from_slice(
         &indices
@@ -216,7 +216,7 @@ pub fn floats(bytes: &[u8]) -> Vec<f32> {
         .collect()
 }
 
-/// The values of a tensor as little-endian 32-bit floats.
+/// Serializes a tensor's elements as little-endian `f32` values.
 fn float_bytes(tensor: &Tensor) -> Vec<u8> {
     float_values(tensor)
         .iter()

@@ -1,4 +1,4 @@
-//! Kernel `prune.evaluate`: correct answers of pruned networks.
+//! Kernel `prune.evaluate`: counts the correct predictions of pruned networks.
 
 use super::engine::Engine;
 use crate::classify::{check_call, check_fits};
@@ -14,7 +14,7 @@ use evoring_runtime::KernelError;
 use evoring_runtime::kernel::{MapKernel, Output, Work};
 use std::path::Path;
 
-/// Engines that are kept: for the fitness and the validation images of one job.
+/// Number of cached engines: one each for a job's fitness and validation sets.
 const KEPT_ENGINES: usize = 2;
 
 /// LRU cache of one [`Engine`] per recently evaluated network.

@@ -1,5 +1,5 @@
-//! The obvious way to evaluate a chromosome: the full network with the outputs of removed filters
-//! set to zero. Reference for tests and benchmarks.
+//! Reference evaluation of a chromosome, for tests and benchmarks: runs the full network with the
+//! outputs of pruned filters set to zero.
 
 use crate::nn::forward::{batches, count_correct, evaluate_layer};
 use crate::nn::weights::Weights;

@@ -18,7 +18,7 @@ use evoring_jobs::kinds::prune::calls;
 use evoring_runtime::device::GpuUse;
 use evoring_runtime::kernel::{Kernel, Run};
 
-/// Order of a layer's filters by L1 norm.
+/// Ranks a layer's filters by L1 norm.
 pub const RANK: Kernel = Kernel {
     name: calls::RANK,
     run: Run::Map(|| Box::new(NoGrad(rank::Rank))),
@@ -32,7 +32,7 @@ pub const TUNE: Kernel = Kernel {
     gpu: GpuUse::Never,
 };
 
-/// Correct predictions of a pruned network.
+/// Counts the correct predictions of a pruned network.
 pub const EVALUATE: Kernel = Kernel {
     name: calls::EVALUATE,
     run: Run::Map(|| Box::new(NoGrad(evaluate::Evaluate::default()))),

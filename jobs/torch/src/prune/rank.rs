@@ -1,4 +1,4 @@
-//! Kernel `prune.rank`: the order of a layer's filters by L1 norm.
+//! Kernel `prune.rank`: ranks a layer's filters by L1 norm.
 
 use crate::nn::weights::{Weights, float_values};
 use evoring_jobs::calls;
@@ -16,7 +16,8 @@ impl MapKernel for Rank {
     }
 }
 
-/// Ranks of some filters within their layer, 0 = largest norm, ties by index.
+/// Returns the ranks of the requested filters within their layer. Rank 0 has the largest norm; ties
+/// are broken by index.
 fn filters(call: &RankCall, weights: &Path, item: &RankItem) -> Result<Vec<u16>, KernelError> {
     call.network
         .validate()
@@ -24,7 +25,7 @@ fn filters(call: &RankCall, weights: &Path, item: &RankItem) -> Result<Vec<u16>,
     let prunable = call.network.prunable();
     let unfit = || {
         KernelError::InvalidArgument(format!(
-            "{item:?} does not fit the network's {} prunable layers",
+            "{item:?} is out of range for a network with {} prunable layers",
             prunable.len()
         ))
     };
@@ -42,7 +43,7 @@ fn filters(call: &RankCall, weights: &Path, item: &RankItem) -> Result<Vec<u16>,
     Ok(ranks[item.first as usize..end as usize].to_vec())
 }
 
-/// Rank of each of `filters` filters whose weights lie one after the other.
+/// Returns the L1-norm rank of each of `filters` filters, whose weights are stored consecutively.
 fn ranks(weights: &[f32], filters: usize) -> Vec<u16> {
     let norm = |filter: &[f32]| {
         filter
@@ -68,7 +69,7 @@ fn ranks(weights: &[f32], filters: usize) -> Vec<u16> {
 mod tests {
     use super::*;
 
-    /// The largest norm has rank 0, signs do not matter, equal norms go by index.
+    /// The largest norm gets rank 0 regardless of sign, and ties are broken by index.
     #[test]
     fn largest_first_ties_by_index() {
         assert_eq!(

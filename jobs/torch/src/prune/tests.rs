@@ -1,4 +1,4 @@
-//! Items of maps as an executor runs them.
+//! Tests of the pruning map kernels, invoked as an executor would.
 
 use super::masked;
 use crate::KERNELS;
@@ -109,7 +109,7 @@ impl Fixture {
     }
 }
 
-/// Outcomes of some items, by the kernels of one executor.
+/// Runs `items` on one executor's kernels and returns each item's result.
 fn run(
     kernels: &mut MapKernels,
     kernel: KernelName,
@@ -139,8 +139,8 @@ fn map_kernels() -> MapKernels {
     MapKernels::new(&[KERNELS])
 }
 
-/// Scores are those of the masked full network, whatever was evaluated before and on which part.
-/// Method: the same chromosomes forwards and backwards, both parts in turn, against libtorch.
+/// Scores match libtorch's masked full network, regardless of evaluation order and of switching
+/// between data splits.
 #[test]
 fn scores_are_those_of_the_masked_net() {
     let fixture = fixture();
@@ -181,9 +181,8 @@ fn scores_are_those_of_the_masked_net() {
     }
 }
 
-/// An evaluator that lives on answers for the files as they are now, where the call names no
-/// content. Method: all labels are wrong after the first call; the scores add up to all images
-/// whose answer is one of both.
+/// If a call has no dataset digest, a long-lived evaluator picks up changes to the files. The test
+/// shifts every label between two calls, so no image can be counted as correct in both.
 #[test]
 fn a_living_evaluator_sees_corrected_files() {
     let fixture = fixture();
@@ -209,8 +208,8 @@ fn a_living_evaluator_sees_corrected_files() {
     assert!(before.correct + after.correct <= before.total);
 }
 
-/// A network cut from the full weights and the same network as a file of its own have the same
-/// score on the test part, and a time is measured.
+/// A network pruned from the full weights has the same test score as one loaded from its own file,
+/// and inference time is reported.
 #[test]
 fn cut_and_small_nets_score_alike() {
     let fixture = fixture();
@@ -262,8 +261,9 @@ fn cut_and_small_nets_score_alike() {
     assert_eq!(results[1].score, results[2].score);
 }
 
-/// A pruned network learns in a few steps; without steps it is scored as it was cut; the same item
-/// has the same result again; a learning rate that is too high costs the candidate, not the job.
+/// Fine-tuning improves a pruned network within a few steps and is deterministic. With zero steps
+/// the network is scored as is. An excessive learning rate gives the candidate an infinite loss
+/// without failing the job.
 #[test]
 fn pruned_nets_learn() {
     let fixture = fixture();
@@ -318,7 +318,7 @@ fn pruned_nets_learn() {
     assert!(diverged[1].scores[0].loss.is_infinite(), "{diverged:?}");
 }
 
-/// Ranks of a layer's filters come in pieces that fit together, 0 = largest L1 norm.
+/// Filter ranks computed in chunks form a consistent ranking, with rank 0 for the largest L1 norm.
 #[test]
 fn ranks_come_in_pieces() {
     let fixture = fixture();
@@ -352,7 +352,7 @@ fn ranks_come_in_pieces() {
     assert_eq!(ranks[2].len(), 9);
 }
 
-/// An item that cannot run says why and does not stop the others.
+/// An invalid item fails with a descriptive error and does not affect the other items.
 #[test]
 fn items_that_cannot_run_are_refused_one_by_one() {
     let fixture = fixture();
@@ -381,7 +381,7 @@ fn items_that_cannot_run_are_refused_one_by_one() {
     );
     assert!(results[3].is_ok());
 
-    // Data that are not those that the job began with may be right on another worker.
+    // A dataset digest mismatch is retryable, because another worker may have the right data.
     let mut elsewhere = fixture.data.clone();
     elsewhere.digest = Some(Digest::of(b"other images"));
     let elsewhere = encode(&PruneEvaluateCall {
@@ -407,14 +407,14 @@ fn items_that_cannot_run_are_refused_one_by_one() {
     };
     assert!(
         message(EVALUATE, &encode(&other), inputs)
-            .contains("the data are [1, 10, 10] with 4 classes")
+            .contains("the dataset has shape [1, 10, 10] and 4 classes")
     );
     assert!(message(EVALUATE, &payload, &[]).contains("no input 0, there are 0"));
     assert!(
         message(TRAIN_CLASSIFY, &payload, inputs)
             .contains("has no kernel train.classify/2 for a map")
     );
-    // Weights of another network.
+    // Weights of a different network are rejected.
     let wrong = fixture.folder.path().join("wrong.safetensors");
     std::fs::write(
         &wrong,

@@ -17,7 +17,7 @@ impl MapKernel for Tune {
     fn item(&mut self, work: &Work<'_>, item: &[u8]) -> Result<Output, KernelError> {
         let item: TuneItem = calls::decode(item)?;
         let mut call: TrainCall = work.call()?;
-        // The warm-up of `[train]` may be longer than the whole training of a candidate.
+        // Cap the warmup: the `[train]` setting may exceed a candidate's whole fine-tuning run.
         let recipe = &mut call.recipe;
         recipe.warmup_steps = recipe.warmup_steps.min(item.steps / 5);
         call.chromosome = Some(item.chromosome);
@@ -36,7 +36,7 @@ impl MapKernel for Tune {
     }
 }
 
-/// Correct predictions and mean cross-entropy on a part of the data.
+/// Returns the number of correct predictions and the mean cross-entropy loss on one data split.
 fn score(model: &Model, data: &DataSpec, part: Part) -> Result<TunedScore, KernelError> {
     let Prepared { images, labels, .. } = data::prepare(data, part)?;
     let [channels, height, width] = data.shape.map(i64::from);

@@ -30,9 +30,9 @@ pub struct Classifier {
 }
 
 impl Classifier {
-    /// Creates a classifier initialized from centroids.
+    /// Creates a classifier whose weight is initialized from cluster centroids.
     ///
-    /// `rows`: `[num_labels, embedding_dim]`, `f32`.
+    /// `rows`: one centroid per label, `[num_labels, embedding_dim]`, `f32`.
     pub fn from_centroids(rows: Tensor, weight_decay: f64) -> Self {
         Self {
             optimizer: Optimizer::new(OptimizerKind::Adam, weight_decay, rows.numel()),
@@ -66,7 +66,7 @@ impl Classifier {
         self.set(&values);
     }
 
-    /// Applies an EMA update toward `other` with decay `keep`.
+    /// Applies an EMA update to the weight: `w ← keep·w + (1 − keep)·w_other`.
     pub fn ema_update(&mut self, other: &Self, keep: f64) {
         let rows = tch::no_grad(|| keep * &self.rows + (1.0 - keep) * &other.rows);
         self.set(&float_values(&rows));

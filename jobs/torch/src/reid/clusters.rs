@@ -9,8 +9,9 @@ use evoring_runtime::process_group::{ProcessGroup, by_shard};
 use std::ops::Range;
 use tch::Tensor;
 
-/// Divisor of squared distances in the neighbor weights. Zhong et al. use the column maximum, which
-/// is similar; without it, identities split by camera more often.
+/// Temperature that divides squared distances in the neighbor weights. Zhong et al. divide by the
+/// column maximum, which is similar in size. Without it, clusters split an identity by camera more
+/// often.
 pub const SPREAD: f32 = 3.0;
 
 /// A sparse matrix in CSR format.
@@ -18,7 +19,7 @@ pub const SPREAD: f32 = 3.0;
 pub struct Sparse {
     /// End offset of each row in `entries`.
     ends: Vec<usize>,
-    /// Columns, ascending within a row, and values.
+    /// `(column, value)` pairs, sorted by column within each row.
     entries: Vec<(u32, f32)>,
 }
 
@@ -100,7 +101,7 @@ impl SparseAccumulator {
         }
     }
 
-    /// Adds a positive value.
+    /// Adds `value`, which must be positive, to the sum of `column`.
     fn add(&mut self, column: u32, value: f32) {
         let sum = &mut self.values[column as usize];
         if *sum == 0.0 {
@@ -109,7 +110,7 @@ impl SparseAccumulator {
         *sum += value;
     }
 
-    /// Takes all sums out, by column.
+    /// Drains the nonzero sums in ascending column order, resetting the accumulator.
     fn take(&mut self) -> impl Iterator<Item = (u32, f32)> {
         self.touched.sort_unstable();
         let values = &mut self.values;
@@ -183,7 +184,7 @@ impl ReciprocalEncoding {
                     sums.add(*other, weight.min(*its));
                 }
             }
-            // With weights that sum to 1, the union is 2 − the intersection.
+            // Each row's weights sum to 1, so the union equals 2 minus the intersection.
             let distance = |common: f32| (1.0 - common / (2.0 - common)).max(0.0);
             see(
                 row,
@@ -209,7 +210,8 @@ fn members(found: &NearestNeighbors, narrow: &[Vec<u32>], row: usize, wide: usiz
     members
 }
 
-/// exp(−d² / [`SPREAD`]) of each member, divided by their sum.
+/// Returns the normalized weights of a row's neighbors `members`, proportional to `exp(−d² / T)`
+/// for the Euclidean distance `d` and the temperature `T` = [`SPREAD`].
 fn weights(features: &Tensor, row: usize, members: &[u32]) -> Vec<(u32, f32)> {
     let indices: Vec<i64> = members.iter().map(|member| i64::from(*member)).collect();
     let others = features.index_select(0, &Tensor::from_slice(&indices));
@@ -245,8 +247,8 @@ pub fn cluster(
     Ok(dbscan(&near, settings.min_samples as usize))
 }
 
-/// DBSCAN over lists of near rows, itself included. A row that is near to cores of several clusters belongs
-/// to the first of them.
+/// Runs DBSCAN on precomputed eps-neighborhoods, each of which includes its own row. A border point
+/// reachable from several clusters is assigned to the first one.
 fn dbscan(near: &Sparse, min_rows: usize) -> Vec<Option<usize>> {
     let rows = near.ends.len();
     let is_core: Vec<bool> = (0..rows)

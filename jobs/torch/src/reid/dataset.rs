@@ -21,7 +21,7 @@ use std::sync::{Arc, OnceLock};
 
 /// Identity of distractor images.
 const DISTRACTOR_ID: i32 = 0;
-/// Bytes of a list of MSMT17, of which the longest has 4 MB.
+/// Maximum size of an MSMT17 list file, in bytes. The largest published list is 4 MB.
 const LIST_BYTES: u64 = 64 * JOB_FILE_BYTES as u64;
 
 /// Identity and camera of an image.
@@ -35,11 +35,11 @@ pub struct Person {
 
 /// The images of one split.
 pub struct ImageSet {
-    /// `[3, height, width]` that they are resized to.
+    /// Shape that images are resized to: `[3, height, width]`.
     shape: [u32; 3],
     files: Vec<PathBuf>,
     identities: Option<Vec<Person>>,
-    /// Decoded pixels, cached until `room` bytes are used.
+    /// Cache of decoded pixels per image, filled until the byte budget is exhausted.
     decoded: Vec<OnceLock<Arc<[u8]>>>,
     room: AtomicU64,
 }
@@ -55,7 +55,7 @@ pub fn to_rgb_image(pixels: &[u8], [height, width]: [u32; 2]) -> RgbImage {
 
 /// Training, query and gallery splits. Unlabeled datasets have only training images.
 pub struct ReidDataset {
-    /// Images to train on.
+    /// Training images.
     pub train: Arc<ImageSet>,
     /// Query images, whose identities do not occur in `train`.
     pub query: ImageSet,
@@ -66,7 +66,7 @@ pub struct ReidDataset {
 type Named = (PathBuf, Option<Person>);
 
 impl ImageSet {
-    /// Images in files.
+    /// Creates an image set from file paths and their optional identities.
     fn new(encoder: &Encoder, named: Vec<Named>) -> Self {
         let people: Option<Vec<Person>> = named.iter().map(|(_, person)| *person).collect();
         let files: Vec<PathBuf> = named.into_iter().map(|(path, _)| path).collect();
@@ -98,14 +98,14 @@ impl ImageSet {
         let decoded: Vec<_> = decoded.collect();
         Self {
             shape,
-            files: vec![PathBuf::from("a drawn picture"); decoded.len()],
+            files: vec![PathBuf::from("<synthetic image>"); decoded.len()],
             identities: Some(people),
             decoded,
             room: AtomicU64::new(0),
         }
     }
 
-    /// A single image.
+    /// Creates an image set that contains a single unlabeled file.
     pub fn one(file: &Path, encoder: &Encoder) -> Self {
         Self::new(encoder, vec![(file.to_owned(), None)])
     }
@@ -133,7 +133,7 @@ impl ImageSet {
         self.identities.as_deref()
     }
 
-    /// The file of an image.
+    /// Returns the path of the image at `index`.
     pub fn file(&self, index: usize) -> &Path {
         &self.files[index]
     }
@@ -155,7 +155,7 @@ impl ImageSet {
             .room
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
         if has_room.is_ok() {
-            // Another thread may have been faster, with the same values.
+            // Another thread may already have cached the same pixels.
             let _ = self.decoded[index].set(pixels.clone());
         }
         Ok(pixels)
@@ -302,7 +302,8 @@ fn halves(named: Vec<Named>) -> [Vec<Named>; 3] {
     [train, query, test]
 }
 
-/// Images below a directory in the order of their names, without junk.
+/// Lists the images under a directory recursively, sorted by name, excluding junk images (identity
+/// −1).
 fn named_below(folder: &Path) -> Result<Vec<Named>, KernelError> {
     let pictures = find_images(folder)?.into_iter();
     let named = pictures.map(|path| {
@@ -323,7 +324,7 @@ fn named_below(folder: &Path) -> Result<Vec<Named>, KernelError> {
     Ok(named)
 }
 
-/// Person and camera of a name like `0002_c1s1_000451_03.jpg`.
+/// Parses the identity and camera from a file name like `0002_c1s1_000451_03.jpg`.
 fn person_of(path: &Path) -> Option<Person> {
     let (id, rest) = path.file_name()?.to_str()?.split_once("_c")?;
     let digits = rest
@@ -335,7 +336,8 @@ fn person_of(path: &Path) -> Option<Person> {
     })
 }
 
-/// MSMT17, version 1 or 2, by its lists; its validation part is for training, as in published numbers.
+/// Reads the training, query and gallery lists of MSMT17 (V1 or V2). The validation split is merged
+/// into the training split, as in published results.
 fn msmt17(folder: &Path) -> Result<[Vec<Named>; 3], KernelError> {
     let is_second = folder.join("mask_train_v2").is_dir();
     let [train, test] = match is_second {
@@ -360,7 +362,8 @@ fn msmt17(folder: &Path) -> Result<[Vec<Named>; 3], KernelError> {
             let named_person = entry.and_then(|(name, id)| {
                 let file = name.rsplit('/').next()?;
                 let camera = file.split('_').nth(2)?.parse().ok()?;
-                // Here 0 is a person like all others.
+                // MSMT17 uses 0 as a regular identity, so shift IDs by one to avoid the distractor
+                // ID.
                 let id = id.parse::<i32>().ok()?.checked_add(1)?;
                 Some((
                     folder.join(pictures).join(name),
@@ -464,7 +467,8 @@ mod tests {
             "{error}"
         );
 
-        // One directory: people 2 and 4 are tested; the first image of each camera is looked for.
+        // Flat directory: identities 2 and 4 are held out, and their first image per camera is a
+        // query.
         let names = [1, 2, 3, 4]
             .map(|id| ["c1_1", "c1_2", "c2_1"].map(|rest| format!("flat/deep/{id:04}_{rest}.png")));
         let names: Vec<&str> = names.iter().flatten().map(String::as_str).collect();
@@ -511,8 +515,8 @@ mod tests {
         }
     }
 
-    /// Workers that have other files notice it. Method: two ranks with a directory each, of which
-    /// one has an image more.
+    /// The digest check fails if ranks see different files, here because one directory has an extra
+    /// image.
     #[test]
     fn other_files_are_noticed() {
         let folder = tempfile::tempdir().unwrap();

@@ -9,7 +9,8 @@ use evoring_jobs::kinds::reid::{RetrievalEvaluation, TrainCall};
 use evoring_runtime::KernelError;
 use evoring_runtime::process_group::ProcessGroup;
 
-/// Number of example queries, evenly spaced, and matches shown for each.
+/// Size of the ranking figure: the number of evenly spaced example queries, and of matches per
+/// query.
 const ROWS: usize = 8;
 const RESULTS: usize = 8;
 

@@ -7,10 +7,10 @@ use image::{ImageFormat, Rgb, RgbImage, imageops};
 use std::io::Cursor;
 use tch::Tensor;
 
-/// Height of an image on the sheet, and the width of its frame, in pixels.
+/// Height of each image in the figure and width of its border, in pixels.
 const HEIGHT: u32 = 128;
 const FRAME: u32 = 4;
-/// Gaps in pixels between matches, and after the query.
+/// Gaps between matches and after the query image, in pixels.
 const GAP: u32 = 6;
 const FIRST_GAP: u32 = 24;
 /// The colorblind-safe Okabe-Ito palette.
@@ -35,7 +35,7 @@ pub struct GalleryMatch {
 pub enum MatchStatus {
     /// Excluded from the ranking.
     Ignored,
-    /// See [`GalleryMatch::is_correct`].
+    /// Included in the ranking, with the value for [`GalleryMatch::is_correct`].
     Shown(Option<bool>),
 }
 
@@ -76,14 +76,16 @@ pub struct Row<'a> {
     pub found: Vec<(&'a ImageSet, usize, Option<bool>)>,
 }
 
-/// Renders the figure as PNG. Frames are blue for queries, green for correct matches, orange for
-/// wrong ones and gray if unlabeled.
+/// Renders the ranking figure as PNG. Borders are blue for queries, green for correct matches,
+/// orange for incorrect matches and gray for unlabeled images.
 ///
 /// # Errors
-/// Returns an error if an image cannot be read.
+/// Returns an error if `rows` is empty or an image cannot be read.
 pub fn sheet(rows: &[Row<'_>]) -> Result<Vec<u8>, KernelError> {
     let Some(first) = rows.first() else {
-        return Err(KernelError::InvalidArgument("no images to show".to_owned()));
+        return Err(KernelError::InvalidArgument(
+            "cannot render the ranking figure: there are no queries".to_owned(),
+        ));
     };
     let [_, height, width] = first.query.0.shape();
     let width = (HEIGHT * width).div_ceil(height.max(1));
@@ -121,7 +123,9 @@ pub fn sheet(rows: &[Row<'_>]) -> Result<Vec<u8>, KernelError> {
     }
     let mut png = Cursor::new(Vec::new());
     let written = sheet.write_to(&mut png, ImageFormat::Png);
-    written.map_err(|error| KernelError::InvalidArgument(format!("gallery.png: {error}")))?;
+    written.map_err(|error| {
+        KernelError::InvalidArgument(format!("cannot encode gallery.png: {error}"))
+    })?;
     Ok(png.into_inner())
 }
 

@@ -114,7 +114,8 @@ pub fn adjusted_rand_index(labels: &[Option<usize>], people: &[i32]) -> f64 {
 mod tests {
     use super::*;
 
-    /// The index is 1 for equal cuts whatever their names, and scikit-learn's number for others.
+    /// The ARI is 1 for identical partitions regardless of label values, and matches scikit-learn
+    /// otherwise.
     #[test]
     fn agreement_is_the_adjusted_rand_index() {
         let labels = |labels: &[usize]| labels.iter().map(|label| Some(*label)).collect::<Vec<_>>();
@@ -122,12 +123,13 @@ mod tests {
             adjusted_rand_index(&labels(&[1, 1, 0, 0]), &[7, 7, 9, 9]),
             1.0
         );
-        // sklearn.metrics.adjusted_rand_score([0, 0, 1, 2], [0, 0, 1, 1])
+        // Reference value from `sklearn.metrics.adjusted_rand_score([0, 0, 1, 2], [0, 0, 1, 1])`.
         let got = adjusted_rand_index(&labels(&[0, 0, 1, 2]), &[0, 0, 1, 1]);
         assert!((got - 0.571_428_571_428_571_4).abs() < 1e-12, "{got}");
     }
 
-    /// As many labels are flipped as asked, each to another one, and the same ones for one seed.
+    /// Label noise changes exactly the requested fraction of labels and is deterministic for a
+    /// given seed and epoch.
     #[test]
     fn a_share_is_flipped() {
         let labels: Vec<Option<usize>> = (0..100)

@@ -29,14 +29,14 @@ use evoring_jobs::kinds::reid;
 use evoring_runtime::device::GpuUse;
 use evoring_runtime::kernel::{Kernel, Run};
 
-/// Trains an encoder.
+/// Kernel that trains a re-identification encoder.
 pub const TRAIN: Kernel = Kernel {
     name: reid::TRAIN,
     run: Run::Gang(&train::Train),
     gpu: GpuUse::ByLibtorch,
 };
 
-/// Ranks gallery images by similarity to a query.
+/// Kernel that ranks gallery images by similarity to a query image.
 pub const SEARCH: Kernel = Kernel {
     name: reid::SEARCH,
     run: Run::Gang(&search::Search),

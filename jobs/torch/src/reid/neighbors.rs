@@ -4,19 +4,19 @@ use evoring_runtime::KernelError;
 use evoring_runtime::process_group::ProcessGroup;
 use tch::Tensor;
 
-/// Rows per matrix block; smaller blocks halve the throughput.
+/// Maximum rows per matrix block. Smaller blocks halve the throughput.
 const BLOCK: usize = 1_024;
-/// Block pairs per shard between barriers.
+/// Number of block pairs that each shard processes between two barriers.
 const ROUND: usize = if cfg!(test) { 3 } else { 256 };
-/// Values that are compared at once with the farthest neighbor so far.
+/// Number of similarities compared at once (SIMD) against the current top-k threshold.
 const LANES: usize = 16;
 
 /// The nearest neighbors of each row, including itself, sorted by distance and then index.
 #[derive(Debug, Clone, PartialEq)]
 pub struct NearestNeighbors {
-    /// Neighbors per row.
+    /// Number of neighbors stored per row.
     each: usize,
-    /// `[row][neighbour]`.
+    /// Neighbor indices, row-major `[rows, k]`.
     all: Vec<u32>,
 }
 
@@ -87,12 +87,12 @@ impl NearestNeighbors {
         Ok(Self { each, all })
     }
 
-    /// Number of rows.
+    /// Returns the number of embeddings that were searched.
     pub fn rows(&self) -> usize {
         self.all.len() / self.each.max(1)
     }
 
-    /// The first `count` neighbors of a row.
+    /// Returns the `count` nearest neighbors of `row`, nearest first.
     pub fn of(&self, row: usize, count: usize) -> &[u32] {
         &self.all[row * self.each..][..count.min(self.each)]
     }
@@ -104,10 +104,10 @@ impl NearestNeighbors {
     }
 }
 
-/// All pairs of blocks of rows.
+/// The unordered pairs of row blocks that tile the similarity matrix.
 struct Pairs<'a> {
     features: &'a Tensor,
-    /// Rows of a block.
+    /// Number of rows per block.
     side: usize,
     all: Vec<(usize, usize)>,
     /// Scratch buffer for the similarities of two blocks.
@@ -117,7 +117,7 @@ struct Pairs<'a> {
 impl<'a> Pairs<'a> {
     fn new(features: &'a Tensor, shards: u32) -> Self {
         let rows = features.size()[0] as usize;
-        // Small sets are cut into more blocks, so that every shard has some.
+        // Use smaller blocks for small datasets so that every shard gets work.
         let side = (rows / (2 * shards as usize)).clamp(1, BLOCK);
         let blocks = rows.div_ceil(side);
         let pairs = (0..blocks).flat_map(|one| (one..blocks).map(move |other| (one, other)));
@@ -150,7 +150,8 @@ impl<'a> Pairs<'a> {
         }
     }
 
-    /// Enters products with the rows from `start` on.
+    /// Updates `lists` from the similarity block `product`, whose columns are the embeddings from
+    /// index `start` onward.
     fn enter_rows(&mut self, lists: &mut [Nearest], start: usize, product: &Tensor) {
         let [height, width] = [0, 1].map(|side| product.size()[side] as usize);
         let products = &mut self.products[..height * width];
@@ -165,7 +166,7 @@ impl<'a> Pairs<'a> {
 #[derive(Debug, Clone)]
 struct Nearest {
     count: usize,
-    /// Descending; of equal ones the earlier row first.
+    /// Similarities in descending order; ties are ordered by ascending index.
     products: Vec<f32>,
     indices: Vec<u32>,
 }
@@ -179,7 +180,8 @@ impl Nearest {
         }
     }
 
-    /// Enters the products with the rows from `first` on.
+    /// Updates the top-k from `line`, the similarities to consecutive embeddings starting at index
+    /// `first`.
     fn enter(&mut self, line: &[f32], first: u32) {
         for (place, lanes) in line.chunks(LANES).enumerate() {
             let least = self.least();

@@ -3,7 +3,7 @@
 use evoring_jobs::kinds::reid::Objective;
 use tch::{Kind, Reduction, Tensor};
 
-/// Label smoothing (Szegedy et al. 2016, §7).
+/// Label smoothing factor of the cross-entropy loss (Szegedy et al. 2016, §7).
 const SMOOTHING: f64 = 0.1;
 /// Distance offset that masks a pair out of hard mining.
 const FAR: f64 = 1e6;

@@ -13,12 +13,12 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use tch::Tensor;
 
-/// Maximum queries and distances (64 MB) per chunk.
+/// Maximum number of queries, and of distances (64 MB), computed per chunk.
 const QUERIES: usize = 1_024;
 const DISTANCES: usize = 1 << 24;
 /// Approximate number of queries sampled for the distance histograms.
 const COUNTED: usize = 500;
-/// CMC ranks.
+/// Ranks at which the cumulative matching characteristic (CMC) is reported.
 const RANKS: [usize; 3] = [1, 5, 10];
 /// Weight of the Jaccard distance in re-ranking, and its `k1` and `k2` (Zhong et al. 2017, §4.2).
 const RERANKED: f32 = 0.7;
@@ -64,7 +64,7 @@ pub fn score(
             if query.is_multiple_of(every) {
                 for (seen, distance) in ranking.gallery_ids.iter().zip(distances.iter()) {
                     let bin = (f64::from(*distance) / BIN) as usize;
-                    // Same-camera pairs may be near duplicates.
+                    // Exclude same-camera pairs, which may be near duplicates.
                     if seen.camera != wanted.camera {
                         pairs[usize::from(seen.id != wanted.id)][bin.min(BINS - 1)] += 1;
                     }
@@ -137,7 +137,7 @@ pub fn distances(
         rows.iter_mut()
             .for_each(|value| *value = (2.0 - 2.0 * *value).max(0.0));
         if let Some(sets) = sets {
-            // Without anything in common the Jaccard distance is 1.
+            // Start from a Jaccard distance of 1, the value for pairs without shared neighbors.
             rows.iter_mut()
                 .for_each(|value| *value = (1.0 - RERANKED) * *value + RERANKED);
             sets.distances(start..start + count, |query, near| {
@@ -155,7 +155,7 @@ pub fn distances(
     }
 }
 
-/// Images of each person.
+/// Gallery indices grouped by person ID.
 type ByPerson = BTreeMap<i32, Vec<usize>>;
 
 /// Returns the zero-based ranks of the cross-camera matches, ascending.
@@ -196,19 +196,19 @@ mod tests {
     use super::*;
     use evoring_runtime::process_group::SingleProcess;
 
-    /// Scores are those of the definition, with junk of the same camera, ties, and queries without
-    /// an answer. Method: by hand, with distances that are exact.
+    /// Metrics match hand-computed values in the presence of same-camera junk, ties and a query
+    /// without a match.
     #[test]
     fn scores_by_hand() {
         crate::initialize();
         let person = |id, camera| Person { id, camera };
-        // Products with [1, 0]: the nearer, the larger.
+        // Each value is the cosine similarity to the query `[1, 0]`.
         let gallery = [
-            (1.0, person(1, 1)), // the same camera: passed over
-            (0.8, person(2, 1)), // wrong
-            (0.8, person(1, 2)), // right, behind its equal
+            (1.0, person(1, 1)), // same identity and camera: ignored
+            (0.8, person(2, 1)), // incorrect match
+            (0.8, person(1, 2)), // correct match, loses the tie
             (0.6, person(0, 2)), // distractor
-            (0.0, person(1, 3)), // right, last
+            (0.0, person(1, 3)), // correct match, ranked last
         ];
         let values = |x: f32| [x, (1.0 - x * x).sqrt()];
         let rows: Vec<f32> = gallery.iter().flat_map(|(x, _)| values(*x)).collect();

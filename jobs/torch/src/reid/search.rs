@@ -34,7 +34,7 @@ impl GangKernel for Search {
         let path = folder.join("model.json");
         let text = read_bounded(&path, JOB_FILE_BYTES as u64)?;
         let wrong = |reason: String| {
-            let message = format!("expected the model of a `reid.train` job: {reason}");
+            let message = format!("expected a model produced by a `reid.train` job: {reason}");
             KernelError::corrupt(&path, 0, message)
         };
         let file: ModelFile = serde_json::from_slice(&text).map_err(|e| wrong(e.to_string()))?;

@@ -10,31 +10,31 @@ use std::f64::consts::TAU;
 
 /// Height and width of a synthetic image.
 pub const SIZE: [usize; 2] = [32, 16];
-/// Identities per split.
+/// Number of identities per split.
 const PEOPLE: usize = 40;
-/// Images of a person by each camera.
+/// Number of images per identity and camera.
 const SHOTS: usize = 4;
-/// Patterns, and images of each.
+/// Number of pattern classes, and of images per class.
 const PATTERNS: usize = 64;
 const PATTERN_SHOTS: usize = 24;
 
 type Color = [f64; 3];
-/// Row by row, three values for each pixel.
+/// RGB pixels in row-major order.
 type Canvas = Vec<Color>;
 
-/// A labelled image: `[channel][row][column]`.
+/// A synthetic image with its identity.
 pub struct SyntheticImage {
     /// Identity and camera.
     pub person: Person,
-    /// Values from 0 to 255.
+    /// Channels-first pixels, `[3, height, width]`, from 0 to 255.
     pub pixels: Vec<u8>,
 }
 
 /// Appearance parameters of a synthetic domain.
 struct DomainStyle {
-    /// Start of the clothes' colors on the color circle.
+    /// Hue offset of the clothing palette, as a fraction of the color wheel.
     hue: f64,
-    /// Saturation of clothes.
+    /// Minimum and maximum saturation of clothing.
     saturation: [f64; 2],
     cameras: usize,
     /// Log-gain strength of the cameras' color casts, and their starting hue.
@@ -42,9 +42,9 @@ struct DomainStyle {
     first_cast: f64,
     /// Log-gain spread of the cameras' brightness.
     gain: f64,
-    /// Largest weight of neighboring pixels.
+    /// Maximum weight of a neighboring pixel in the cameras' blur.
     blur: f64,
-    /// Spread of the background's brightness.
+    /// Variation of the background brightness between cameras.
     scene: f64,
 }
 
@@ -97,7 +97,7 @@ struct Camera {
     shift: [i64; 2],
 }
 
-/// Color of a hue, saturation and value from 0 to 1.
+/// Converts an HSV color to RGB. All components are in `[0, 1]`.
 fn colour(hue: f64, saturation: f64, value: f64) -> Color {
     let hue = 6.0 * (hue - hue.floor());
     [5.0, 3.0, 1.0].map(|offset| {
@@ -132,7 +132,8 @@ pub fn people(world: SyntheticDomain, seed: u64, is_training: bool) -> Vec<Synth
     drawn
 }
 
-/// Clothes come from small palettes, so that people share colors; no two share the whole outfit.
+/// Generates a unique outfit for each identity. Palettes are small, so different identities share
+/// individual colors.
 fn outfits(look: &DomainStyle, world: u64, seed: u64) -> Vec<Outfit> {
     let mut outfits: Vec<u64> = (0..5 * 4 * 4).collect();
     Stream::new(seed, Purpose::Person, world, u64::MAX).shuffle(&mut outfits);
@@ -167,7 +168,8 @@ fn outfits(look: &DomainStyle, world: u64, seed: u64) -> Vec<Outfit> {
     (0..).zip(outfits).map(outfit).collect()
 }
 
-/// Casts and backgrounds are spread evenly, so that seeds differ little in difficulty.
+/// Generates the cameras of a domain. Color casts and backgrounds are evenly spaced so that
+/// difficulty varies little between seeds.
 fn cameras(look: &DomainStyle, world: u64, seed: u64) -> Vec<Camera> {
     let mut common = Stream::new(seed, Purpose::Camera, world, u64::MAX);
     let turn = look.first_cast + common.between(0.0, 1.0 / look.cameras as f64);
@@ -280,14 +282,15 @@ fn with_noise(mut canvas: Canvas, stream: &mut Stream) -> Canvas {
     canvas
 }
 
-/// Channels first, as bytes.
+/// Converts a canvas to channels-first bytes.
 fn pixels(canvas: &Canvas) -> Vec<u8> {
     let byte = |value: f64| (255.0 * value.clamp(0.0, 1.0)).round() as u8;
     let channel = |channel: usize| canvas.iter().map(move |pixel| byte(pixel[channel]));
     (0..3).flat_map(channel).collect()
 }
 
-/// Stripes of two colors above a third one, seen in changing light.
+/// Generates the pattern dataset. Each class has two-color stripes above a solid third color;
+/// lighting varies per image.
 pub fn patterns(seed: u64) -> Vec<SyntheticImage> {
     let [height, width] = SIZE;
     let mut drawn = Vec::new();

@@ -1,4 +1,5 @@
-//! Whole trainings on the synthetic world, and clusters against their definition.
+//! End-to-end training tests on synthetic data, and clustering tests against a dense reference
+//! implementation.
 
 use super::clusters::{ReciprocalEncoding, SPREAD, cluster};
 use super::train::Train;
@@ -16,7 +17,8 @@ use tch::Tensor;
 
 static TRAIN: KernelName = reid::TRAIN;
 
-/// Rows of length 1 whose products are exact, around some middles, so that many are equally near.
+/// Generates unit-norm embeddings, `[rows, length]`, around nine centers. Dot products are exact in
+/// `f32`, so many distances tie.
 fn features(rows: usize, length: usize) -> Tensor {
     let mut values = vec![0f32; rows * length];
     for (row, values) in values.chunks_exact_mut(length).enumerate() {
@@ -33,8 +35,8 @@ fn features(rows: usize, length: usize) -> Tensor {
     Tensor::from_slice(&values).view([rows as i64, length as i64])
 }
 
-/// The definition with a table of all pairs (Zhong et al. 2017, §3), and DBSCAN on it as Ester et al. write
-/// it: distances and labels.
+/// Dense reference implementation of the k-reciprocal Jaccard distance (Zhong et al. 2017, §3) and
+/// DBSCAN (Ester et al. 1996). Returns all pairwise distances and the cluster labels.
 fn dense(features: &Tensor, settings: &Clusters) -> (Vec<Vec<f32>>, Vec<Option<usize>>) {
     let rows = features.size()[0] as usize;
     let products = crate::nn::weights::float_values(&features.matmul(&features.tr()));
@@ -113,9 +115,8 @@ fn dense(features: &Tensor, settings: &Clusters) -> (Vec<Vec<f32>>, Vec<Option<u
     (distances, labels)
 }
 
-/// Sparse distances and labels are those of the definition, ties included, however many ranks
-/// compute them. Method: 300 rows whose products are exact, so that nearly every neighbor has
-/// equals.
+/// Sparse distances and cluster labels match the dense reference for any number of ranks, even when
+/// most distances tie.
 #[test]
 fn clusters_are_those_of_the_definition() {
     crate::initialize();
@@ -146,13 +147,17 @@ fn clusters_are_those_of_the_definition() {
         for (distances, found) in results {
             assert_eq!(found, labels, "{ranks} ranks");
             for (got, expected) in distances.iter().flatten().zip(expected.iter().flatten()) {
-                assert!((got - expected).abs() < 1e-5, "{got} {expected}");
+                assert!(
+                    (got - expected).abs() < 1e-5,
+                    "got {got}, expected {expected}"
+                );
             }
         }
     }
 }
 
-/// A job with the EMA teacher and a classifier: two epochs of three steps on synthetic people.
+/// Returns a training call with an EMA teacher and a classifier: two epochs of three steps on
+/// synthetic data.
 fn call() -> TrainCall {
     let text = "name = \"x\"\nkind = \"reid.train\"\nmethod = \"scc\"\n[data]\nset = \"drawn\"\n[train]\nepochs = 2\nsteps_per_epoch = 3\ncheckpoint_steps = 2\n[clusters]\neps = 0.6\n";
     let spec = evoring_jobs::job_file::parse("x.toml", text).unwrap();
@@ -160,7 +165,7 @@ fn call() -> TrainCall {
     driver.calls().last().unwrap().clone()
 }
 
-/// Keeps checkpoints.
+/// Observer that records the step and path of each checkpoint.
 #[derive(Default)]
 struct Checkpoints(Vec<(u64, PathBuf)>);
 
@@ -188,8 +193,7 @@ fn work<'a>(payload: &'a [u8], scratch: &'a Path) -> Work<'a> {
     }
 }
 
-/// Runs a training run on so many ranks; gives the output of each, with the first one's
-/// checkpoints.
+/// Trains on `ranks` ranks. Returns every rank's output and the checkpoints of rank 0.
 fn run(
     call: &TrainCall,
     ranks: u32,
@@ -221,9 +225,8 @@ fn run(
     Ok((outputs, first.unwrap_or_default()))
 }
 
-/// 1, 2, 3 and 4 ranks give the same weights, history and image, and so does a training run that
-/// resumes from a checkpoint in the middle of an epoch with other ranks. Method: threads as ranks,
-/// the objective that uses every part.
+/// Weights, history and figure are bitwise identical for 1 to 4 ranks, and after resuming mid-epoch
+/// with a different number of ranks. The objective enables every loss term.
 #[test]
 fn ranks_and_interruptions_leave_the_same_bytes() {
     let folder = tempfile::tempdir().unwrap();
@@ -242,12 +245,16 @@ fn ranks_and_interruptions_leave_the_same_bytes() {
     }
     let steps: Vec<u64> = checkpoints.0.iter().map(|(step, _)| *step).collect();
     assert_eq!(steps, [2, 4, 6]);
-    // After 2 steps the first epoch is under way, after 4 the second begins.
+    // The checkpoint at step 2 is in the middle of the first epoch; the one at step 4 is at the
+    // start of the second.
     for (step, path) in &checkpoints.0[..2] {
         let (outputs, _) = run(&call, 2, folder.path(), Some((*step, path))).unwrap();
-        assert!(outputs[0].value == *expected, "from step {step}");
+        assert!(
+            outputs[0].value == *expected,
+            "output differs after resuming from step {step}"
+        );
     }
-    // Another world has other names and people.
+    // Resuming with a different dataset is rejected.
     let other = TrainCall {
         dataset: ReidDataSource::Patterns { seed: 1 },
         ..call
@@ -280,8 +287,8 @@ fn labels_may_count_only_where_they_are_confirmed() {
     assert_ne!(weights[0], weights[1]);
 }
 
-/// A corrupt image ends the job with its name before anything is trained, or is left out where the
-/// job allows it. Method: a small directory with one truncated file.
+/// A truncated image fails the job before training with an error that names the file, unless
+/// `skip_corrupt` is set.
 #[test]
 fn broken_pictures_are_named_or_left_out() {
     let folder = tempfile::tempdir().unwrap();

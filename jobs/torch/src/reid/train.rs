@@ -56,7 +56,7 @@ impl GangKernel for Train {
     }
 }
 
-/// A batch with the values of this rank's shards.
+/// A sampled batch and the augmented pixels of each of this rank's shards.
 type Prepared = (Batch, Vec<Vec<f32>>);
 
 struct Training {
@@ -82,7 +82,7 @@ struct Training {
 struct TrainingState {
     /// Digest of the dataset.
     data: [u8; 32],
-    /// Images of each label in this epoch.
+    /// Image indices grouped by their label in the current epoch.
     members: Members,
     history: History,
 }
@@ -218,7 +218,7 @@ impl Training {
             loss: 0.0,
         });
         if members.len() < 2 {
-            // Keep the previous epoch's labels.
+            // Too few labels to train on: keep the previous epoch's labels, if there are any.
             return match self.rest.members.is_empty() {
                 true => Err(labels::too_few_labels(&found, &call.labels)),
                 false => Ok(()),
@@ -234,7 +234,7 @@ impl Training {
         Ok(())
     }
 
-    /// Batches from `step` to the end of its epoch.
+    /// Starts prefetching the batches from `step` to the end of its epoch.
     fn prefetch(&self, step: u64, gang: &dyn ProcessGroup) -> Prefetch<Prepared> {
         let (recipe, seed) = (self.call.recipe.clone(), self.call.seed);
         let (members, shards, all) = (self.rest.members.clone(), gang.shards(), gang.shard_count());
@@ -256,7 +256,7 @@ impl Training {
         })
     }
 
-    /// Step `step` of the training, from 0; gives the loss.
+    /// Runs the zero-based training step `step` and returns the loss.
     fn train(&mut self, step: u64, gang: &mut dyn ProcessGroup) -> Result<f64, KernelError> {
         if self.batches.is_none() {
             self.batches = Some(self.prefetch(step, gang));
@@ -266,7 +266,7 @@ impl Training {
         };
         let lost = |lost| KernelError::lost(step, lost);
 
-        // Forward, by shard: features of the encoder, and then those of its EMA teacher.
+        // Forward pass per shard: the student's embeddings, followed by the EMA teacher's.
         let (mut passes, mut own) = (Vec::new(), Vec::new());
         for values in &values {
             let images = images(values, &self.set.train);
@@ -286,7 +286,7 @@ impl Training {
         }
         let all = gang.gather(&own).map_err(lost)?;
 
-        // The loss of the whole batch, on every rank.
+        // Every rank computes the loss over the global batch.
         let copies = 1 + i64::from(self.teacher.is_some());
         let views = i64::from(self.call.recipe.num_views);
         let size = [gang.shard_count().into(), copies, views, -1, self.length()];
@@ -317,7 +317,7 @@ impl Training {
         let gradients =
             Tensor::f_run_backward(&[&loss], &leaves, false, false).map_err(torch_error)?;
 
-        // Backward, by shard.
+        // Backward pass per shard.
         for (shard, (output, statistics)) in gang.shards().zip(&passes) {
             let gradient = gradients[0]
                 .get(shard.into())
@@ -360,7 +360,7 @@ impl Training {
     }
 }
 
-/// Returns progress metrics in percent.
+/// Returns mAP and rank-1 accuracy in percent, for progress reports.
 fn shown(found: &RetrievalEvaluation) -> Vec<(&'static str, f64)> {
     let Some(scores) = found.scores else {
         return Vec::new();
@@ -371,7 +371,7 @@ fn shown(found: &RetrievalEvaluation) -> Vec<(&'static str, f64)> {
         .into()
 }
 
-/// Sums of the groups' statistics.
+/// Sums the batch-norm statistics of all ghost batches, tensor by tensor.
 fn sums(groups: &[Vec<Tensor>]) -> Vec<Tensor> {
     let Some((first, others)) = groups.split_first() else {
         return Vec::new();

@@ -11,16 +11,17 @@ use std::sync::Arc;
 /// Range of side lengths for random erasing, as fractions of the image.
 const ERASED: [f64; 2] = [0.1, 0.5];
 
-/// Images of a step, of which each shard computes an equal part.
+/// The global batch of one step, split evenly across shards.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Batch {
-    /// Index of each image.
+    /// Index of each image in the training set.
     pub image_indices: Vec<usize>,
     /// Label of each image.
     pub labels: Vec<i64>,
 }
 
-/// Samples a PK batch, ignoring cameras. Identities are interleaved so that every shard sees many.
+/// Samples a batch of P identities with K instances each, ignoring cameras. Identities are
+/// interleaved so that every shard contains many of them.
 pub fn batch(recipe: &Recipe, members: &[Vec<usize>], seed: u64, step: u64) -> Batch {
     let mut stream = Stream::new(seed, Purpose::Batch, step, 0);
     let [people, pictures] =
@@ -44,7 +45,7 @@ pub fn batch(recipe: &Recipe, members: &[Vec<usize>], seed: u64, step: u64) -> B
     }
 }
 
-/// Samples `count` indices below `all`, with replacement only if there are too few.
+/// Samples `count` indices from `0..all`, with replacement only if `all < count`.
 fn draw(stream: &mut Stream, all: usize, count: usize) -> Vec<usize> {
     if all < count {
         return (0..count)
@@ -88,7 +89,7 @@ pub struct Augmenter {
     pub pictures: Arc<ImageSet>,
     /// Augmentation settings.
     pub augmentation: AugmentationConfig,
-    /// Views per image.
+    /// Number of augmented views per image.
     pub views: u32,
     /// Augmentation seed.
     pub seed: u64,
@@ -143,12 +144,12 @@ impl Augmenter {
         };
         for (channel, plane) in pixels.chunks_exact(height * width).enumerate() {
             for row in 0..height {
-                // Replicate padding.
+                // Clamping the coordinates implements replicate padding.
                 let line = &plane[near(row, down, height) * width..][..width];
                 let is_erased = is_erased && rows.contains(&row);
                 values.extend((0..width).map(|column| {
                     if is_erased && columns.contains(&column) {
-                        // Zero is the mean after normalization.
+                        // Erase with the mean color, which is 0 after normalization.
                         return 0.0;
                     }
                     let from = near(column, right, width);

@@ -70,7 +70,7 @@ struct Flat {
 /// Result of a forward pass in training mode.
 #[derive(Debug)]
 pub struct Forward {
-    /// Output of the last module, `f32`, on the host.
+    /// Output of the last module: `[batch, outputs]`, `f32`, on the host.
     pub output: Tensor,
     /// Batch means and variances, each `[channels]`, `f32`, in the order of the running statistics.
     pub statistics: Vec<Tensor>,
@@ -130,7 +130,7 @@ fn run_script(script: &CModule, images: &Tensor) -> Result<Tensor, KernelError> 
     output.map(to_host).map_err(|error| {
         let size = images.size();
         KernelError::InvalidArgument(format!(
-            "the script (network.script) fails with images of size {size:?} (network.input_size): {error}"
+            "the TorchScript module (network.script) failed on input of shape {size:?} (network.input_size): {error}"
         ))
     })
 }
@@ -163,8 +163,9 @@ impl Model {
         tch::jit::f_set_graph_executor_optimize(false).map_err(torch_error)?;
         tch::jit::f_set_profiling_mode(false).map_err(torch_error)?;
         let bytes = read_bounded(path, MAX_SCRIPT_BYTES)?;
-        let wrong =
-            |error: TchError| KernelError::corrupt(path, 0, format!("no TorchScript: {error}"));
+        let wrong = |error: TchError| {
+            KernelError::corrupt(path, 0, format!("invalid TorchScript file: {error}"))
+        };
         let script = CModule::load_data_on_device(&mut bytes.as_slice(), device());
         let mut script = script.map_err(wrong)?;
         script.f_set_eval().map_err(torch_error)?;
@@ -172,7 +173,7 @@ impl Model {
         parameters.retain(|(_, tensor)| tensor.requires_grad());
         let is_float = |(_, tensor): &(String, Tensor)| tensor.kind() == Kind::Float;
         if parameters.is_empty() || !parameters.iter().all(is_float) {
-            let message = "expected parameters that can be trained, all of 32-bit floats";
+            let message = "expected at least one trainable parameter, and all trainable parameters to be float32";
             return Err(KernelError::corrupt(path, 0, message.to_owned()));
         }
         let describe = |(name, tensor): &(String, Tensor)| Described {
@@ -316,7 +317,7 @@ impl Model {
                 true => part
                     .f_copy_data(here, values.numel())
                     .map_err(torch_error)?,
-                // A script may have parameters that it does not use.
+                // Unused parameters of a TorchScript module have no gradient.
                 false => here.fill(0.0),
             }
             rest = behind;
@@ -443,7 +444,7 @@ impl Model {
             && state.take_bytes(&format!("{name}.script"))? != digest.0
         {
             let message =
-                "the TorchScript file was changed since the training began: submit the job again";
+                "the TorchScript file has changed since training started; resubmit the job";
             return Err(KernelError::InvalidArgument(message.to_owned()));
         }
         Ok(())
@@ -458,8 +459,8 @@ mod tests {
     use evoring_jobs::network::{Layer, NetworkSpec};
     use evoring_jobs::random::Purpose;
 
-    /// Gradients are those of libtorch's ordinary convolutions. Method: LeNet with one input
-    /// channel (windows as rows) and a network with five, against autograd on [`evaluate_layers`].
+    /// Gradients match autograd on [`evaluate_layers`], for LeNet with one input channel (im2col
+    /// path) and with five (regular convolution).
     #[test]
     fn gradients_are_those_of_ordinary_convolutions() {
         crate::initialize();
@@ -504,7 +505,7 @@ mod tests {
             for (value, expected) in buffer.iter().zip(expected) {
                 assert!(
                     (value - expected).abs() <= 1e-5 * largest,
-                    "{value} {expected}"
+                    "got {value}, expected {expected}"
                 );
             }
         }
@@ -531,7 +532,10 @@ mod tests {
         model.update_running_stats(&[4.0, 8.0, 12.0, 16.0], 4);
         let expected = [0.1, 0.2, 0.9 + 0.3, 0.9 + 0.4];
         for (value, expected) in model.statistics().iter().zip(expected) {
-            assert!((value - expected).abs() < 1e-6, "{value} {expected}");
+            assert!(
+                (value - expected).abs() < 1e-6,
+                "got {value}, expected {expected}"
+            );
         }
         let mut state = State::default();
         model.save("net", &mut state);

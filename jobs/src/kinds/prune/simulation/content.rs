@@ -22,7 +22,7 @@ fn calls_name_the_content_of_the_data() {
     let torn = run(&JOB.replace("simulated", "torn"), Order::First, None);
     let failure = torn.failure.unwrap();
     assert!(
-        failure.contains("expected the same images for all nets"),
+        failure.contains("expected the same images for all networks"),
         "{failure}"
     );
 }

@@ -20,12 +20,14 @@ fn the_search_keeps_its_promises() {
                 .all(|(_, genomes)| genomes.iter().all(|genome| network.fits(genome)))
         );
         assert!(record.best.is_sorted(), "{:?}", record.best);
-        // Raw roulette has hardly any pressure where all fitness is nearly equal.
+        // The paper's unscaled roulette has almost no selection pressure when fitness values are
+        // nearly equal.
         assert!(preset == "paper" || record.best[12] > record.best[0]);
     }
 }
 
-/// Whether the widths keep to the budget and no layer could have one filter more.
+/// Returns whether the network is within the parameter budget and no layer has room for another
+/// filter.
 fn is_filled(network: &NetworkSpec, genome: &Chromosome) -> bool {
     let formula = network.size_formula();
     let budget = network.parameters() / 4;
@@ -83,7 +85,7 @@ fn elites_keep_their_scores() {
     let mut best = Vec::new();
     for correct in [400, 200, 0] {
         let asked = search.genomes().len();
-        // Among nets within the size one is better than the others.
+        // Make one of the networks within the budget score higher than the rest.
         let scores: Vec<Score> = (0..asked as u32)
             .map(|index| Score {
                 correct: correct + u32::from(index == 5),

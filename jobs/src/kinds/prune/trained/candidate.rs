@@ -11,8 +11,8 @@ use std::ops::Range;
 /// sensitive to pruning.
 const CONV_SHARES: [f64; 2] = [0.25, 1.0];
 const DENSE_SHARES: [f64; 2] = [0.05, 0.5];
-/// Mutation probability and standard deviation for log width ratios; `KEY_MOVES` is the same for
-/// keys.
+/// Mutation probability and standard deviation for log width ratios. The next constant holds the
+/// same pair for filter keys.
 const SHARE_MOVES: (f64, f64) = (0.4, 0.4);
 const KEY_MOVES: (f64, f64) = (0.1, 0.7);
 
@@ -51,24 +51,25 @@ impl Space {
         }
     }
 
-    /// L1-norm pruning at these widths.
+    /// Returns the L1-norm pruning with the given layer widths.
     pub(super) fn l1(&self, widths: &[u32]) -> Chromosome {
         strongest(&self.layers, &self.l1, widths)
     }
 
-    /// Filters of each layer that a genome keeps.
+    /// Returns the number of filters that `genome` keeps in each layer.
     pub(super) fn widths(&self, genome: &Chromosome) -> Vec<u32> {
         let layers = self.layers.iter();
         layers.map(|genes| genome.count(genes.clone())).collect()
     }
 
-    /// The same share of every layer, of at most `budget` parameters.
+    /// Returns the largest widths within `budget` parameters that keep the same fraction of every
+    /// layer.
     pub(super) fn even_widths(&self, budget: u64) -> Vec<u32> {
         let shares = vec![1.0; self.filters.len()];
         grown(&self.formula, &self.filters, &shares, budget)
     }
 
-    /// L1-norm pruning at random widths.
+    /// Samples a candidate with random layer widths and filters ordered by L1 norm.
     pub(super) fn draw(&self, stream: &mut Stream) -> Candidate {
         let share = |[low, high]: &[f64; 2]| stream.between(libm::log(*low), libm::log(*high));
         Candidate {
@@ -99,7 +100,7 @@ impl Space {
         child
     }
 
-    /// The filters that a candidate keeps with at most `budget` parameters.
+    /// Decodes a candidate into a filter mask with at most `budget` parameters.
     pub(super) fn genome(&self, candidate: &Candidate, budget: u64) -> Chromosome {
         let shares: Vec<f64> = candidate.shares.iter().map(|log| libm::exp(*log)).collect();
         let widths = grown(&self.formula, &self.filters, &shares, budget);
@@ -115,7 +116,8 @@ impl Space {
     }
 }
 
-/// Keys of a layer's filters in the order of their L1 norms, evenly spread with mean 0 and deviation 1.
+/// Returns evenly spaced keys that rank a layer's filters by L1 norm, with mean 0 and standard
+/// deviation 1.
 fn l1_keys(order: &[u32]) -> Vec<f32> {
     let mut keys = vec![0.0; order.len()];
     for (place, filter) in order.iter().enumerate() {

@@ -21,11 +21,12 @@ pub enum Net {
     Full,
     /// Result of the evolutionary search.
     Evolved,
-    /// L1-norm pruning at the best of as many random widths as the search tried.
+    /// Best L1-norm pruning over random layer widths, with as many trials as the evolutionary
+    /// search.
     L1BestWidths,
-    /// L1-norm pruning at the widths of the evolved net.
+    /// L1-norm pruning at the layer widths of the evolved network.
     L1EvolvedWidths,
-    /// L1-norm pruning with the same share of every layer.
+    /// L1-norm pruning that keeps the same fraction of every layer.
     L1Uniform,
     /// Uniform L1-norm pruning, with the search's step budget added to fine-tuning.
     L1EqualBudget,
@@ -34,7 +35,7 @@ pub enum Net {
 impl Net {
     fn title(self) -> &'static str {
         match self {
-            Self::Full => "full net",
+            Self::Full => "unpruned network",
             Self::Evolved => "evolved",
             Self::L1BestWidths => "L1, best widths",
             Self::L1EvolvedWidths => "L1, evolved widths",
@@ -44,10 +45,10 @@ impl Net {
     }
 }
 
-/// `curve.json`.
+/// Contents of `curve.json`: accuracy by size and pruning method.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Curve {
-    /// Steps of the short and of the long fine-tuning.
+    /// Step counts of the short and the long fine-tuning.
     pub steps: [u32; 2],
     /// Rows sorted by compression, method and steps.
     pub rows: Vec<Row>,
@@ -55,20 +56,20 @@ pub struct Curve {
     pub losses: Vec<Vec<[f64; 2]>>,
 }
 
-/// A net after some steps of fine-tuning.
+/// Size and accuracy of one network after a given number of fine-tuning steps.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Row {
     /// Pruning method.
     pub net: Net,
     /// Target compression ratio.
     pub compression: f64,
-    /// Filters of each layer that can be pruned.
+    /// Number of kept filters in each prunable layer.
     pub widths: Vec<u32>,
     /// Parameter count.
     pub parameters: u64,
     /// Multiply-accumulates per image.
     pub macs: u64,
-    /// Steps of fine-tuning.
+    /// Number of fine-tuning steps.
     pub steps: u32,
     /// Number of runs with different data orders that are averaged.
     pub runs: u32,
@@ -204,7 +205,7 @@ fn table(curve: &Curve) -> Table {
     }
 }
 
-/// Size against accuracy after so many steps.
+/// Plots accuracy against size after `steps` steps of fine-tuning.
 fn picture(name: &'static str, title: &str, curve: &Curve, steps: u32) -> Figure {
     let points = |is_wanted: &dyn Fn(&Row) -> bool| {
         let rows = curve.rows.iter().rev().filter(|row| is_wanted(row));
@@ -217,7 +218,7 @@ fn picture(name: &'static str, title: &str, curve: &Curve, steps: u32) -> Figure
         series("L1, best widths", Style::Dashes, of(Net::L1BestWidths)),
         series("evolved", Style::Line, of(Net::Evolved)),
         series(
-            "full net",
+            "unpruned network",
             Style::Square,
             points(&|row| row.net == Net::Full),
         ),
@@ -226,7 +227,7 @@ fn picture(name: &'static str, title: &str, curve: &Curve, steps: u32) -> Figure
         let long = points(&|row| row.net == Net::L1EqualBudget);
         drawn.push(series("L1, equal budget", Style::Triangle, long));
     }
-    let subtitle = format!("after {steps} steps of fine-tuning, on the test images");
+    let subtitle = format!("after {steps} steps of fine-tuning, on the test set");
     size_and_accuracy(name, title, &subtitle, drawn)
 }
 

@@ -1,4 +1,5 @@
-//! The state machine: train, rank, breed and train, choose, fine-tune.
+//! Driver of pruning with trained fitness: trains the network, ranks its filters, evolves
+//! candidates, validates finalists and fine-tunes them.
 
 use super::super::calls::{RANK, RankCall, TUNE, TuneItem, TuneResult, TunedScore};
 use super::super::ranking::{l1_order, rank_items};
@@ -52,21 +53,21 @@ enum Phase {
     End,
 }
 
-/// The full net.
+/// The trained unpruned network and its filter ranking.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Full {
     weights: Digest,
-    /// Names of the classes.
+    /// Blob with the class names.
     classes: Digest,
     /// Filters of each prunable layer, largest L1 norm first; empty until they are ranked.
     l1: Vec<Vec<u32>>,
 }
 
-/// A net that is trained and tested at the end.
+/// A network to fine-tune and test in the final stage.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct FinalTraining {
     net: Net,
-    /// Index of its size; `None` = the full net.
+    /// Index of the target size; `None` for the unpruned network.
     size: Option<u32>,
     genome: Chromosome,
     steps: u32,
@@ -77,7 +78,7 @@ struct FinalTraining {
 }
 
 impl TrainedDriver {
-    /// A driver before its first event.
+    /// Creates a driver in its initial state.
     pub fn new(job: TrainedJob) -> Self {
         Self {
             job,
@@ -86,7 +87,7 @@ impl TrainedDriver {
         }
     }
 
-    /// The job's parameters.
+    /// Returns the job's parameters.
     pub fn job(&self) -> &TrainedJob {
         &self.job
     }
@@ -115,7 +116,7 @@ impl Driver for TrainedDriver {
                     ranks: job.ranks[0]..=job.ranks[1],
                     call: call(TRAIN_CLASSIFY, &job.train, Vec::new()),
                 };
-                step.run("train", "training the full net".to_owned(), what);
+                step.run("train", "training the unpruned network".to_owned(), what);
                 Phase::Train
             }
             (DriverEvent::DemandFailed { demand, error }, _) => {
@@ -198,7 +199,7 @@ fn on_map(
                 left = others;
             }
             if sizes.iter().any(|size| size.losses()[0].is_infinite()) {
-                let message = "search: expected a finite loss, but every training diverged; a lower finetune.learning_rate may help";
+                let message = "search: every fine-tuning run diverged (non-finite loss); try a lower finetune.learning_rate";
                 return Ok(fail(message.to_owned(), step));
             }
             step.actions.push(progress(job, &sizes, generation));
@@ -225,10 +226,11 @@ fn tuned(what: &str, bytes: &[Vec<u8>], count: usize) -> Result<Vec<TunedScore>,
     let results: Vec<TuneResult> = results(what, bytes, count)?;
     let first = |result: &TuneResult| result.scores.first().copied();
     let scores: Option<Vec<TunedScore>> = results.iter().map(first).collect();
-    scores.ok_or_else(|| error(format!("{what}: a training without a score")))
+    scores.ok_or_else(|| error(format!("{what}: a fine-tuning result has no score")))
 }
 
-/// One training of the search. All see the same images in the same order, which makes them comparable.
+/// Builds the item for one short fine-tuning run. Runs with the same `order` see the same batches,
+/// so they are comparable.
 fn item(job: &TrainedJob, chromosome: Chromosome, order: u64, part: Part) -> TuneItem {
     TuneItem {
         chromosome,
@@ -243,7 +245,8 @@ fn seed(job: &TrainedJob, order: u64) -> u64 {
     Stream::new(job.train.seed, Purpose::FineTune, 0, order).bits()
 }
 
-/// Trains the next generation of all sizes in one map, so that few slots wait for its end.
+/// Breeds the next generation for all target sizes and submits it as one map, to minimize idle
+/// slots.
 fn breed(
     job: &TrainedJob,
     full: Full,
@@ -298,7 +301,7 @@ fn choose(
         .map(|genome| item(job, genome, 1, Part::Validation))
         .collect();
     let what = map(TUNE, &job.tune_call(), &items, vec![full.weights]);
-    step.run("search", "choosing among the best".to_owned(), what);
+    step.run("search", "validating finalists".to_owned(), what);
     Ok(Phase::Choose { full, sizes })
 }
 
@@ -325,13 +328,13 @@ fn on_finalists(
         .map(|size| size.finalists(&space, &job.search))
         .collect();
     let count = finalists.iter().flatten().map(Vec::len).sum();
-    let mut tuned = tuned("choosing", bytes, count)?.into_iter();
+    let mut tuned = tuned("selection", bytes, count)?.into_iter();
     for ((index, size), finalists) in (0..).zip(&sizes).zip(finalists) {
         let mut best = |genomes: Vec<Chromosome>| {
             let scored = genomes.into_iter().zip(tuned.by_ref());
             let best = scored.min_by(|(_, a), (_, b)| a.loss.total_cmp(&b.loss));
             best.map(|(genome, _)| genome)
-                .ok_or_else(|| error("choosing: no finalists"))
+                .ok_or_else(|| error("selection: no finalists"))
         };
         let [evolved, random] = finalists;
         let (evolved, random) = (best(evolved)?, best(random)?);
@@ -355,7 +358,8 @@ fn on_finalists(
     })
 }
 
-/// Final trainings for one size, of which `best` has the best of the search and of random widths.
+/// Returns the final fine-tuning runs for one target size. `best` holds the best evolved and the
+/// best random-width chromosome.
 fn size_trainings(
     job: &TrainedJob,
     space: &Space,
@@ -398,7 +402,7 @@ fn training_items(job: &TrainedJob, training: &FinalTraining) -> impl Iterator<I
     let item = |order: u32| TuneItem {
         chromosome: training.genome.clone(),
         steps: training.steps,
-        // Orders 0 and 1 are those of the search.
+        // Data orders 0 and 1 were already used by the search.
         seed: seed(job, 2 + u64::from(order)),
         parts: parts.clone(),
         is_kept: training.is_long,
@@ -426,7 +430,7 @@ fn finish(
     let trained: Vec<TuneResult> = results("fine-tuning", bytes, count)?;
     let mut left = trained.as_slice();
     let mut rows = Vec::new();
-    // Best (validation count, row, weights) per size.
+    // Validation score, row index and weights of the best model for each target size.
     let mut given: Vec<Option<(u32, usize, Digest)>> = vec![None; sizes.len()];
     for (at, training) in trainings.iter().enumerate() {
         let (own, others) = left.split_at(training.orders as usize);
@@ -454,7 +458,7 @@ fn finish(
     }
     let given: Option<Vec<_>> = given.into_iter().collect();
     let Some(given) = given else {
-        let message = "fine-tuning: every long training of a size diverged; a lower finetune.learning_rate may help";
+        let message = "fine-tuning: every long run for one target size diverged; try a lower finetune.learning_rate";
         fail(message.to_owned(), step);
         return Ok(());
     };

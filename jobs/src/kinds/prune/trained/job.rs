@@ -19,24 +19,24 @@ const MAX_KEYS: u64 = 1 << 20;
 pub struct TrainedJob {
     /// Training of the unpruned network, completed with the dataset metadata.
     pub train: TrainCall,
-    /// Minimum and maximum world size of that training.
+    /// Minimum and maximum world size for training the unpruned network.
     pub ranks: [u32; 2],
     /// Search settings.
     pub search: TrainedSearch,
     /// Fine-tuning recipe during and after the search. `epochs` is ignored.
     pub tune: Recipe,
-    /// Steps of the long fine-tuning.
+    /// Number of steps of the final, long fine-tuning.
     pub long_steps: u32,
 }
 
 /// Search settings, applied to each size.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TrainedSearch {
-    /// The nets have at most N / this many parameters.
+    /// Target compression ratios: unpruned parameters divided by kept parameters.
     pub compression_ratios: Vec<f64>,
-    /// Steps that a candidate trains.
+    /// Number of fine-tuning steps per candidate.
     pub steps: u32,
-    /// Candidates of the first generation.
+    /// Number of candidates in the first generation.
     pub population_size: u32,
     /// Number of generations after the first.
     pub generations: u32,
@@ -49,13 +49,13 @@ pub struct TrainedSearch {
 }
 
 impl TrainedJob {
-    /// The full network.
+    /// Returns the architecture of the unpruned network.
     pub(super) fn network(&self) -> Result<&NetworkSpec, DriverError> {
         let layers = self.train.network.layers();
         layers.ok_or_else(|| error("the network has no layers to prune"))
     }
 
-    /// Argument of all short trainings.
+    /// Builds the kernel argument shared by all fine-tuning runs.
     pub(super) fn tune_call(&self) -> TrainCall {
         TrainCall {
             left_out: None,
@@ -65,7 +65,7 @@ impl TrainedJob {
         }
     }
 
-    /// Steps that one size's search takes in all.
+    /// Returns the total number of training steps that the search spends on one target size.
     pub(super) fn search_steps(&self) -> u32 {
         let search = &self.search;
         let bred = search.generations.saturating_mul(search.num_offspring);
@@ -131,7 +131,7 @@ pub(in super::super) fn read(
 }
 
 fn search(section: &mut Section<'_>, network: Option<&NetworkSpec>) -> TrainedSearch {
-    // The smallest net has one filter in each layer.
+    // The compression ratio is bounded by the network with one filter per layer.
     let most = network.map_or(10_000.0, |network| {
         let widths = vec![1; network.prunable().len()];
         let smallest = network.with_widths(&widths).parameters();
@@ -151,7 +151,8 @@ fn search(section: &mut Section<'_>, network: Option<&NetworkSpec>) -> TrainedSe
         num_parents: section.count("num_parents", 8, 2..=100),
         num_finalists: section.count("num_finalists", 4, 1..=100),
     };
-    // The best of the search and of random widths, and those that are trained.
+    // Count the candidates held at once: the best evolved and random-width ones, plus those being
+    // trained.
     let sizes = search.compression_ratios.len() as u64;
     let best = 2 * u64::from(search.num_parents.max(search.num_finalists));
     let trained = sizes * u64::from(search.population_size.max(2 * search.num_offspring));

@@ -1,4 +1,5 @@
-//! The search for one size, beside as many L1-norm prunings at random widths.
+//! Evolutionary search for one target size, alongside a baseline of equally many L1-norm prunings
+//! with random widths.
 
 use super::super::calls::TunedScore;
 use super::candidate::{Candidate, Space};
@@ -13,11 +14,11 @@ pub(super) struct SizeSearch {
     /// Target compression ratio.
     compression: f64,
     budget: u64,
-    /// The best candidates so far with their losses, best first: of the search, and of random widths.
+    /// Best `(loss, candidate)` pairs so far, best first, as `[evolved, random widths]`.
     best: [Vec<(f64, Candidate)>; 2],
     /// Candidates being trained: offspring, then random widths. Generation 0 counts as both.
     tried: Vec<Candidate>,
-    /// Least loss of either after each generation.
+    /// Lowest loss after each generation, as `[evolved, random widths]`.
     history: Vec<[f64; 2]>,
 }
 
@@ -41,7 +42,7 @@ impl SizeSearch {
         self.compression
     }
 
-    /// Parameters that a net may have.
+    /// Returns the maximum parameter count for this target size.
     pub(super) fn budget(&self) -> u64 {
         self.budget
     }
@@ -50,12 +51,12 @@ impl SizeSearch {
         &self.tried
     }
 
-    /// The filters that a candidate keeps at this size.
+    /// Decodes a candidate into a filter mask of this target size.
     pub(super) fn genome(&self, space: &Space, candidate: &Candidate) -> Chromosome {
         space.genome(candidate, self.budget)
     }
 
-    /// Least loss after each generation: of the search, and of random widths.
+    /// Returns the lowest loss after each generation, as `[evolved, random widths]`.
     pub(super) fn history(&self) -> &[[f64; 2]] {
         &self.history
     }
@@ -65,7 +66,7 @@ impl SizeSearch {
         self.history.last().copied().unwrap_or([f64::INFINITY; 2])
     }
 
-    /// Makes the next generation, from the best of all earlier ones.
+    /// Breeds the next generation from the best candidates of all earlier generations.
     pub(super) fn breed(
         &mut self,
         space: &Space,
@@ -111,7 +112,7 @@ impl SizeSearch {
         self.history.push(self.best.each_ref().map(least));
     }
 
-    /// The best of the search, and of random widths.
+    /// Returns the best chromosomes, as `[evolved, random widths]`.
     pub(super) fn finalists(&self, space: &Space, search: &TrainedSearch) -> [Vec<Chromosome>; 2] {
         self.best.each_ref().map(|best| {
             let best = best.iter().take(search.num_finalists as usize);

@@ -38,13 +38,13 @@ generations = 6
 /// Recorded outputs of a job.
 #[derive(Default)]
 struct Record {
-    /// Files and artifacts.
+    /// Stored file contents and artifact digests, by name.
     files: BTreeMap<String, Vec<u8>>,
     metrics: Option<Vec<(String, f64)>>,
     failure: Option<String>,
 }
 
-/// Runs the job; `change` may replace results of trainings.
+/// Runs the job, passing each fine-tuning result through `change`.
 fn run(change: impl Fn(TuneResult) -> TuneResult) -> Record {
     let driver = parse("job.toml", JOB).unwrap().driver;
     let mut bytes = postcard::to_allocvec(&driver).unwrap();
@@ -112,7 +112,7 @@ fn a_net_for_each_size() {
                 .all(|row| row.parameters as f64 <= full.parameters as f64 / size)
         );
         assert_eq!(rows.iter().filter(|row| row.is_selected).count(), 1);
-        // Four nets that are not trained, trained for a short and for a long time; one for the search's steps.
+        // Four methods, each with no, short and long fine-tuning, plus the equal-budget baseline.
         assert_eq!(rows.len(), 4 * 3 + 1);
         assert!(
             record
@@ -144,7 +144,7 @@ fn trainings_that_diverge() {
         _ => result,
     });
     assert!(record.metrics.is_some());
-    // The long trainings are scored on two parts.
+    // Only the long fine-tuning runs are evaluated on two splits.
     let long_ones = |result: TuneResult| match result.scores.len() {
         2 => diverged(result),
         _ => result,

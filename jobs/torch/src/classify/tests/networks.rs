@@ -1,16 +1,16 @@
-//! Backbones and scripts, scored.
+//! Tests of training and evaluating backbones and TorchScript modules.
 
 use super::*;
 use evoring_jobs::kinds::classify::{Epoch, PREDICT, PredictCall, Prediction, TestPredictions};
 use evoring_jobs::network::Backbone;
 use evoring_runtime::kernel::gang_kernel;
 
-/// `nn.Sequential(Conv2d(1, 4, 3, 2), BatchNorm2d(4), ReLU(), Flatten(), Linear(64, 3))`, traced by PyTorch in
-/// evaluation; the bias of the convolution is frozen.
+/// TorchScript of `nn.Sequential(Conv2d(1, 4, 3, 2), BatchNorm2d(4), ReLU(), Flatten(), Linear(64,
+/// 3))`, traced in eval mode. The convolution's bias is frozen.
 const SCRIPT: &[u8] = include_bytes!("net.pt");
 
 impl Fixture {
-    /// The same call for another network, with scores.
+    /// Returns the fixture's call for `network`, with validation and test evaluation enabled.
     fn scored(&self, network: Classifier) -> TrainCall {
         let mut call = TrainCall {
             network,
@@ -75,7 +75,7 @@ fn any_network_is_trained_and_scored() {
             let (again, _) = run("resumed", Some((*step, path)), &mut Recorder::default());
             assert!(
                 again == (result.clone(), bytes.clone()),
-                "{name} from {step}"
+                "{name} resumed from step {step}"
             );
         }
         let payload = encode(&call);
@@ -107,7 +107,7 @@ fn scripts_keep_what_is_frozen() {
     let fixture = fixture();
     let network = fixture.script();
     let Classifier::Script(before) = &network else {
-        panic!("a script");
+        panic!("expected a TorchScript network");
     };
     let call = fixture.scored(network.clone());
     fixture
@@ -181,7 +181,7 @@ fn unfit_scripts_are_refused() {
     let traced_in_training = include_bytes!("training.pt");
     for (bytes, expected) in [
         (&traced_in_training[..], "call net.eval()"),
-        (b"PK", "no TorchScript"),
+        (b"PK", "invalid TorchScript"),
     ] {
         let path = fixture.folder.path().join("unfit.pt");
         std::fs::write(&path, bytes).unwrap();
@@ -195,7 +195,7 @@ fn unfit_scripts_are_refused() {
     }
 }
 
-/// The sizes by which job files are checked are those of the networks.
+/// The backbone sizes used to validate job files are upper bounds within 10% of the actual sizes.
 #[test]
 fn backbones_have_the_size_that_is_said() {
     for (name, backbone) in Backbone::NAMES {
@@ -210,7 +210,7 @@ fn backbones_have_the_size_that_is_said() {
     }
 }
 
-/// A job's results classify images in any directory and skip corrupt ones.
+/// A trained model classifies the images in any directory and skips corrupt ones.
 #[test]
 fn results_classify_other_pictures() {
     let fixture = fixture();
@@ -235,7 +235,7 @@ fn results_classify_other_pictures() {
         std::fs::create_dir_all(&folder).unwrap();
         picture.save(folder.join(format!("{index}.png"))).unwrap();
     }
-    std::fs::write(pictures.join("broken.png"), "no picture").unwrap();
+    std::fs::write(pictures.join("broken.png"), "not an image").unwrap();
 
     let place = |path: &Path| path.display().to_string();
     let payload = encode(&PredictCall {

@@ -1,11 +1,10 @@
-//! What is read again, and what is rejected, when the content of files changes.
+//! Tests of cache invalidation and digest checks when dataset files change.
 
 use super::*;
 use std::time::SystemTime;
 
-/// A side comes from memory while its files stay as they are, and is read again after any of them
-/// was written: in place, and as a new file. Method: the sizes stay the same; the time of the write
-/// in place is set, so that the clock's resolution does not matter.
+/// A split is served from the cache until one of its files is overwritten or replaced, even if the
+/// size is unchanged. The test sets the mtime explicitly so that clock resolution does not matter.
 #[test]
 fn changed_files_are_read_again() {
     let (folder, spec) = idx_folder(false);
@@ -31,8 +30,8 @@ fn changed_files_are_read_again() {
     assert!(load(&spec, Split::Train).unwrap_err().can_retry());
 }
 
-/// A call that names a content is rejected on other data, naming file, expected and got, and
-/// another worker may have the right ones; the test split is not concerned.
+/// A training split that does not match the call's digest gives a retryable error with the path and
+/// both digests. The test split is not checked.
 #[test]
 fn data_of_other_content_are_refused() {
     let (folder, spec) = idx_folder(false);
@@ -52,8 +51,8 @@ fn data_of_other_content_are_refused() {
     load(&named(other), Split::Test).unwrap();
 }
 
-/// The digest depends on images and labels, and not on the files that they came in. Method: plain
-/// and compressed IDX and `.npz`, channels first and last; every kind of change.
+/// The digest is independent of the file format (IDX, gzipped IDX, `.npz` with channels first or
+/// last), but changes with the pixels, labels, shape or dtype.
 #[test]
 fn the_digest_is_that_of_the_images() {
     let digest = |spec: &DataSpec| load(spec, Split::Train).unwrap().digest;
@@ -99,8 +98,8 @@ fn the_digest_is_that_of_the_images() {
     assert_eq!(all.len(), 6);
 }
 
-/// Both sides of a directory must have the same classes, or their labels would not mean the same.
-/// Method: as many directories on both splits, of which one has another name.
+/// The training and test directories must contain the same class names, not just the same number of
+/// classes. Otherwise their labels would disagree.
 #[test]
 fn sides_with_other_classes_are_refused() {
     let folder = tempfile::tempdir().unwrap();
@@ -110,7 +109,7 @@ fn sides_with_other_classes_are_refused() {
     let spec = spec(DataSource::Folder(text(folder.path())), [1, 2, 2], 2);
     for side in [Split::Train, Split::Test] {
         let error = read(&spec, side).unwrap_err();
-        let expected = "got [\"bee\"] in train/ alone and [\"cat\"] in test/ alone";
+        let expected = "got [\"bee\"] only in train/ and [\"cat\"] only in test/";
         assert!(
             error.to_string().ends_with(expected) && !error.can_retry(),
             "{error}"
@@ -126,6 +125,6 @@ fn sides_with_other_classes_are_refused() {
         std::fs::create_dir(folder.path().join(format!("test/x{number}"))).unwrap();
     }
     let message = read(&spec, Split::Train).unwrap_err().to_string();
-    let expected = "got [] in train/ alone and [\"x0\", \"x1\", \"x2\", \"x3\", \"x4\"] and 4 more in test/ alone";
+    let expected = "got [] only in train/ and [\"x0\", \"x1\", \"x2\", \"x3\", \"x4\"] and 4 more only in test/";
     assert!(message.ends_with(expected), "{message}");
 }

@@ -1,46 +1,47 @@
-//! The inner loop: a few filters times sixteen images.
+//! SIMD micro-kernel that computes a few filters for 16 images at once.
 //!
-//! Sixteen images lie side by side in every value, so one instruction works on many images and an
-//! image's result never depends on which images lie beside it. Each sum is one chain of fused
-//! multiply-adds in the order of the inputs, hence the same bits with any instruction set, and
-//! exactly the same whether a removed input is left out or multiplied by zero.
+//! Each SIMD lane holds a different image, so an image's result never depends on the other images
+//! in its block. Each output is a single chain of fused multiply-adds in input order. Results are
+//! therefore bitwise identical on every instruction set, and whether a pruned input is skipped or
+//! multiplied by zero.
 #![expect(
     unsafe_code,
-    reason = "functions compiled for AVX2 may only be called after it was detected"
+    reason = "functions compiled for AVX2 may only be called after runtime feature detection"
 )]
 
-/// Images side by side.
+/// Number of images per block, one per SIMD lane.
 pub const LANES: usize = 16;
-/// Filters whose sums are kept in registers at once: 6 × 16 values are twelve of the sixteen
-/// vector registers of AVX2, and leave room for the inputs.
+/// Number of filters accumulated in registers at once. 6 × 16 values occupy 12 of AVX2's 16 vector
+/// registers, leaving the rest for inputs.
 pub const ROWS: usize = 6;
 
-/// One value of sixteen images.
+/// One activation value for each of the 16 images of a block.
 #[derive(Debug, Clone, Copy, PartialEq)]
 #[repr(C, align(64))]
 pub struct Lanes(pub [f32; LANES]);
 
 impl Lanes {
-    /// Sixteen zeros.
+    /// Zero in every lane.
     pub const ZERO: Self = Self([0.0; LANES]);
 }
 
 /// Geometry of a convolution's sliding windows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Windows {
-    /// Rows of output.
+    /// Output height.
     pub height: usize,
-    /// Columns of output.
+    /// Output width.
     pub width: usize,
-    /// Distance of two rows in the input.
+    /// Row stride of the input, in elements.
     pub stride: usize,
 }
 
-/// For each window and each of [`ROWS`] filters: `start + Σ weight · input[window + offset]`, in
-/// the order of `offsets`. `sums[row · windows + window]` receives the results.
+/// Computes `start + Σ weight · input[window + offset]` for each window and each of [`ROWS`]
+/// filters, summing in the order of `offsets`. Writes the results to
+/// `sums[row · windows + window]`.
 ///
 /// # Panics
-/// Panics if an offset lies outside the input or `sums` is too short.
+/// Panics if an offset is out of bounds for `input` or `sums` is too short.
 pub fn accumulate(
     input: &[Lanes],
     windows: Windows,
@@ -51,7 +52,7 @@ pub fn accumulate(
 ) {
     #[cfg(target_arch = "x86_64")]
     if std::is_x86_feature_detected!("avx2") && std::is_x86_feature_detected!("fma") {
-        // SAFETY: both features that the function is compiled for are present.
+        // SAFETY: AVX2 and FMA, which the function requires, were detected above.
         unsafe { accumulate_avx2(input, windows, offsets, weights, start, sums) };
         return;
     }
@@ -104,8 +105,8 @@ fn accumulate_with(
 mod tests {
     use super::*;
 
-    /// With and without vector instructions the bits are the same, and they are those of a plain
-    /// chain of fused multiply-adds. Method: compare all three on random values.
+    /// On random inputs, the AVX2 path, the portable path and a scalar chain of fused multiply-adds
+    /// give bitwise identical results.
     #[test]
     fn every_instruction_set_gives_the_same_bits() {
         let mut stream =

@@ -1,15 +1,15 @@
-//! Fitness of chromosomes, fast and in plain Rust.
+//! Fast fitness evaluation of pruned networks, in pure Rust.
 //!
-//! The masked full net is never run. A chromosome's physically small net is, and of that only what
-//! no other chromosome has computed before:
-//! - the first layer with all its filters once for each (weights, part of the data): a chromosome
-//!   only chooses among its outputs;
-//! - behind it, outputs of filters are shared by all chromosomes with equal genes in front of them
-//!   (`shared`).
+//! The engine runs the pruned network itself rather than the masked full network, and reuses
+//! activations computed for other chromosomes:
+//! - The first layer is computed once with all filters for each pair of weights and data split. A
+//!   chromosome only selects among its outputs.
+//! - In later layers, filter outputs are cached and shared by all chromosomes that have the same
+//!   genes for the preceding layers.
 //!
-//! Sixteen images lie side by side in the vector registers ([`lanes`]), which suits small nets:
-//! there is no limit below which a layer is too narrow to be fast. A chromosome's answer depends
-//! neither on its neighbours nor on the batch nor on what was shared, bit for bit.
+//! Computation is vectorized across blocks of 16 images ([`lanes`]), so even very narrow layers run
+//! efficiently. A chromosome's result is bitwise independent of other chromosomes, the batch
+//! composition and the cache contents.
 
 pub mod lanes;
 mod plan;
@@ -26,40 +26,41 @@ use plan::Plan;
 use shared::{Entries, Entry};
 use stage::{Packed, apply};
 
-/// Bytes of shared values that one [`Engine`] keeps. 2,000 images of LeNet take 23 MB for the first
-/// layer and at most 6.4 MB for the second and 4 MB for the third behind each different choice of
-/// genes in front; a population of 32 fits with room to spare.
+/// Activation cache capacity of one [`Engine`], in bytes. For LeNet on 2,000 images, the first
+/// layer takes 23 MB, and each distinct gene prefix takes at most 6.4 MB in the second layer and 4
+/// MB in the third, so a population of 32 fits easily.
 ///
-/// The first layer's values take at most half of it.
+/// The first layer's activations use at most half of the capacity.
 pub const SHARED_BYTES: usize = 384 << 20;
 
-/// Scores chromosomes of one network with one set of weights on one part of the data.
+/// Evaluates chromosomes for a fixed network, set of weights and data split.
 #[derive(Debug)]
 pub struct Engine {
     spec: NetworkSpec,
     plan: Plan,
     labels: Vec<u32>,
-    /// `[block][channel][value]`.
+    /// Input images, laid out as `[block][channel][value]`.
     input: Vec<Lanes>,
-    /// First stage, all filters: `[block][filter][value]`, of as many blocks as half of the bound
-    /// has room for.
+    /// Precomputed outputs of all first-stage filters, laid out as `[block][filter][value]`. Covers
+    /// as many blocks as fit in half of the cache capacity.
     first: Vec<Lanes>,
     entries: Entries,
-    /// Outputs of each stage for one block, where they are not shared.
+    /// Per-stage output buffers for one block, used when the outputs are not cached.
     unshared: Vec<Vec<Lanes>>,
     scratch: Vec<Lanes>,
     multiplications: u64,
 }
 
-/// A stage on the way of one chromosome.
+/// Work that one stage must do for one chromosome: the filters to compute and their packed weights.
 struct Step {
     packed: Packed,
     computed: Vec<u32>,
 }
 
 impl Engine {
-    /// `images` is `[image][channel][row][column]`, normalized; `tensor` gives the weights by layer
-    /// and name. The network must have passed `validate`.
+    /// Creates an engine and precomputes the first stage. `spec` must have passed `validate`.
+    ///
+    /// `images` is normalized and in NCHW order. `tensor` looks up weights by layer index and name.
     pub fn new(
         spec: &NetworkSpec,
         tensor: impl Fn(usize, &str) -> Vec<f32>,
@@ -69,7 +70,7 @@ impl Engine {
         Self::with_limit(spec, tensor, images, labels, SHARED_BYTES)
     }
 
-    /// Like [`Engine::new`] with another bound in bytes on what is shared between chromosomes.
+    /// Creates an engine like [`Engine::new`], with a cache capacity of `limit_bytes`.
     fn with_limit(
         spec: &NetworkSpec,
         tensor: impl Fn(usize, &str) -> Vec<f32>,
@@ -98,7 +99,7 @@ impl Engine {
         engine
     }
 
-    /// The full network.
+    /// Returns the specification of the unpruned network.
     pub fn network(&self) -> &NetworkSpec {
         &self.spec
     }
@@ -107,10 +108,10 @@ impl Engine {
         self.labels.len().div_ceil(LANES)
     }
 
-    /// Computes the first stage's outputs for as many blocks as fit into half of the bound.
+    /// Precomputes the first stage's outputs for as many blocks as fit in half of `limit_bytes`.
     fn compute_first(&mut self, limit_bytes: usize) {
         let output_values = self.unshared[0].len();
-        // With one stage there is nothing to share: the logits are the whole net.
+        // A single-stage network outputs the logits directly, so there is nothing to cache.
         let room = if self.plan.stages.len() < 2 {
             0
         } else {
@@ -137,7 +138,7 @@ impl Engine {
         Packed::new(stage, &all(stage.filters), &all(stage.channels))
     }
 
-    /// The first stage of one block, into `unshared[0]`.
+    /// Runs the first stage on one block and writes the result to that stage's output buffer.
     fn run_first(&mut self, packed: &Packed, block: usize) {
         let stage = &self.plan.stages[0];
         let each = stage.channels * stage.input.values();
@@ -165,7 +166,7 @@ impl Engine {
         }
     }
 
-    /// Logits of a chromosome, `[image][class]`.
+    /// Returns the logits of the pruned network, laid out as `[image][class]`.
     pub fn logits(&mut self, chromosome: &Chromosome) -> Vec<f32> {
         let mut all = Vec::new();
         self.run(chromosome, |logits, labels| {
@@ -174,8 +175,8 @@ impl Engine {
         all
     }
 
-    /// Runs the small network and hands over logits (one value per class) and labels, block by
-    /// block.
+    /// Runs the pruned network and calls `take` with each block's logits (one element per class)
+    /// and labels.
     fn run(&mut self, chromosome: &Chromosome, mut take: impl FnMut(&[Lanes], &[u32])) {
         let kept = self.spec.kept(chromosome);
         let last = self.plan.stages.len() - 1;
@@ -295,13 +296,13 @@ impl Engine {
         self.multiplications
     }
 
-    /// Bytes of shared values held now.
+    /// Returns the current size of the cached activations in bytes.
     pub fn shared_bytes(&self) -> usize {
         self.entries.bytes() + size_of_val(&self.first[..])
     }
 }
 
-/// Class with the largest logit; the first one among equals.
+/// Returns the class with the largest logit in `lane`. Ties go to the lowest index.
 fn best(logits: &[Lanes], lane: usize) -> usize {
     let mut best = 0;
     for (class, values) in logits.iter().enumerate() {
@@ -312,7 +313,7 @@ fn best(logits: &[Lanes], lane: usize) -> usize {
     best
 }
 
-/// The genes in front of stage `stage`.
+/// Returns `chromosome` with the genes of `stage` and all later stages cleared.
 fn prefix(spec: &NetworkSpec, chromosome: &Chromosome, stage: usize) -> Chromosome {
     let genes = spec
         .prunable()
@@ -323,7 +324,8 @@ fn prefix(spec: &NetworkSpec, chromosome: &Chromosome, stage: usize) -> Chromoso
     prefix
 }
 
-/// Sixteen images side by side, behind the prelude; missing images of the last block are zeros.
+/// Packs images into blocks of 16, one image per lane, and applies the plan's prelude. The last
+/// block is padded with zero images.
 fn interleave(spec: &NetworkSpec, plan: &Plan, images: &[f32]) -> Vec<Lanes> {
     let [channels, height, width] = spec.input.map(|side| side as usize);
     let plane = height * width;

@@ -1,4 +1,5 @@
-//! A network seen as stages: a convolution or dense layer with everything up to the next one.
+//! Splits a network into stages, each a convolution or linear layer fused with the layers up to the
+//! next one.
 
 use super::lanes::{Lanes, Windows};
 use crate::nn::BATCH_NORM_EPSILON;
@@ -7,23 +8,23 @@ use evoring_jobs::network::{Layer, NetworkSpec, Shape};
 /// An operation on one filter's outputs.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Op {
-    /// Batch norm in evaluation: scale · value + shift. One pair for each filter, or behind a
-    /// flatten layer one for each value of each filter.
+    /// Eval-mode batch norm, `scale · value + shift`. Has one pair per filter or, after a flatten
+    /// layer, one per element of each filter's output.
     Affine {
-        /// Pairs of one filter.
+        /// Number of pairs per filter.
         per_filter: usize,
-        /// Scale and shift.
+        /// Scale and shift pairs, grouped by filter.
         pairs: Vec<(f32, f32)>,
     },
-    /// max(value, 0).
+    /// ReLU, `max(value, 0)`.
     Relu,
-    /// Maximum over windows of this side at this stride.
+    /// Max pooling with this kernel size and stride.
     MaxPool(usize),
-    /// Means over windows of this side.
+    /// Average pooling with this kernel size and stride.
     AveragePool(usize),
 }
 
-/// Values of one channel for one block of images.
+/// Memory layout of one channel's feature map for one block of images.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Plane {
     /// Height without padding.
@@ -45,7 +46,7 @@ impl Plane {
         self.stride() * (self.height + 2 * self.padding)
     }
 
-    /// Writes the rows of `source` between the zeros of `target`.
+    /// Copies the unpadded feature map `source` into `target`, leaving the zero padding untouched.
     pub fn store(self, source: &[Lanes], target: &mut [Lanes]) {
         for y in 0..self.height {
             let at = (y + self.padding) * self.stride() + self.padding;
@@ -54,49 +55,49 @@ impl Plane {
     }
 }
 
-/// A convolution or dense layer and what follows up to the next one.
+/// A convolution or linear layer fused with the layers up to the next one.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Stage {
-    /// Position of the layer in the network.
+    /// Index of the layer in the network.
     pub layer: usize,
-    /// Filters or units of the full network.
+    /// Number of output channels or features in the unpruned network.
     pub filters: usize,
-    /// Input channels of the full network; before a dense layer, channels in front of the flatten
-    /// layer.
+    /// Number of input channels in the unpruned network. For a linear layer after a flatten layer,
+    /// the number of channels before flattening.
     pub channels: usize,
-    /// Values of one input channel.
+    /// Layout of one input channel.
     pub input: Plane,
-    /// Offsets of one window's values within an input channel.
+    /// Offsets of the kernel taps within an input channel, relative to the window's origin.
     pub taps: Vec<u32>,
     /// Sliding-window geometry.
     pub windows: Windows,
     /// Operations applied after the layer.
     pub ops: Vec<Op>,
-    /// Values of one filter behind `ops`.
+    /// Layout of one output channel after `ops`.
     pub output: Plane,
-    /// `[filters][channels · taps]`.
+    /// Layer weights, laid out as `[filters][channels · taps]`.
     weights: Vec<f32>,
     biases: Vec<f32>,
 }
 
-/// The whole network.
+/// Execution plan of a whole network.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Plan {
     /// Operations applied before the first stage.
     pub prelude: Vec<Op>,
-    /// Values of one input channel behind the prelude.
+    /// Layout of one input channel after the prelude.
     pub input: Plane,
     /// Stages in forward order.
     pub stages: Vec<Stage>,
 }
 
 impl Stage {
-    /// Weights of filter `filter` from channel `channel`, in the order of the taps.
+    /// Returns the weights that connect input `channel` to `filter`, in tap order.
     pub fn weights(&self, filter: usize, channel: usize) -> &[f32] {
         &self.weights[(filter * self.channels + channel) * self.taps.len()..][..self.taps.len()]
     }
 
-    /// Bias of a filter.
+    /// Returns the bias of `filter`.
     pub fn bias(&self, filter: usize) -> f32 {
         self.biases[filter]
     }
@@ -108,8 +109,8 @@ impl Stage {
 }
 
 impl Plan {
-    /// Plans `spec`, which must have passed `validate`; `tensor` gives the values of a tensor by
-    /// layer and name.
+    /// Builds the plan for `spec`, which must have passed `validate`. `tensor` looks up weights by
+    /// layer index and name.
     pub fn new(spec: &NetworkSpec, tensor: impl Fn(usize, &str) -> Vec<f32>) -> Self {
         let shapes = spec.input_shapes();
         let is_stage = |layer: &Layer| matches!(layer, Layer::Conv { .. } | Layer::Dense { .. });
@@ -164,7 +165,7 @@ impl Plan {
     }
 }
 
-/// Filters, taps and windows of a layer with weights.
+/// Returns the filter count, tap offsets and window geometry of a convolution or linear layer.
 fn window(layer: &Layer, input: Shape, plane: Plane) -> (usize, Vec<u32>, Windows) {
     match (layer, input) {
         (
@@ -213,7 +214,8 @@ fn window(layer: &Layer, input: Shape, plane: Plane) -> (usize, Vec<u32>, Window
     }
 }
 
-/// The layers `range` without weights as operations on the values of one filter.
+/// Converts the layers in `range`, which contains no convolution or linear layer, to per-filter
+/// operations. Also returns the output layout.
 fn ops(
     spec: &NetworkSpec,
     range: std::ops::Range<usize>,
@@ -242,7 +244,7 @@ fn ops(
                 plane.height /= kernel_size as usize;
                 plane.width /= kernel_size as usize;
             }
-            // The values of a filter lie together already, in the order of a flatten layer.
+            // Each filter's outputs are already contiguous and in flattened order.
             Layer::Flatten | Layer::Dropout { .. } => {}
             Layer::Conv { .. } | Layer::Dense { .. } => {}
         }
@@ -250,7 +252,7 @@ fn ops(
     (ops, plane)
 }
 
-/// Batch norm with running statistics as scale and shift.
+/// Folds an eval-mode batch norm into per-channel scale and shift pairs.
 fn affine(layer: usize, tensor: &impl Fn(usize, &str) -> Vec<f32>) -> Vec<(f32, f32)> {
     let [weight, bias, mean, variance] =
         ["weight", "bias", "running_mean", "running_var"].map(|name| tensor(layer, name));

@@ -7,20 +7,20 @@
 use super::lanes::Lanes;
 use evoring_jobs::evolution::Chromosome;
 
-/// Filters of one stage for one choice of the genes in front of it.
+/// Cached filter outputs of one stage for one gene prefix.
 #[derive(Debug)]
 pub struct Entry {
     stage: usize,
-    /// The genes of the stages in front.
+    /// Genes of the preceding stages.
     prefix: Chromosome,
     /// Per-filter flag, set once computed.
     has: Vec<bool>,
-    /// `[block][filter][value]`.
+    /// Filter outputs, laid out as `[block][filter][value]`.
     values: Vec<Lanes>,
     used: u64,
 }
 
-/// Entries up to a bound in bytes; the one unused for longest makes room.
+/// Size-bounded cache of stage outputs with LRU eviction.
 #[derive(Debug)]
 pub struct Entries {
     limit_bytes: usize,
@@ -33,7 +33,7 @@ pub struct Entries {
 const FEWEST_ENTRIES: usize = 8;
 
 impl Entries {
-    /// Entries of at most `limit_bytes` together.
+    /// Creates an empty cache with a capacity of `limit_bytes`.
     pub fn new(limit_bytes: usize) -> Self {
         Self {
             limit_bytes,
@@ -43,13 +43,13 @@ impl Entries {
         }
     }
 
-    /// Bytes held.
+    /// Returns the total size of the entries in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Takes the entry of `stage` behind the genes `prefix` out, to be put back after use; makes an
-    /// empty one if there is none. `None` if entries of this size are not shared.
+    /// Checks out the entry for `stage` and `prefix`, creating an empty one on a cache miss. The
+    /// caller must return it with [`Self::put`]. Returns `None` if the entry is too large to cache.
     pub fn take(
         &mut self,
         stage: usize,
@@ -76,7 +76,7 @@ impl Entries {
             let oldest = (0..self.entries.len()).min_by_key(|index| self.entries[*index].used)?;
             let entry = self.entries.swap_remove(oldest);
             self.bytes -= entry.bytes();
-            // The zeros around planes are where they were, so long as it is the same stage.
+            // A buffer of the same stage can be reused, because its zero padding is still in place.
             if entry.stage == stage {
                 recycled = Some(entry.values);
             }
@@ -92,7 +92,7 @@ impl Entries {
         })
     }
 
-    /// Puts an entry back.
+    /// Returns a checked-out entry to the cache.
     pub fn put(&mut self, entry: Entry) {
         self.entries.push(entry);
     }
@@ -112,20 +112,20 @@ impl Entry {
             .collect()
     }
 
-    /// Notes that `filters` are there now, in every block.
+    /// Marks `filters` as computed for all blocks.
     pub fn mark(&mut self, filters: &[u32]) {
         filters
             .iter()
             .for_each(|filter| self.has[*filter as usize] = true);
     }
 
-    /// Values of one of `blocks` blocks.
+    /// Returns the outputs of block `block`, given the total number of `blocks`.
     pub fn block(&self, block: usize, blocks: usize) -> &[Lanes] {
         let each = self.values.len() / blocks;
         &self.values[block * each..][..each]
     }
 
-    /// Like [`Entry::block`], to write.
+    /// Mutable version of [`Entry::block`].
     pub fn block_mut(&mut self, block: usize, blocks: usize) -> &mut [Lanes] {
         let each = self.values.len() / blocks;
         &mut self.values[block * each..][..each]

@@ -1,24 +1,24 @@
-//! Running one stage for one block of sixteen images.
+//! Execution of one stage on one block of 16 images.
 
 use super::lanes::{LANES, Lanes, ROWS, accumulate};
 use super::plan::{Op, Stage};
 
-/// Some filters of a stage with some input channels, arranged for the inner loop.
+/// Weights of a subset of a stage's filters and input channels, packed for the micro-kernel.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Packed {
-    /// Filters that are computed, ascending.
+    /// Indices of the filters to compute, in ascending order.
     filters: Vec<u32>,
-    /// Where each factor's value lies in the input.
+    /// Input offset for each pair of input channel and kernel tap.
     offsets: Vec<u32>,
-    /// `[group][factor][row]`.
+    /// Packed weights, laid out as `[filter group][offset][filter in group]`.
     weights: Vec<[f32; ROWS]>,
-    /// `[group][row]`.
+    /// Packed biases, laid out as `[filter group][filter in group]`.
     biases: Vec<[f32; ROWS]>,
 }
 
 impl Packed {
-    /// Arranges filters `filters` reading channels `channels`, whose values lie in the input at
-    /// their place in the full network.
+    /// Packs the weights of `filters` for the input channels `channels`. The input must use the
+    /// channel layout of the unpruned network.
     pub fn new(stage: &Stage, filters: &[u32], channels: &[u32]) -> Self {
         let plane = stage.input.values() as u32;
         let offsets: Vec<u32> = channels
@@ -47,13 +47,13 @@ impl Packed {
         }
     }
 
-    /// Multiplications for one image.
+    /// Returns the number of multiplications per image.
     pub fn multiplications(&self, stage: &Stage) -> u64 {
         (self.filters.len() * self.offsets.len() * stage.sums()) as u64
     }
 
-    /// Runs the stage: each computed filter's values go to its place in `output`, which holds the
-    /// planes of the full network's filters.
+    /// Runs the stage and writes each computed filter's feature map to `output`, which uses the
+    /// channel layout of the unpruned network.
     pub fn run(
         &self,
         stage: &Stage,
@@ -85,7 +85,8 @@ impl Packed {
     }
 }
 
-/// Applies operations to the values of one filter; results of pooling move to the front.
+/// Applies `ops` in place to one filter's feature map. Pooled results are written to the start of
+/// `values`.
 pub fn apply(ops: &[Op], filter: usize, mut width: usize, values: &mut [Lanes]) {
     let mut count = values.len();
     for op in ops {
@@ -117,7 +118,8 @@ pub fn apply(ops: &[Op], filter: usize, mut width: usize, values: &mut [Lanes]) 
 /// Pooling function: takes the values, their width, and the window's row, column and size.
 type Pooling = fn(&[Lanes], usize, usize, usize, usize) -> Lanes;
 
-/// Moves the result of each window to the front; gives how many there are, and their width.
+/// Pools in place, writing the results to the start of `values`. Returns the length and width of
+/// the output.
 fn pool(
     values: &mut [Lanes],
     [count, width]: [usize; 2],

@@ -1,4 +1,4 @@
-//! The engine against libtorch: masked full network, rebuilt small net.
+//! Compares the engine with libtorch, on both the masked full network and the pruned network.
 
 use super::*;
 use crate::nn::forward::evaluate_layers;
@@ -8,7 +8,7 @@ use evoring_jobs::network::Layer;
 use evoring_jobs::random::{Purpose, Stream};
 use tch::Tensor;
 
-/// A network with weights as after some training: batch norm has statistics and scales.
+/// A test network with random inputs and non-trivial batch-norm statistics and scales.
 struct Case {
     spec: NetworkSpec,
     weights: Weights,
@@ -60,7 +60,7 @@ impl Case {
         let keep = 0.2 + 0.8 * stream.uniform();
         let mut chromosome = Chromosome::zeros(self.spec.genes());
         (0..self.spec.genes()).for_each(|gene| chromosome.set(gene, stream.uniform() < keep));
-        // Every layer keeps something.
+        // Keep at least one filter in every layer.
         self.spec
             .prunable()
             .iter()
@@ -68,7 +68,7 @@ impl Case {
         chromosome
     }
 
-    /// Logits of the rebuilt network by libtorch.
+    /// Returns the logits of the pruned network, computed with libtorch.
     fn rebuilt(&self, chromosome: &Chromosome) -> Vec<f32> {
         let (small, cut) = (
             self.spec.pruned(chromosome),
@@ -96,8 +96,9 @@ impl Case {
     }
 }
 
-/// Every kind of layer in unusual places: batch norm on the input, behind pooling and behind
-/// flatten, padding next to pooling, rests at the border, a channel count that fills no group.
+/// Returns a network that covers edge cases: batch norm on the input, after pooling and after
+/// flattening; padding next to pooling; sizes that pooling does not divide; and filter counts that
+/// are not a multiple of the group size.
 fn odd_net() -> NetworkSpec {
     let conv = |filters, kernel, padding| Layer::Conv {
         filters,
@@ -152,8 +153,8 @@ fn cases() -> Vec<Case> {
     ]
 }
 
-/// Largest difference of two networks' logits, in units of the largest logit if that is above 1:
-/// with 24 bits nothing better can be asked of larger ones.
+/// Returns the maximum absolute difference between two sets of logits. If the largest logit exceeds
+/// 1, the difference is relative to it, because `f32` has only 24 bits of precision.
 fn largest_difference(a: &[f32], b: &[f32]) -> f32 {
     assert_eq!(a.len(), b.len());
     let largest = |values: &mut dyn Iterator<Item = f32>| values.fold(0.0, f32::max);
@@ -161,9 +162,9 @@ fn largest_difference(a: &[f32], b: &[f32]) -> f32 {
     largest(&mut a.iter().zip(b).map(|(a, b)| (a - b).abs())) / unit
 }
 
-/// The engine, libtorch's rebuilt small network and the masked full network give the same logits
-/// within 1e-5 (of the largest, if that is above 1), and the same prediction wherever the two best
-/// differ by more than 1e-4. Method: all kinds of layers, random weights and chromosomes.
+/// The engine matches libtorch's pruned and masked networks to a tolerance of 1e-5, and predicts
+/// the same class whenever the top two logits differ by more than 1e-4. Covers all layer types with
+/// random weights and chromosomes.
 #[test]
 fn agrees_with_the_masked_and_the_rebuilt_net() {
     for case in cases() {
@@ -196,9 +197,8 @@ fn agrees_with_the_masked_and_the_rebuilt_net() {
     }
 }
 
-/// What was computed before, how much memory there is, and which images lie beside one another do
-/// not change a bit. Method: the same chromosomes in two orders, with no memory, with little and
-/// with plenty; each image alone.
+/// Logits are bitwise independent of evaluation history, cache capacity (none, small or large) and
+/// the other images in the block.
 #[test]
 fn sharing_does_not_change_a_bit() {
     for case in cases() {
@@ -208,7 +208,7 @@ fn sharing_does_not_change_a_bit() {
         let numbers = [0, 1, 2, 0, 3, 1, 4, 5, 2];
         for number in numbers {
             let mut chromosome = case.chromosome(number);
-            // A relative, as by crossover: the genes behind the middle are another's.
+            // Simulate crossover: take the second half of the genes from another chromosome.
             let other = case.chromosome(number + 1);
             (case.spec.genes() / 2..case.spec.genes())
                 .for_each(|gene| chromosome.set(gene, other.gene(gene)));
@@ -242,8 +242,8 @@ impl Case {
     }
 }
 
-/// Room for the largest outputs of eight blocks of images: some blocks are shared, others not, and
-/// entries push each other out.
+/// Returns a cache capacity that fits the largest layer output of eight blocks, so that only some
+/// blocks are cached and entries get evicted.
 fn little_memory(spec: &NetworkSpec) -> usize {
     let outputs = spec
         .shapes()
