@@ -9,7 +9,7 @@ use crate::local::{ClusterSize, gpu_count};
 use crate::output::json::status_name;
 use clap::builder::{OsStringValueParser, PathBufValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
-use evoring_jobs::job_file::refuse_tilde;
+use evoring_jobs::job_file::reject_tilde;
 use evoring_protocol::WorkerId;
 use evoring_protocol::client::JobStatus;
 use evoring_protocol::limits::{LABEL_BYTES, LABEL_KEY_BYTES};
@@ -625,13 +625,13 @@ fn age_ms(text: &str) -> Result<u64, String> {
 fn cluster() -> impl TypedValueParser<Value = PathBuf> {
     OsStringValueParser::new().try_map(|text| {
         let path = PathBuf::from(text);
-        refuse_tilde(&path).map(|()| path)
+        reject_tilde(&path).map(|()| path)
     })
 }
 
 /// Parser for paths; rejects an unexpanded `~`.
 fn path() -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().try_map(|path| refuse_tilde(&path).map(|()| path))
+    PathBufValueParser::new().try_map(|path| reject_tilde(&path).map(|()| path))
 }
 
 /// Parses a fraction in `[0, 1]`.

@@ -57,7 +57,7 @@ impl JobFile {
                         path.display()
                     ))
                 })?;
-                text = job_file::with_text(&text, &place, start.trim_end());
+                text = job_file::replace_field(&text, &place, start.trim_end());
                 continue;
             }
             let packed = match place.kind {
@@ -78,7 +78,7 @@ impl JobFile {
                     format!("{file}:{line}: {section}.{field}: {failure}"),
                 )
             })?;
-            text = job_file::with_text(&text, &place, &format!("blob:{}{more}", packed.digest));
+            text = job_file::replace_field(&text, &place, &format!("blob:{}{more}", packed.digest));
             uploads.push(packed);
         }
         let spec = job_file::parse(&file, &text);
@@ -120,7 +120,7 @@ impl JobFile {
                 ));
             }
             let named = format!("{JOB_FILES_DIR}/{}/{name}", packed.digest);
-            text = job_file::with_text(&text, &place, &named);
+            text = job_file::replace_field(&text, &place, &named);
             uploads.push(packed);
         }
         Ok((text, uploads))

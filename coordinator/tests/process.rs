@@ -8,7 +8,7 @@
 )]
 
 use crate::support::{Client, Cluster, JOB, Plan, submission};
-use evoring_jobs::history::is_piece;
+use evoring_jobs::history::is_chunk;
 use evoring_protocol::client::{ClientReply, ClientRequest, JobStatus, JobView};
 use evoring_protocol::event::EventKind;
 use evoring_protocol::transport::Role;
@@ -203,7 +203,12 @@ async fn job_ownership_is_enforced() {
         Client(cluster.connect(Role::Submitter, "alice").await),
         Client(cluster.connect(Role::Submitter, "bob").await),
     ];
-    let job = alice.submit(1).await;
+    // Only operators may name a path on the workers.
+    let text = JOB.replace("/images", &format!("evoring-files/{}/x", "0".repeat(64)));
+    let job = match alice.ask(submission(1, &text, false)).await {
+        ClientReply::Submitted { job, .. } => job,
+        other => panic!("{other:?}"),
+    };
     let label = |key: &str, value: &str| ClientRequest::Label {
         job,
         key: key.to_owned(),
@@ -307,7 +312,7 @@ async fn killed_in_every_stage() {
     let made = |view: JobView| {
         let artifacts = view.artifacts.into_iter();
         artifacts
-            .filter(|(name, _)| !is_piece(name))
+            .filter(|(name, _)| !is_chunk(name))
             .collect::<Vec<_>>()
     };
     assert_eq!(made(undisturbed), made(disturbed));

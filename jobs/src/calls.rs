@@ -142,7 +142,7 @@ pub struct TrainCall {
 /// Minimum steps per epoch when the batch size is chosen automatically.
 const MIN_STEPS_PER_EPOCH: u32 = 10;
 /// Lower bound when the batch size is reduced automatically.
-const SMALL_BATCH: u32 = 16;
+const MIN_AUTO_BATCH_SIZE: u32 = 16;
 
 impl TrainCall {
     /// Fills in the settings that are inferred from the dataset.
@@ -154,7 +154,9 @@ impl TrainCall {
         let images = self.data.apply_metadata(found, &left_out)?;
         self.fit_network()?;
         if left_out.batch_size {
-            let most = (images / MIN_STEPS_PER_EPOCH).max(SMALL_BATCH).min(images);
+            let most = (images / MIN_STEPS_PER_EPOCH)
+                .max(MIN_AUTO_BATCH_SIZE)
+                .min(images);
             // Batch norm needs at least two values per channel in every shard.
             let least = if self.network.has_batch_norm() { 2 } else { 1 };
             let shards = self.shards.max(1);
@@ -206,9 +208,9 @@ pub struct TrainResult {
     /// Digest of the training data; see [`DataSpec::digest`].
     pub data: Digest,
     /// Dataset metadata, if the call had settings to infer.
-    pub found: Option<DatasetMetadata>,
+    pub metadata: Option<DatasetMetadata>,
     /// Validation and test results, if the call requested evaluation.
-    pub scored: Option<ClassifierEvaluation>,
+    pub evaluation: Option<ClassifierEvaluation>,
 }
 
 /// Evaluation results of a trained classifier.
@@ -259,7 +261,7 @@ pub struct EvaluateItem {
     /// Mask of the filters to keep; `None` keeps all.
     pub chromosome: Option<Chromosome>,
     /// Whether the input weights are already pruned, as after fine-tuning.
-    pub is_small: bool,
+    pub is_pruned: bool,
 }
 
 /// Result of [`EVALUATE_CLASSIFY`].

@@ -24,28 +24,28 @@ pub enum DataSource {
 impl DataSource {
     /// Returns whether this is a built-in dataset's name without any path.
     pub fn is_built_in(&self) -> bool {
-        matches!(self, Self::Named(name) if self.known().is_some_and(|known| known.name == name))
+        matches!(self, Self::Named(name) if self.builtin().is_some_and(|known| known.name == name))
     }
 
     /// Returns the metadata of a built-in dataset.
-    pub fn known(&self) -> Option<&'static BuiltinDataset> {
+    pub fn builtin(&self) -> Option<&'static BuiltinDataset> {
         let Self::Named(name) = self else {
             return None;
         };
         BUILTIN_DATASETS
             .iter()
-            .find(|known| known.name == set_name(name))
+            .find(|known| known.name == dataset_name(name))
     }
 }
 
 /// Strips the path prefix from a dataset name.
-fn set_name(name: &str) -> &str {
+fn dataset_name(name: &str) -> &str {
     name.rsplit_once('/').map_or(name, |(_, name)| name)
 }
 
 fn as_name<S: Serializer>(name: &str, serializer: S) -> Result<S::Ok, S::Error> {
     match serializer.is_human_readable() {
-        true => serializer.serialize_str(set_name(name)),
+        true => serializer.serialize_str(dataset_name(name)),
         false => serializer.serialize_str(name),
     }
 }
@@ -56,7 +56,7 @@ pub struct DataSpec {
     /// Location of the dataset.
     pub source: DataSource,
     /// Input shape of the network, `[channels, height, width]`. Images of another size are
-    /// downsampled by an integer factor (IDX; see [`reduction`]), rejected (NPZ) or resized (image
+    /// downsampled by an integer factor (IDX; see [`downsampling_factor`]), rejected (NPZ) or resized (image
     /// directories).
     pub shape: [u32; 3],
     /// Number of classes.
@@ -84,7 +84,7 @@ pub const PIXEL_STD: f32 = 0.5;
 
 /// Returns the integer downsampling factor from `stored` to `wanted`, or `None` if no single factor
 /// fits both height and width.
-pub fn reduction(stored: [u32; 3], wanted: [u32; 3]) -> Option<u32> {
+pub fn downsampling_factor(stored: [u32; 3], wanted: [u32; 3]) -> Option<u32> {
     let factor = stored[1] / wanted[1].max(1);
     let [_, height, width] = wanted.map(|side| u64::from(side) * u64::from(factor));
     let sides = [stored[1], stored[2]].map(u64::from);
@@ -100,7 +100,7 @@ pub struct BuiltinDataset {
     /// Class names, indexed by label.
     pub class_names: &'static [&'static str],
     /// Number of non-test images.
-    pub train_side_images: u32,
+    pub non_test_images: u32,
 }
 
 /// All built-in datasets.
@@ -121,19 +121,19 @@ pub const BUILTIN_DATASETS: [BuiltinDataset; 3] = [
             "Bag",
             "Ankle boot",
         ],
-        train_side_images: 60_000,
+        non_test_images: 60_000,
     },
     BuiltinDataset {
         name: SHAPES,
         shape: [1, 24, 24],
         class_names: &["square", "disc", "triangle", "plus", "cross", "frame"],
-        train_side_images: 4_000,
+        non_test_images: 4_000,
     },
     BuiltinDataset {
         name: STRIPES,
         shape: [1, 24, 24],
         class_names: &["upright", "level", "rising", "falling"],
-        train_side_images: 4_000,
+        non_test_images: 4_000,
     },
 ];
 
@@ -183,7 +183,7 @@ pub fn default_split_sizes(train_side_images: u32) -> [u32; 2] {
 
 /// A dataset split.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Part {
+pub enum DataSubset {
     /// Training set.
     Train,
     /// Split used for fitness evaluation.
@@ -240,7 +240,7 @@ impl DataSpec {
 
     /// Returns the sorted indices of a split, or `None` for [`Part::Test`] or if the splits exceed
     /// `train_side_images`.
-    pub fn indices(&self, part: Part, train_side_images: u32) -> Option<Vec<u32>> {
+    pub fn indices(&self, part: DataSubset, train_side_images: u32) -> Option<Vec<u32>> {
         let mut order: Vec<u32> = (0..train_side_images).collect();
         Stream::new(self.split_seed, Purpose::Split, 0, 0).shuffle(&mut order);
         let fitness_end = self.fitness_images as usize;
@@ -250,10 +250,10 @@ impl DataSpec {
             None => order.len(),
         };
         let range = match part {
-            Part::Fitness => 0..fitness_end,
-            Part::Validation => fitness_end..selection_end,
-            Part::Train => selection_end..train_end,
-            Part::Test => return None,
+            DataSubset::Fitness => 0..fitness_end,
+            DataSubset::Validation => fitness_end..selection_end,
+            DataSubset::Train => selection_end..train_end,
+            DataSubset::Test => return None,
         };
         let mut indices = order.get(range)?.to_vec();
         indices.sort_unstable();

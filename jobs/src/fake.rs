@@ -4,7 +4,7 @@ use crate::calls::{
     ClassifierEvaluation, EVALUATE_CLASSIFY, EvaluateCall, EvaluateItem, EvaluateResult, Score,
     TRAIN_CLASSIFY, TrainCall, TrainResult, decode, encode,
 };
-use crate::data::{DatasetMetadata, Part};
+use crate::data::{DataSubset, DatasetMetadata};
 use crate::evolution::Chromosome;
 use crate::kinds::function::{self, FunctionCall, Point};
 use crate::kinds::program::{self, Item, ProgramResult, ProgramResultKind, Text};
@@ -64,10 +64,10 @@ const TEST_DATA: Digest = Digest([2; 32]);
 /// Number of test images.
 const TEST_IMAGES: u32 = 1_000;
 /// Number of non-test images.
-const TRAIN_SIDE_IMAGES: u32 = 10_000;
+const NON_TEST_IMAGES: u32 = 10_000;
 
 /// Corrupts an item's result, as a faulty worker would.
-pub fn falsified(kernel: &KernelName, mut result: Vec<u8>) -> Vec<u8> {
+pub fn corrupt_result(kernel: &KernelName, mut result: Vec<u8>) -> Vec<u8> {
     if *kernel == program::RUN
         && let Ok(mut answer) = decode::<ProgramResult>(&result)
     {
@@ -92,12 +92,12 @@ pub fn compute(kernel: &KernelName, payload: &[u8], item: &[u8]) -> Result<Vec<u
         }
         kernel if *kernel == EVALUATE => {
             let call: PruneEvaluateCall = decode(payload).map_err(malformed)?;
-            let images = match call.part {
-                Part::Validation => call.data.validation_images,
+            let images = match call.split {
+                DataSubset::Validation => call.data.validation_images,
                 _ => call.data.fitness_images,
             };
             let genome = decode(item).map_err(malformed)?;
-            encode(&score(&call.network, &genome, images, call.part))
+            encode(&score(&call.network, &genome, images, call.split))
         }
         kernel if *kernel == TUNE => {
             let call: TrainCall = decode(payload).map_err(malformed)?;
@@ -111,8 +111,8 @@ pub fn compute(kernel: &KernelName, payload: &[u8], item: &[u8]) -> Result<Vec<u
             let item: EvaluateItem = decode(item).map_err(malformed)?;
             let genome = item.chromosome;
             let genome = genome.unwrap_or(Chromosome::ones(call.network.genes()));
-            let mut score = score(&call.network, &genome, TEST_IMAGES, Part::Test);
-            score.correct += 10 * u32::from(item.is_small);
+            let mut score = score(&call.network, &genome, TEST_IMAGES, DataSubset::Test);
+            score.correct += 10 * u32::from(item.is_pruned);
             encode(&EvaluateResult {
                 score,
                 data: TEST_DATA,
@@ -156,14 +156,14 @@ pub fn trained(payload: &[u8]) -> Vec<u8> {
         steps: 42,
         final_loss: 0.25,
         data: TRAIN_DATA,
-        found: found.map(|call| DatasetMetadata {
+        metadata: found.map(|call| DatasetMetadata {
             classes: call.data.num_classes,
             channels: call.data.shape[0],
-            images: TRAIN_SIDE_IMAGES,
+            images: NON_TEST_IMAGES,
             digest: TRAIN_DATA,
             class_names: Digest::of(b"[]"),
         }),
-        scored: is_scored.then(|| ClassifierEvaluation {
+        evaluation: is_scored.then(|| ClassifierEvaluation {
             validation: test,
             test,
             history: Digest::of(b"history"),
@@ -202,7 +202,7 @@ fn ranks(network: &NetworkSpec, item: RankItem) -> Vec<u16> {
 /// count grows.
 fn tuned(network: &NetworkSpec, item: &TuneItem) -> TuneResult {
     let trained = f64::from(item.steps) / (f64::from(item.steps) + 20.0);
-    let score = |part: &Part| {
+    let score = |part: &DataSubset| {
         let able = score(network, &item.chromosome, TEST_IMAGES, *part);
         let correct = (0.1 + 0.9 * trained) * f64::from(able.correct);
         TunedScore {
@@ -215,14 +215,14 @@ fn tuned(network: &NetworkSpec, item: &TuneItem) -> TuneResult {
     };
     let name = encode(item);
     TuneResult {
-        scores: item.parts.iter().map(score).collect(),
-        weights: item.is_kept.then(|| Digest::of(&name)),
+        scores: item.splits.iter().map(score).collect(),
+        weights: item.save_weights.then(|| Digest::of(&name)),
     }
 }
 
 /// Computes a fake accuracy that decreases with the importance of the filters removed from each
 /// layer.
-fn score(network: &NetworkSpec, genome: &Chromosome, images: u32, part: Part) -> Score {
+fn score(network: &NetworkSpec, genome: &Chromosome, images: u32, part: DataSubset) -> Score {
     let mut share = 0.9;
     for layer in network.prunable() {
         let genes = layer.genes();
@@ -231,7 +231,7 @@ fn score(network: &NetworkSpec, genome: &Chromosome, images: u32, part: Part) ->
         share *= 0.4 + 0.6 * kept.map(importance).sum::<f64>() / all;
     }
     let noise = match part {
-        Part::Validation => 0,
+        DataSubset::Validation => 0,
         _ => genome.count(0..genome.len()) % 3,
     };
     Score {

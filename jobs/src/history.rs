@@ -8,13 +8,13 @@ use evoring_protocol::bounded::bytes;
 use serde::{Deserialize, Serialize};
 
 /// Artifact directory of the history chunks.
-const FOLDER: &str = "history/";
+const HISTORY_DIR: &str = "history/";
 /// Minimum size in bytes of every history chunk but the last.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// Returns whether the artifact is a history chunk.
-pub fn is_piece(name: &str) -> bool {
-    name.starts_with(FOLDER)
+pub fn is_chunk(name: &str) -> bool {
+    name.starts_with(HISTORY_DIR)
 }
 
 /// Records the history of a running job. Part of the replicated state.
@@ -25,12 +25,12 @@ pub struct Recorder {
     #[serde(deserialize_with = "bytes::at_most::<_, { usize::MAX }>")]
     bytes: Vec<u8>,
     /// Number of chunks emitted.
-    pieces: u32,
+    chunks: u32,
 }
 
 /// A recorded driver step: an event and the digest of the resulting actions.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-struct Recorded {
+struct RecordedStep {
     event: DriverEvent,
     actions: Digest,
 }
@@ -52,7 +52,7 @@ impl Recorder {
     pub fn new(driver: &JobDriver) -> Self {
         let mut bytes = Vec::new();
         append(&mut bytes, driver);
-        Self { bytes, pieces: 0 }
+        Self { bytes, chunks: 0 }
     }
 
     /// Records an event and the resulting actions.
@@ -62,11 +62,11 @@ impl Recorder {
     }
 
     /// Returns the next chunk and its name, if it is full or the last.
-    pub fn piece(&mut self, is_last: bool) -> Option<(String, Vec<u8>)> {
-        let is_due = self.bytes.len() >= PIECE_BYTES || is_last && !self.bytes.is_empty();
+    pub fn take_chunk(&mut self, is_last: bool) -> Option<(String, Vec<u8>)> {
+        let is_due = self.bytes.len() >= CHUNK_BYTES || is_last && !self.bytes.is_empty();
         is_due.then(|| {
-            self.pieces += 1;
-            let name = format!("{FOLDER}{:06}", self.pieces);
+            self.chunks += 1;
+            let name = format!("{HISTORY_DIR}{:06}", self.chunks);
             (name, std::mem::take(&mut self.bytes))
         })
     }
@@ -97,7 +97,7 @@ pub struct Replay {
     /// Number of results replayed.
     pub results: u64,
     /// Human-readable final outcome, once reached.
-    pub ended: Option<String>,
+    pub outcome: Option<String>,
 }
 
 impl Replay {
@@ -105,7 +105,7 @@ impl Replay {
     ///
     /// # Errors
     /// Returns an error if the chunk is malformed or the actions differ from the recording.
-    pub fn piece(
+    pub fn replay_chunk(
         &mut self,
         name: &str,
         bytes: &[u8],
@@ -122,8 +122,8 @@ impl Replay {
             (self.driver, rest) = (Some(driver), after);
         }
         while let Some(driver) = self.driver.as_mut().filter(|_| !rest.is_empty()) {
-            let next = postcard::take_from_bytes::<Recorded>(rest);
-            let (Recorded { event, actions }, after) =
+            let next = postcard::take_from_bytes::<RecordedStep>(rest);
+            let (RecordedStep { event, actions }, after) =
                 next.map_err(|error| malformed(rest, &error))?;
             self.steps += 1;
             let taken = driver.on(&event).map_err(|error| malformed(rest, &error))?;
@@ -142,7 +142,7 @@ impl Replay {
                 DriverAction::Fail { error } => Some(format!("failed: {error}")),
                 _ => None,
             });
-            self.ended = self.ended.take().or(last);
+            self.outcome = self.outcome.take().or(last);
             heard(self.steps, &event, &taken);
             rest = after;
         }
@@ -200,25 +200,25 @@ mod tests {
                 }
             }
         }
-        recorder.piece(true).into_iter().collect()
+        recorder.take_chunk(true).into_iter().collect()
     }
 
     fn replayed(pieces: &[(String, Vec<u8>)]) -> Result<Replay, ReplayError> {
         let mut replay = Replay::default();
         for (name, bytes) in pieces {
-            replay.piece(name, bytes, |_, _, _| {})?;
+            replay.replay_chunk(name, bytes, |_, _, _| {})?;
         }
         Ok(replay)
     }
 
     /// Replay reproduces a search and detects every altered action digest and most altered results.
     #[test]
-    fn histories_repeat() {
+    fn replay_reproduces_history() {
         let pieces = recorded();
-        assert!(pieces.len() == 1 && is_piece(&pieces[0].0));
+        assert!(pieces.len() == 1 && is_chunk(&pieces[0].0));
         let replay = replayed(&pieces).unwrap();
         assert_eq!((replay.steps, replay.results), (7, 48));
-        assert_eq!(replay.ended.as_deref(), Some("finished"));
+        assert_eq!(replay.outcome.as_deref(), Some("finished"));
         let first = Recorder::new(&parse("x.toml", JOB).unwrap().driver)
             .bytes
             .len();

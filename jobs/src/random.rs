@@ -28,16 +28,16 @@ pub enum Purpose {
     /// Derivation of fine-tuning seeds from the job's seed, keyed by (0, data order).
     FineTune = 10,
     /// Synthetic re-ID identities, keyed by (domain, identity).
-    Person = 11,
+    Identity = 11,
     /// Synthetic re-ID cameras, keyed by (domain, camera), or (domain, `u64::MAX`) for shared
     /// parameters.
     Camera = 12,
     /// Synthetic re-ID images, keyed by (domain, image).
-    Picture = 13,
+    ReidImage = 13,
     /// Sampling of identities and instances for a re-ID batch, keyed by (step, 0).
     Batch = 14,
     /// Label noise, keyed by (epoch, 0).
-    Flip = 15,
+    LabelNoise = 15,
     /// Synthetic scenes, keyed by (0, scene).
     Scene = 16,
     /// Masking of scene objects, keyed by (0, scene) and (1, scene) for testing and (2 + step,
@@ -51,7 +51,7 @@ pub enum Purpose {
     Graph = 20,
     /// Scene rendering, keyed by (0, class) for appearance, (1, 0) for training layouts and (2,
     /// batch) for test layouts.
-    Painting = 21,
+    Rendering = 21,
     /// Choice of the results to verify on a second worker, keyed by (demand, item). The seed is
     /// secret.
     Verification = 22,

@@ -19,7 +19,7 @@ pub(crate) fn error(message: impl Into<String>) -> DriverError {
 /// Demands that a driver has submitted and that have not completed yet.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub(crate) struct Demands {
-    given: u32,
+    last_id: u32,
     open: BTreeMap<DemandId, String>,
 }
 
@@ -50,8 +50,8 @@ pub(crate) struct Step<'a> {
 
 impl Step<'_> {
     pub(crate) fn run(&mut self, stage: &str, title: String, what: Demand) -> DemandId {
-        self.demands.given += 1;
-        let demand = DemandId(self.demands.given);
+        self.demands.last_id += 1;
+        let demand = DemandId(self.demands.last_id);
         self.demands.open.insert(demand, title.clone());
         self.actions.push(DriverAction::Run {
             demand,
@@ -122,7 +122,7 @@ pub(crate) struct Gang<'a, C> {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub(crate) struct Sequence {
     demands: Demands,
-    is_over: bool,
+    is_finished: bool,
 }
 
 impl Sequence {
@@ -161,7 +161,7 @@ impl Sequence {
             demands: &mut self.demands,
         };
         let answer = match event {
-            _ if self.is_over => return Ok(Vec::new()),
+            _ if self.is_finished => return Ok(Vec::new()),
             DriverEvent::Start => None,
             DriverEvent::GangFinished { demand, result } => {
                 Some((demand, std::slice::from_ref(result)))
@@ -170,7 +170,7 @@ impl Sequence {
                 demand, results, ..
             } => Some((demand, &results[..])),
             DriverEvent::DemandFailed { demand, error } => {
-                self.is_over = true;
+                self.is_finished = true;
                 return Ok(vec![step.demands.fail(*demand, error)?]);
             }
             DriverEvent::Results { .. }
@@ -183,7 +183,7 @@ impl Sequence {
             step.demands.close(*demand)?;
         }
         if let Some(metrics) = next(answer.map(|(_, results)| results), &mut step)? {
-            self.is_over = true;
+            self.is_finished = true;
             step.actions.push(DriverAction::Finish { metrics });
         }
         Ok(step.actions)

@@ -3,7 +3,7 @@
 use super::{JobRef, path};
 use clap::Args;
 use clap::builder::TypedValueParser;
-use evoring_jobs::job_file::refuse_tilde;
+use evoring_jobs::job_file::reject_tilde;
 use std::net::SocketAddr;
 use std::path::{MAIN_SEPARATOR, Path, PathBuf};
 use std::str::FromStr;
@@ -51,7 +51,7 @@ impl FromStr for PlotSource {
         {
             return Ok(Self::Job(job));
         }
-        refuse_tilde(Path::new(text))?;
+        reject_tilde(Path::new(text))?;
         Ok(Self::Directory(text.into()))
     }
 }

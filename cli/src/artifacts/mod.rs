@@ -206,7 +206,7 @@ fn is_plain(name: &str) -> bool {
 fn others(view: &JobView) -> impl Iterator<Item = (&str, Digest)> {
     let is_other = |name: &str| {
         // Search history is only used by `evoring replay`.
-        let is_piece = results::is_piece(name) || evoring_jobs::history::is_piece(name);
+        let is_piece = results::is_piece(name) || evoring_jobs::history::is_chunk(name);
         generation_number(name).is_none() && !IN_REPORT.contains(&name) && !is_piece
     };
     view.artifacts

@@ -3,7 +3,7 @@
 
 use crate::exit::Failure;
 use crate::output::print_stderr;
-use evoring_jobs::job_file::refuse_tilde;
+use evoring_jobs::job_file::reject_tilde;
 use evoring_protocol::client::{ClientReply, ClientRequest, is_address};
 use evoring_protocol::transport::{
     Announcement, Connection, Connector, Identity, Role, is_renewal_due, look_up, read_small_file,
@@ -134,7 +134,7 @@ impl Access {
             )));
         }
         for path in [&file.identity].into_iter().chain(&file.announce) {
-            refuse_tilde(path).map_err(wrong)?;
+            reject_tilde(path).map_err(wrong)?;
         }
         if let Some(address) = file.coordinators.iter().find(|text| !is_address(text)) {
             return Err(wrong(format!(

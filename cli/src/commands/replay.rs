@@ -8,7 +8,7 @@ use crate::exit::{Exit, Failure};
 use crate::output::table::{count, thousands};
 use crate::output::{print, print_json};
 use evoring_jobs::driver::{DriverAction, DriverEvent};
-use evoring_jobs::history::{Replay, describe, is_piece};
+use evoring_jobs::history::{Replay, describe, is_chunk};
 use evoring_protocol::client::{ClientReply, ClientRequest};
 use evoring_protocol::limits::BLOB_BYTES;
 
@@ -23,7 +23,7 @@ pub(super) async fn replay(context: &Context, arguments: ReplayArgs) -> Result<E
     let pieces: Vec<_> = view
         .artifacts
         .iter()
-        .filter(|(name, _)| is_piece(name))
+        .filter(|(name, _)| is_chunk(name))
         .collect();
     if pieces.is_empty() {
         let message = format!(
@@ -36,7 +36,7 @@ pub(super) async fn replay(context: &Context, arguments: ReplayArgs) -> Result<E
         let mut bytes = Vec::new();
         download::blob(&mut client, name, *digest, BLOB_BYTES, &mut bytes).await?;
         let mut lines = Vec::new();
-        let taken = replay.piece(name, &bytes, |step, event, actions| {
+        let taken = replay.replay_chunk(name, &bytes, |step, event, actions| {
             if !arguments.verify {
                 lines.push(line(step, event, actions));
             }
@@ -50,7 +50,7 @@ pub(super) async fn replay(context: &Context, arguments: ReplayArgs) -> Result<E
     let Replay {
         steps,
         results,
-        ended,
+        outcome: ended,
         ..
     } = replay;
     if context.style.json {

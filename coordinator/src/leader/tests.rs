@@ -6,7 +6,7 @@ use crate::scheduler::Reason;
 use crate::state::Batch;
 use crate::state::Outcome;
 use evoring_jobs::fake::JOB;
-use evoring_jobs::history::is_piece;
+use evoring_jobs::history::is_chunk;
 use evoring_protocol::JobId;
 use evoring_protocol::client::JobStatus;
 use evoring_protocol::event::RosterEnd;
@@ -23,7 +23,7 @@ fn job_outputs(sim: &Sim, job: JobId) -> JobOutputs {
     let mut view = sim.view(job);
     assert_eq!(view.status, JobStatus::Finished, "{:?}", view.error);
     // Exclude the search history, which also records failed training runs.
-    view.artifacts.retain(|(name, _)| !is_piece(name));
+    view.artifacts.retain(|(name, _)| !is_chunk(name));
     (
         view.artifacts,
         view.evaluated,

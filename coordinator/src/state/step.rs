@@ -64,7 +64,7 @@ impl State {
     /// the job ends. Later chunks are dropped once half the artifact limit is used.
     pub(super) fn flush_history(&mut self, id: JobId, is_last: bool, effects: &mut Vec<Effect>) {
         let history = self.histories.get_mut(&id);
-        let Some((name, bytes)) = history.and_then(|history| history.piece(is_last)) else {
+        let Some((name, bytes)) = history.and_then(|history| history.take_chunk(is_last)) else {
             return;
         };
         if let Some(job) = self.jobs.get_mut(&id)

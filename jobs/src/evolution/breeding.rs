@@ -1,9 +1,9 @@
 //! Breeding of the next generation.
 
-use super::{Breeding, Chromosome, Crossover, Mutation, Selection, Wheel};
+use super::{Breeding, Chromosome, Crossover, Mutation, RouletteWheel, Selection};
 use super::{
-    BudgetRepair, exchange, fit, flip, invert_segment, repair, swap_segment, swap_uniformly,
-    tournament,
+    BudgetRepair, fit_to_budget, flip_bits, invert_segment, repair, swap_filters, swap_segment,
+    swap_uniformly, tournament,
 };
 use crate::calls::Score;
 use crate::random::{Purpose, Stream};
@@ -59,7 +59,7 @@ impl Individual {
 }
 
 /// Orders individuals best first: by higher fitness, then fewer parameters, then chromosome.
-pub fn order(a: &Individual, b: &Individual) -> Ordering {
+pub fn compare_individuals(a: &Individual, b: &Individual) -> Ordering {
     let by_fitness = b.fitness.total_cmp(&a.fitness);
     by_fitness
         .then(a.parameters.cmp(&b.parameters))
@@ -80,9 +80,11 @@ pub fn breed(
     (generation, seed): (u32, u64),
 ) -> Vec<Individual> {
     let mut ranking: Vec<u32> = (0..parents.len() as u32).collect();
-    ranking.sort_by(|a, b| order(&parents[*a as usize], &parents[*b as usize]).then(a.cmp(b)));
+    ranking.sort_by(|a, b| {
+        compare_individuals(&parents[*a as usize], &parents[*b as usize]).then(a.cmp(b))
+    });
     let fitness: Vec<f64> = parents.iter().map(|parent| parent.fitness).collect();
-    let wheel = Wheel::new(&fitness, breeding.fitness_scaling);
+    let wheel = RouletteWheel::new(&fitness, breeding.fitness_scaling);
     let mut next = elites(breeding, parents, &ranking);
     let breeder = Breeder {
         breeding,
@@ -110,7 +112,7 @@ struct Breeder<'a> {
     parents: &'a [Individual],
     /// Indices of the parents, best first.
     ranking: Vec<u32>,
-    wheel: Wheel,
+    wheel: RouletteWheel,
 }
 
 impl Breeder<'_> {
@@ -171,7 +173,7 @@ impl Breeder<'_> {
     fn repair_child(&self, child: &mut Chromosome, stream: &mut Stream) {
         repair(child, self.layers, stream);
         if let Some(size) = self.size {
-            fit(child, self.layers, size, stream);
+            fit_to_budget(child, self.layers, size, stream);
         }
     }
 
@@ -179,8 +181,8 @@ impl Breeder<'_> {
         let mean = self.breeding.genes_per_mutation;
         match self.breeding.mutation {
             Mutation::Segment => drop(invert_segment(genome, stream)),
-            Mutation::BitFlip => flip(genome, mean, stream),
-            Mutation::Swap => exchange(genome, self.layers, mean, stream),
+            Mutation::BitFlip => flip_bits(genome, mean, stream),
+            Mutation::Swap => swap_filters(genome, self.layers, mean, stream),
         }
     }
 }
@@ -242,7 +244,7 @@ pub(super) mod tests {
     /// Both children of a crossover enter the next generation, and each gene comes from a recorded
     /// parent.
     #[test]
-    fn crossover_children_enter() {
+    fn both_crossover_children_are_kept() {
         let mut parents = first_generation(&settings(), &LAYERS, &[], &[], 3);
         let mut new_genomes = 0;
         let mut pairs = 0;
@@ -358,7 +360,7 @@ pub(super) mod tests {
 
     /// No offspring has an empty layer, and a population of one keeps its elite.
     #[test]
-    fn bred_individuals_are_whole() {
+    fn offspring_have_no_empty_layers() {
         let tiny: [Range<u32>; 3] = [0..1, 1..3, 3..5];
         let mut parents = first_generation(&settings(), &tiny, &[], &[], 3);
         for generation in 1..=50 {
@@ -380,7 +382,7 @@ pub(super) mod tests {
 
     /// Offspring stay within the parameter budget, with no room for another filter.
     #[test]
-    fn children_are_brought_to_size() {
+    fn offspring_fill_the_parameter_budget() {
         let network = NetworkSpec::lenet(10);
         let layers: Vec<Range<u32>> = network.prunable().iter().map(|each| each.genes()).collect();
         let size = BudgetRepair {
@@ -419,7 +421,7 @@ pub(super) mod tests {
 
     /// A generation depends only on the seed, generation number and parents.
     #[test]
-    fn breeding_repeats() {
+    fn breeding_is_deterministic() {
         let mut parents = first_generation(&settings(), &LAYERS, &[], &[], 3);
         evaluate(&mut parents);
         let next = breed(&settings(), &LAYERS, None, &parents, (4, 7));

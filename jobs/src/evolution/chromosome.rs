@@ -236,7 +236,7 @@ mod tests {
 
     /// Nonzero padding bits and wrong word counts are rejected.
     #[test]
-    fn other_forms_are_refused() {
+    fn non_canonical_encodings_are_rejected() {
         for (genes, words) in [
             (3u32, vec![8u64]),
             (3, vec![]),

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 /// Builds the chromosome that keeps the first `widths[l]` filters of `l1[l]` in each layer `l`.
 /// `l1[l]` lists the layer's filters by descending L1 norm.
-pub fn strongest(layers: &[Range<u32>], l1: &[Vec<u32>], widths: &[u32]) -> Chromosome {
+pub fn keep_top_filters(layers: &[Range<u32>], l1: &[Vec<u32>], widths: &[u32]) -> Chromosome {
     let mut chromosome = Chromosome::zeros(layers.last().map_or(0, |last| last.end));
     for ((layer, order), width) in layers.iter().zip(l1).zip(widths) {
         order
@@ -50,14 +50,14 @@ pub fn first_generation(
                     (libm::round(kept) as u32).clamp(1, filters)
                 };
                 let widths: Vec<u32> = layers.iter().map(width).collect();
-                strongest(layers, l1, &widths)
+                keep_top_filters(layers, l1, &widths)
             }
             // Reuse width allocations if a small network has fewer of them than the population
             // size.
             PopulationInit::L1Target => {
                 let place = (index as usize - 1) % allocations.len().max(1);
                 let whole: Vec<u32> = layers.iter().map(|layer| layer.end - layer.start).collect();
-                strongest(layers, l1, allocations.get(place).unwrap_or(&whole))
+                keep_top_filters(layers, l1, allocations.get(place).unwrap_or(&whole))
             }
         };
         let mut genome = genome;
@@ -114,7 +114,7 @@ mod tests {
 
     /// L1 initialization keeps the largest-norm filters; Bernoulli initialization keeps half.
     #[test]
-    fn other_starts_do_as_they_say() {
+    fn l1_and_bernoulli_initialization() {
         let breeding = Breeding {
             init: PopulationInit::L1,
             keep_rates: [0.15, 0.95],

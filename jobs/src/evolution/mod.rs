@@ -13,12 +13,13 @@ mod settings;
 mod statistics;
 mod variation;
 
-pub use breeding::{Individual, Operator, breed, order};
+pub use breeding::{Individual, Operator, breed, compare_individuals};
 pub use chromosome::Chromosome;
-pub use init::{first_generation, strongest};
-pub use selection::{Wheel, tournament};
+pub use init::{first_generation, keep_top_filters};
+pub use selection::{RouletteWheel, tournament};
 pub use settings::{Breeding, Crossover, Mutation, PopulationInit, Scaling, Selection};
 pub use statistics::{Diversity, hypervolume};
 pub use variation::{
-    BudgetRepair, exchange, fit, flip, invert_segment, repair, swap_segment, swap_uniformly,
+    BudgetRepair, fit_to_budget, flip_bits, invert_segment, repair, swap_filters, swap_segment,
+    swap_uniformly,
 };

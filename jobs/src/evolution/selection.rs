@@ -5,12 +5,12 @@ use crate::random::Stream;
 
 /// A roulette wheel that samples index `k` with probability `weight[k] / Σ weight`.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Wheel {
+pub struct RouletteWheel {
     /// Cumulative sums of the weights.
     sums: Vec<f64>,
 }
 
-impl Wheel {
+impl RouletteWheel {
     /// Creates a wheel from finite fitness values. Negative weights, which over-budget networks can
     /// have, count as 0. If all weights are 0, sampling is uniform.
     pub fn new(fitness: &[f64], scaling: Scaling) -> Self {
@@ -76,7 +76,7 @@ mod tests {
     #[test]
     fn roulette_frequencies_pass_chi_squared() {
         let fitness = [0.1, 0.9, 0.3, 1.2, 0.05, 0.7, 0.7, 0.25, 1.0, 0.5];
-        let wheel = Wheel::new(&fitness, Scaling::Raw);
+        let wheel = RouletteWheel::new(&fitness, Scaling::Raw);
         let mut stream = Stream::new(11, Purpose::Breeding, 0, 0);
         let mut counts = [0u64; 10];
         (0..100_000).for_each(|_| counts[wheel.spin(&mut stream)] += 1);
@@ -90,7 +90,7 @@ mod tests {
     fn windowing_restores_pressure() {
         let fitness = [0.90, 0.925, 0.95];
         let share = |scaling| {
-            let wheel = Wheel::new(&fitness, scaling);
+            let wheel = RouletteWheel::new(&fitness, scaling);
             let mut stream = Stream::new(5, Purpose::Breeding, 0, 0);
             let mut counts = [0u64; 3];
             (0..100_000).for_each(|_| counts[wheel.spin(&mut stream)] += 1);
@@ -107,16 +107,19 @@ mod tests {
     #[test]
     fn degenerate_wheels() {
         let mut stream = Stream::new(1, Purpose::Breeding, 0, 0);
-        let fair = Wheel::new(&[0.0; 4], Scaling::Raw);
+        let fair = RouletteWheel::new(&[0.0; 4], Scaling::Raw);
         let mut counts = [0u64; 4];
         (0..4000).for_each(|_| counts[fair.spin(&mut stream)] += 1);
         assert!(
             counts.iter().all(|count| (850..1150).contains(count)),
             "{counts:?}"
         );
-        assert_eq!(Wheel::new(&[], Scaling::Windowed).spin(&mut stream), 0);
+        assert_eq!(
+            RouletteWheel::new(&[], Scaling::Windowed).spin(&mut stream),
+            0
+        );
         let mut seen = [false; 4];
-        let wheel = Wheel::new(&[0.0, 1.0, 0.0, 0.0], Scaling::Raw);
+        let wheel = RouletteWheel::new(&[0.0, 1.0, 0.0, 0.0], Scaling::Raw);
         (0..1000).for_each(|_| seen[wheel.spin(&mut stream)] = true);
         assert_eq!(seen, [false, true, false, false]);
     }

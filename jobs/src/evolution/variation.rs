@@ -30,7 +30,7 @@ pub fn invert_segment(chromosome: &mut Chromosome, stream: &mut Stream) -> Range
 }
 
 /// Flips each gene with probability `mean_genes / genes`.
-pub fn flip(chromosome: &mut Chromosome, mean_genes: f64, stream: &mut Stream) {
+pub fn flip_bits(chromosome: &mut Chromosome, mean_genes: f64, stream: &mut Stream) {
     let probability = (mean_genes / f64::from(chromosome.len().max(1))).min(1.0);
     if probability <= 0.0 {
         return;
@@ -49,7 +49,7 @@ pub fn flip(chromosome: &mut Chromosome, mean_genes: f64, stream: &mut Stream) {
 
 /// Swap mutation: replaces kept filters with random removed filters of the same layer, `mean_genes`
 /// of them on average. Layer widths are preserved.
-pub fn exchange(
+pub fn swap_filters(
     chromosome: &mut Chromosome,
     layers: &[Range<u32>],
     mean_genes: f64,
@@ -129,7 +129,7 @@ impl BudgetRepair<'_> {
 /// When networks within the budget are ranked by accuracy alone, an over-budget offspring wastes an
 /// evaluation and one far below the budget is at a disadvantage. Large norms are favored because
 /// filters chosen by accuracy alone gained less from fine-tuning.
-pub fn fit(
+pub fn fit_to_budget(
     chromosome: &mut Chromosome,
     layers: &[Range<u32>],
     size: BudgetRepair<'_>,
@@ -150,7 +150,7 @@ pub fn fit(
     while parameters > size.budget && !kept.is_empty() {
         let (layer, gene) = size.take(&mut kept, Preferred::Weaker, stream);
         if widths[layer] > 1 {
-            parameters -= size.formula.of_one_filter(&widths, layer);
+            parameters -= size.formula.parameters_per_filter(&widths, layer);
             widths[layer] -= 1;
             chromosome.set(gene, false);
         }
@@ -159,7 +159,7 @@ pub fn fit(
     while parameters <= size.budget && !removed.is_empty() {
         let (layer, gene) = size.take(&mut removed, Preferred::Stronger, stream);
         // The parameter cost of one more filter does not depend on the width of its own layer.
-        let more = size.formula.of_one_filter(&widths, layer);
+        let more = size.formula.parameters_per_filter(&widths, layer);
         if more <= size.budget - parameters {
             parameters += more;
             widths[layer] += 1;
@@ -187,7 +187,7 @@ mod tests {
 
     /// Budget repair favors large-norm filters but still explores weak ones.
     #[test]
-    fn fitting_leans_towards_large_norms() {
+    fn budget_repair_favors_large_norms() {
         let network = NetworkSpec::lenet(10);
         let layers: Vec<Range<u32>> = network.prunable().iter().map(|each| each.genes()).collect();
         let place = |gene: u32| {
@@ -208,7 +208,7 @@ mod tests {
             let mut sums = [(0.0, 0.0); 2];
             for index in 0..50 {
                 let mut child = start.clone();
-                fit(
+                fit_to_budget(
                     &mut child,
                     &layers,
                     size,
@@ -256,7 +256,7 @@ mod tests {
             let layers = [0..20, 20..70, 70..130];
             let parent = random(130, seed);
             let mut child = parent.clone();
-            exchange(&mut child, &layers, mean, &mut Stream::new(seed, Purpose::Breeding, 0, 0));
+            swap_filters(&mut child, &layers, mean, &mut Stream::new(seed, Purpose::Breeding, 0, 0));
             for layer in layers {
                 prop_assert_eq!(child.count(layer.clone()), parent.count(layer));
             }
@@ -318,7 +318,7 @@ mod tests {
         for _ in 0..10_000 {
             let (mut a, mut b) = (full.clone(), full.clone());
             invert_segment(&mut a, &mut stream);
-            flip(&mut b, 4.0, &mut stream);
+            flip_bits(&mut b, 4.0, &mut stream);
             changed[0] += u64::from(570 - a.count(0..570));
             changed[1] += u64::from(570 - b.count(0..570));
         }
@@ -334,7 +334,7 @@ mod tests {
         let mut counts = [0u32; 20];
         for _ in 0..20_000 {
             let mut child = Chromosome::zeros(20);
-            flip(&mut child, 3.0, &mut stream);
+            flip_bits(&mut child, 3.0, &mut stream);
             (0..20).for_each(|gene| counts[gene as usize] += u32::from(child.gene(gene)));
         }
         assert!(
@@ -343,7 +343,7 @@ mod tests {
         );
         for (mean, expected) in [(0.0, 0), (20.0, 20), (1e9, 20)] {
             let mut child = Chromosome::zeros(20);
-            flip(&mut child, mean, &mut stream);
+            flip_bits(&mut child, mean, &mut stream);
             assert_eq!(child.count(0..20), expected);
         }
     }

@@ -3,10 +3,10 @@
 use super::input::InputKind;
 use super::network::InputRequirements;
 use super::reader::{Field, Section};
-use super::training::Images;
+use super::training::TrainingSetSize;
 use crate::data::{
     BUILTIN_DATASETS, BuiltinDataset, DataSource, DataSpec, InferredSettings, default_split_sizes,
-    reduction,
+    downsampling_factor,
 };
 use evoring_protocol::limits::JOB_FILES_DIR;
 
@@ -16,20 +16,20 @@ const MAX_IMAGES: u32 = 1 << 30;
 /// Parsed `[data]` section and the settings left to infer.
 pub(crate) struct Data {
     pub(crate) spec: DataSpec,
-    pub(crate) left_out: InferredSettings,
+    pub(crate) inferred: InferredSettings,
 }
 
 /// Parses the section, or reports an error and returns `None`. [`fit`] fills in the shape. Only
 /// searches have a fitness split.
 pub(crate) fn read(section: &mut Section<'_>, seed: u64, has_search: bool) -> Option<Data> {
     let source = source(section);
-    let known = source.as_ref().and_then(DataSource::known);
+    let known = source.as_ref().and_then(DataSource::builtin);
     // For a custom dataset, split sizes and the class count are inferred once the images are read.
     let [fitness, selection] =
-        default_split_sizes(known.map_or(u32::MAX, |set| set.train_side_images));
+        default_split_sizes(known.map_or(u32::MAX, |set| set.non_test_images));
     let classes = known.map_or(10, |set| set.class_names.len() as u32);
     let is_left_out = |name| known.is_none() && section.find(name).is_none();
-    let left_out = InferredSettings {
+    let inferred = InferredSettings {
         num_classes: is_left_out("num_classes"),
         channels: false,
         fitness_images: has_search && is_left_out("fitness_images"),
@@ -49,14 +49,14 @@ pub(crate) fn read(section: &mut Section<'_>, seed: u64, has_search: bool) -> Op
         digest: None,
         source: source?,
     };
-    Some(Data { spec, left_out })
+    Some(Data { spec, inferred })
 }
 
 /// Applies the network's input requirements and validates them against a built-in dataset.
 pub(crate) fn fit(section: &Section<'_>, data: Data, expected: &InputRequirements) -> Option<Data> {
     let Data {
         mut spec,
-        mut left_out,
+        inferred: mut left_out,
     } = data;
     spec.shape = expected.shape;
     if let Some(classes) = expected.classes {
@@ -64,9 +64,12 @@ pub(crate) fn fit(section: &Section<'_>, data: Data, expected: &InputRequirement
         left_out.num_classes = false;
     }
     let has_pictures = matches!(spec.source, DataSource::Folder(_));
-    left_out.channels = has_pictures && expected.has_usual_shape && spec.shape[0] == 1;
-    let Some(known) = spec.source.known() else {
-        return Some(Data { spec, left_out });
+    left_out.channels = has_pictures && expected.has_default_shape && spec.shape[0] == 1;
+    let Some(known) = spec.source.builtin() else {
+        return Some(Data {
+            spec,
+            inferred: left_out,
+        });
     };
     let name = known.name;
     let mut is_fitting = true;
@@ -77,7 +80,7 @@ pub(crate) fn fit(section: &Section<'_>, data: Data, expected: &InputRequirement
         }
     };
     expect(
-        reduction(known.shape, spec.shape).is_some(),
+        downsampling_factor(known.shape, spec.shape).is_some(),
         format!(
             "data: {name} has images of shape {:?}, which can only be downsampled by an integer factor; the network expects {:?}",
             known.shape, spec.shape
@@ -91,17 +94,20 @@ pub(crate) fn fit(section: &Section<'_>, data: Data, expected: &InputRequirement
             spec.num_classes
         ),
     );
-    let parts = spec.training_images(known.train_side_images);
+    let parts = spec.training_images(known.non_test_images);
     expect(parts.is_ok(), parts.err().unwrap_or_default());
-    is_fitting.then_some(Data { spec, left_out })
+    is_fitting.then_some(Data {
+        spec,
+        inferred: left_out,
+    })
 }
 
 /// Returns the training set size, if it is known without reading the data.
-pub(crate) fn training_images(section: &Section<'_>, data: &DataSpec) -> Option<Images> {
+pub(crate) fn training_images(section: &Section<'_>, data: &DataSpec) -> Option<TrainingSetSize> {
     let line = |name| section.find(name).map(|field| field.line);
     let line = line("train_images").or(line("set")).unwrap_or(section.line);
-    let left = |known: &BuiltinDataset| data.training_images(known.train_side_images).ok();
-    let images = data.train_images.or(data.source.known().and_then(left))?;
+    let left = |known: &BuiltinDataset| data.training_images(known.non_test_images).ok();
+    let images = data.train_images.or(data.source.builtin().and_then(left))?;
     Some((images, line))
 }
 

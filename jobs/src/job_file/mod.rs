@@ -17,7 +17,7 @@ mod tests;
 mod trust_tests;
 
 pub use input::{Input, InputKind, TORCHSCRIPT_DENIED, Trust};
-pub use paths::{blob_of, refuse_tilde, with_text};
+pub use paths::{parse_blob_ref, reject_tilde, replace_field};
 
 use crate::kind::{JobDriver, KindEntry};
 use crate::kinds::newest;
@@ -34,7 +34,7 @@ pub use reader::Section;
 
 /// Maximum TOML tokens per job file. The parser allocates up to 1,100 bytes per token, so this
 /// bounds coordinator memory. A fully specified 256-layer network needs under 9,000.
-const MAX_PIECES: usize = 1 << 14;
+const MAX_TOKENS: usize = 1 << 14;
 
 /// Validation errors of a job file, one per line.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -101,7 +101,7 @@ struct Parsed {
 /// Reads a job file. Fails only if the text is too large or not TOML.
 fn read(file: &str, text: &str, trust: Trust) -> Result<Parsed, JobFileError> {
     let file: String = file.chars().filter(|c| !c.is_control()).take(200).collect();
-    if let Some(excess) = excess(text) {
+    if let Some(excess) = exceeded_limit(text) {
         let messages = vec![format!("{file}:1: expected a job file of at most {excess}")];
         return Err(JobFileError { messages });
     }
@@ -134,13 +134,13 @@ fn read(file: &str, text: &str, trust: Trust) -> Result<Parsed, JobFileError> {
 }
 
 /// Describes the size limit that `text` exceeds, if any.
-fn excess(text: &str) -> Option<String> {
+fn exceeded_limit(text: &str) -> Option<String> {
     if text.len() > JOB_FILE_BYTES {
         return Some(format!("{JOB_FILE_BYTES} bytes, got {}", text.len()));
     }
     let pieces = count_tokens(text);
-    let is_excessive = pieces > MAX_PIECES;
-    is_excessive.then(|| format!("{MAX_PIECES} TOML tokens, got {pieces}; shorten its lists"))
+    let is_excessive = pieces > MAX_TOKENS;
+    is_excessive.then(|| format!("{MAX_TOKENS} TOML tokens, got {pieces}; shorten its lists"))
 }
 
 /// Counts TOML tokens. A string is one token regardless of length.
@@ -158,7 +158,7 @@ fn job(reader: &Reader<'_>, table: &toml_edit::Table) -> Option<JobSpec> {
     let kinds: Vec<(&str, &KindEntry)> = newest().map(|kind| (kind.name, kind)).collect();
     let kind = top.choice_without_default("kind", &kinds)?;
     let job = (kind.read)(&mut top, name.as_deref().unwrap_or_default());
-    let gpu = gpu_need(&mut top, kind);
+    let gpu = gpu_requirement(&mut top, kind);
     let policy = policy(&mut top);
     top.finish();
     let (driver, min_ranks) = job?;
@@ -200,7 +200,7 @@ fn priority(top: &mut Section<'_>) -> i32 {
 }
 
 /// Parses the `gpus` and `gpu_memory` keys.
-fn gpu_need(top: &mut Section<'_>, kind: &KindEntry) -> Option<GpuRequirement> {
+fn gpu_requirement(top: &mut Section<'_>, kind: &KindEntry) -> Option<GpuRequirement> {
     let gpus = top.count("gpus", 0, 0..=1);
     if gpus > 0 && !kind.uses_gpus {
         let expected = format!("0, as jobs of kind {} run on CPUs only", kind.name);

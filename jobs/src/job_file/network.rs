@@ -19,7 +19,7 @@ pub(crate) struct InputRequirements {
     /// Input shape, `[channels, height, width]`.
     pub(crate) shape: [u32; 3],
     /// Whether the shape is a preset's default rather than explicit.
-    pub(crate) has_usual_shape: bool,
+    pub(crate) has_default_shape: bool,
     /// Number of classes, if the job file lists the layers explicitly.
     pub(crate) classes: Option<u32>,
 }
@@ -73,7 +73,7 @@ pub(crate) fn read(section: &mut Section<'_>, classes: Option<u32>) -> Option<Ne
     check(section, &network, classes, line)?;
     let images = InputRequirements {
         shape: network.input,
-        has_usual_shape: layers.is_none() && section.find("input_size").is_none(),
+        has_default_shape: layers.is_none() && section.find("input_size").is_none(),
         classes: layers.map(|_| network.classes()),
     };
     Some(Network {

@@ -23,24 +23,24 @@ pub(super) fn resolve(
             ..
         } = &input;
         let error = |reason| format!("{file}:{line}: {section}.{field}: {reason}");
-        refuse_tilde(path).map_err(error)?;
+        reject_tilde(path).map_err(error)?;
         // Both parts are UTF-8, so the conversion is lossless.
         let absolute = Path::new(folder).join(path);
-        text = with_text(&text, &input, &absolute.to_string_lossy());
+        text = replace_field(&text, &input, &absolute.to_string_lossy());
     }
     Ok(text)
 }
 
 /// Prefix of a reference to an uploaded file.
-const BLOB: &str = "blob:";
+const BLOB_PREFIX: &str = "blob:";
 
 /// Parses a `blob:DIGEST` reference to an uploaded file.
-pub fn blob_of(text: &str) -> Option<Digest> {
-    text.strip_prefix(BLOB)?.parse().ok()
+pub fn parse_blob_ref(text: &str) -> Option<Digest> {
+    text.strip_prefix(BLOB_PREFIX)?.parse().ok()
 }
 
 /// Returns the job file with one field replaced, preserving line numbers.
-pub fn with_text(text: &str, place: &Input, field_text: &str) -> String {
+pub fn replace_field(text: &str, place: &Input, field_text: &str) -> String {
     let Ok(mut document) = text.parse::<DocumentMut>() else {
         return text.to_owned();
     };
@@ -53,7 +53,7 @@ pub fn with_text(text: &str, place: &Input, field_text: &str) -> String {
 }
 
 /// Rejects a path whose first component is `~`.
-pub fn refuse_tilde(path: &Path) -> Result<(), String> {
+pub fn reject_tilde(path: &Path) -> Result<(), String> {
     if path.components().next() != Some(Component::Normal("~".as_ref())) {
         return Ok(());
     }
@@ -71,11 +71,11 @@ mod tests {
     #[test]
     fn only_a_leading_tilde_counts() {
         for path in ["~", "~/x", "~/"] {
-            let message = refuse_tilde(Path::new(path)).unwrap_err();
+            let message = reject_tilde(Path::new(path)).unwrap_err();
             assert!(message.contains("the full path"), "{message}");
         }
         for path in ["./~/x", "/~/x", "x/~", "~x", "backup~", ""] {
-            refuse_tilde(Path::new(path)).unwrap();
+            reject_tilde(Path::new(path)).unwrap();
         }
     }
 }

@@ -5,7 +5,7 @@ use crate::kinds::prune::{PruneJob, PruneKind};
 use evoring_protocol::job::{Policy, Resources};
 use proptest::prelude::*;
 
-const SMALLEST: &str = "name = \"a\"\nkind = \"evolve.prune\"\n[data]\nset = \"fashion-mnist\"\n[network]\nname = \"lenet\"\n";
+const MINIMAL_JOB: &str = "name = \"a\"\nkind = \"evolve.prune\"\n[data]\nset = \"fashion-mnist\"\n[network]\nname = \"lenet\"\n";
 
 fn job(text: &str) -> PruneJob {
     let driver = parse("job.toml", text).unwrap().driver;
@@ -31,9 +31,9 @@ fn messages(text: &str) -> Vec<String> {
 /// message.
 fn message(section: &str, lines: &str) -> String {
     let header = format!("[{section}]\n");
-    let text = match SMALLEST.contains(&header) {
-        true => SMALLEST.replace(&header, &format!("{header}{lines}\n")),
-        false => format!("{SMALLEST}{header}{lines}\n"),
+    let text = match MINIMAL_JOB.contains(&header) {
+        true => MINIMAL_JOB.replace(&header, &format!("{header}{lines}\n")),
+        false => format!("{MINIMAL_JOB}{header}{lines}\n"),
     };
     let messages = messages(&text);
     assert_eq!(messages.len(), 1, "{messages:#?}");
@@ -42,16 +42,16 @@ fn message(section: &str, lines: &str) -> String {
 
 /// The token limit is enforced exactly, before parsing.
 #[test]
-fn words_and_signs_are_limited() {
-    let numbers = |count: usize| format!("{SMALLEST}a = [{}]", "1,".repeat(count));
-    let left = MAX_PIECES - count_tokens(&numbers(0));
+fn token_count_is_limited() {
+    let numbers = |count: usize| format!("{MINIMAL_JOB}a = [{}]", "1,".repeat(count));
+    let left = MAX_TOKENS - count_tokens(&numbers(0));
     let fits = numbers(left / 2) + &"\n".repeat(left % 2);
     assert!(
         messages(&fits)[0].contains("unknown field"),
         "{:?}",
         messages(&fits)
     );
-    for text in [fits.clone() + "\n", "a ".repeat(MAX_PIECES + 1)] {
+    for text in [fits.clone() + "\n", "a ".repeat(MAX_TOKENS + 1)] {
         let refused = "job.toml:1: expected a job file of at most 16384 TOML tokens, got 16385; shorten its lists";
         assert_eq!(messages(&text), [refused]);
         let error = with_absolute_paths("job.toml", &text, "/folder").unwrap_err();
@@ -62,7 +62,7 @@ fn words_and_signs_are_limited() {
 /// A minimal job gets the defaults from the paper and `docs/job-file.md`.
 #[test]
 fn smallest_job_has_the_defaults() {
-    let job = job(SMALLEST);
+    let job = job(MINIMAL_JOB);
     assert_eq!(job.network.genes(), 570);
     assert_eq!(job.data.shape, [1, 28, 28]);
     assert_eq!(
@@ -80,7 +80,7 @@ fn smallest_job_has_the_defaults() {
     );
     assert!(job.baselines.l1_allocations >= 48);
     for preset in ["default", "paper"] {
-        let job = super::tests::job(&format!("{SMALLEST}[search]\npreset = \"{preset}\"\n"));
+        let job = super::tests::job(&format!("{MINIMAL_JOB}[search]\npreset = \"{preset}\"\n"));
         let breeding = job.search.breeding;
         let rates = [
             breeding.reproduction_rate,
@@ -111,7 +111,7 @@ fn the_example_is_valid() {
 
 /// Errors name the file, line, field, expected and actual value, and closest valid name.
 #[test]
-fn defects_are_named() {
+fn errors_name_the_field() {
     let cases = [
         (
             "search",
@@ -277,14 +277,14 @@ fn defects_are_named() {
             "{lines}: {message}"
         );
     }
-    let unknown = messages(&SMALLEST.replace("\"lenet\"", "\"lennet\""));
+    let unknown = messages(&MINIMAL_JOB.replace("\"lenet\"", "\"lennet\""));
     assert_eq!(
         unknown,
         [
             "job.toml:6: network.name: expected \"lenet\" or \"vgg-small\", got \"lennet\"; did you mean \"lenet\"?"
         ]
     );
-    let set = messages(&SMALLEST.replace("\"fashion-mnist\"", "\"fashion-mnits\""));
+    let set = messages(&MINIMAL_JOB.replace("\"fashion-mnist\"", "\"fashion-mnits\""));
     assert_eq!(
         set,
         [
@@ -292,7 +292,7 @@ fn defects_are_named() {
         ]
     );
     // Independent of the list of registered kinds.
-    let kind = messages(&SMALLEST.replace("evolve.prune", "evolve.prone")).remove(0);
+    let kind = messages(&MINIMAL_JOB.replace("evolve.prune", "evolve.prone")).remove(0);
     let said = "got \"evolve.prone\"; did you mean \"evolve.prune\"?";
     assert!(
         kind.starts_with("job.toml:2: kind: expected \"evolve.prune\"") && kind.ends_with(said),
@@ -300,7 +300,7 @@ fn defects_are_named() {
     );
     assert_eq!(messages("x = \n").len(), 1);
     assert!(messages("a = 1\nx = = 2\n")[0].starts_with("job.toml:2: not TOML: "));
-    let vgg = messages(&SMALLEST.replace("\"lenet\"", "\"vgg-small\""));
+    let vgg = messages(&MINIMAL_JOB.replace("\"lenet\"", "\"vgg-small\""));
     assert!(
         vgg[0].contains("has images of shape [1, 28, 28], which can only be downsampled by an integer factor; the network expects [3, 32, 32]"),
         "{vgg:?}"
@@ -309,7 +309,7 @@ fn defects_are_named() {
 
 /// Jobs whose driver steps would exceed the 10 ms budget are rejected.
 #[test]
-fn sizes_of_steps_are_bounded() {
+fn driver_step_cost_is_bounded() {
     let message = message("search", "population_size = 2000");
     assert!(
         message
@@ -321,7 +321,8 @@ fn sizes_of_steps_are_bounded() {
         "input_size = [1, 28, 28]\nlayers = [{}{{ type = \"flatten\" }}, {{ type = \"dense\", units = 10 }}]",
         convolution.repeat(250)
     );
-    let text = SMALLEST.replace("name = \"lenet\"", &deep) + "[baselines]\nl1_allocations = 21\n";
+    let text =
+        MINIMAL_JOB.replace("name = \"lenet\"", &deep) + "[baselines]\nl1_allocations = 21\n";
     assert!(
         messages(&text)[0]
             .contains("expected at most 20 width allocations for this network, got 21")
@@ -333,7 +334,7 @@ fn sizes_of_steps_are_bounded() {
 fn shards_are_bounded_by_the_network() {
     let wide = "input_size = [1, 100, 100]\nlayers = [{ type = \"flatten\" }, { type = \"dense\", units = 10000 }, { type = \"dense\", units = 10 }]";
     let text = |shards: u32| {
-        let network = own_images("name = \"lenet\"", wide);
+        let network = with_custom_dataset("name = \"lenet\"", wide);
         format!("{network}[train]\nshards = {shards}\nbatch_size = 64\n")
     };
     assert_eq!(
@@ -350,7 +351,7 @@ fn shards_are_bounded_by_the_network() {
 fn finalists_are_bounded_by_their_genes() {
     let wide = "input_size = [1, 8, 8]\nlayers = [{ type = \"flatten\" }, { type = \"dense\", units = 16000 }, { type = \"dense\", units = 10 }]";
     let text = |finalists| {
-        let network = own_images("name = \"lenet\"", wide);
+        let network = with_custom_dataset("name = \"lenet\"", wide);
         format!("{network}[search]\nnum_finalists = {finalists}\n")
     };
     assert_eq!(
@@ -361,8 +362,8 @@ fn finalists_are_bounded_by_their_genes() {
 }
 
 /// Returns the minimal job file with a custom dataset and with `from` replaced by `to`.
-fn own_images(from: &str, to: &str) -> String {
-    SMALLEST
+fn with_custom_dataset(from: &str, to: &str) -> String {
+    MINIMAL_JOB
         .replace(from, to)
         .replace("set = \"fashion-mnist\"", "npz = \"x.npz\"")
 }
@@ -374,7 +375,7 @@ fn batch_norm_gets_two_values_of_a_channel() {
         let network = format!(
             "input_size = [1, 3, 3]\nlayers = [{layers} {{ type = \"dense\", units = 10 }}]"
         );
-        own_images("name = \"lenet\"", &network) + sections
+        with_custom_dataset("name = \"lenet\"", &network) + sections
     };
     let dense =
         "{ type = \"flatten\" }, { type = \"dense\", units = 5 }, { type = \"batch-norm\" },";
@@ -414,7 +415,7 @@ fn batch_norm_gets_two_values_of_a_channel() {
 
 /// All errors are reported at once, in line order, up to a limit.
 #[test]
-fn all_defects_at_once() {
+fn all_errors_are_reported_at_once() {
     let text = "kind = \"evolve.prune\"\nsed = 1\nname = \"-\"\n[search]\npopulation_size = 0\n[data]\nset = 4\n[network]\nname = 1\n[train]\nranks = {}\n";
     let found = messages(text);
     let lines: Vec<&str> = found
@@ -431,11 +432,11 @@ fn all_defects_at_once() {
 /// Job files are limited to 1 MiB and a nesting depth of 32.
 #[test]
 fn size_and_depth_are_bounded() {
-    let long = format!("{SMALLEST}#{}", "x".repeat(1 << 20));
+    let long = format!("{MINIMAL_JOB}#{}", "x".repeat(1 << 20));
     assert!(messages(&long)[0].contains("at most 1048576 bytes"));
     let nested = |depth: usize| {
         format!(
-            "{SMALLEST}[x]\ny = {}{}\n",
+            "{MINIMAL_JOB}[x]\ny = {}{}\n",
             "[".repeat(depth),
             "]".repeat(depth)
         )
@@ -458,11 +459,11 @@ fn size_and_depth_are_bounded() {
 /// Layers can be inline tables or an array of tables.
 #[test]
 fn networks_layer_by_layer() {
-    let inline = SMALLEST.replace(
+    let inline = MINIMAL_JOB.replace(
         "name = \"lenet\"",
         "input_size = [1, 28, 28]\nlayers = [\n{ type = \"conv\", filters = 4, kernel_size = 3, padding = 1 },\n{ type = \"max-pool\", kernel_size = 2 },\n{ type = \"flatten\" },\n{ type = \"dense\", units = 10 },\n]",
     );
-    let tables = SMALLEST.replace(
+    let tables = MINIMAL_JOB.replace(
         "name = \"lenet\"",
         "input_size = [1, 28, 28]\n[[network.layers]]\ntype = \"conv\"\nfilters = 4\nkernel_size = 3\npadding = 1\n[[network.layers]]\ntype = \"max-pool\"\nkernel_size = 2\n[[network.layers]]\ntype = \"flatten\"\n[[network.layers]]\ntype = \"dense\"\nunits = 10\n",
     );
@@ -522,8 +523,8 @@ fn paths_become_absolute() {
         absolute
     );
     assert_eq!(
-        with_absolute_paths("job.toml", SMALLEST, "/data/me").unwrap(),
-        SMALLEST
+        with_absolute_paths("job.toml", MINIMAL_JOB, "/data/me").unwrap(),
+        MINIMAL_JOB
     );
     assert!(with_absolute_paths("job.toml", "x = = 1", "/data/me").is_err());
 }
@@ -532,11 +533,11 @@ fn paths_become_absolute() {
 #[test]
 fn every_field_is_documented() {
     let page = include_str!("../../../docs/job-file.md");
-    let layers = SMALLEST.replace(
+    let layers = MINIMAL_JOB.replace(
         "name = \"lenet\"",
         "layers = [{ type = \"conv\", filters = 1, kernel_size = 1 }, { type = \"max-pool\", kernel_size = 1 }, { type = \"dropout\", p = 0.01 }, { type = \"dense\", units = 2 }]",
     );
-    let mut fields = parse_with_fields("job.toml", SMALLEST).1;
+    let mut fields = parse_with_fields("job.toml", MINIMAL_JOB).1;
     fields.extend(parse_with_fields("job.toml", &layers).1);
     assert!(fields.len() > 55, "{}", fields.len());
     for field in fields {
@@ -564,7 +565,7 @@ fn every_field_is_documented() {
 }
 
 /// Fields common to all job kinds.
-const OF_ALL: [&str; 8] = [
+const COMMON_FIELDS: [&str; 8] = [
     "name",
     "kind",
     "seed",
@@ -582,7 +583,7 @@ fn fields_of_other_kinds_are_documented() {
     for text in [
         include_str!("../../../examples/function.toml"),
         include_str!("../../../examples/benchmark-allreduce.toml"),
-        "name = \"x\"\nkind = \"reid.train\"\nmethod = \"sskd\"\n[data]\nset = \"drawn\"\n[source]\nset = \"drawn\"\n",
+        "name = \"x\"\nkind = \"reid.train\"\nmethod = \"sskd\"\n[data]\nset = \"synthetic\"\n[source]\nset = \"synthetic\"\n",
         include_str!("../../../examples/enrich-rooms.toml"),
         include_str!("../../../examples/graph-lsp.toml"),
         "name = \"x\"\nkind = \"graph.lsp\"\n[data]\nedges = \"a\"\nlabels = \"b\"\n",
@@ -603,7 +604,7 @@ fn fields_of_other_kinds_are_documented() {
         let part = rest.split("\n## ").next().unwrap();
         for field in fields
             .iter()
-            .filter(|field| !OF_ALL.contains(&field.as_str()))
+            .filter(|field| !COMMON_FIELDS.contains(&field.as_str()))
         {
             let name = field.rsplit('.').next().unwrap();
             let name = if name == "genome" { "[genome]" } else { name };
@@ -637,7 +638,7 @@ proptest! {
     /// Arbitrary values in any field never make the parser panic.
     #[test]
     fn any_value_in_any_field(place in any::<prop::sample::Index>(), value in value()) {
-        let fields = parse_with_fields("job.toml", SMALLEST).1;
+        let fields = parse_with_fields("job.toml", MINIMAL_JOB).1;
         let field = place.get(&fields);
         let (section, name) = field.split_once('.').unwrap_or(("", field));
         let text = if section.is_empty() { format!("{name} = {value}\n") } else { format!("[{section}]\n{name} = {value}\n") };
@@ -681,7 +682,7 @@ fn resources_and_policy_are_typed_fields() {
 
 /// Invalid resource requests are rejected with the expected value.
 #[test]
-fn wrong_needs() {
+fn invalid_resource_requests_are_rejected() {
     let section = GPU_JOB.replace("gpus = 1\n", "") + "gpus = 1\n";
     for (text, said) in [
         (GPU_JOB.replace("gpus = 1", "gpus = 2"), "gpus: expected"),

@@ -8,13 +8,13 @@ use evoring_protocol::limits::GANG_RANKS;
 /// Maximum total values in all shards' gradients and batch statistics (16 GiB per host).
 pub(crate) const MAX_ALL_REDUCE_VALUES: u64 = 1 << 32;
 /// Minimum values per channel and shard for batch norm to compute a variance.
-const FEWEST_VALUES: u32 = 2;
+const MIN_BATCH_NORM_VALUES: u32 = 2;
 
 /// Training set size and the job file line that determines it.
-pub(crate) type Images = (u32, usize);
+pub(crate) type TrainingSetSize = (u32, usize);
 
 /// Returns the values all-reduced per shard: gradients, batch statistics and the loss.
-pub(crate) fn values(network: &NetworkSpec) -> u64 {
+pub(crate) fn all_reduce_values(network: &NetworkSpec) -> u64 {
     let tensors = network.tensors();
     1 + tensors.iter().map(|tensor| tensor.values()).sum::<u64>()
 }
@@ -33,7 +33,11 @@ pub(crate) fn check_shards(section: &Section<'_>, shards: u32, values: u64) {
 }
 
 /// Reports an error if the batch size exceeds the training set.
-pub(crate) fn check_batch(section: &Section<'_>, training: &Training, images: Option<Images>) {
+pub(crate) fn check_batch(
+    section: &Section<'_>,
+    training: &Training,
+    images: Option<TrainingSetSize>,
+) {
     let batch = training.recipe.batch_size;
     if let Some((images, line)) = images
         && batch > images
@@ -49,7 +53,7 @@ pub(crate) fn check_batch(section: &Section<'_>, training: &Training, images: Op
 
 /// Reports an error if the batch is too small for batch norm. Without `network`, each shard needs
 /// two images.
-pub(crate) fn check_norm(
+pub(crate) fn check_batch_norm(
     section: &Section<'_>,
     training: &Training,
     shards: u32,
@@ -64,7 +68,7 @@ pub(crate) fn check_norm(
             Shape::Image([_, height, width]) => height.saturating_mul(*width),
             Shape::Features(_) => 1,
         };
-        *layer == Layer::BatchNorm && each.saturating_mul(places) < FEWEST_VALUES
+        *layer == Layer::BatchNorm && each.saturating_mul(places) < MIN_BATCH_NORM_VALUES
     };
     let starved = match network {
         Some(network) => {
@@ -72,13 +76,13 @@ pub(crate) fn check_norm(
             let layer = network.layers.iter().zip(&shapes).position(is_starved);
             layer.map(|layer| format!("batch norm in layer {layer}"))
         }
-        None => (each < FEWEST_VALUES).then(|| "batch norm".to_owned()),
+        None => (each < MIN_BATCH_NORM_VALUES).then(|| "batch norm".to_owned()),
     };
     if let Some(layer) = starved {
         let line = own_line.or(section.find("shards").map(|field| field.line));
         let message = format!(
-            "{name}: expected at least {} with {shards} shards, got {batch}: {layer} needs {FEWEST_VALUES} values of each channel in every shard",
-            FEWEST_VALUES * shards
+            "{name}: expected at least {} with {shards} shards, got {batch}: {layer} needs {MIN_BATCH_NORM_VALUES} values of each channel in every shard",
+            MIN_BATCH_NORM_VALUES * shards
         );
         section.reader.report(line.unwrap_or(section.line), message);
     }

@@ -54,7 +54,7 @@ fn submitters_may_name_only_uploaded_files() {
         for input in declared {
             assert_eq!(input.kind, InputKind::Path);
             for path in ["/etc", "key.pem", "evoring-files/x/y", &escaping] {
-                assert_operators_only(&super::with_text(&text, &input, path));
+                assert_operators_only(&super::replace_field(&text, &input, path));
             }
         }
     }

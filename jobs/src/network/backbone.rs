@@ -44,7 +44,7 @@ impl Backbone {
     }
 
     /// Returns the embedding dimension.
-    pub fn features(self) -> u32 {
+    pub fn embedding_dim(self) -> u32 {
         match self {
             Self::Small => 128,
             Self::ResNet18 => 512,

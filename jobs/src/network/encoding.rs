@@ -77,7 +77,7 @@ impl NetworkSpec {
     }
 
     /// Returns the sorted indices of the kept filters within each prunable layer.
-    pub fn kept(&self, chromosome: &Chromosome) -> Vec<Vec<u32>> {
+    pub fn kept_filters(&self, chromosome: &Chromosome) -> Vec<Vec<u32>> {
         let kept = |layer: &PrunableLayer| {
             let genes = layer.genes().filter(|gene| chromosome.gene(*gene));
             genes.map(|gene| gene - layer.first_gene).collect()
@@ -105,9 +105,9 @@ impl NetworkSpec {
 
     /// Returns the indices to copy into the pruned network. Removing a filter also removes its
     /// bias, batch norm entries and the next layer's matching inputs.
-    pub fn cuts(&self, chromosome: &Chromosome) -> Vec<KeptIndices> {
+    pub fn kept_indices(&self, chromosome: &Chromosome) -> Vec<KeptIndices> {
         let prunable = self.prunable();
-        let kept = self.kept(chromosome);
+        let kept = self.kept_filters(chromosome);
         let mut channels: Vec<u32> = (0..self.input[0]).collect();
         let mut cuts = Vec::new();
         for (layer, (kind, input)) in self.layers.iter().zip(self.input_shapes()).enumerate() {
@@ -158,7 +158,7 @@ mod tests {
 
     /// LeNet's gene, parameter and MAC counts match the paper and hand calculation.
     #[test]
-    fn lenet_is_the_papers() {
+    fn lenet_matches_the_paper() {
         let net = NetworkSpec::lenet(10);
         net.validate().unwrap();
         assert_eq!(net.genes(), 570);
@@ -172,7 +172,7 @@ mod tests {
         assert_eq!(weights, 430_500);
         assert_eq!(net.bytes(), 4 * 431_080);
         assert_eq!(
-            net.multiplications(),
+            net.macs(),
             24 * 24 * 20 * 25 + 8 * 8 * 50 * 20 * 25 + 800 * 500 + 500 * 10
         );
         let names: Vec<String> = net.tensors().into_iter().map(|t| t.name).collect();
@@ -187,7 +187,7 @@ mod tests {
 
     /// Slicing the full network's tensors gives the pruned spec's shapes.
     #[test]
-    fn cuts_give_the_tensors_of_the_small_net() {
+    fn kept_indices_match_pruned_shapes() {
         for name in super::super::PRESET_NAMES {
             let net = NetworkSpec::preset(name, 10).unwrap();
             net.validate().unwrap();
@@ -199,7 +199,7 @@ mod tests {
             let small = net.pruned(&chromosome);
             small.validate().unwrap();
             let tensors = small.tensors();
-            for cut in net.cuts(&chromosome) {
+            for cut in net.kept_indices(&chromosome) {
                 let weight = tensors
                     .iter()
                     .find(|t| t.name == format!("{}.weight", cut.layer))
@@ -211,7 +211,7 @@ mod tests {
                 assert!(cut.outputs.is_sorted() && cut.inputs.is_sorted());
             }
             assert_eq!(
-                net.cuts(&chromosome).len(),
+                net.kept_indices(&chromosome).len(),
                 tensors
                     .iter()
                     .filter(|t| t.name.ends_with("weight"))
@@ -234,7 +234,7 @@ mod tests {
         let mut chromosome = Chromosome::ones(net.genes());
         (20..70).for_each(|gene| chromosome.set(gene, gene == 22));
         let cut = net
-            .cuts(&chromosome)
+            .kept_indices(&chromosome)
             .into_iter()
             .find(|cut| cut.layer == 7)
             .unwrap();
@@ -254,7 +254,7 @@ mod tests {
 
     /// Invalid specs are rejected with the layer and reason.
     #[test]
-    fn wrong_networks_are_refused() {
+    fn invalid_networks_are_rejected() {
         let net = |layers: Vec<Layer>| NetworkSpec {
             name: "x".to_owned(),
             input: [1, 8, 8],

@@ -181,7 +181,7 @@ impl NetworkSpec {
 
     /// Returns the MACs per image of convolutions and dense layers. Batch norm is excluded, since
     /// it folds into the preceding layer.
-    pub fn multiplications(&self) -> u64 {
+    pub fn macs(&self) -> u64 {
         self.layers
             .iter()
             .zip(self.input_shapes())

@@ -16,7 +16,7 @@ struct Model<'a> {
     /// File with the class names, indexed by label.
     class_names: &'static str,
     /// Input normalization: `(value / 255 − mean) / std` for pixel values in `0..=255`.
-    pixels: Pixels,
+    pixels: Normalization,
     parameters: u64,
     full_parameters: u64,
     macs: u64,
@@ -25,7 +25,7 @@ struct Model<'a> {
 }
 
 #[derive(Serialize)]
-struct Pixels {
+struct Normalization {
     mean: f32,
     std: f32,
 }
@@ -55,7 +55,7 @@ struct LayerEntry {
 pub(crate) fn model_file(full: &NetworkSpec, genome: &Chromosome) -> Vec<u8> {
     let small = full.pruned(genome);
     let prunable = full.prunable();
-    let kept = full.kept(genome);
+    let kept = full.kept_filters(genome);
     let sizes = |shape: Shape| match shape {
         Shape::Image(sizes) => sizes.to_vec(),
         Shape::Features(features) => vec![features],
@@ -97,13 +97,13 @@ pub(crate) fn model_file(full: &NetworkSpec, genome: &Chromosome) -> Vec<u8> {
         input: small.input,
         classes: small.classes(),
         class_names: "classes.json",
-        pixels: Pixels {
+        pixels: Normalization {
             mean: PIXEL_MEAN,
             std: PIXEL_STD,
         },
         parameters: small.parameters(),
         full_parameters: full.parameters(),
-        macs: small.multiplications(),
+        macs: small.macs(),
         layers: small
             .layers
             .iter()

@@ -42,7 +42,7 @@ impl SizeFormula {
 
     /// Returns the parameters saved by removing one filter from `layer`, including the next layer's
     /// inputs.
-    pub fn of_one_filter(&self, widths: &[u32], layer: usize) -> u64 {
+    pub fn parameters_per_filter(&self, widths: &[u32], layer: usize) -> u64 {
         let width = |layer: usize| widths.get(layer).map_or(self.classes, |w| u64::from(*w));
         let inputs = match layer {
             0 => self.input_channels,
@@ -151,7 +151,7 @@ mod tests {
                 let mut narrower = widths.clone();
                 narrower[layer] -= 1;
                 let difference = formula.parameters(&widths) - formula.parameters(&narrower);
-                prop_assert_eq!(formula.of_one_filter(&widths, layer), difference);
+                prop_assert_eq!(formula.parameters_per_filter(&widths, layer), difference);
             }
         }
     }

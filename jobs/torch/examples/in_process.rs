@@ -18,15 +18,15 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-struct Printer {
+struct PrintingRunner {
     local: Local,
-    folder: PathBuf,
+    output_dir: PathBuf,
 }
 
-impl Printer {
+impl PrintingRunner {
     /// Returns the output path of the artifact `name`, creating its parent directories.
-    fn artifact(&self, name: &str) -> std::io::Result<PathBuf> {
-        let path = self.folder.join(name);
+    fn artifact_path(&self, name: &str) -> std::io::Result<PathBuf> {
+        let path = self.output_dir.join(name);
         if let Some(folder) = path.parent() {
             std::fs::create_dir_all(folder)?;
         }
@@ -34,7 +34,7 @@ impl Printer {
     }
 }
 
-impl Runner for Printer {
+impl Runner for PrintingRunner {
     type Error = Box<dyn Error>;
 
     fn gang(&mut self, title: &str, call: &Call) -> Result<Vec<u8>, Self::Error> {
@@ -59,9 +59,11 @@ impl Runner for Printer {
 
     fn handle_action(&mut self, action: DriverAction) -> Result<ControlFlow<()>, Self::Error> {
         match action {
-            DriverAction::Store { name, bytes } => std::fs::write(self.artifact(&name)?, bytes)?,
+            DriverAction::Store { name, bytes } => {
+                std::fs::write(self.artifact_path(&name)?, bytes)?
+            }
             DriverAction::Artifact { name, digest } => {
-                std::fs::copy(self.local.blob(&digest), self.artifact(&name)?)?;
+                std::fs::copy(self.local.blob_path(&digest), self.artifact_path(&name)?)?;
             }
             DriverAction::Fail { error } => return Err(error.into()),
             other => println!("{other:?}"),
@@ -70,7 +72,7 @@ impl Runner for Printer {
     }
 }
 
-fn print(progress: &Progress) {
+fn print_progress(progress: &Progress) {
     if progress.done.is_multiple_of(200) {
         println!(
             "  step {}/{}: {:?}",
@@ -87,9 +89,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     };
     let spec = evoring_jobs::job_file::parse(file, &std::fs::read_to_string(file)?)?;
     let folder = Path::new(folder);
-    let mut printer = Printer {
-        local: Local::new(folder, print)?,
-        folder: folder.to_owned(),
+    let mut printer = PrintingRunner {
+        local: Local::new(folder, print_progress)?,
+        output_dir: folder.to_owned(),
     };
     let mut driver = spec.driver;
     // This runner never stops a job early, so the control flow can be ignored.

@@ -107,17 +107,17 @@ pub fn drive<R: Runner>(
 
 /// Runs kernels in this process, storing weights in a directory.
 pub struct Local {
-    folder: PathBuf,
+    blob_dir: PathBuf,
     maps: MapKernels,
     /// Unbounded cache of item results.
-    known: BTreeMap<Vec<u8>, Vec<u8>>,
-    observer: Printer,
+    result_cache: BTreeMap<Vec<u8>, Vec<u8>>,
+    observer: ProgressObserver,
 }
 
 /// Forwards training progress and discards checkpoints.
-struct Printer(Box<dyn FnMut(&Progress)>);
+struct ProgressObserver(Box<dyn FnMut(&Progress)>);
 
-impl Observer for Printer {
+impl Observer for ProgressObserver {
     fn progress(&mut self, progress: Progress) {
         (self.0)(&progress);
     }
@@ -142,16 +142,16 @@ impl Local {
         crate::initialize();
         std::fs::create_dir_all(folder).map_err(KernelError::io(folder))?;
         Ok(Self {
-            folder: folder.to_owned(),
+            blob_dir: folder.to_owned(),
             maps: MapKernels::new(TABLES),
-            known: BTreeMap::new(),
-            observer: Printer(Box::new(progress)),
+            result_cache: BTreeMap::new(),
+            observer: ProgressObserver(Box::new(progress)),
         })
     }
 
     /// Returns the path of the blob with this digest, as written by a training run.
-    pub fn blob(&self, digest: &Digest) -> PathBuf {
-        self.folder.join(format!("{digest}.safetensors"))
+    pub fn blob_path(&self, digest: &Digest) -> PathBuf {
+        self.blob_dir.join(format!("{digest}.safetensors"))
     }
 
     /// Runs a gang call on a single rank, or returns the cached result of an identical call on
@@ -169,11 +169,11 @@ impl Local {
         };
         let class = evoring_runtime::numerics_class().0;
         let key = encode(&(class, &call.kernel, &call.payload, &call.inputs, data));
-        let file = self.folder.join(format!("{}.result", Digest::of(&key)));
+        let file = self.blob_dir.join(format!("{}.result", Digest::of(&key)));
         if let Ok(earlier) = std::fs::read(&file) {
             return Ok(earlier);
         }
-        let (inputs, folder) = (self.blobs(&call.inputs), self.folder.clone());
+        let (inputs, folder) = (self.blob_paths(&call.inputs), self.blob_dir.clone());
         let work = work(call, &inputs, &folder);
         let kernel = gang_kernel(TABLES, &call.kernel)?;
         let exchange = kernel.exchange(&work)?;
@@ -186,7 +186,7 @@ impl Local {
             &mut gang,
             &mut self.observer,
         )?;
-        self.keep(&output.files)?;
+        self.store_blobs(&output.files)?;
         // Write the result last, so that a cached result implies that its files exist.
         std::fs::write(&file, &output.value).map_err(KernelError::io(&file))?;
         Ok(output.value)
@@ -200,7 +200,7 @@ impl Local {
         items: &[Vec<u8>],
         reuse: bool,
     ) -> Result<MapResults, KernelError> {
-        let (inputs, folder) = (self.blobs(&call.inputs), self.folder.clone());
+        let (inputs, folder) = (self.blob_paths(&call.inputs), self.blob_dir.clone());
         let work = work(call, &inputs, &folder);
         let mut answers = MapResults {
             results: Vec::new(),
@@ -208,31 +208,35 @@ impl Local {
         };
         for item in items {
             let key = encode(&(&call.kernel, &call.payload, &call.inputs, item));
-            if let Some(known) = self.known.get(&key).filter(|_| reuse) {
+            if let Some(known) = self.result_cache.get(&key).filter(|_| reuse) {
                 answers.cache_hits += 1;
                 answers.results.push(known.clone());
                 continue;
             }
             let output = self.maps.item(&work, item)?;
-            self.keep(&output.files)?;
+            self.store_blobs(&output.files)?;
             let result = output.value;
-            self.known.insert(key, result.clone());
+            self.result_cache.insert(key, result.clone());
             answers.results.push(result);
         }
         Ok(answers)
     }
 
     /// Moves output files into the blob directory, naming each by its digest.
-    fn keep(&self, files: &[PathBuf]) -> Result<(), KernelError> {
+    fn store_blobs(&self, files: &[PathBuf]) -> Result<(), KernelError> {
         for path in files {
             let bytes = std::fs::read(path).map_err(KernelError::io(path))?;
-            std::fs::rename(path, self.blob(&Digest::of(&bytes))).map_err(KernelError::io(path))?;
+            std::fs::rename(path, self.blob_path(&Digest::of(&bytes)))
+                .map_err(KernelError::io(path))?;
         }
         Ok(())
     }
 
-    fn blobs(&self, digests: &[Digest]) -> Vec<PathBuf> {
-        digests.iter().map(|digest| self.blob(digest)).collect()
+    fn blob_paths(&self, digests: &[Digest]) -> Vec<PathBuf> {
+        digests
+            .iter()
+            .map(|digest| self.blob_path(digest))
+            .collect()
     }
 }
 

@@ -6,13 +6,13 @@ use evoring_runtime::checkpoint::State;
 use std::ops::Range;
 
 /// Adam's `1 − β₁` and `1 − β₂` (Kingma and Ba 2015, §2).
-const ADAM: [f64; 2] = [0.1, 0.001];
+const ADAM_ONE_MINUS_BETAS: [f64; 2] = [0.1, 0.001];
 const ADAM_EPSILON: f32 = 1e-8;
 
 /// An optimizer and its state.
 #[derive(Debug, Clone)]
 pub struct Optimizer {
-    rule: OptimizerKind,
+    kind: OptimizerKind,
     weight_decay: f32,
     /// SGD momentum buffer, or Adam's first moment.
     exp_avg: Vec<f32>,
@@ -29,7 +29,7 @@ impl Optimizer {
             OptimizerKind::Adam | OptimizerKind::AdamW => parameters,
         };
         Self {
-            rule,
+            kind: rule,
             weight_decay: weight_decay as f32,
             exp_avg: vec![0.0; parameters],
             exp_avg_sq: vec![0.0; squares],
@@ -52,7 +52,7 @@ impl Optimizer {
             let decay = if *is_decayed { self.weight_decay } else { 0.0 };
             let (values, sums) = (&mut values[range.clone()], &sums[range.clone()]);
             let first = &mut self.exp_avg[range.clone()];
-            match self.rule {
+            match self.kind {
                 OptimizerKind::Sgd { momentum } => {
                     let (rate, keep) = (rate as f32, momentum as f32);
                     for ((value, momentum), sum) in values.iter_mut().zip(first).zip(sums) {
@@ -63,11 +63,11 @@ impl Optimizer {
                 }
                 OptimizerKind::Adam | OptimizerKind::AdamW => {
                     // libm gives identical results on every machine.
-                    let [first_bias, second_bias] =
-                        ADAM.map(|new| 1.0 - libm::pow(1.0 - new, self.steps as f64));
-                    let [new, new_square] = ADAM.map(|new| new as f32);
+                    let [first_bias, second_bias] = ADAM_ONE_MINUS_BETAS
+                        .map(|new| 1.0 - libm::pow(1.0 - new, self.steps as f64));
+                    let [new, new_square] = ADAM_ONE_MINUS_BETAS.map(|new| new as f32);
                     let (size, root) = ((rate / first_bias) as f32, second_bias.sqrt() as f32);
-                    let is_decoupled = self.rule == OptimizerKind::AdamW;
+                    let is_decoupled = self.kind == OptimizerKind::AdamW;
                     let (in_gradient, shrink) = match is_decoupled {
                         true => (0.0, 1.0 - rate as f32 * decay),
                         false => (decay, 1.0),
@@ -148,7 +148,7 @@ mod tests {
     /// Each optimizer matches reference values from three steps of `torch.optim` (PyTorch 2.13),
     /// with weight decay applied to weights only.
     #[test]
-    fn steps_are_those_of_pytorch() {
+    fn steps_match_pytorch() {
         for (rule, expected) in [
             (OptimizerKind::Sgd { momentum: 0.9 }, [-0.168, 0.06]),
             (OptimizerKind::Adam, [-0.053_254_31, 0.037_775_725]),
@@ -164,7 +164,7 @@ mod tests {
 
     /// The learning rate warms up linearly, then follows cosine decay to 1% of the peak.
     #[test]
-    fn learning_rate_follows_its_curve() {
+    fn learning_rate_warms_up_then_decays() {
         for (step, expected) in [(0, 0.2), (9, 2.0), (10, 2.0), (60, 1.01), (110, 0.02)] {
             let rate = learning_rate(2.0, 10, step, 110);
             assert!((rate - expected).abs() < 1e-12, "{step}: {rate}");

@@ -14,7 +14,7 @@ pub const KERNELS: &[Kernel] = &[
     enrich::TRAIN,
     enrich::PROPOSE,
     attribution::EXPLAIN,
-    graph::DISTIL,
+    graph::DISTILL,
     reid::TRAIN,
     reid::SEARCH,
 ];

@@ -190,11 +190,11 @@ impl Timer {
         let (payload, inputs) = (&call.payload, &call.inputs);
         let call: PruneEvaluateCall = decode(payload)?;
         if !self.benches.contains_key(payload) {
-            let weights = self.local.blob(inputs.first().ok_or("no weights")?);
+            let weights = self.local.blob_path(inputs.first().ok_or("no weights")?);
             let bench = Bench::new(&call, &weights)?;
             println!(
                 "{:?} images: masked net in batches of {}, channels last {}",
-                call.part,
+                call.split,
                 bench.plain.batch(),
                 bench.channels_last.batch()
             );
@@ -219,9 +219,8 @@ impl Timer {
         sums.chromosomes = new.len();
         sums.made = (bench.engine.multiplications() - made) as f64 / 1e6;
         let images = bench.engine.images() as f64;
-        let small = |chromosome: &Chromosome| {
-            call.network.pruned(chromosome).multiplications() as f64 * images / 1e6
-        };
+        let small =
+            |chromosome: &Chromosome| call.network.pruned(chromosome).macs() as f64 * images / 1e6;
         sums.small = new.iter().map(small).sum();
         let step = if self.is_all {
             1
@@ -273,7 +272,7 @@ impl Timer {
 impl Bench {
     fn new(call: &PruneEvaluateCall, weights: &Path) -> Result<Self, Box<dyn Error>> {
         let weights = Weights::load(weights, &call.network)?;
-        let prepared = prepare(&call.data, call.part)?;
+        let prepared = prepare(&call.data, call.split)?;
         let tensor = |layer: usize, name: &str| float_values(weights.tensor(layer, name));
         let engine = Engine::new(&call.network, tensor, &prepared.images, &prepared.labels);
         let plain = MaskedNet::new(&call.network, weights.with_channels_first(), &prepared);

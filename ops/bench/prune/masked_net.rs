@@ -3,7 +3,7 @@
 use crate::clock::Clock;
 use evoring_jobs::evolution::Chromosome;
 use evoring_jobs::network::NetworkSpec;
-use evoring_torch::data::Prepared;
+use evoring_torch::data::NormalizedImages;
 use evoring_torch::nn::weights::Weights;
 use evoring_torch::prune::masked;
 use tch::Tensor;
@@ -22,7 +22,7 @@ pub struct MaskedNet {
 
 impl MaskedNet {
     /// Creates the baseline and picks the fastest batch size, timing each twice.
-    pub fn new(spec: &NetworkSpec, weights: Weights, prepared: &Prepared) -> Self {
+    pub fn new(spec: &NetworkSpec, weights: Weights, prepared: &NormalizedImages) -> Self {
         let [channels, height, width] = spec.input.map(i64::from);
         let images = Tensor::from_slice(&prepared.images).view([-1, channels, height, width]);
         let labels: Vec<i64> = prepared

@@ -7,7 +7,7 @@ use super::invariants::{CheckResult, slots};
 use super::trace::hash_bytes;
 use super::world::{MS, SECOND, SimEvent, World};
 use crate::random::mix;
-use evoring_jobs::fake::{compute, falsified, trained};
+use evoring_jobs::fake::{compute, corrupt_result, trained};
 use evoring_protocol::executor::{ExecutorCommand, ExecutorReport};
 use evoring_protocol::work::{Assignment, FailureCause, ItemOutcome, Progress, WorkError};
 use evoring_protocol::{DemandId, ItemIndex, JobId, Rank, RosterNumber, SlotIndex, Step};
@@ -226,7 +226,7 @@ impl World {
                 let next = left.front().map(|(_, bytes)| hash_bytes(bytes));
                 let mut result = compute(&assignment.kernel, &assignment.payload, &bytes);
                 if lies {
-                    result = result.map(|result| falsified(&assignment.kernel, result));
+                    result = result.map(|result| corrupt_result(&assignment.kernel, result));
                 }
                 let outcomes = vec![ItemOutcome {
                     index: item,

@@ -140,7 +140,7 @@ impl Task for FakeTask {
         let mut files = work.output();
         let weights = self.state()?.encode(self.steps())?;
         result.weights = files.write("model.safetensors", &weights)?;
-        if let Some(dataset) = &mut result.found {
+        if let Some(dataset) = &mut result.metadata {
             dataset.classes = 10;
             dataset.class_names = files.write("classes.json", b"[]")?;
         }

@@ -4,7 +4,7 @@
 use evoring_jobs::calls::{
     self, ClassifierEvaluation, EVALUATE_CLASSIFY, EvaluateResult, Score, TrainCall, TrainResult,
 };
-use evoring_jobs::data::{DatasetMetadata, Part};
+use evoring_jobs::data::{DataSubset, DatasetMetadata};
 use evoring_jobs::driver::{Call, Demand, Driver, DriverAction, DriverEvent};
 use evoring_jobs::job_file;
 use evoring_jobs::kind::JobDriver;
@@ -147,14 +147,14 @@ fn trained(call: &Call, source: &mut Source<'_>) -> Vec<u8> {
         steps: source.byte().into(),
         final_loss: f64::from(source.byte()) - 100.0,
         data,
-        found: call.left_out.map(|_| DatasetMetadata {
+        metadata: call.left_out.map(|_| DatasetMetadata {
             classes: call.data.num_classes,
             channels: call.data.shape[0],
             images: 100 * u32::from(source.byte()),
             digest: data,
             class_names: data,
         }),
-        scored: call.is_scored.then_some(ClassifierEvaluation {
+        evaluation: call.is_scored.then_some(ClassifierEvaluation {
             validation: score,
             test: score,
             history: data,
@@ -178,8 +178,8 @@ fn result(call: &Call, item: &[u8], source: &mut Source<'_>) -> Vec<u8> {
         kernel if *kernel == EVALUATE => {
             let call: PruneEvaluateCall =
                 calls::decode(&call.payload).expect("driver's call should decode");
-            let images = match call.part {
-                Part::Fitness => call.data.fitness_images,
+            let images = match call.split {
+                DataSubset::Fitness => call.data.fitness_images,
                 _ => call.data.validation_images,
             };
             calls::encode(&score(images, source))

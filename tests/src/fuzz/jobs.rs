@@ -87,7 +87,7 @@ fn network(network: &NetworkSpec, chromosome: Option<&Chromosome>) {
         return;
     }
     assert_eq!(network.tensors().is_empty(), network.parameters() == 0);
-    assert!(network.multiplications() > 0 && network.genes() > 0);
+    assert!(network.macs() > 0 && network.genes() > 0);
     if let Some(chromosome) = chromosome
         && network.fits(chromosome)
     {

@@ -39,7 +39,7 @@ fn read(source: DataSource, shape: [u32; 3]) {
     let Ok(images) = data::read(&spec, Split::Train) else {
         return;
     };
-    let values = data::image_values(&spec);
+    let values = data::values_per_image(&spec);
     let read = match &images.pixels {
         Pixels::Bytes(bytes) => bytes.len(),
         Pixels::Floats(floats) => floats.len(),

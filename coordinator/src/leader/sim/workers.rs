@@ -1,7 +1,7 @@
 //! Fake workers that compute synthetic results in simulated time.
 
 use crate::scheduler::ConnectionId;
-use evoring_jobs::fake::{KERNELS, compute, falsified, trained};
+use evoring_jobs::fake::{KERNELS, compute, corrupt_result, trained};
 use evoring_protocol::numerics::NumericsClass;
 use evoring_protocol::version::build_id;
 use evoring_protocol::work::{Assignment, HeldRank, ItemOutcome, Lease, WorkError};
@@ -209,7 +209,7 @@ impl SimWorker {
                     Some(error) => Err(error.clone()),
                     None => compute(&assignment.kernel, &assignment.payload, &item).map(|result| {
                         match spec.corrupts_results {
-                            true => falsified(&assignment.kernel, result),
+                            true => corrupt_result(&assignment.kernel, result),
                             false => spec.item_result.clone().unwrap_or(result),
                         }
                     }),

@@ -730,7 +730,7 @@ fn a_slow_rank_is_named() {
 // history.
 #[test]
 fn a_search_outlives_workers_and_leaders() {
-    use evoring_jobs::history::{Replay, is_piece};
+    use evoring_jobs::history::{Replay, is_chunk};
     let mut sim = Sim::new();
     for number in 0..9 {
         let spec = Spec {
@@ -753,14 +753,14 @@ fn a_search_outlives_workers_and_leaders() {
     let view = sim.view(job);
     assert_eq!(view.evaluated, 30 * 21);
     let mut replay = Replay::default();
-    let pieces = view.artifacts.iter().filter(|(name, _)| is_piece(name));
+    let pieces = view.artifacts.iter().filter(|(name, _)| is_chunk(name));
     for (name, digest) in pieces {
         replay
-            .piece(name, &sim.blobs[digest], |_, _, _| {})
+            .replay_chunk(name, &sim.blobs[digest], |_, _, _| {})
             .unwrap();
     }
     assert_eq!(replay.results, 30 * 21);
-    assert_eq!(replay.ended.as_deref(), Some("finished"));
+    assert_eq!(replay.outcome.as_deref(), Some("finished"));
 }
 
 // Claim: an item whose result is being committed is not leased again (combined seed 6612).

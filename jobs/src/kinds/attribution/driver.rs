@@ -1,6 +1,8 @@
 //! Driver of `attribution.maps`: trains a model if none is supplied, then computes the maps.
 
-use super::job::{AttributionCall, AttributionResult, EXPLAIN, EXPLAIN_SHARDS, ModelSource};
+use super::job::{
+    ATTRIBUTION, ATTRIBUTION_SHARDS, AttributionCall, AttributionResult, ModelSource,
+};
 use super::report;
 use crate::calls::{TRAIN_CLASSIFY, TrainCall, TrainResult};
 use crate::command::{JobCommand, JobOption};
@@ -117,15 +119,15 @@ impl AttributionDriver {
 }
 
 /// Emits the model artifacts and applies the dataset metadata.
-fn trained(
+fn on_trained(
     training: &mut TrainCall,
     answer: &[Vec<u8>],
     step: &mut Step<'_>,
 ) -> Result<(Digest, f64), DriverError> {
     let trained: TrainResult = only_result(TRAIN, answer)?;
     let nothing = || error("training: the result lacks dataset metadata or scores");
-    let found = trained.found.as_ref().ok_or_else(nothing)?;
-    let scored = trained.scored.as_ref().ok_or_else(nothing)?;
+    let found = trained.metadata.as_ref().ok_or_else(nothing)?;
+    let scored = trained.evaluation.as_ref().ok_or_else(nothing)?;
     training.apply_metadata(found).map_err(error)?;
     classify::emit_model_artifacts(training, &trained, found, step);
     step.finish_stage(TRAIN);
@@ -133,7 +135,7 @@ fn trained(
 }
 
 /// Emits the attribution artifacts and returns the summary metrics.
-fn explained(
+fn on_attributed(
     call: &AttributionCall,
     accuracy: Option<f64>,
     answer: &[Vec<u8>],
@@ -184,18 +186,20 @@ impl Driver for AttributionDriver {
                     return Ok(None);
                 }
                 (ModelSource::Trained(training), Some(answer)) if accuracy.is_none() => {
-                    let (weights, share) = trained(training, answer, step)?;
+                    let (weights, share) = on_trained(training, answer, step)?;
                     *accuracy = Some(share);
                     vec![weights]
                 }
-                (_, Some(answer)) => return Ok(Some(explained(call, *accuracy, answer, step)?)),
+                (_, Some(answer)) => {
+                    return Ok(Some(on_attributed(call, *accuracy, answer, step)?));
+                }
                 (ModelSource::Folder(..), None) => Vec::new(),
             };
             let maps = Gang {
                 stage: MAPS,
                 title: "computing attribution maps",
-                ranks: 1..=EXPLAIN_SHARDS,
-                kernel: EXPLAIN,
+                ranks: 1..=ATTRIBUTION_SHARDS,
+                kernel: ATTRIBUTION,
                 call: &*call,
             };
             step.gang(maps, weights);
@@ -214,7 +218,7 @@ mod tests {
     use evoring_protocol::DemandId;
 
     /// Returns the gang requested by the last action.
-    fn asked(actions: &[DriverAction]) -> (DemandId, &Call) {
+    fn requested_gang(actions: &[DriverAction]) -> (DemandId, &Call) {
         match actions.last() {
             Some(DriverAction::Run {
                 demand,
@@ -226,7 +230,10 @@ mod tests {
     }
 
     /// Completes the attribution gang and returns the artifact names and metrics.
-    fn ended(driver: &mut JobDriver, demand: DemandId) -> (Vec<String>, Vec<(String, f64)>) {
+    fn complete_attribution(
+        driver: &mut JobDriver,
+        demand: DemandId,
+    ) -> (Vec<String>, Vec<(String, f64)>) {
         let result = encode(&AttributionResult {
             maps: Digest([1; 32]),
             overview: Digest([2; 32]),
@@ -254,7 +261,7 @@ mod tests {
         let text = include_str!("../../../../examples/attribution-shapes.toml");
         let mut driver = crate::job_file::parse("x.toml", text).unwrap().driver;
         let actions = driver.on(&DriverEvent::Start).unwrap();
-        let (demand, call) = asked(&actions);
+        let (demand, call) = requested_gang(&actions);
         assert_eq!(call.kernel, TRAIN_CLASSIFY);
         let result = fake::trained(&call.payload);
         let weights = crate::calls::decode::<TrainResult>(&result)
@@ -262,10 +269,13 @@ mod tests {
             .weights;
         let actions = driver.on(&DriverEvent::GangFinished { demand, result });
         let actions = actions.unwrap();
-        let (demand, call) = asked(&actions);
-        assert_eq!((&call.kernel, &call.inputs[..]), (&EXPLAIN, &[weights][..]));
+        let (demand, call) = requested_gang(&actions);
+        assert_eq!(
+            (&call.kernel, &call.inputs[..]),
+            (&ATTRIBUTION, &[weights][..])
+        );
         let files = ["maps.zip", "overview.png", "scores.json", "result.json"];
-        let (names, metrics) = ended(&mut driver, demand);
+        let (names, metrics) = complete_attribution(&mut driver, demand);
         assert_eq!(names, files);
         assert_eq!(metrics.last().unwrap(), &("accuracy".to_owned(), 90.0));
 
@@ -273,8 +283,8 @@ mod tests {
         let text = (COMMAND.job_file)(&values);
         let mut driver = crate::job_file::parse("x.toml", &text).unwrap().driver;
         let actions = driver.on(&DriverEvent::Start).unwrap();
-        let (demand, call) = asked(&actions);
-        assert!(call.kernel == EXPLAIN && call.inputs.is_empty());
-        assert_eq!(ended(&mut driver, demand).0, files);
+        let (demand, call) = requested_gang(&actions);
+        assert!(call.kernel == ATTRIBUTION && call.inputs.is_empty());
+        assert_eq!(complete_attribution(&mut driver, demand).0, files);
     }
 }

@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 
 /// Gang kernel that computes and compares attribution maps: [`AttributionCall`],
 /// [`AttributionResult`].
-pub const EXPLAIN: KernelName = KernelName::new("attribution.maps/1");
+pub const ATTRIBUTION: KernelName = KernelName::new("attribution.maps/1");
 /// Micro-batches per step. Fixes the reduction order.
-pub const EXPLAIN_SHARDS: u32 = 4;
+pub const ATTRIBUTION_SHARDS: u32 = 4;
 
 /// Source of the model to attribute.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -23,7 +23,7 @@ pub enum ModelSource {
     Trained(Box<TrainCall>),
 }
 
-/// Argument of [`EXPLAIN`].
+/// Argument of [`ATTRIBUTION`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct AttributionCall {
     /// Model to attribute.
@@ -38,7 +38,7 @@ pub struct AttributionCall {
     pub steps: u32,
 }
 
-/// Result of [`EXPLAIN`].
+/// Result of [`ATTRIBUTION`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct AttributionResult {
     /// `maps.zip`: for each image, a PNG overlay and a `[height, width]` `.npy` map.

@@ -9,6 +9,6 @@ mod report;
 
 pub use driver::AttributionDriver;
 pub use job::{
-    AttributionCall, AttributionMethod, AttributionResult, Curves, EXPLAIN, EXPLAIN_SHARDS,
+    ATTRIBUTION, ATTRIBUTION_SHARDS, AttributionCall, AttributionMethod, AttributionResult, Curves,
     ImagePrediction, MapScores, ModelSource, Scores,
 };

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 const STAGE: &str = "benchmark";
 const FILE: &str = "allreduce.json";
 /// Maximum number of message sizes per job.
-const SIZES: usize = 8;
+const MAX_SIZES: usize = 8;
 /// Bytes per megabyte.
 const MEGABYTE: f64 = 1e6;
 
@@ -88,7 +88,7 @@ impl Kind for AllReduceDriver {
 
     fn read(file: &mut Section<'_>, _: &str) -> Option<Self> {
         let mut section = file.section("allreduce");
-        let sizes = section.ascending("sizes_mb", 16.0, SIZES, 0.001..=1000.0);
+        let sizes = section.ascending("sizes_mb", 16.0, MAX_SIZES, 0.001..=1000.0);
         let iterations = section.count("iterations", 20, 1..=10_000);
         let ranks = training::ranks(&mut section, GANG_RANKS, [2, 2]);
         let shards = ranks[1].next_power_of_two();

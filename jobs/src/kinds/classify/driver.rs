@@ -111,8 +111,8 @@ impl Driver for ClassifyDriver {
         self.gang
             .on_gang(event, gang, |trained: TrainResult, step| {
                 let nothing = || error("training: the result lacks dataset metadata or scores");
-                let scored = trained.scored.as_ref().ok_or_else(nothing)?;
-                let found = trained.found.as_ref().ok_or_else(nothing)?;
+                let scored = trained.evaluation.as_ref().ok_or_else(nothing)?;
+                let found = trained.metadata.as_ref().ok_or_else(nothing)?;
                 let mut job = job.clone();
                 job.apply_metadata(found).map_err(error)?;
                 emit_model_artifacts(&job, &trained, found, step);
@@ -135,7 +135,7 @@ mod tests {
     /// The job runs one gang and emits its artifacts and metrics; a result without scores is an
     /// error.
     #[test]
-    fn one_training_makes_the_job() {
+    fn job_runs_one_training_gang() {
         let text = include_str!("../../../../examples/classify.toml");
         let mut driver = crate::job_file::parse("x.toml", text).unwrap().driver;
         let actions = driver.on(&DriverEvent::Start).unwrap();
@@ -151,7 +151,7 @@ mod tests {
         };
         let unscored = crate::calls::decode::<TrainResult>(&fake::trained(&call.payload));
         let unscored = TrainResult {
-            scored: None,
+            evaluation: None,
             ..unscored.unwrap()
         };
         let result = finished(crate::calls::encode(&unscored));

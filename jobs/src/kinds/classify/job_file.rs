@@ -8,7 +8,7 @@ use crate::job_file::{Section, training};
 use crate::network::{Backbone, PRESET_NAMES};
 
 /// Default input height and width for backbones, in pixels.
-const SIDE: u32 = 128;
+const DEFAULT_IMAGE_SIZE: u32 = 128;
 
 /// Parses the training call and world size range, or reports an error and returns `None`.
 pub(in crate::kinds) fn read(top: &mut Section<'_>) -> Option<(TrainCall, [u32; 2])> {
@@ -33,19 +33,22 @@ pub(in crate::kinds) fn read(top: &mut Section<'_>) -> Option<(TrainCall, [u32; 
     training::check_batch(&section, &train, images);
     match &network {
         Some(Classifier::Layers(network)) => {
-            training::check_shards(&section, shards, training::values(network));
-            training::check_norm(&section, &train, shards, Some(network));
+            training::check_shards(&section, shards, training::all_reduce_values(network));
+            training::check_batch_norm(&section, &train, shards, Some(network));
         }
         Some(Classifier::Backbone { name, .. }) => {
             training::check_shards(&section, shards, name.values());
-            training::check_norm(&section, &train, shards, None);
+            training::check_batch_norm(&section, &train, shards, None);
         }
         Some(Classifier::Script(_)) | None => {}
     }
     let has_usual_batch = images.is_none() && section.find("batch_size").is_none();
     section.finish();
 
-    let Data { spec, left_out } = data?;
+    let Data {
+        spec,
+        inferred: left_out,
+    } = data?;
     let call = TrainCall {
         network: network?,
         chromosome: None,
@@ -71,7 +74,7 @@ fn classifier(
     let name = section.find("name").and_then(|field| field.value.as_str());
     let is_preset = name.is_some_and(|name| PRESET_NAMES.contains(&name));
     if is_preset || section.find("layers").is_some() {
-        let classes = data.filter(|data| !data.left_out.num_classes);
+        let classes = data.filter(|data| !data.inferred.num_classes);
         let network = network::read(section, classes.map(|data| data.spec.num_classes))?;
         return Some((Classifier::Layers(network.spec), network.images));
     }
@@ -87,11 +90,15 @@ fn classifier(
     names.extend(PRESET_NAMES.map(|name| (name, None)));
     let name = section.choice("name", Some(Backbone::MobileNetV2), &names)?;
     let weights = network::weights(section, name, true);
-    let known = data.and_then(|data| data.spec.source.known());
+    let known = data.and_then(|data| data.spec.source.builtin());
     let input = input?;
     let images = InputRequirements {
-        shape: input.unwrap_or(known.map_or([3, SIDE, SIDE], |known| known.shape)),
-        has_usual_shape: input.is_none(),
+        shape: input.unwrap_or(
+            known.map_or([3, DEFAULT_IMAGE_SIZE, DEFAULT_IMAGE_SIZE], |known| {
+                known.shape
+            }),
+        ),
+        has_default_shape: input.is_none(),
         classes: None,
     };
     let Some(field) = script else {
@@ -153,7 +160,7 @@ mod tests {
     fn networks_by_name_layers_and_script() {
         let own = "[data]\nfolder = \"/x\"\n[network]\n";
         let known =
-            "[data]\nset = \"fashion-mnist\"\n[network]\nname = \"resnet18\"\nstart = \"random\"\n";
+            "[data]\nset = \"fashion-mnist\"\n[network]\nname = \"resnet18\"\npretrained = false\n";
         let layers = "layers = [{ type = \"conv\", filters = 2, kernel_size = 3 }, { type = \"flatten\" }, { type = \"dense\", units = 3 }]\n";
         let backbone = |name, weights: Option<&str>| Classifier::Backbone {
             name,
@@ -181,14 +188,14 @@ mod tests {
             assert_eq!((&call.network, call.data.shape), (&network, shape));
             assert_eq!(call.data.fitness_images, 0);
         }
-        let found = call(&format!("{own}input = [3, 4, 4]\n{layers}")).unwrap();
+        let found = call(&format!("{own}input_size = [3, 4, 4]\n{layers}")).unwrap();
         assert_eq!(found.network.layers().unwrap().classes(), 3);
         assert_eq!(found.data.num_classes, 3);
     }
 
     /// Invalid settings are rejected with the field name.
     #[test]
-    fn what_cannot_run_is_refused() {
+    fn invalid_settings_are_rejected() {
         let own = "[data]\nfolder = \"/x\"\n";
         for (rest, expected) in [
             ("fitness_images = 3\n", "data.fitness_images: unknown field"),

@@ -18,7 +18,7 @@ const STAGE: &str = "predict";
 /// Number of shards, which is also the maximum world size.
 pub const PREDICT_SHARDS: u32 = 4;
 /// Maximum rows in the predictions table.
-const SHOWN: usize = 10;
+const MAX_TABLE_ROWS: usize = 10;
 
 /// Definition of the `evoring predict` subcommand.
 const COMMAND: JobCommand = JobCommand {
@@ -113,7 +113,7 @@ impl Kind for PredictDriver {
             return Ok(Report::default());
         };
         Ok(Report {
-            tables: vec![classes(&all), pictures(all)],
+            tables: vec![classes(&all), least_confident(all)],
             figures: Vec::new(),
         })
     }
@@ -135,7 +135,7 @@ fn classes(all: &[Prediction]) -> Table {
 }
 
 /// Builds the table of the least confident predictions.
-fn pictures(mut all: Vec<Prediction>) -> Table {
+fn least_confident(mut all: Vec<Prediction>) -> Table {
     all.retain(|found| found.prediction.is_some());
     all.sort_by(|a, b| a.probability.total_cmp(&b.probability));
     let row = |found: Prediction| {
@@ -152,7 +152,7 @@ fn pictures(mut all: Vec<Prediction>) -> Table {
             ("prediction", false),
             ("probability", true),
         ],
-        rows: all.into_iter().take(SHOWN).map(row).collect(),
+        rows: all.into_iter().take(MAX_TABLE_ROWS).map(row).collect(),
         note: "least confident predictions\n".to_owned(),
     }
 }

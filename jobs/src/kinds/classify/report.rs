@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// Maximum classes in the table, ordered by error count.
-const SHOWN: usize = 20;
+const MAX_TABLE_ROWS: usize = 20;
 
 /// Contents of `report.json`, which embeds `result.json`.
 #[derive(Debug, Deserialize)]
@@ -38,12 +38,12 @@ struct ModelFile {
     input: [u32; 3],
     classes: u32,
     class_names: &'static str,
-    pixels: Pixels,
+    pixels: Normalization,
 }
 
 /// Input normalization: `(value / 255 − mean) / std` for pixel values in `0..=255`.
 #[derive(Serialize)]
-struct Pixels {
+struct Normalization {
     mean: [f32; 3],
     std: [f32; 3],
 }
@@ -79,7 +79,7 @@ pub(super) fn model(job: &TrainCall) -> Vec<u8> {
         input,
         classes: job.data.num_classes,
         class_names: "classes.json",
-        pixels: Pixels { mean, std },
+        pixels: Normalization { mean, std },
     })
 }
 
@@ -121,27 +121,27 @@ fn classes(answers: &TestPredictions, name: &dyn Fn(u32) -> String) -> Table {
     #[derive(Default)]
     struct Class {
         images: u64,
-        right: u64,
-        wrong: Option<(u64, u32)>,
+        correct: u64,
+        top_confusion: Option<(u64, u32)>,
     }
     let mut classes: BTreeMap<u32, Class> = BTreeMap::new();
     for [label, prediction, images] in &answers.confusion {
         let (entry, images) = (classes.entry(*label).or_default(), u64::from(*images));
         entry.images += images;
         if label == prediction {
-            entry.right += images;
-        } else if entry.wrong.is_none_or(|(most, _)| images > most) {
-            entry.wrong = Some((images, *prediction));
+            entry.correct += images;
+        } else if entry.top_confusion.is_none_or(|(most, _)| images > most) {
+            entry.top_confusion = Some((images, *prediction));
         }
     }
-    let [right, images] = [|class: &Class| class.right, |class: &Class| class.images]
+    let [right, images] = [|class: &Class| class.correct, |class: &Class| class.images]
         .map(|value| classes.values().map(value).sum::<u64>());
     let (count, mut rows) = (classes.len(), classes.into_iter().collect::<Vec<_>>());
-    rows.sort_by_key(|(_, class)| std::cmp::Reverse(class.images - class.right));
+    rows.sort_by_key(|(_, class)| std::cmp::Reverse(class.images - class.correct));
     let row = |(class, found): (u32, Class)| {
-        let share = 100.0 * found.right as f64 / found.images.max(1) as f64;
+        let share = 100.0 * found.correct as f64 / found.images.max(1) as f64;
         let wrong = found
-            .wrong
+            .top_confusion
             .map(|(images, answer)| format!("{} ({images})", name(answer)));
         vec![
             name(class),
@@ -150,7 +150,7 @@ fn classes(answers: &TestPredictions, name: &dyn Fn(u32) -> String) -> Table {
             wrong.unwrap_or_default(),
         ]
     };
-    let left_out = match count.saturating_sub(SHOWN) {
+    let left_out = match count.saturating_sub(MAX_TABLE_ROWS) {
         0 => String::new(),
         more => format!("\n{more} classes with fewer errors are not shown"),
     };
@@ -161,7 +161,7 @@ fn classes(answers: &TestPredictions, name: &dyn Fn(u32) -> String) -> Table {
             ("accuracy", true),
             ("most confused with", false),
         ],
-        rows: rows.into_iter().take(SHOWN).map(row).collect(),
+        rows: rows.into_iter().take(MAX_TABLE_ROWS).map(row).collect(),
         note: format!("{right} of {images} test images classified correctly{left_out}\n"),
     }
 }

@@ -1,7 +1,7 @@
 //! Job file parser, driver and report of `enrich.gce`.
 
 use super::job::{Example, MethodScores, Scenes, Scores, TRAIN, TrainCall, TrainResult};
-use super::layout::paint;
+use super::layout::draw_panels;
 use crate::driver::{Driver, DriverAction, DriverError, DriverEvent};
 use crate::job_file::{Section, training};
 use crate::kind::Kind;
@@ -62,8 +62,8 @@ impl Kind for EnrichDriver {
             return Ok(Report::default());
         };
         Ok(Report {
-            tables: vec![found(&scores), examples(&scores)],
-            figures: vec![scenes_painted(&scores)],
+            tables: vec![scores_table(&scores), examples(&scores)],
+            figures: vec![scenes_figure(&scores)],
         })
     }
 }
@@ -94,7 +94,7 @@ fn metrics(trained: &TrainResult) -> Vec<(String, f64)> {
         ("room accuracy", trained.rooms.map(|rooms| rooms.enriched)),
         (
             "room accuracy, input objects only",
-            trained.rooms.map(|rooms| rooms.given),
+            trained.rooms.map(|rooms| rooms.input_only),
         ),
     ];
     let known = all
@@ -105,7 +105,7 @@ fn metrics(trained: &TrainResult) -> Vec<(String, f64)> {
         .collect()
 }
 
-fn found(scores: &Scores) -> Table {
+fn scores_table(scores: &Scores) -> Table {
     let percent = |share: Option<f64>| {
         share.map_or_else(String::new, |share| format!("{:.1} %", 100.0 * share))
     };
@@ -155,10 +155,10 @@ fn examples(scores: &Scores) -> Table {
     }
 }
 
-fn scenes_painted(scores: &Scores) -> Figure {
+fn scenes_figure(scores: &Scores) -> Figure {
     let pair = |(number, example): (usize, &Example)| {
         let titles = ["given", "enriched"].map(|title| format!("scene {number}, {title}"));
-        paint(&example.scene, titles)
+        draw_panels(&example.scene, titles)
     };
     Figure {
         name: "scenes",

@@ -80,7 +80,7 @@ pub struct TrainResult {
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct RoomAccuracy {
     /// Accuracy with the input objects only.
-    pub given: f64,
+    pub input_only: f64,
     /// Accuracy with one proposal added per removed object.
     pub enriched: f64,
 }

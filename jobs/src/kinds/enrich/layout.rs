@@ -4,12 +4,12 @@ use super::job::EnrichedScene;
 use crate::report::{NamedBox, Panel};
 
 /// Maximum box width and height, as fractions of the figure.
-const SIZE: [f64; 2] = [0.31, 0.1];
+const MAX_BOX_SIZE: [f64; 2] = [0.31, 0.1];
 /// Object count above which boxes shrink.
-const FEW: f64 = 10.0;
-/// Number of layout iterations. The last [`PARTING`] iterations only resolve overlaps.
-const ROUNDS: usize = 400;
-const PARTING: usize = 100;
+const SHRINK_THRESHOLD: f64 = 10.0;
+/// Number of layout iterations. The last [`SEPARATION_ITERATIONS`] iterations only resolve overlaps.
+const ITERATIONS: usize = 400;
+const SEPARATION_ITERATIONS: usize = 100;
 
 /// Returns the offset that a predicate implies, in box sizes, or `None` if it is not spatial.
 fn offset(predicate: &str) -> Option<[f64; 2]> {
@@ -27,17 +27,17 @@ fn offset(predicate: &str) -> Option<[f64; 2]> {
 }
 
 /// Computes the box centers and box size.
-fn places(scene: &EnrichedScene) -> (Vec<[f64; 2]>, [f64; 2]) {
+fn layout_boxes(scene: &EnrichedScene) -> (Vec<[f64; 2]>, [f64; 2]) {
     let count = scene.given.len() + scene.proposed.len();
-    let size = SIZE.map(|size| size * (FEW / count as f64).sqrt().min(1.0));
+    let size = MAX_BOX_SIZE.map(|size| size * (SHRINK_THRESHOLD / count as f64).sqrt().min(1.0));
     // Start from a golden-ratio low-discrepancy sequence.
     let first = |object: usize| {
         let down = (object as f64 + 0.5) / count as f64;
         [(0.618 * object as f64 + 0.3).fract(), down]
     };
     let mut places: Vec<[f64; 2]> = (0..count).map(first).collect();
-    for round in 0..ROUNDS {
-        if round < ROUNDS - PARTING {
+    for round in 0..ITERATIONS {
+        if round < ITERATIONS - SEPARATION_ITERATIONS {
             for (one, predicate, other) in &scene.relations {
                 let (one, other) = (*one as usize, *other as usize);
                 let Some(offset) = offset(predicate).filter(|_| one.max(other) < count) else {
@@ -54,7 +54,7 @@ fn places(scene: &EnrichedScene) -> (Vec<[f64; 2]>, [f64; 2]) {
         }
         for one in 0..count {
             for other in one + 1..count {
-                part(&mut places, one, other, size);
+                separate(&mut places, one, other, size);
             }
         }
         for place in &mut places {
@@ -68,7 +68,7 @@ fn places(scene: &EnrichedScene) -> (Vec<[f64; 2]>, [f64; 2]) {
 }
 
 /// Separates two overlapping boxes along the axis of least overlap.
-fn part(places: &mut [[f64; 2]], one: usize, other: usize, size: [f64; 2]) {
+fn separate(places: &mut [[f64; 2]], one: usize, other: usize, size: [f64; 2]) {
     let distance = [0, 1].map(|axis| places[other][axis] - places[one][axis]);
     // Overlap along each axis in units of the box size, including a small margin.
     let overlap = [0, 1].map(|axis| 1.04 - distance[axis].abs() / size[axis]);
@@ -82,8 +82,8 @@ fn part(places: &mut [[f64; 2]], one: usize, other: usize, size: [f64; 2]) {
 }
 
 /// Draws the scene before and after enrichment.
-pub fn paint(scene: &EnrichedScene, titles: [String; 2]) -> [Panel; 2] {
-    let (places, size) = places(scene);
+pub fn draw_panels(scene: &EnrichedScene, titles: [String; 2]) -> [Panel; 2] {
+    let (places, size) = layout_boxes(scene);
     let names = scene.given.iter().chain(&scene.proposed);
     let boxes = |(number, (name, centre)): (usize, (&String, &[f64; 2]))| NamedBox {
         name: name.clone(),
@@ -115,7 +115,7 @@ mod tests {
                 (9, "wearing".to_owned(), 3),
             ],
         };
-        let [before, after] = paint(&scene, ["before", "after"].map(str::to_owned));
+        let [before, after] = draw_panels(&scene, ["before", "after"].map(str::to_owned));
         assert_eq!((before.boxes.len(), after.boxes.len()), (7, 10));
         assert_eq!(before.boxes, after.boxes[..7]);
         let corner = |object: usize| after.boxes[object].corner;

@@ -1,7 +1,7 @@
 //! `enrich.propose`: predicts missing objects for a scene description.
 
 use super::job::{EnrichedScene, PROPOSE, Proposal, ProposeCall, ProposeResult};
-use super::layout::paint;
+use super::layout::draw_panels;
 use crate::command::{JobCommand, JobOption};
 use crate::driver::{Driver, DriverAction, DriverError, DriverEvent};
 use crate::job_file::Section;
@@ -112,7 +112,7 @@ impl Kind for ProposeDriver {
             title: "Scene before and after enrichment".to_owned(),
             subtitle: "objects are placed according to their relations".to_owned(),
             drawing: Drawing::Boxes(
-                paint(&scene, ["given", "enriched"].map(str::to_owned)).into(),
+                draw_panels(&scene, ["given", "enriched"].map(str::to_owned)).into(),
                 ["proposed", "given"],
             ),
         };

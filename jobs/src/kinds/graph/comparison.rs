@@ -6,7 +6,7 @@ pub(super) struct Comparison {
     /// Mean of the per-seed score differences.
     pub mean: f64,
     /// Number of seeds with a positive score difference.
-    pub better: usize,
+    pub wins: usize,
     /// Two-sided p-value; see [`sign_flip`].
     pub p: f64,
 }
@@ -18,7 +18,7 @@ impl Comparison {
         let differences: Vec<f64> = pairs.map(|(score, other)| score - other).collect();
         Self {
             mean: mean(&differences),
-            better: differences.iter().filter(|each| **each > 0.0).count(),
+            wins: differences.iter().filter(|each| **each > 0.0).count(),
             p: sign_flip(&differences),
         }
     }
@@ -80,7 +80,7 @@ mod tests {
         assert_eq!(sign_flip(&[-1.0, 2.0, 4.0, 8.0]), 4.0 / 16.0);
         assert_eq!(sign_flip(&[]), 1.0);
         let comparison = Comparison::new(&[3.0, 5.0, 1.0], &[1.0, 1.0, 1.0]);
-        assert_eq!((comparison.mean, comparison.better), (2.0, 2));
+        assert_eq!((comparison.mean, comparison.wins), (2.0, 2));
         assert_eq!(sample_std(&[1.0, 3.0]), 2f64.sqrt());
     }
 }

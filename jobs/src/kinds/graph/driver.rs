@@ -54,7 +54,7 @@ impl GraphDriver {
 fn map(job: &DistillCall, seeds: &[u64]) -> Demand {
     let item = |seed: &u64| DistillItem {
         seed: *seed,
-        is_kept: *seed == seeds[0],
+        save_artifacts: *seed == seeds[0],
     };
     Demand::Map {
         items: seeds.iter().map(|seed| encode(&item(seed))).collect(),
@@ -102,10 +102,10 @@ impl Driver for GraphDriver {
             };
             let results: Vec<DistillResult> = results(STAGE, answer, seeds.len())?;
             check(job, &seeds, &results)?;
-            if let Some(kept) = results.iter().find_map(|result| result.kept.as_ref()) {
+            if let Some(kept) = results.iter().find_map(|result| result.artifacts.as_ref()) {
                 step.artifact("models.safetensors", kept.weights);
                 step.artifact("model.json", kept.model);
-                step.artifact("graph.json", kept.picture);
+                step.artifact("graph.json", kept.agreement_graph);
             }
             let scores = Scores::new(&job.source, &seeds, &results);
             step.store("scores.json", json(&scores));

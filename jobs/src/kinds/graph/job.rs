@@ -25,7 +25,7 @@ pub enum Method {
     /// Local structure preserving: matches each node's neighbor similarities (Yang et al. 2020).
     Lsp,
     /// LSP combined with logit distillation.
-    Both,
+    LspAndLogits,
     /// Ablation: LSP with the teacher's values shuffled among neighbors.
     Shuffled,
 }
@@ -38,7 +38,7 @@ pub const METHODS: [(Method, &str); 8] = [
     (Method::FitNet, "FitNet"),
     (Method::Attention, "attention transfer"),
     (Method::Lsp, "LSP"),
-    (Method::Both, "LSP and logits"),
+    (Method::LspAndLogits, "LSP and logits"),
     (Method::Shuffled, "LSP, shuffled teacher"),
 ];
 
@@ -84,7 +84,7 @@ impl Source {
 
     /// Returns whether the data is point clouds, for which the network builds its own neighbor
     /// graph.
-    pub fn is_clouds(&self) -> bool {
+    pub fn is_point_clouds(&self) -> bool {
         matches!(self, Self::Solids | Self::Points { .. } | Self::Folder(_))
     }
 }
@@ -144,7 +144,7 @@ pub struct DistillItem {
     /// Seed of the synthetic data, initialization, batch order and labeled subset.
     pub seed: u64,
     /// Whether to save the models and plot data.
-    pub is_kept: bool,
+    pub save_artifacts: bool,
 }
 
 /// Result of [`DISTILL`].
@@ -158,7 +158,7 @@ pub struct DistillResult {
     /// set.
     pub kl_divergences: Vec<f32>,
     /// Saved artifacts, if the item requested them.
-    pub kept: Option<DistillArtifacts>,
+    pub artifacts: Option<DistillArtifacts>,
 }
 
 /// Artifacts saved by a distillation item.
@@ -169,7 +169,7 @@ pub struct DistillArtifacts {
     /// `model.json`: the model architectures.
     pub model: Digest,
     /// Blob of `graph.json`, which holds an [`AgreementGraph`].
-    pub picture: Digest,
+    pub agreement_graph: Digest,
 }
 
 /// Contents of `graph.json`: a test subgraph with student-teacher agreement.

@@ -6,11 +6,11 @@ use crate::job_file::Section;
 /// Maximum seeds per job; the exact test enumerates all sign patterns.
 const MAX_SEEDS: u32 = 24;
 /// Maximum inverse temperature, chosen so that `exp(-x)` is a positive `f32`.
-const MAX_SHARPNESS: f64 = 80.0;
+const MAX_INVERSE_TEMPERATURE: f64 = 80.0;
 /// Maximum number of weights between hidden layers.
 const MAX_WEIGHTS: u64 = 1 << 26;
 /// Minimum epochs, unless the job file sets `steps`.
-const EPOCHS: u32 = 10;
+const MIN_EPOCHS: u32 = 10;
 
 /// Default hyperparameters per data type, tuned on seeds from 100 up, which no reported result
 /// uses.
@@ -25,7 +25,7 @@ struct Defaults {
 }
 
 /// Defaults for graphs.
-const GRAPHS: Defaults = Defaults {
+const GRAPH_DEFAULTS: Defaults = Defaults {
     teacher: (&[32, 32], 4),
     student: (&[4, 4], 2),
     label_rate: 0.1,
@@ -43,7 +43,7 @@ const GRAPHS: Defaults = Defaults {
 };
 
 /// Defaults for point clouds.
-const CLOUDS: Defaults = Defaults {
+const POINT_CLOUD_DEFAULTS: Defaults = Defaults {
     teacher: (&[32, 32, 64], 1),
     student: (&[16, 16, 16], 1),
     label_rate: 1.0,
@@ -65,8 +65,12 @@ pub(super) fn read(file: &mut Section<'_>) -> Option<(DistillCall, u32)> {
     let mut section = file.section("data");
     let source = source(&mut section);
     section.finish();
-    let is_clouds = source.as_ref().is_some_and(Source::is_clouds);
-    let defaults = if is_clouds { CLOUDS } else { GRAPHS };
+    let is_clouds = source.as_ref().is_some_and(Source::is_point_clouds);
+    let defaults = if is_clouds {
+        POINT_CLOUD_DEFAULTS
+    } else {
+        GRAPH_DEFAULTS
+    };
     let mut section = file.section("teacher");
     let teacher = size(&mut section, defaults.teacher, is_clouds);
     section.finish();
@@ -81,7 +85,7 @@ pub(super) fn read(file: &mut Section<'_>) -> Option<(DistillCall, u32)> {
     let epochs = if section.find("steps").is_some() {
         0
     } else {
-        EPOCHS
+        MIN_EPOCHS
     };
     let steps = section.count("steps", defaults.steps, 1..=1_000_000);
     let learning_rate = section.number("learning_rate", defaults.learning_rate, 1e-9..=1.0);
@@ -101,7 +105,7 @@ pub(super) fn read(file: &mut Section<'_>) -> Option<(DistillCall, u32)> {
         inverse_temperature: section.number(
             "inverse_temperature",
             usual.inverse_temperature,
-            0.01..=MAX_SHARPNESS,
+            0.01..=MAX_INVERSE_TEMPERATURE,
         ),
         sigma: section.number("sigma", usual.sigma, 0.01..=100.0),
     };

@@ -41,7 +41,12 @@ impl Scores {
             }
         };
         Self {
-            metric: if source.is_clouds() { "accuracy" } else { "F1" }.to_owned(),
+            metric: if source.is_point_clouds() {
+                "accuracy"
+            } else {
+                "F1"
+            }
+            .to_owned(),
             seeds: seeds.to_vec(),
             methods: METHODS.iter().enumerate().map(row).collect(),
         }
@@ -79,7 +84,11 @@ impl Scores {
                 format!("{:.2}", sample_std(&row.scores)),
             ];
             cells.extend(match self.compare(row) {
-                Some(Comparison { mean, better, p }) => [
+                Some(Comparison {
+                    mean,
+                    wins: better,
+                    p,
+                }) => [
                     format!("{mean:+.2}"),
                     format!("{better} of {seeds}"),
                     format!("{p:.3}"),

@@ -2,7 +2,7 @@
 
 use super::call::Item;
 use crate::calls::encode;
-use crate::job_file::{InputKind, Section, blob_of};
+use crate::job_file::{InputKind, Section, parse_blob_ref};
 use evoring_protocol::Digest;
 use evoring_protocol::limits::MAP_ITEMS;
 use serde::{Deserialize, Serialize};
@@ -106,7 +106,7 @@ fn lines(text: &str) -> Option<Items> {
     let (blob, count) = text.rsplit_once(':')?;
     let count: u32 = count.parse().ok()?;
     let is_allowed = (1..=MAP_ITEMS as u32).contains(&count);
-    blob_of(blob)
+    parse_blob_ref(blob)
         .filter(|_| is_allowed)
         .map(|digest| Items::Lines(digest, count))
 }

@@ -2,7 +2,7 @@
 
 use super::call::{Program, RUN, RunCall, Start};
 use crate::driver::{Call, Demand, ItemRule};
-use crate::job_file::{InputKind, Section, blob_of, bytes};
+use crate::job_file::{InputKind, Section, bytes, parse_blob_ref};
 use crate::step::call;
 use evoring_protocol::Digest;
 use serde::{Deserialize, Serialize};
@@ -149,7 +149,7 @@ fn folder(section: &mut Section<'_>) -> Option<Option<Digest>> {
     let Some(field) = section.field("workdir") else {
         return Some(None);
     };
-    let digest = field.value.as_str().and_then(blob_of);
+    let digest = field.value.as_str().and_then(parse_blob_ref);
     if digest.is_none() {
         section.declare_input("workdir", field, InputKind::Workdir);
         let expected = "a directory, which `evoring` uploads as blob:DIGEST";

@@ -10,7 +10,7 @@ use std::ops::Range;
 /// Resolution of the scale factor applied before an allocation is grown filter by filter.
 const SCALE_STEPS: u32 = 1 << 12;
 /// Consecutive duplicate draws after which sampling stops.
-const MISSES: u64 = 32;
+const MAX_DUPLICATE_DRAWS: u64 = 32;
 
 /// Sampling ranges for per-layer width ratios. Only relative values matter, since allocations are
 /// scaled to the budget.
@@ -42,7 +42,7 @@ pub fn allocations(
     let layers = job.network.prunable();
     let filters: Vec<u32> = layers.iter().map(|layer| layer.filters).collect();
     let formula = job.network.size_formula();
-    different(count, |index, attempt| {
+    sample_distinct(count, |index, attempt| {
         let mut stream = Stream::new(job.seed, purpose, 1 + index, attempt);
         let drawn = layers.iter().map(|layer| {
             let [low, high] = match job.network.layers.get(layer.layer) {
@@ -53,16 +53,16 @@ pub fn allocations(
             low + (high - low) * place
         });
         let drawn: Vec<f64> = drawn.collect();
-        grown(&formula, &filters, &drawn, budget)
+        maximal_widths(&formula, &filters, &drawn, budget)
     })
 }
 
-/// Collects up to `count` distinct values of `draw(index, attempt)`, stopping after [`MISSES`]
+/// Collects up to `count` distinct values of `draw(index, attempt)`, stopping after [`MAX_DUPLICATE_DRAWS`]
 /// consecutive duplicates to bound the driver step.
-fn different(count: u32, mut draw: impl FnMut(u64, u64) -> Vec<u32>) -> Vec<Vec<u32>> {
+fn sample_distinct(count: u32, mut draw: impl FnMut(u64, u64) -> Vec<u32>) -> Vec<Vec<u32>> {
     let mut found: Vec<Vec<u32>> = Vec::new();
     for index in 0..u64::from(count) {
-        let new = (0..MISSES)
+        let new = (0..MAX_DUPLICATE_DRAWS)
             .map(|attempt| draw(index, attempt))
             .find(|widths| !found.contains(widths));
         let Some(widths) = new else { break };
@@ -73,7 +73,7 @@ fn different(count: u32, mut draw: impl FnMut(u64, u64) -> Vec<u32>) -> Vec<Vec<
 
 /// Returns the largest layer widths proportional to `shares` that fit in `budget` parameters, with
 /// at least one filter per layer.
-pub(super) fn grown(
+pub(super) fn maximal_widths(
     formula: &SizeFormula,
     filters: &[u32],
     shares: &[f64],
@@ -119,7 +119,7 @@ pub(super) fn grown(
 }
 
 /// Samples a random chromosome with the given layer widths, determined by `seed` and `index`.
-pub fn random_of_widths(
+pub fn random_with_widths(
     layers: &[Range<u32>],
     widths: &[u32],
     seed: u64,
@@ -159,7 +159,7 @@ mod tests {
     /// LeNet's allocations are distinct, maximal within the budget, and cover a wide range of
     /// widths.
     #[test]
-    fn allocations_are_different_and_full() {
+    fn allocations_are_distinct_and_maximal() {
         let job = lenet();
         let budget = job.parameter_budget();
         let formula = job.network.size_formula();
@@ -194,7 +194,7 @@ mod tests {
 
     /// Higher ratios for a layer type widen layers of that type.
     #[test]
-    fn shares_are_those_of_the_kind_of_layer() {
+    fn ratios_apply_per_layer_type() {
         let job = lenet();
         let shares = WidthRatios {
             conv: [0.5, 1.0],
@@ -236,16 +236,16 @@ mod tests {
 
     /// Only consecutive duplicates stop the sampling.
     #[test]
-    fn a_run_of_misses_ends_the_search() {
+    fn consecutive_duplicates_stop_sampling() {
         let search = |count: u32, values: u64, hit_every: u64| {
             let mut draws = 0;
-            let found = different(count, |_, _| {
+            let found = sample_distinct(count, |_, _| {
                 draws += 1;
                 vec![(draws / hit_every % values) as u32]
             });
             (found.len(), draws)
         };
-        assert_eq!(search(1_000, 3, 1), (3, 3 + MISSES));
+        assert_eq!(search(1_000, 3, 1), (3, 3 + MAX_DUPLICATE_DRAWS));
         assert_eq!(search(100, 1_000, 31), (100, 99 * 31));
         assert_eq!(search(0, 3, 1), (0, 0));
     }
@@ -257,7 +257,7 @@ mod tests {
         let layers = job.layers();
         let mut counts = [0u32; 20];
         for index in 0..4_000 {
-            let genome = random_of_widths(&layers, &[5, 20, 100], 3, index);
+            let genome = random_with_widths(&layers, &[5, 20, 100], 3, index);
             assert_eq!(job.network.widths(&genome), [5, 20, 100]);
             (0..20).for_each(|gene| counts[gene as usize] += u32::from(genome.gene(gene)));
         }

@@ -1,7 +1,7 @@
 //! Arguments and items of the kernels of `evolve.prune`.
 
 use crate::calls::Score;
-use crate::data::{DataSpec, Part};
+use crate::data::{DataSpec, DataSubset};
 use crate::evolution::Chromosome;
 use crate::network::NetworkSpec;
 use evoring_protocol::Digest;
@@ -48,7 +48,7 @@ pub struct PruneEvaluateCall {
     /// Dataset and splits.
     pub data: DataSpec,
     /// Split to evaluate: fitness or validation.
-    pub part: Part,
+    pub split: DataSubset,
 }
 
 /// Item of [`TUNE`]: one fine-tuning run on a single slot. Equal items give equal results on any
@@ -62,9 +62,9 @@ pub struct TuneItem {
     /// Seed of the training data order.
     pub seed: u64,
     /// Splits to evaluate after fine-tuning.
-    pub parts: Vec<Part>,
+    pub splits: Vec<DataSubset>,
     /// Whether to save the weights.
-    pub is_kept: bool,
+    pub save_weights: bool,
 }
 
 /// Result of [`TUNE`].

@@ -1,15 +1,15 @@
 //! Baselines at the evolved network's size: L1-norm pruning and random search, selected by the same
 //! procedure.
 
-use super::allocation::{WidthRatios, allocations, random_of_widths};
+use super::allocation::{WidthRatios, allocations, random_with_widths};
 use super::calls::EVALUATE;
 use super::job::PruneJob;
 use super::scores::scores;
 use super::shortlist::{Candidate, Shortlist, winner};
 use crate::calls::Score;
-use crate::data::Part;
+use crate::data::DataSubset;
 use crate::driver::DriverError;
-use crate::evolution::{Chromosome, PopulationInit, strongest};
+use crate::evolution::{Chromosome, PopulationInit, keep_top_filters};
 use crate::random::Purpose;
 use crate::step::{Step, error, map};
 use evoring_protocol::{DemandId, Digest};
@@ -17,13 +17,13 @@ use serde::{Deserialize, Serialize};
 
 /// Maximum total genes of the random chromosomes in one map, which keeps a driver step within a few
 /// milliseconds.
-const RANDOM_GENES: u64 = 1 << 20;
+const MAX_RANDOM_GENES_PER_MAP: u64 = 1 << 20;
 
 /// The individual selected as the result of the evolutionary search.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Winner {
     pub(super) candidate: Candidate,
-    pub(super) selection: Score,
+    pub(super) validation: Score,
     pub(super) is_budget_met: bool,
 }
 
@@ -32,7 +32,7 @@ pub(super) struct Winner {
 pub(super) struct SelectedBaseline {
     pub(super) genome: Chromosome,
     /// Validation score; `None` if no selection took place.
-    pub(super) selection: Option<Score>,
+    pub(super) validation: Option<Score>,
     /// Number of candidates considered.
     pub(super) candidates: u64,
 }
@@ -40,17 +40,17 @@ pub(super) struct SelectedBaseline {
 /// State of the running baseline searches.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Comparison {
-    l1: Track,
-    random: Track,
+    l1: BaselineState,
+    random: BaselineState,
     /// Total number of random chromosomes to evaluate.
-    wanted: u64,
-    made: u64,
+    random_total: u64,
+    random_generated: u64,
     shortlist: Shortlist,
 }
 
 /// Progress of one baseline search.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-enum Track {
+enum BaselineState {
     /// Baseline is disabled.
     Off,
     /// Evaluating on the fitness split.
@@ -95,17 +95,17 @@ impl Comparison {
     ) -> Self {
         let budget = best.candidate.parameters;
         let mut comparison = Self {
-            l1: Track::Off,
-            random: Track::Off,
-            wanted: different,
-            made: 0,
+            l1: BaselineState::Off,
+            random: BaselineState::Off,
+            random_total: different,
+            random_generated: 0,
             shortlist: Shortlist::new(job.search.num_finalists, u64::MAX),
         };
         if job.baselines.l1_allocations > 0 {
             let layers = job.layers();
             let genomes = baseline_allocations(job, budget)
                 .iter()
-                .map(|widths| strongest(&layers, &base.l1, widths))
+                .map(|widths| keep_top_filters(&layers, &base.l1, widths))
                 .collect();
             comparison.l1 = select(
                 job,
@@ -128,21 +128,21 @@ impl Comparison {
         base: &BaseModel,
         best: &Winner,
         step: &mut Step<'_>,
-    ) -> Track {
+    ) -> BaselineState {
         let (layers, widths) = (job.layers(), job.network.widths(&best.candidate.genome));
-        let at_once = (RANDOM_GENES / u64::from(job.network.genes().max(1))).max(1);
-        let end = self.wanted.min(self.made + at_once);
-        let genomes = (self.made..end)
-            .map(|index| random_of_widths(&layers, &widths, job.seed, index))
+        let at_once = (MAX_RANDOM_GENES_PER_MAP / u64::from(job.network.genes().max(1))).max(1);
+        let end = self.random_total.min(self.random_generated + at_once);
+        let genomes = (self.random_generated..end)
+            .map(|index| random_with_widths(&layers, &widths, job.seed, index))
             .collect();
-        self.made = end;
-        let title = format!("random search: {end} of {} chromosomes", self.wanted);
-        let (demand, genomes) = evaluate(job, base, Part::Fitness, genomes, title, step);
-        Track::Fitness { demand, genomes }
+        self.random_generated = end;
+        let title = format!("random search: {end} of {} chromosomes", self.random_total);
+        let (demand, genomes) = evaluate(job, base, DataSubset::Fitness, genomes, title, step);
+        BaselineState::Fitness { demand, genomes }
     }
 
     /// Handles the results of a baseline map.
-    pub(super) fn enter(
+    pub(super) fn on_results(
         &mut self,
         job: &PruneJob,
         base: &BaseModel,
@@ -152,7 +152,7 @@ impl Comparison {
     ) -> Result<(), DriverError> {
         match (&self.l1, &self.random) {
             (
-                Track::Selection {
+                BaselineState::Selection {
                     demand: own,
                     genomes,
                 },
@@ -162,22 +162,23 @@ impl Comparison {
             }
             (
                 _,
-                Track::Selection {
+                BaselineState::Selection {
                     demand: own,
                     genomes,
                 },
             ) if *own == demand => {
-                let Track::Chosen(rival) = choose(job, "random search", genomes, results)? else {
+                let BaselineState::Chosen(rival) = choose(job, "random search", genomes, results)?
+                else {
                     return Ok(());
                 };
-                self.random = Track::Chosen(SelectedBaseline {
-                    candidates: self.made,
+                self.random = BaselineState::Chosen(SelectedBaseline {
+                    candidates: self.random_generated,
                     ..rival
                 });
             }
             (
                 _,
-                Track::Fitness {
+                BaselineState::Fitness {
                     demand: own,
                     genomes,
                 },
@@ -204,7 +205,7 @@ impl Comparison {
         best: &Winner,
         (genomes, scores): (&[Chromosome], &[Score]),
         step: &mut Step<'_>,
-    ) -> Track {
+    ) -> BaselineState {
         let parameters = best.candidate.parameters;
         let rule = job.fitness_rule();
         for (genome, score) in genomes.iter().zip(scores) {
@@ -216,7 +217,7 @@ impl Comparison {
                 generation: 0,
             });
         }
-        if self.made < self.wanted {
+        if self.random_generated < self.random_total {
             return self.draw(job, base, best, step);
         }
         let finalists = self.shortlist.finalists().into_iter();
@@ -232,11 +233,11 @@ impl Comparison {
 
     /// Returns the selected L1-norm and random-search baselines, or `None` while either is still
     /// running. A disabled baseline is an inner `None`.
-    pub(super) fn chosen(&self) -> Option<[Option<SelectedBaseline>; 2]> {
-        let chosen = |track: &Track| match track {
-            Track::Off => Some(None),
-            Track::Chosen(rival) => Some(Some(rival.clone())),
-            Track::Fitness { .. } | Track::Selection { .. } => None,
+    pub(super) fn selected(&self) -> Option<[Option<SelectedBaseline>; 2]> {
+        let chosen = |track: &BaselineState| match track {
+            BaselineState::Off => Some(None),
+            BaselineState::Chosen(rival) => Some(Some(rival.clone())),
+            BaselineState::Fitness { .. } | BaselineState::Selection { .. } => None,
         };
         Some([chosen(&self.l1)?, chosen(&self.random)?])
     }
@@ -255,7 +256,7 @@ pub(super) struct BaseModel {
 pub(super) fn evaluate(
     job: &PruneJob,
     base: &BaseModel,
-    part: Part,
+    part: DataSubset,
     genomes: Vec<Chromosome>,
     title: String,
     step: &mut Step<'_>,
@@ -275,9 +276,16 @@ fn select(
     genomes: Vec<Chromosome>,
     title: &str,
     step: &mut Step<'_>,
-) -> Track {
-    let (demand, genomes) = evaluate(job, base, Part::Validation, genomes, title.to_owned(), step);
-    Track::Selection { demand, genomes }
+) -> BaselineState {
+    let (demand, genomes) = evaluate(
+        job,
+        base,
+        DataSubset::Validation,
+        genomes,
+        title.to_owned(),
+        step,
+    );
+    BaselineState::Selection { demand, genomes }
 }
 
 /// Selects the best candidate by validation score.
@@ -286,7 +294,7 @@ fn choose(
     what: &str,
     genomes: &[Chromosome],
     results: &[Vec<u8>],
-) -> Result<Track, DriverError> {
+) -> Result<BaselineState, DriverError> {
     let scores = scores(what, results, genomes.len(), job.data.validation_images)?;
     let formula = job.network.size_formula();
     let sized = |genome: &Chromosome| {
@@ -299,9 +307,9 @@ fn choose(
     let place =
         winner(&candidates, &scores).ok_or_else(|| error(format!("{what}: no candidates")))?;
     let genome = genomes[place].clone();
-    Ok(Track::Chosen(SelectedBaseline {
+    Ok(BaselineState::Chosen(SelectedBaseline {
         genome,
-        selection: Some(scores[place]),
+        validation: Some(scores[place]),
         candidates: genomes.len() as u64,
     }))
 }

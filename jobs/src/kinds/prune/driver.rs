@@ -4,7 +4,7 @@ use super::calls::{EVALUATE, RANK, RankCall};
 use super::comparison::{BaseModel, Comparison, SelectedBaseline, Winner, evaluate};
 use super::job::PruneJob;
 use super::ranking::{l1_order, rank_items};
-use super::results::{self, Findings};
+use super::results::{self, JobResults};
 use super::scores::scores;
 use super::search::{Counts, SearchState};
 use super::shortlist::{Candidate, winner};
@@ -12,9 +12,9 @@ use super::tuning::{self, FineTuneRun, Role, Row};
 use crate::calls::{
     EVALUATE_CLASSIFY, EvaluateCall, EvaluateResult, TRAIN_CLASSIFY, TrainResult, encode,
 };
-use crate::data::{InferredSettings, Part};
+use crate::data::{DataSubset, InferredSettings};
 use crate::driver::{Demand, Driver, DriverAction, DriverError, DriverEvent, ItemRule};
-use crate::evolution::{Chromosome, strongest};
+use crate::evolution::{Chromosome, keep_top_filters};
 use crate::network::model_file;
 use crate::step::{self, Demands, Step, call, error, map, result};
 use evoring_protocol::DemandId;
@@ -27,7 +27,7 @@ const STAGES: [&str; 4] = ["train", "search", "finetune", "evaluate"];
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct PruneDriver {
     job: PruneJob,
-    left_out: InferredSettings,
+    inferred: InferredSettings,
     demands: Demands,
     phase: Phase,
 }
@@ -46,26 +46,26 @@ enum Phase {
         search: SearchState,
     },
     Select {
-        found: SearchOutcome,
+        outcome: SearchOutcome,
         finalists: Vec<Candidate>,
         is_budget_met: bool,
     },
     Compare {
-        found: SearchOutcome,
+        outcome: SearchOutcome,
         winner: Winner,
         comparison: Comparison,
     },
     FineTune {
-        found: SearchOutcome,
+        outcome: SearchOutcome,
         winner: Winner,
-        rivals: [Option<SelectedBaseline>; 2],
-        contestants: Vec<FineTuneRun>,
+        baselines: [Option<SelectedBaseline>; 2],
+        runs: Vec<FineTuneRun>,
     },
     Evaluate {
-        found: SearchOutcome,
+        outcome: SearchOutcome,
         winner: Winner,
-        rivals: [Option<SelectedBaseline>; 2],
-        contestants: Vec<FineTuneRun>,
+        baselines: [Option<SelectedBaseline>; 2],
+        runs: Vec<FineTuneRun>,
         rows: Vec<Row>,
     },
     End,
@@ -92,7 +92,7 @@ impl PruneDriver {
     pub fn new(job: PruneJob, left_out: InferredSettings) -> Self {
         Self {
             job,
-            left_out,
+            inferred: left_out,
             demands: Demands::default(),
             phase: Phase::New,
         }
@@ -105,8 +105,8 @@ impl PruneDriver {
 
     /// Returns the settings to infer from the dataset.
     #[cfg(test)]
-    pub(super) fn left_out(&self) -> InferredSettings {
-        self.left_out
+    pub(super) fn inferred(&self) -> InferredSettings {
+        self.inferred
     }
 }
 
@@ -126,7 +126,7 @@ impl Driver for PruneDriver {
             demands: &mut self.demands,
         };
         self.phase = match event {
-            DriverEvent::Start if phase == Phase::New => start(&self.job, self.left_out, &mut step),
+            DriverEvent::Start if phase == Phase::New => start(&self.job, self.inferred, &mut step),
             DriverEvent::Start => return Err(error("the job has started already")),
             DriverEvent::DemandFailed { demand, error } => {
                 let failure = step.demands.fail(*demand, error)?;
@@ -137,7 +137,7 @@ impl Driver for PruneDriver {
                 step.demands.close(*demand)?;
                 on_gang(
                     &mut self.job,
-                    self.left_out,
+                    self.inferred,
                     phase,
                     (*demand, result),
                     &mut step,
@@ -190,7 +190,7 @@ fn on_gang(
     match phase {
         Phase::Train => {
             let full: TrainResult = result("training", bytes)?;
-            let found = full.found.as_ref();
+            let found = full.metadata.as_ref();
             let found =
                 found.ok_or_else(|| error("training: the result lacks dataset metadata"))?;
             step.artifact("full.safetensors", full.weights);
@@ -214,17 +214,17 @@ fn on_gang(
             Ok(Phase::Rank { full })
         }
         Phase::FineTune {
-            found,
+            outcome: found,
             winner,
-            rivals,
-            mut contestants,
+            baselines: rivals,
+            runs: mut contestants,
         } => {
-            if !tuning::enter(&mut contestants, demand, bytes)? {
+            if !tuning::record_result(&mut contestants, demand, bytes)? {
                 return Ok(Phase::FineTune {
-                    found,
+                    outcome: found,
                     winner,
-                    rivals,
-                    contestants,
+                    baselines: rivals,
+                    runs: contestants,
                 });
             }
             step.finish_stage("finetune");
@@ -249,10 +249,10 @@ fn on_gang(
                 what,
             );
             Ok(Phase::Evaluate {
-                found,
+                outcome: found,
                 winner,
-                rivals,
-                contestants,
+                baselines: rivals,
+                runs: contestants,
                 rows,
             })
         }
@@ -277,7 +277,7 @@ fn on_map(
             search,
         } => on_generation(job, (base, trained, search), answers, step),
         Phase::Select {
-            mut found,
+            outcome: mut found,
             finalists,
             is_budget_met,
         } => {
@@ -285,39 +285,39 @@ fn on_map(
             on_selection(job, found, (&finalists, is_budget_met), answers, step)
         }
         Phase::Compare {
-            mut found,
+            outcome: mut found,
             winner,
             mut comparison,
         } => {
             found.count(answers);
-            comparison.enter(
+            comparison.on_results(
                 job,
                 &found.base,
                 &winner,
                 (answers.demand, answers.results),
                 step,
             )?;
-            Ok(compared(job, found, winner, comparison, step))
+            Ok(advance_comparison(job, found, winner, comparison, step))
         }
         Phase::Evaluate {
-            found,
+            outcome: found,
             winner,
-            rivals,
-            contestants,
+            baselines: rivals,
+            runs: contestants,
             rows,
         } => {
             let results: Vec<EvaluateResult> =
                 step::results("evaluation", answers.results, rows.len())?;
-            if let Some(error) = unequal_test_data(&results) {
+            if let Some(error) = test_data_mismatch(&results) {
                 step.actions.push(DriverAction::Fail { error });
                 return Ok(Phase::End);
             }
-            let findings = Findings {
+            let findings = JobResults {
                 job,
-                found,
+                outcome: found,
                 winner,
                 baselines: rivals,
-                contestants,
+                runs: contestants,
                 rows,
                 results,
             };
@@ -329,7 +329,7 @@ fn on_map(
 }
 
 /// Returns an error message if the results come from different test data.
-fn unequal_test_data(results: &[EvaluateResult]) -> Option<String> {
+fn test_data_mismatch(results: &[EvaluateResult]) -> Option<String> {
     let first = results.first()?.data;
     let other = results.iter().find(|result| result.data != first)?.data;
     Some(format!(
@@ -352,15 +352,15 @@ fn on_selection(
     let place = winner(&sized, &scores).ok_or_else(|| error("selection: no finalists"))?;
     step.store(
         "finalists.json",
-        results::selection(finalists, &scores, place),
+        results::finalists_file(finalists, &scores, place),
     );
     let winner = Winner {
         candidate: finalists[place].clone(),
-        selection: scores[place],
+        validation: scores[place],
         is_budget_met,
     };
-    let comparison = Comparison::start(job, &found.base, &winner, found.counts.different, step);
-    Ok(compared(job, found, winner, comparison, step))
+    let comparison = Comparison::start(job, &found.base, &winner, found.counts.unique, step);
+    Ok(advance_comparison(job, found, winner, comparison, step))
 }
 
 impl SearchOutcome {
@@ -392,7 +392,7 @@ fn start_search(
 fn run_generation(job: &PruneJob, base: &BaseModel, search: &SearchState, step: &mut Step<'_>) {
     let what = map(
         EVALUATE,
-        &job.evaluate_call(Part::Fitness),
+        &job.evaluate_call(DataSubset::Fitness),
         search.genomes(),
         vec![base.full],
     );
@@ -419,7 +419,7 @@ fn on_generation(
         search.genomes().len(),
         job.data.fitness_images,
     )?;
-    search.enter(job, &scores, answers.evaluated, answers.cache_hits);
+    search.record_scores(job, &scores, answers.evaluated, answers.cache_hits);
     let progress = search.progress(job);
     step.actions
         .extend(progress.map(|progress| DriverAction::Progress {
@@ -440,30 +440,30 @@ fn on_generation(
     let finalists = shortlist.finalists();
     let genomes = finalists.iter().map(|each| each.genome.clone()).collect();
     let title = format!("validating {} finalists", finalists.len());
-    evaluate(job, &base, Part::Validation, genomes, title, step);
+    evaluate(job, &base, DataSubset::Validation, genomes, title, step);
     let found = SearchOutcome {
         base,
         trained,
         counts,
     };
     Ok(Phase::Select {
-        found,
+        outcome: found,
         finalists,
         is_budget_met: shortlist.is_budget_met(),
     })
 }
 
 /// Starts fine-tuning once all baselines are selected.
-fn compared(
+fn advance_comparison(
     job: &PruneJob,
     found: SearchOutcome,
     winner: Winner,
     comparison: Comparison,
     step: &mut Step<'_>,
 ) -> Phase {
-    let Some(rivals) = comparison.chosen() else {
+    let Some(rivals) = comparison.selected() else {
         return Phase::Compare {
-            found,
+            outcome: found,
             winner,
             comparison,
         };
@@ -476,7 +476,8 @@ fn compared(
         nets.insert(0, (Role::FullFinetuned, None));
     }
     if job.baselines.l1_same_widths {
-        let same_widths = strongest(&job.layers(), &found.base.l1, &job.network.widths(genome));
+        let same_widths =
+            keep_top_filters(&job.layers(), &found.base.l1, &job.network.widths(genome));
         nets.push((Role::L1SameWidths, Some(same_widths)));
     }
     for (role, rival) in [Role::L1Best, Role::Random].into_iter().zip(&rivals) {
@@ -484,20 +485,20 @@ fn compared(
     }
     let contestants = tuning::start(job, &found.base, &nets, step);
     Phase::FineTune {
-        found,
+        outcome: found,
         winner,
-        rivals,
-        contestants,
+        baselines: rivals,
+        runs: contestants,
     }
 }
 
-fn finish(findings: &Findings<'_>, step: &mut Step<'_>) {
+fn finish(findings: &JobResults<'_>, step: &mut Step<'_>) {
     step.store(
         "model.json",
         model_file(&findings.job.network, &findings.winner.candidate.genome),
     );
     let compressed = findings
-        .contestants
+        .runs
         .iter()
         .find(|contestant| contestant.role == Role::Compressed);
     if let Some(tuned) = compressed.and_then(|contestant| contestant.tuned.as_ref()) {

@@ -3,7 +3,7 @@
 use super::allocation::WidthRatios;
 use super::calls::PruneEvaluateCall;
 use crate::calls::{Classifier, Score, TrainCall, Training};
-use crate::data::{DataSpec, DatasetMetadata, InferredSettings, Part};
+use crate::data::{DataSpec, DataSubset, DatasetMetadata, InferredSettings};
 use crate::evolution::Breeding;
 use crate::network::NetworkSpec;
 use serde::{Deserialize, Serialize};
@@ -145,11 +145,11 @@ impl PruneJob {
     }
 
     /// Builds the kernel argument for evaluating chromosomes on a dataset split.
-    pub fn evaluate_call(&self, part: Part) -> PruneEvaluateCall {
+    pub fn evaluate_call(&self, part: DataSubset) -> PruneEvaluateCall {
         PruneEvaluateCall {
             network: self.network.clone(),
             data: self.data.clone(),
-            part,
+            split: part,
         }
     }
 }
@@ -196,12 +196,12 @@ mod tests {
         let driver = parse("job.toml", &text).unwrap().driver;
         let driver = driver.downcast::<PruneKind>().unwrap().one_shot().unwrap();
         let mut job = driver.job().clone();
-        job.apply_metadata(found, driver.left_out()).map(|()| job)
+        job.apply_metadata(found, driver.inferred()).map(|()| job)
     }
 
     /// Omitted settings are inferred from the dataset; explicit ones are kept or rejected.
     #[test]
-    fn own_images_need_no_numbers() {
+    fn omitted_settings_are_inferred() {
         let found = DatasetMetadata {
             classes: 7,
             channels: 3,

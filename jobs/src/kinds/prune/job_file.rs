@@ -7,38 +7,38 @@ use crate::calls::{Recipe, Training};
 use crate::data::InferredSettings;
 use crate::evolution::{Breeding, Crossover, Mutation, PopulationInit, Scaling, Selection};
 use crate::job_file::data::{self, Data};
-use crate::job_file::training::Images;
+use crate::job_file::training::TrainingSetSize;
 use crate::job_file::{Section, network, training};
 use crate::network::NetworkSpec;
 
 /// Maximum size of a generation's file, estimated as individuals × (genes + [`INDIVIDUAL_BYTES`]).
 /// Keeps a driver step within its 10 ms budget.
-const GENERATION_BYTES: u64 = 1 << 20;
+const MAX_GENERATION_BYTES: u64 = 1 << 20;
 /// Maximum product of width allocations and prunable layers, which keeps a driver step within its
 /// time budget. Also applies to `l1-target` initialization.
-pub(super) const ALLOCATION_LAYERS: usize = 10_000;
+pub(super) const MAX_ALLOCATION_LAYERS: usize = 10_000;
 /// Estimated bytes per individual in a generation's file, excluding its genes.
 const INDIVIDUAL_BYTES: u64 = 256;
 /// Maximum size of `finalists.json`, estimated as finalists × (genes + [`FINALIST_BYTES`]). Well
 /// below the driver's artifact limit, and keeps the step that writes it within 10 ms.
-const SELECTION_BYTES: u64 = 1 << 20;
+const MAX_FINALISTS_FILE_BYTES: u64 = 1 << 20;
 
 /// Settings of the unpruned network, shared by both searches. A field is `None` after a reported
 /// error.
-pub(super) struct FullNet {
+pub(super) struct BaseSettings {
     pub(super) seed: u64,
     pub(super) data: Option<Data>,
     pub(super) network: Option<NetworkSpec>,
     /// Training set size, if known.
-    pub(super) images: Option<Images>,
+    pub(super) images: Option<TrainingSetSize>,
     pub(super) shards: u32,
     pub(super) train: Training,
     /// Whether the batch size may be adapted to the dataset size.
-    pub(super) has_usual_batch: bool,
+    pub(super) has_default_batch_size: bool,
 }
 
 /// Parses the seed and the `[data]`, `[network]` and `[train]` sections.
-pub(super) fn full_net(top: &mut Section<'_>) -> FullNet {
+pub(super) fn base_settings(top: &mut Section<'_>) -> BaseSettings {
     let seed = top.integer("seed", 1, 0..=i64::MAX as u64);
 
     let mut section = top.section("data");
@@ -47,7 +47,7 @@ pub(super) fn full_net(top: &mut Section<'_>) -> FullNet {
     let network = network::read(
         &mut network_section,
         data.as_ref()
-            .filter(|data| !data.left_out.num_classes)
+            .filter(|data| !data.inferred.num_classes)
             .map(|data| data.spec.num_classes),
     );
     network_section.finish();
@@ -64,20 +64,20 @@ pub(super) fn full_net(top: &mut Section<'_>) -> FullNet {
     let shards = training::shards(&mut section);
     let train = training::training(&mut section, shards, &train_defaults());
     if let Some(network) = &network {
-        training::check_shards(&section, shards, training::values(network));
+        training::check_shards(&section, shards, training::all_reduce_values(network));
         training::check_batch(&section, &train, images);
-        training::check_norm(&section, &train, shards, Some(network));
+        training::check_batch_norm(&section, &train, shards, Some(network));
     }
     let has_usual_batch = images.is_none() && section.find("batch_size").is_none();
     section.finish();
-    FullNet {
+    BaseSettings {
         seed,
         data,
         network,
         images,
         shards,
         train,
-        has_usual_batch,
+        has_default_batch_size: has_usual_batch,
     }
 }
 
@@ -85,17 +85,17 @@ pub(super) fn full_net(top: &mut Section<'_>) -> FullNet {
 pub(super) fn read(
     top: &mut Section<'_>,
     mut section: Section<'_>,
-    full: FullNet,
+    full: BaseSettings,
     name: &str,
 ) -> Option<(PruneJob, InferredSettings)> {
-    let FullNet {
+    let BaseSettings {
         seed,
         data,
         network,
         images,
         shards,
         train,
-        has_usual_batch,
+        has_default_batch_size: has_usual_batch,
     } = full;
     let search = search(&mut section);
     if let Some(network) = &network {
@@ -123,7 +123,7 @@ pub(super) fn read(
         .filter(|_| section.find("batch_size").is_some())
     {
         training::check_batch(&section, &finetune, images);
-        training::check_norm(&section, &finetune, shards, Some(network));
+        training::check_batch_norm(&section, &finetune, shards, Some(network));
     }
     let has_own_batch = section.find("batch_size").is_some();
     section.finish();
@@ -132,7 +132,10 @@ pub(super) fn read(
     let evaluate_batch_size = section.count("batch_size", 250, 1..=65_536);
     section.finish();
 
-    let Data { spec, left_out } = data?;
+    let Data {
+        spec,
+        inferred: left_out,
+    } = data?;
     let left_out = InferredSettings {
         batch_size: has_usual_batch,
         finetune_batch_size: has_own_batch.then_some(finetune.recipe.batch_size),
@@ -348,7 +351,7 @@ fn breeding(section: &mut Section<'_>, preset: &Breeding) -> Breeding {
 
 fn check_generation_bytes(section: &Section<'_>, search: &Search, genes: u32) {
     let individual = u64::from(genes) + INDIVIDUAL_BYTES;
-    let most = GENERATION_BYTES / individual;
+    let most = MAX_GENERATION_BYTES / individual;
     if u64::from(search.breeding.population_size) > most {
         let population = search.breeding.population_size;
         let line = section
@@ -362,7 +365,7 @@ fn check_generation_bytes(section: &Section<'_>, search: &Search, genes: u32) {
 }
 
 fn check_allocations(section: &Section<'_>, name: &str, count: u32, layers: usize) {
-    let most = ALLOCATION_LAYERS / layers.max(1);
+    let most = MAX_ALLOCATION_LAYERS / layers.max(1);
     if count as usize > most {
         let line = section.find(name).map_or(section.line, |field| field.line);
         let name = section.path_of(name);
@@ -374,7 +377,7 @@ fn check_allocations(section: &Section<'_>, name: &str, count: u32, layers: usiz
 }
 
 fn check_finalists(section: &Section<'_>, search: &Search, genes: u32) {
-    let most = SELECTION_BYTES / (u64::from(genes) + FINALIST_BYTES);
+    let most = MAX_FINALISTS_FILE_BYTES / (u64::from(genes) + FINALIST_BYTES);
     if u64::from(search.num_finalists) > most {
         let line = section.find("num_finalists").map(|field| field.line);
         let message = format!(

@@ -33,7 +33,7 @@ impl Kind for PruneKind {
     const VERSION: u16 = 2;
 
     fn read(file: &mut Section<'_>, name: &str) -> Option<Self> {
-        let full = job_file::full_net(file);
+        let full = job_file::base_settings(file);
         let mut search = file.section("search");
         if search.choice("fitness", false, &[("one-shot", false), ("trained", true)]) {
             let job = trained::read(file, search, full)?;

@@ -6,14 +6,14 @@ use crate::network::NetworkSpec;
 use crate::step::{error, results};
 
 /// Maximum filters per ranking item, so that their ranks fit in one result.
-const RANK_FILTERS: u32 = 100;
+const MAX_FILTERS_PER_ITEM: u32 = 100;
 
 /// Returns map items that cover every prunable filter once.
 pub(super) fn rank_items(network: &NetworkSpec) -> Vec<RankItem> {
     let mut items = Vec::new();
     for (layer, prunable) in network.prunable().iter().enumerate() {
-        for first in (0..prunable.filters).step_by(RANK_FILTERS as usize) {
-            let count = RANK_FILTERS.min(prunable.filters - first);
+        for first in (0..prunable.filters).step_by(MAX_FILTERS_PER_ITEM as usize) {
+            let count = MAX_FILTERS_PER_ITEM.min(prunable.filters - first);
             items.push(RankItem {
                 layer: layer as u32,
                 first,

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use std::collections::BTreeSet;
 
 /// Minimum ratio of 95th to 5th percentile size for plotting a Pareto front.
-const LEAST_SPREAD: f64 = 1.2;
+const MIN_SIZE_SPREAD: f64 = 1.2;
 
 /// Fields of `result.json` that the report uses.
 #[derive(Deserialize)]
@@ -210,9 +210,9 @@ fn fitness(title: &str, generations: &[Vec<Individual>]) -> Figure {
 }
 
 /// An evaluated network as `(parameters, correct predictions, images)`.
-type Net = (u64, u64, u64);
+type EvaluatedNetwork = (u64, u64, u64);
 
-fn point((parameters, correct, total): Net) -> (f64, f64) {
+fn point((parameters, correct, total): EvaluatedNetwork) -> (f64, f64) {
     (parameters as f64, percent(correct, total))
 }
 
@@ -225,7 +225,7 @@ fn has_trade_off(generations: &[Vec<Individual>]) -> bool {
     // Trim outliers such as the unpruned network.
     let few = sizes.len() / 20;
     match (sizes.get(few), sizes.iter().rev().nth(few)) {
-        (Some(&least), Some(&most)) => most as f64 > LEAST_SPREAD * least as f64,
+        (Some(&least), Some(&most)) => most as f64 > MIN_SIZE_SPREAD * least as f64,
         _ => false,
     }
 }
@@ -269,7 +269,7 @@ fn front(
     model: Option<&ModelFile>,
 ) -> Figure {
     let all = generations.iter().flatten();
-    let nets: BTreeSet<Net> = all
+    let nets: BTreeSet<EvaluatedNetwork> = all
         .map(|net| (net.parameters.max(1), net.correct, net.total))
         .collect();
     let points: Vec<(f64, f64)> = nets.iter().copied().map(point).collect();
@@ -378,7 +378,7 @@ mod tests {
 
     /// The front contains exactly the non-dominated points.
     #[test]
-    fn pareto_is_the_definition() {
+    fn pareto_front_is_the_non_dominated_set() {
         let mut nets: Vec<(f64, f64)> = (0..60u32)
             .map(|k| (f64::from(1 + k * 7 % 13), f64::from(k * 11 % 17)))
             .collect();

@@ -16,12 +16,12 @@ use std::collections::BTreeMap;
 const FORMAT: &str = "evolve.prune/1";
 
 /// Inputs for writing the result files.
-pub(super) struct Findings<'a> {
+pub(super) struct JobResults<'a> {
     pub(super) job: &'a PruneJob,
-    pub(super) found: SearchOutcome,
+    pub(super) outcome: SearchOutcome,
     pub(super) winner: Winner,
     pub(super) baselines: [Option<SelectedBaseline>; 2],
-    pub(super) contestants: Vec<FineTuneRun>,
+    pub(super) runs: Vec<FineTuneRun>,
     pub(super) rows: Vec<Row>,
     pub(super) results: Vec<EvaluateResult>,
 }
@@ -36,7 +36,7 @@ struct ResultFile<'a> {
     test_digest: Option<Digest>,
     rows: Vec<ResultRow<'a>>,
     winner: WinnerEntry,
-    baselines: Vec<RivalEntry>,
+    baselines: Vec<BaselineEntry>,
     search: SearchEntry,
     weights: Vec<WeightsEntry>,
 }
@@ -70,7 +70,7 @@ struct WinnerEntry {
 }
 
 #[derive(Serialize)]
-struct RivalEntry {
+struct BaselineEntry {
     name: &'static str,
     genome: String,
     widths: Vec<u32>,
@@ -128,7 +128,7 @@ struct TrainingEntry {
 }
 
 #[derive(Serialize)]
-struct SelectionFile {
+struct FinalistsFile {
     format: &'static str,
     /// Index of the winner among the finalists.
     winner: usize,
@@ -147,12 +147,12 @@ struct FinalistEntry {
     validation_total: u32,
 }
 
-impl Findings<'_> {
+impl JobResults<'_> {
     /// Serializes `result.json`.
     pub(super) fn result_file(&self) -> Vec<u8> {
-        let full = ("full", Some(self.found.base.full));
+        let full = ("full", Some(self.outcome.base.full));
         let tuned = self
-            .contestants
+            .runs
             .iter()
             .map(|contestant| (contestant.role.name(), contestant.weights()));
         let entry = |(name, digest): (&'static str, Option<_>)| {
@@ -170,8 +170,8 @@ impl Findings<'_> {
             winner: self.winner(),
             baselines: self.baselines(),
             search: SearchEntry {
-                individuals: self.found.counts.individuals,
-                unique: self.found.counts.different,
+                individuals: self.outcome.counts.individuals,
+                unique: self.outcome.counts.unique,
             },
             weights: [full].into_iter().chain(tuned).filter_map(entry).collect(),
         })
@@ -180,7 +180,7 @@ impl Findings<'_> {
     /// Serializes `measured.json`.
     pub(super) fn measured_file(&self) -> Vec<u8> {
         let tuned = self
-            .contestants
+            .runs
             .iter()
             .filter_map(|each| Some((each.role.name(), each.tuned.as_ref()?)));
         let training = |(name, result): (&'static str, &TrainResult)| TrainingEntry {
@@ -196,13 +196,13 @@ impl Findings<'_> {
                 .zip(&self.results)
                 .map(|(row, result)| MeasuredRow::new(row, result))
                 .collect(),
-            trainings: [("full", &self.found.trained)]
+            trainings: [("full", &self.outcome.trained)]
                 .into_iter()
                 .chain(tuned)
                 .map(training)
                 .collect(),
-            evaluated: self.found.counts.evaluated,
-            cache_hits: self.found.counts.cache_hits,
+            evaluated: self.outcome.counts.evaluated,
+            cache_hits: self.outcome.counts.cache_hits,
         })
     }
 
@@ -238,7 +238,7 @@ impl Findings<'_> {
         ResultRow {
             name,
             parameters: network.parameters(),
-            macs: network.multiplications(),
+            macs: network.macs(),
             bytes: network.bytes(),
             correct: score.correct,
             total: score.total,
@@ -250,7 +250,7 @@ impl Findings<'_> {
     fn winner(&self) -> WinnerEntry {
         let Winner {
             candidate,
-            selection,
+            validation: selection,
             is_budget_met,
         } = &self.winner;
         WinnerEntry {
@@ -268,7 +268,7 @@ impl Findings<'_> {
         }
     }
 
-    fn baselines(&self) -> Vec<RivalEntry> {
+    fn baselines(&self) -> Vec<BaselineEntry> {
         let chosen = |role: Role| match role {
             Role::L1Best => self.baselines[0].as_ref(),
             Role::Random => self.baselines[1].as_ref(),
@@ -278,18 +278,18 @@ impl Findings<'_> {
             let genome = contestant.genome.as_ref()?;
             let rival = chosen(contestant.role);
             let widths = self.job.network.widths(genome);
-            Some(RivalEntry {
+            Some(BaselineEntry {
                 name: contestant.role.name(),
                 genome: genome.to_string(),
                 parameters: self.job.network.with_widths(&widths).parameters(),
                 widths,
                 validation_correct: rival
-                    .and_then(|rival| rival.selection)
+                    .and_then(|rival| rival.validation)
                     .map(|score| score.correct),
                 candidates: rival.map(|rival| rival.candidates),
             })
         };
-        self.contestants
+        self.runs
             .iter()
             .filter(|each| each.role != Role::Compressed)
             .filter_map(entry)
@@ -301,7 +301,7 @@ impl Findings<'_> {
 pub(crate) const FINALIST_BYTES: u64 = 448;
 
 /// Serializes `finalists.json`, with each finalist's fitness and validation scores.
-pub(super) fn selection(finalists: &[Candidate], scores: &[Score], winner: usize) -> Vec<u8> {
+pub(super) fn finalists_file(finalists: &[Candidate], scores: &[Score], winner: usize) -> Vec<u8> {
     let entry = |(candidate, score): (&Candidate, &Score)| FinalistEntry {
         genome: candidate.genome.to_string(),
         generation: candidate.generation,
@@ -313,7 +313,7 @@ pub(super) fn selection(finalists: &[Candidate], scores: &[Score], winner: usize
         validation_total: score.total,
     };
     let finalists = finalists.iter().zip(scores).map(entry).collect();
-    json(&SelectionFile {
+    json(&FinalistsFile {
         format: FORMAT,
         winner,
         finalists,
@@ -340,7 +340,7 @@ mod tests {
             generation: u32::MAX,
         };
         let bytes = |count: usize| {
-            selection(&vec![candidate.clone(); count], &vec![score; count], 0).len() as u64
+            finalists_file(&vec![candidate.clone(); count], &vec![score; count], 0).len() as u64
         };
         assert!(bytes(2) - bytes(1) <= 100 + FINALIST_BYTES);
         assert!(bytes(2) - bytes(1) > FINALIST_BYTES / 2);

@@ -6,7 +6,7 @@ use super::shortlist::{Candidate, Shortlist};
 use crate::calls::Score;
 use crate::evolution::{
     BudgetRepair, Chromosome, Diversity, Individual, Operator, PopulationInit, breed,
-    first_generation, hypervolume, order,
+    compare_individuals, first_generation, hypervolume,
 };
 use crate::random::Purpose;
 use evoring_protocol::Digest;
@@ -32,7 +32,7 @@ pub(super) struct Counts {
     /// Total number of individuals over all generations.
     pub(super) individuals: u64,
     /// Number of distinct chromosomes over all generations.
-    pub(super) different: u64,
+    pub(super) unique: u64,
     /// Evaluations computed, including maps after the search.
     pub(super) evaluated: u64,
     /// Evaluations served from the cache.
@@ -41,7 +41,7 @@ pub(super) struct Counts {
 
 /// Entry for one individual in `population/NNN.json`.
 #[derive(Serialize)]
-struct Line<'a> {
+struct IndividualEntry<'a> {
     genome: String,
     correct: u32,
     total: u32,
@@ -90,7 +90,7 @@ impl SearchState {
     }
 
     /// Records the generation's scores. Elites keep their earlier scores.
-    pub(super) fn enter(
+    pub(super) fn record_scores(
         &mut self,
         job: &PruneJob,
         scores: &[Score],
@@ -119,14 +119,17 @@ impl SearchState {
             });
         }
         self.counts.individuals += self.population.len() as u64;
-        self.counts.different = self.seen.len() as u64;
+        self.counts.unique = self.seen.len() as u64;
         self.counts.evaluated += u64::from(evaluated);
         self.counts.cache_hits += u64::from(cache_hits);
     }
 
     /// Returns the progress and statistics of the evaluated generation.
     pub(super) fn progress(&self, job: &PruneJob) -> Option<Progress> {
-        let best = self.population.iter().min_by(|a, b| order(a, b))?;
+        let best = self
+            .population
+            .iter()
+            .min_by(|a, b| compare_individuals(a, b))?;
         let sum: f64 = self
             .population
             .iter()
@@ -180,7 +183,7 @@ impl SearchState {
                 correct: 0,
                 total: 0,
             });
-            let line = Line {
+            let line = IndividualEntry {
                 genome: individual.genome.to_string(),
                 correct: score.correct,
                 total: score.total,
@@ -244,7 +247,7 @@ mod tests {
 
     /// A gene's weakness is its normalized rank within its layer.
     #[test]
-    fn weakness_is_the_place_in_the_layer() {
+    fn weakness_is_the_normalized_rank() {
         let l1 = [vec![1, 0], vec![2, 0, 3, 1]];
         assert_eq!(weakness(&l1), [0.5, 0.0, 0.25, 0.75, 0.0, 0.5]);
     }

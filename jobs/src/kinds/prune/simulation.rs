@@ -5,7 +5,7 @@ use super::PruneKind;
 use super::calls::{EVALUATE, PruneEvaluateCall};
 use super::job::PruneJob;
 use crate::calls::*;
-use crate::data::{DatasetMetadata, Part};
+use crate::data::{DataSubset, DatasetMetadata};
 use crate::driver::{Call, Demand, Driver, DriverAction, DriverEvent};
 use crate::evolution::Chromosome;
 use crate::fake::{self, TRAIN_DATA};
@@ -64,10 +64,10 @@ struct Record {
     artifacts: BTreeMap<String, Digest>,
     best: Vec<f64>,
     /// Split and chromosomes of each requested evaluation, in order.
-    asked: Vec<(Part, Vec<Chromosome>)>,
+    evaluations: Vec<(DataSubset, Vec<Chromosome>)>,
     gangs: Vec<TrainCall>,
     /// Dataset digest of each call, in order.
-    named: Vec<Option<Digest>>,
+    data_digests: Vec<Option<Digest>>,
     metrics: Option<Vec<(String, f64)>>,
     failure: Option<String>,
 }
@@ -243,20 +243,20 @@ impl Record {
         match what {
             Demand::Map { items, call, .. } if call.kernel == EVALUATE => {
                 let call: PruneEvaluateCall = decode(&call.payload).unwrap();
-                self.named.push(call.data.digest);
-                self.asked.push((
-                    call.part,
+                self.data_digests.push(call.data.digest);
+                self.evaluations.push((
+                    call.split,
                     items.iter().map(|item| decode(item).unwrap()).collect(),
                 ));
             }
             Demand::Map { call, .. } if call.kernel == EVALUATE_CLASSIFY => {
                 let call: EvaluateCall = decode(&call.payload).unwrap();
-                self.named.push(call.data.digest);
+                self.data_digests.push(call.data.digest);
             }
             Demand::Map { .. } => {}
             Demand::Gang { call, .. } => {
                 let call: TrainCall = decode(&call.payload).unwrap();
-                self.named.push(call.data.digest);
+                self.data_digests.push(call.data.digest);
                 self.gangs.push(call);
             }
         }
@@ -336,7 +336,7 @@ fn a_whole_job() {
 
 /// Outputs are deterministic and independent of completion order.
 #[test]
-fn files_repeat() {
+fn outputs_are_deterministic() {
     let first = run(JOB, Order::First, None);
     assert_eq!(first, run(JOB, Order::First, None));
     let last = run(JOB, Order::Last, None);
@@ -352,13 +352,13 @@ fn files_repeat() {
 
 /// Selection never reads the test set, which is evaluated once at the end.
 #[test]
-fn choices_never_read_the_test_part() {
+fn selection_never_reads_the_test_set() {
     let record = run(JOB, Order::First, None);
     assert!(
         record
-            .asked
+            .evaluations
             .iter()
-            .all(|(part, _)| matches!(part, Part::Fitness | Part::Validation))
+            .all(|(part, _)| matches!(part, DataSubset::Fitness | DataSubset::Validation))
     );
     let reads = record
         .steps
@@ -389,11 +389,11 @@ fn baselines_are_fair() {
 
     let [
         ..,
-        (Part::Validation, finalists),
-        (Part::Validation, l1),
-        (Part::Fitness, random),
-        (Part::Validation, best),
-    ] = &record.asked[..]
+        (DataSubset::Validation, finalists),
+        (DataSubset::Validation, l1),
+        (DataSubset::Fitness, random),
+        (DataSubset::Validation, best),
+    ] = &record.evaluations[..]
     else {
         panic!("unexpected order of evaluations");
     };
@@ -444,7 +444,7 @@ fn baselines_are_fair() {
 
 /// Result files contain the rows and digests that the demands returned.
 #[test]
-fn files_hold_what_came_out() {
+fn result_files_match_demand_results() {
     let record = run(JOB, Order::First, None);
     let result = record.json("result.json");
     let names: Vec<&str> = result["rows"]
@@ -482,7 +482,7 @@ fn files_hold_what_came_out() {
         network.pruned(&Chromosome::parse(result["winner"]["genome"].as_str().unwrap()).unwrap());
     for name in ["compressed_before", "compressed_after"] {
         assert_eq!(row(name)["parameters"], small.parameters());
-        assert_eq!(row(name)["macs"], small.multiplications());
+        assert_eq!(row(name)["macs"], small.macs());
         assert_eq!(row(name)["bytes"], small.bytes());
     }
     assert_eq!(
@@ -565,12 +565,12 @@ fn baselines_can_be_switched_off() {
         .collect();
     assert_eq!(names, ["full", "compressed_before", "compressed_after"]);
     assert_eq!(record.gangs.len(), 2);
-    assert_eq!(record.asked.len(), 14);
+    assert_eq!(record.evaluations.len(), 14);
 }
 
 /// Identical chromosomes share one fine-tuning gang.
 #[test]
-fn equal_nets_are_tuned_once() {
+fn identical_networks_are_fine_tuned_once() {
     let record = run(
         &JOB.replace("generations = 12", "generations = 0")
             .replace("[search]", "[search]\ninit = \"l1\""),
@@ -608,7 +608,7 @@ fn failures_end_the_job() {
 
 /// Unexpected or malformed results return errors rather than panic.
 #[test]
-fn wrong_answers_are_errors() {
+fn malformed_results_are_errors() {
     let driver = parse("job.toml", JOB).unwrap().driver;
     let mut started = driver.clone();
     started.on(&DriverEvent::Start).unwrap();
@@ -635,14 +635,14 @@ fn wrong_answers_are_errors() {
         steps: 1,
         final_loss: 0.1,
         data: TRAIN_DATA,
-        found: Some(DatasetMetadata {
+        metadata: Some(DatasetMetadata {
             classes: 3,
             channels: 1,
             images: 10_000,
             digest: TRAIN_DATA,
             class_names: TRAIN_DATA,
         }),
-        scored: None,
+        evaluation: None,
     };
     assert!(driver.clone().on(&gang(1, encode(&call))).is_err());
     started.on(&gang(1, encode(&call))).unwrap();

@@ -118,7 +118,7 @@ fn gang(job: &PruneJob, base: &BaseModel, chromosome: Option<Chromosome>) -> Dem
 }
 
 /// Records a gang's result and returns whether all have completed.
-pub(super) fn enter(
+pub(super) fn record_result(
     contestants: &mut [FineTuneRun],
     demand: DemandId,
     bytes: &[u8],
@@ -161,7 +161,7 @@ pub(super) fn rows(base: &BaseModel, contestants: &[FineTuneRun]) -> (Vec<Row>, 
             let item = EvaluateItem {
                 input: input as u32,
                 chromosome: chromosome.clone(),
-                is_small,
+                is_pruned: is_small,
             };
             rows.push(Row { name, item });
         };

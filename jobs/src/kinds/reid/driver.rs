@@ -62,7 +62,7 @@ pub struct ReidDriver {
     demands: Demands,
     /// Number of completed stages.
     done: usize,
-    is_over: bool,
+    is_finished: bool,
 }
 
 impl ReidDriver {
@@ -94,7 +94,7 @@ impl ReidDriver {
     }
 
     fn finish(&mut self, trained: &TrainResult, call: &TrainCall) -> Vec<DriverAction> {
-        self.is_over = true;
+        self.is_finished = true;
         let mut step = Step {
             actions: Vec::new(),
             demands: &mut self.demands,
@@ -127,7 +127,7 @@ impl Kind for ReidDriver {
             ranks,
             demands: Demands::default(),
             done: 0,
-            is_over: false,
+            is_finished: false,
         })
     }
 
@@ -148,7 +148,7 @@ impl Driver for ReidDriver {
 
     fn on(&mut self, event: &DriverEvent) -> Result<Vec<DriverAction>, DriverError> {
         match event {
-            _ if self.is_over => Ok(Vec::new()),
+            _ if self.is_finished => Ok(Vec::new()),
             DriverEvent::Start => Ok(self.run(None)),
             DriverEvent::GangFinished {
                 demand,
@@ -169,7 +169,7 @@ impl Driver for ReidDriver {
                 Ok(actions)
             }
             DriverEvent::DemandFailed { demand, error } => {
-                self.is_over = true;
+                self.is_finished = true;
                 Ok(vec![self.demands.fail(*demand, error)?])
             }
             DriverEvent::MapFinished { .. }

@@ -3,11 +3,11 @@
 use super::job::Scores;
 use serde::{Deserialize, Serialize};
 
-/// Number of distance histogram bins, each [`BIN`] wide and starting from 0.
-pub const BINS: usize = 40;
+/// Number of distance histogram bins, each [`HISTOGRAM_BIN_WIDTH`] wide and starting from 0.
+pub const HISTOGRAM_BINS: usize = 40;
 /// Histogram bin width. Squared distances are at most 2 for nonnegative embeddings, as after a
 /// ReLU.
-pub const BIN: f64 = 0.05;
+pub const HISTOGRAM_BIN_WIDTH: f64 = 0.05;
 
 /// Contents of `history.json`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]

@@ -57,7 +57,7 @@ pub struct Encoder {
 
 impl Encoder {
     /// Allowed input heights and widths.
-    pub const SIDES: RangeInclusive<u32> = 16..=1_024;
+    pub const INPUT_SIZE_RANGE: RangeInclusive<u32> = 16..=1_024;
 }
 
 /// Training hyperparameters of the encoder.

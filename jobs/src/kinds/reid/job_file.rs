@@ -13,7 +13,7 @@ use crate::network::Backbone;
 const DISTILL_WEIGHTS: [f64; 2] = [0.15, 0.5];
 
 /// Maximum batch size; the triplet loss is quadratic in it.
-const MOST_PICTURES: u32 = 1 << 13;
+const MAX_BATCH_SIZE: u32 = 1 << 13;
 /// Steps of the pretraining and source-domain stages.
 const PRETRAIN_STEPS: u32 = 200;
 
@@ -43,14 +43,14 @@ pub(super) fn read(top: &mut Section<'_>) -> Option<(Vec<Stage>, [u32; 2])> {
     let method = top.choice("method", Method::PseudoLabel, &methods);
 
     let mut section = top.section("data");
-    let people = people(&mut section, SyntheticDomain::Target, seed);
+    let people = dataset(&mut section, SyntheticDomain::Target, seed);
     let skip_corrupt = section.boolean("skip_corrupt", false);
     section.finish();
     let is_drawn = matches!(people, Some(ReidDataSource::Synthetic { .. }));
 
     let mut section = top.section("source");
     let source = match method {
-        Method::Sskd => Some(self::people(&mut section, SyntheticDomain::Source, seed)),
+        Method::Sskd => Some(self::dataset(&mut section, SyntheticDomain::Source, seed)),
         _ => None,
     };
     section.finish();
@@ -117,7 +117,7 @@ fn supervised(call: &TrainCall, dataset: ReidDataSource) -> TrainCall {
             num_identities: (call.shards / 2).max(16),
             num_instances: 4,
             num_views: 1,
-            ghost_batch_size: MOST_PICTURES,
+            ghost_batch_size: MAX_BATCH_SIZE,
             optimizer: OptimizerKind::Adam,
             // Use the job's learning rate for pretrained weights, to avoid forgetting.
             learning_rate: match call.weights {
@@ -140,7 +140,7 @@ fn supervised(call: &TrainCall, dataset: ReidDataSource) -> TrainCall {
 }
 
 /// Parses the dataset, `set` or `folder`.
-fn people(section: &mut Section<'_>, world: SyntheticDomain, seed: u64) -> Option<ReidDataSource> {
+fn dataset(section: &mut Section<'_>, world: SyntheticDomain, seed: u64) -> Option<ReidDataSource> {
     let (set, folder) = (section.field("set"), section.field("folder"));
     let seed = section.integer("seed", seed, 0..=i64::MAX as u64);
     match (set, folder) {
@@ -166,8 +166,8 @@ fn encoder(mut section: Section<'_>, is_drawn: bool) -> (Encoder, Option<String>
     };
     let encoder = Encoder {
         backbone,
-        height: section.count("height", height, Encoder::SIDES),
-        width: section.count("width", width, Encoder::SIDES),
+        height: section.count("height", height, Encoder::INPUT_SIZE_RANGE),
+        width: section.count("width", width, Encoder::INPUT_SIZE_RANGE),
     };
     let weights = network::weights(&mut section, backbone, false);
     section.finish();
@@ -202,9 +202,9 @@ fn recipe(section: &mut Section<'_>, encoder: &Encoder, shards: u32) -> Recipe {
     };
     let batch = recipe.num_identities * recipe.num_instances;
     let each = batch * recipe.num_views / shards;
-    if batch > MOST_PICTURES {
+    if batch > MAX_BATCH_SIZE {
         let message = format!(
-            "train: num_identities × num_instances: expected at most {MOST_PICTURES}, got {batch}"
+            "train: num_identities × num_instances: expected at most {MAX_BATCH_SIZE}, got {batch}"
         );
         section.reader.report(section.line, message);
     } else if !batch.is_multiple_of(shards) || each < 2 {
@@ -226,7 +226,7 @@ fn recipe(section: &mut Section<'_>, encoder: &Encoder, shards: u32) -> Recipe {
 /// Reads the identities per batch, given directly or as `batch_size = num_identities × num_instances`.
 fn num_identities(section: &mut Section<'_>, num_instances: u32) -> u32 {
     let given = section.optional_count("num_identities", 2..=4_096);
-    let batch_size = section.optional_count("batch_size", 2 * num_instances..=MOST_PICTURES);
+    let batch_size = section.optional_count("batch_size", 2 * num_instances..=MAX_BATCH_SIZE);
     let derived = batch_size.map(|size| size / num_instances);
     let identities = given.or(derived).unwrap_or(16);
     if let Some(field) = section.find("batch_size")
@@ -286,15 +286,15 @@ mod tests {
 
     fn text(method: &str, rest: &str) -> String {
         format!(
-            "name = \"x\"\nkind = \"reid.train\"\nmethod = \"{method}\"\n[data]\nset = \"drawn\"\n{rest}"
+            "name = \"x\"\nkind = \"reid.train\"\nmethod = \"{method}\"\n[data]\nset = \"synthetic\"\n{rest}"
         )
     }
 
     /// Each method has its documented stages and loss; pretrained weights replace pretraining.
     #[test]
-    fn methods_differ_in_what_they_train() {
-        let source = "[source]\nset = \"drawn\"\n";
-        let weights = "[encoder]\nstart = \"imagenet\"\nname = \"mobilenetv2\"\n";
+    fn methods_have_their_stages_and_losses() {
+        let source = "[source]\nset = \"synthetic\"\n";
+        let weights = "[encoder]\npretrained = true\nname = \"mobilenetv2\"\n";
         for (method, rest, trainings, objective) in [
             ("pseudo-label", "", 2, (0.0, 0.0, false)),
             ("pseudo-label", weights, 1, (0.0, 0.0, false)),
@@ -325,7 +325,7 @@ mod tests {
 
     /// Invalid settings are rejected with the field name.
     #[test]
-    fn what_cannot_run_is_refused() {
+    fn invalid_settings_are_rejected() {
         for (rest, expected) in [
             (
                 "[train]\nnum_identities = 3\nnum_instances = 3\n",

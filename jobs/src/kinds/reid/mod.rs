@@ -12,7 +12,7 @@ mod report;
 mod search;
 
 pub use driver::ReidDriver;
-pub use history::{BIN, BINS, Epoch, History, RetrievalEvaluation};
+pub use history::{Epoch, HISTOGRAM_BIN_WIDTH, HISTOGRAM_BINS, History, RetrievalEvaluation};
 pub use job::{
     AugmentationConfig, Clusters, Encoder, Labels, Objective, Recipe, ReidDataSource, SEARCH,
     Scores, SearchCall, SearchResult, SyntheticDomain, TRAIN, TrainCall, TrainResult,

@@ -1,6 +1,6 @@
 //! Artifacts and report of a re-identification job.
 
-use super::history::{BIN, Epoch, History, RetrievalEvaluation};
+use super::history::{Epoch, HISTOGRAM_BIN_WIDTH, History, RetrievalEvaluation};
 use super::job::{Encoder, Scores, TrainResult};
 use crate::report::{
     Axis, Chart, Drawing, Figure, Files, Report, ReportError, Scale, Series, Style, Table,
@@ -40,9 +40,12 @@ impl ModelFile {
         }
         if ![height, width]
             .iter()
-            .all(|side| Encoder::SIDES.contains(side))
+            .all(|side| Encoder::INPUT_SIZE_RANGE.contains(side))
         {
-            let (low, high) = (Encoder::SIDES.start(), Encoder::SIDES.end());
+            let (low, high) = (
+                Encoder::INPUT_SIZE_RANGE.start(),
+                Encoder::INPUT_SIZE_RANGE.end(),
+            );
             return Err(format!(
                 "expected height and width from {low} to {high}, got {height} and {width}"
             ));
@@ -52,7 +55,7 @@ impl ModelFile {
 }
 
 /// Returns the retrieval metrics as `(name, percent)` pairs.
-fn named(scores: &Scores) -> [(&'static str, f64); 5] {
+fn named_scores(scores: &Scores) -> [(&'static str, f64); 5] {
     let [first, fifth, tenth] = scores.cmc;
     [
         ("mAP", scores.mean_ap),
@@ -70,8 +73,8 @@ pub(super) fn metrics(trained: &TrainResult) -> Vec<(String, f64)> {
         return Vec::new();
     };
     let owned = |(name, value): (&str, f64)| (name.to_owned(), value);
-    let mut metrics: Vec<_> = named(after).map(owned).into();
-    let before = named(before)[0].1;
+    let mut metrics: Vec<_> = named_scores(after).map(owned).into();
+    let before = named_scores(before)[0].1;
     metrics.push(owned(("mAP before training", before)));
     metrics
 }
@@ -107,7 +110,7 @@ fn table(history: &History) -> Table {
         .filter_map(|(name, found)| Some((name, found.as_ref()?.scores?)));
     let rows: Vec<Vec<String>> = known
         .map(|(name, scores)| {
-            let values = named(&scores).map(|(_, value)| format!("{value:.1} %"));
+            let values = named_scores(&scores).map(|(_, value)| format!("{value:.1} %"));
             std::iter::once(name.to_owned()).chain(values).collect()
         })
         .collect();
@@ -187,7 +190,7 @@ fn distances(title: &str, before: &RetrievalEvaluation, after: &RetrievalEvaluat
     let shares = |counts: &[u32]| {
         let all: u64 = counts.iter().map(|count| u64::from(*count)).sum();
         let share = |(bin, count): (u32, &u32)| {
-            let middle = (f64::from(bin) + 0.5) * BIN;
+            let middle = (f64::from(bin) + 0.5) * HISTOGRAM_BIN_WIDTH;
             (middle, 100.0 * f64::from(*count) / all.max(1) as f64)
         };
         (0..).zip(counts).take(shown).map(share).collect::<Vec<_>>()

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 const STAGE: &str = "search";
 /// Maximum world size.
-const RANKS: u32 = 4;
+const MAX_RANKS: u32 = 4;
 
 /// Definition of the `evoring reid search` subcommand.
 const COMMAND: JobCommand = JobCommand {
@@ -124,7 +124,7 @@ impl Driver for SearchDriver {
         let gang = Gang {
             stage: STAGE,
             title: "embedding the gallery",
-            ranks: 1..=RANKS,
+            ranks: 1..=MAX_RANKS,
             kernel: SEARCH,
             call: job,
         };

@@ -1,19 +1,22 @@
 //! Kernel `attribution.maps`: computes a map for every image and compares methods on a subset.
 
-use super::draw::{InputImage, png, sheet};
-use super::maps::{ExplainedBatch, values};
+use super::maps::{AttributionBatch, values};
+use super::render::{InputImage, png, render_grid};
 use super::score::curves;
 use crate::classify::{TrainedClassifier, check_output};
-use crate::data::decoding::{decode as decode_picture, write_values};
+use crate::data::decoding::{append_pixels, decode as decode_picture};
 use crate::data::folder::find_images;
 use crate::data::shapes::{self, ShapeImage};
-use crate::data::{Images, Loaded, Split, drawn, image_names, image_values, load, normalize_pixel};
+use crate::data::{
+    Images, LoadedSplit, Split, image_names, load, normalize_pixel, synthetic_labeling,
+    values_per_image,
+};
 use crate::data::{npy, zip};
 use evoring_jobs::calls::{decode, encode};
 use evoring_jobs::job_file::Trust;
 use evoring_jobs::kinds::attribution::{
-    AttributionCall, AttributionMethod, AttributionResult, Curves, EXPLAIN_SHARDS, ImagePrediction,
-    MapScores, ModelSource, Scores,
+    ATTRIBUTION_SHARDS, AttributionCall, AttributionMethod, AttributionResult, Curves,
+    ImagePrediction, MapScores, ModelSource, Scores,
 };
 use evoring_jobs::report::json;
 use evoring_protocol::Digest;
@@ -28,21 +31,21 @@ use std::sync::Arc;
 use tch::Tensor;
 
 /// Maximum pixels and images per batch; each image is forwarded in four masked variants.
-const PIXELS_AT_ONCE: usize = 1 << 16;
-const AT_ONCE: usize = 64;
+const MAX_BATCH_PIXELS: usize = 1 << 16;
+const MAX_BATCH_SIZE: usize = 64;
 /// Maximum total pixels of a job's maps, which stay in memory until it completes.
 const MAX_TOTAL_PIXELS: usize = 1 << 28;
 /// Number of steps between checkpoints. Each checkpoint contains all maps computed so far.
 const CHECKPOINT_STEPS: u64 = if cfg!(test) { 1 } else { 25 };
 /// Maximum number of images in the overview figure.
-const SHOWN: usize = 8;
+const OVERVIEW_IMAGES: usize = 8;
 
 pub(super) struct Explain;
 
 impl GangKernel for Explain {
     fn exchange(&self, _: &Work<'_>) -> Result<BufferLayout, KernelError> {
         // This kernel only gathers maps, in chunks of this size.
-        let (shards, values) = (EXPLAIN_SHARDS, 1 << 16);
+        let (shards, values) = (ATTRIBUTION_SHARDS, 1 << 16);
         Ok(BufferLayout { shards, values })
     }
 
@@ -72,7 +75,7 @@ impl GangKernel for Explain {
             None => {
                 let data = &network.job.data;
                 let names = image_names(data, Split::Test)?;
-                let Loaded { images, digest } = load(data, Split::Test)?;
+                let LoadedSplit { images, digest } = load(data, Split::Test)?;
                 ImageSource::Test {
                     images,
                     names,
@@ -84,7 +87,7 @@ impl GangKernel for Explain {
             Some(mut state) => decode(&state.take_bytes("found")?)?,
             None => Vec::new(),
         };
-        let numbers = spread(pictures.count(), call.max_images as usize);
+        let numbers = evenly_spaced(pictures.count(), call.max_images as usize);
         let [_, height, width] = network.job.data.shape.map(|side| side as usize);
         let most = MAX_TOTAL_PIXELS / (height * width).max(1);
         if numbers.len() > most {
@@ -93,23 +96,23 @@ impl GangKernel for Explain {
                 numbers.len()
             )));
         }
-        let compared = spread(numbers.len(), call.num_compared as usize);
-        let shown = spread(compared.len(), SHOWN);
-        Ok(Box::new(Explaining {
-            shown: shown.into_iter().map(|place| compared[place]).collect(),
+        let compared = evenly_spaced(numbers.len(), call.num_compared as usize);
+        let shown = evenly_spaced(compared.len(), OVERVIEW_IMAGES);
+        Ok(Box::new(AttributionTask {
+            overview: shown.into_iter().map(|place| compared[place]).collect(),
             compared,
-            numbers,
+            image_indices: numbers,
             network,
-            pictures,
+            images: pictures,
             call,
-            found,
+            results: found,
         }))
     }
 }
 
 /// Returns up to `most` evenly spaced indices below `count`, because images are often sorted by
 /// class.
-fn spread(count: usize, most: usize) -> Vec<usize> {
+fn evenly_spaced(count: usize, most: usize) -> Vec<usize> {
     let chosen = count.min(most);
     (0..chosen).map(|place| place * count / chosen).collect()
 }
@@ -168,7 +171,7 @@ impl ImageSource {
             }
             Self::Files(_, paths) => {
                 let mut bytes = Vec::new();
-                write_values(&decode_picture(&paths[number]).ok()?, shape, &mut bytes);
+                append_pixels(&decode_picture(&paths[number]).ok()?, shape, &mut bytes);
                 let seen = bytes
                     .iter()
                     .map(|value| normalize_pixel(f32::from(*value) / 255.0));
@@ -182,56 +185,59 @@ impl ImageSource {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct ImageAttribution {
     /// Predicted class and its probability; `None` if the image cannot be read.
-    answer: Option<(u32, f32)>,
+    prediction: Option<(u32, f32)>,
     /// Attribution map of the primary method, row-major `[height, width]`.
     map: Vec<f32>,
     /// Per-method results, if the image is in the comparison subset.
-    compared: Vec<Compared>,
+    compared: Vec<MethodResult>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-struct Compared {
-    kind: AttributionMethod,
+struct MethodResult {
+    method: AttributionMethod,
     curves: Curves,
     /// Fraction of the attribution on the shape and on the stripes; see
     /// [`MapScores::relevance_mass`].
-    places: Option<[f64; 2]>,
+    relevance_mass: Option<[f64; 2]>,
     /// Attribution map, kept only for images in the overview figure.
     map: Vec<f32>,
 }
 
-struct Explaining {
+struct AttributionTask {
     call: AttributionCall,
     network: TrainedClassifier,
-    pictures: ImageSource,
+    images: ImageSource,
     /// Dataset indices of the images to attribute.
-    numbers: Vec<usize>,
+    image_indices: Vec<usize>,
     /// Positions in the list of attributed images: of the comparison subset, and of the images in
     /// the overview figure.
     compared: Vec<usize>,
-    shown: Vec<usize>,
-    found: Vec<ImageAttribution>,
+    overview: Vec<usize>,
+    results: Vec<ImageAttribution>,
 }
 
-impl Explaining {
-    fn at_once(&self) -> usize {
+impl AttributionTask {
+    fn batch_size(&self) -> usize {
         let [_, height, width] = self.network.job.data.shape.map(|side| side as usize);
-        (PIXELS_AT_ONCE / (height * width).max(1)).clamp(1, AT_ONCE)
+        (MAX_BATCH_PIXELS / (height * width).max(1)).clamp(1, MAX_BATCH_SIZE)
     }
 
     /// Returns the number of images processed per step across all shards.
-    fn step_size(&self) -> usize {
-        self.at_once() * EXPLAIN_SHARDS as usize
+    fn images_per_step(&self) -> usize {
+        self.batch_size() * ATTRIBUTION_SHARDS as usize
     }
 
     fn pixels(&self, place: usize) -> Option<Vec<f32>> {
         let data = &self.network.job.data;
-        self.pictures
-            .pixels(self.numbers[place], data.shape, image_values(data))
+        self.images.pixels(
+            self.image_indices[place],
+            data.shape,
+            values_per_image(data),
+        )
     }
 
     /// Computes attributions for a range of positions in the list of attributed images.
-    fn explain(&self, places: Range<usize>) -> Result<Vec<ImageAttribution>, KernelError> {
+    fn attribute(&self, places: Range<usize>) -> Result<Vec<ImageAttribution>, KernelError> {
         let (mut read, mut pixels) = (Vec::new(), Vec::new());
         for place in places.clone() {
             if let Some(own) = self.pixels(place) {
@@ -240,7 +246,7 @@ impl Explaining {
             }
         }
         let unread = ImageAttribution {
-            answer: None,
+            prediction: None,
             map: Vec::new(),
             compared: Vec::new(),
         };
@@ -253,12 +259,12 @@ impl Explaining {
         let images = Tensor::from_slice(&pixels).view([-1, channels, height, width]);
         let batch = self.batch(&read, images)?;
         check_output(&batch.log_probs, read.len() as i64, data.num_classes)?;
-        let maps = batch.map(batch.kinds()[0], self.call.steps)?;
+        let maps = batch.map(batch.methods()[0], self.call.steps)?;
         for ((place, map), row) in read.iter().zip(values(&maps)).zip(0..) {
             let (probability, class) = batch.log_probs.get(row).exp().max_dim(0, false);
             let class = class.int64_value(&[]) as u32;
             let found = &mut all[place - places.start];
-            found.answer = Some((class, probability.double_value(&[]) as f32));
+            found.prediction = Some((class, probability.double_value(&[]) as f32));
             found.map = map;
         }
         let is_compared = |row: &i64| self.compared.binary_search(&read[*row as usize]).is_ok();
@@ -275,31 +281,31 @@ impl Explaining {
         Ok(all)
     }
 
-    fn batch(&self, places: &[usize], images: Tensor) -> Result<ExplainedBatch<'_>, KernelError> {
-        let numbers = places.iter().map(|place| self.numbers[*place] as u64);
-        ExplainedBatch::new(&self.network.model, images, numbers.collect())
+    fn batch(&self, places: &[usize], images: Tensor) -> Result<AttributionBatch<'_>, KernelError> {
+        let numbers = places.iter().map(|place| self.image_indices[*place] as u64);
+        AttributionBatch::new(&self.network.model, images, numbers.collect())
     }
 
     /// Scores every method on a batch. `first` holds the primary method's maps.
     fn compare(
         &self,
         places: &[usize],
-        batch: &ExplainedBatch<'_>,
+        batch: &AttributionBatch<'_>,
         first: &Tensor,
-    ) -> Result<Vec<Vec<Compared>>, KernelError> {
+    ) -> Result<Vec<Vec<MethodResult>>, KernelError> {
         let mut all = vec![Vec::new(); places.len()];
-        for (number, kind) in batch.kinds().into_iter().enumerate() {
+        for (number, kind) in batch.methods().into_iter().enumerate() {
             let map = match number {
                 0 => first.shallow_clone(),
                 _ => batch.map(kind, self.call.steps)?,
             };
             let scored = curves(batch, &map)?.into_iter().zip(values(&map));
             for ((found, (curves, map)), place) in all.iter_mut().zip(scored).zip(places) {
-                found.push(Compared {
-                    kind,
+                found.push(MethodResult {
+                    method: kind,
                     curves,
-                    places: self.shares(*place, &map),
-                    map: match self.shown.contains(place) {
+                    relevance_mass: self.relevance_mass(*place, &map),
+                    map: match self.overview.contains(place) {
                         true => map,
                         false => Vec::new(),
                     },
@@ -310,16 +316,17 @@ impl Explaining {
     }
 
     /// Returns the relevance mass on the shape and on the stripes, for synthetic images.
-    fn shares(&self, place: usize, map: &[f32]) -> Option<[f64; 2]> {
+    fn relevance_mass(&self, place: usize, map: &[f32]) -> Option<[f64; 2]> {
         let data = &self.network.job.data;
         let is_drawn = self.call.image_folder.is_none()
-            && drawn(&data.source).is_some()
+            && synthetic_labeling(&data.source).is_some()
             && data.shape[1] as usize == shapes::SIDE;
-        let drawn = is_drawn.then(|| ShapeImage::new(Split::Test, self.numbers[place] as u64))?;
+        let drawn =
+            is_drawn.then(|| ShapeImage::new(Split::Test, self.image_indices[place] as u64))?;
         let (mut sum, mut shares) = (f64::MIN_POSITIVE, [0.0; 2]);
         for (pixel, value) in map.iter().enumerate() {
             sum += f64::from(*value);
-            for (share, is_on) in shares.iter_mut().zip(drawn.places(pixel)) {
+            for (share, is_on) in shares.iter_mut().zip(drawn.box_membership(pixel)) {
                 *share += if is_on { f64::from(*value) } else { 0.0 };
             }
         }
@@ -327,21 +334,21 @@ impl Explaining {
     }
 
     fn scores(&self) -> Scores {
-        let compared: Vec<&Vec<Compared>> = self
-            .found
+        let compared: Vec<&Vec<MethodResult>> = self
+            .results
             .iter()
             .map(|found| &found.compared)
             .filter(|all| !all.is_empty())
             .collect();
         let kinds = compared.first().map_or(0, |all| all.len());
         let map = |kind: usize| {
-            let all: Vec<&Compared> = compared.iter().map(|all| &all[kind]).collect();
+            let all: Vec<&MethodResult> = compared.iter().map(|all| &all[kind]).collect();
             let curve =
                 |of: fn(&Curves) -> &Vec<f64>| mean(all.iter().map(|each| &of(&each.curves)[..]));
-            let places = all.iter().filter_map(|each| each.places.as_ref());
+            let places = all.iter().filter_map(|each| each.relevance_mass.as_ref());
             let places = mean(places.map(|places| &places[..]));
             MapScores {
-                kind: all[0].kind,
+                kind: all[0].method,
                 curves: Curves {
                     insertion: curve(|curves| &curves.insertion),
                     deletion: curve(|curves| &curves.deletion),
@@ -349,18 +356,22 @@ impl Explaining {
                 relevance_mass: places.try_into().ok(),
             }
         };
-        let pictures = self.found.iter().zip(&self.numbers).map(|(found, number)| {
-            let class = found
-                .answer
-                .and_then(|(class, _)| self.network.classes.get(class as usize));
-            ImagePrediction {
-                file: self.pictures.name(*number),
-                prediction: class.cloned(),
-                probability: found
-                    .answer
-                    .map_or(0.0, |(_, probability)| probability.into()),
-            }
-        });
+        let pictures = self
+            .results
+            .iter()
+            .zip(&self.image_indices)
+            .map(|(found, number)| {
+                let class = found
+                    .prediction
+                    .and_then(|(class, _)| self.network.classes.get(class as usize));
+                ImagePrediction {
+                    file: self.images.name(*number),
+                    prediction: class.cloned(),
+                    probability: found
+                        .prediction
+                        .map_or(0.0, |(_, probability)| probability.into()),
+                }
+            });
         Scores {
             maps: (0..kinds).map(map).collect(),
             predictions: pictures.collect(),
@@ -368,11 +379,11 @@ impl Explaining {
     }
 
     /// Returns the archive of overlays and arrays, and the overview figure.
-    fn draw(&self, scores: &Scores) -> Result<(Vec<u8>, Vec<u8>), KernelError> {
+    fn render(&self, scores: &Scores) -> Result<(Vec<u8>, Vec<u8>), KernelError> {
         let shape = self.network.job.data.shape;
         let (mut members, mut rows) = (Vec::new(), Vec::new());
-        for (place, (found, answer)) in self.found.iter().zip(&scores.predictions).enumerate() {
-            let Some(pixels) = found.answer.and_then(|_| self.pixels(place)) else {
+        for (place, (found, answer)) in self.results.iter().zip(&scores.predictions).enumerate() {
+            let Some(pixels) = found.prediction.and_then(|_| self.pixels(place)) else {
                 continue;
             };
             let seen = InputImage {
@@ -383,7 +394,7 @@ impl Explaining {
             members.push((format!("{}.map.png", answer.file), picture));
             let numbers = npy::write_floats(&shape[1..], &found.map)?;
             members.push((format!("{}.npy", answer.file), numbers));
-            if self.shown.contains(&place) {
+            if self.overview.contains(&place) {
                 let maps = found
                     .compared
                     .iter()
@@ -400,7 +411,7 @@ impl Explaining {
         }
         let kinds = scores.maps.iter().map(|map| map.kind.name());
         let headings: Vec<&str> = std::iter::once("image").chain(kinds).collect();
-        Ok((zip::write(&members)?, sheet(&headings, &rows)?))
+        Ok((zip::write(&members)?, render_grid(&headings, &rows)?))
     }
 }
 
@@ -417,9 +428,9 @@ fn mean<'a>(rows: impl Iterator<Item = &'a [f64]>) -> Vec<f64> {
     sums.into_iter().map(|sum| sum / count).collect()
 }
 
-impl Task for Explaining {
+impl Task for AttributionTask {
     fn steps(&self) -> u64 {
-        self.numbers.len().div_ceil(self.step_size()) as u64
+        self.image_indices.len().div_ceil(self.images_per_step()) as u64
     }
 
     fn checkpoint_steps(&self) -> u64 {
@@ -428,7 +439,7 @@ impl Task for Explaining {
 
     fn state(&self) -> Result<State, KernelError> {
         let mut state = State::default();
-        state.insert("found", &encode(&self.found));
+        state.insert("found", &encode(&self.results));
         Ok(state)
     }
 
@@ -438,16 +449,16 @@ impl Task for Explaining {
         gang: &mut dyn ProcessGroup,
     ) -> Result<Vec<(&'static str, f64)>, KernelError> {
         if number == 0 {
-            check_equal(self.pictures.digest(), gang)?;
+            check_equal(self.images.digest(), gang)?;
         }
-        let start = number as usize * self.step_size();
-        let length = self.step_size().min(self.numbers.len() - start);
+        let start = number as usize * self.images_per_step();
+        let length = self.images_per_step().min(self.image_indices.len() - start);
         let found = values_by_shard(length, gang, |own| {
-            self.explain(start + own.start..start + own.end)
+            self.attribute(start + own.start..start + own.end)
         })?;
-        self.found.truncate(start);
-        self.found.extend(found);
-        Ok(vec![("images", self.found.len() as f64)])
+        self.results.truncate(start);
+        self.results.extend(found);
+        Ok(vec![("images", self.results.len() as f64)])
     }
 
     fn finish(self: Box<Self>, work: &Work<'_>) -> Result<Output, KernelError> {
@@ -461,7 +472,7 @@ impl Task for Explaining {
             .iter()
             .skip(1)
             .map(|map| map.curves.faithfulness());
-        let (maps, sheet) = self.draw(&scores)?;
+        let (maps, sheet) = self.render(&scores)?;
         let mut files = work.output();
         let result = AttributionResult {
             maps: files.write("maps.zip", &maps)?,
@@ -469,9 +480,9 @@ impl Task for Explaining {
             scores: files.write("scores.json", &json(&scores))?,
             faithfulness: [first.curves.faithfulness(), others.fold(-1.0, f64::max)],
             num_images: self
-                .found
+                .results
                 .iter()
-                .filter(|found| found.answer.is_some())
+                .filter(|found| found.prediction.is_some())
                 .count() as u32,
         };
         Ok(files.finish(&result))

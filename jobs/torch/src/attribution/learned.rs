@@ -4,7 +4,7 @@
 //! masking the input with the map. The gate shape, loss and constants are ours; the paper's could
 //! not be recovered.
 
-use super::maps::{ExplainedBatch, feature_maps, reduce_and_smooth};
+use super::maps::{AttributionBatch, feature_maps, reduce_and_smooth};
 use crate::error::torch_error;
 use crate::nn::Trace;
 use crate::nn::weights::float_values;
@@ -14,11 +14,11 @@ use evoring_runtime::KernelError;
 use tch::{Kind, Tensor};
 
 /// Adam learning rate for the gates.
-const RATE: f64 = 0.2;
+const LEARNING_RATE: f64 = 0.2;
 /// Weight of the mask-area penalty, without which the mask would keep everything.
-const AREA: f64 = 3.0;
+const AREA_WEIGHT: f64 = 3.0;
 /// Attribution, as a multiple of the map's mean, at which the soft mask equals 0.5.
-const HALF: f64 = 3.0;
+const MASK_MIDPOINT: f64 = 3.0;
 
 /// Optimizes each image's gates and returns the maps: `[batch, 1, height, width]`, `f32`.
 ///
@@ -27,12 +27,12 @@ const HALF: f64 = 3.0;
 ///
 /// # Errors
 /// Returns an error if a libtorch operation fails.
-pub fn learned(
-    batch: &ExplainedBatch<'_>,
+pub fn learned_rule_maps(
+    batch: &AttributionBatch<'_>,
     trace: &Trace,
     steps: u32,
 ) -> Result<Tensor, KernelError> {
-    let places = places(trace);
+    let places = gate_layout(trace);
     let pictures = batch.images.size()[0];
     let gates = places
         .iter()
@@ -53,7 +53,7 @@ pub fn learned(
             &mut values,
             &float_values(&gradient),
             1.0,
-            RATE,
+            LEARNING_RATE,
             &everything,
         );
     }
@@ -62,7 +62,7 @@ pub fn learned(
 }
 
 /// Returns each activation's gate offset, height and width; `None` if it is not spatial.
-fn places(trace: &Trace) -> Vec<Option<[i64; 3]>> {
+fn gate_layout(trace: &Trace) -> Vec<Option<[i64; 3]>> {
     let mut places = vec![None; trace.activations.len()];
     let mut start = 0;
     for number in feature_maps(trace) {
@@ -74,7 +74,7 @@ fn places(trace: &Trace) -> Vec<Option<[i64; 3]>> {
 }
 
 fn map(
-    batch: &ExplainedBatch<'_>,
+    batch: &AttributionBatch<'_>,
     trace: &Trace,
     places: &[Option<[i64; 3]>],
     gates: &Tensor,
@@ -95,9 +95,9 @@ fn map(
 
 /// Returns the loss, summed so that images stay independent. For both baselines, the masked image
 /// should preserve the prediction, its complement should not, and the mask should be small.
-fn loss(batch: &ExplainedBatch<'_>, map: &Tensor) -> Result<Tensor, KernelError> {
+fn loss(batch: &AttributionBatch<'_>, map: &Tensor) -> Result<Tensor, KernelError> {
     let mean = map.mean_dim(&[2i64, 3][..], true, Kind::Float);
-    let mask = map / (map + mean * HALF + 1e-12);
+    let mask = map / (map + mean * MASK_MIDPOINT + 1e-12);
     let changes = batch
         .baselines
         .each_ref()
@@ -123,5 +123,5 @@ fn loss(batch: &ExplainedBatch<'_>, map: &Tensor) -> Result<Tensor, KernelError>
     let area = mask
         .mean_dim(&[1i64, 2, 3][..], false, Kind::Float)
         .sum(Kind::Float);
-    Ok((divergence + showing) * 0.5 + area * AREA)
+    Ok((divergence + showing) * 0.5 + area * AREA_WEIGHT)
 }

@@ -1,7 +1,7 @@
 //! Gradient-based attribution methods. All maps except Grad-CAM, which is already smooth, get the
 //! same Gaussian smoothing, which improves faithfulness.
 
-use super::learned::learned;
+use super::learned::learned_rule_maps;
 use crate::error::torch_error;
 use crate::nn::Trace;
 use crate::nn::weights::float_values;
@@ -14,20 +14,20 @@ use tch::{Kind, Tensor};
 /// Number of Integrated Gradients steps and SmoothGrad samples.
 const SAMPLES: u32 = 32;
 /// Standard deviation of SmoothGrad noise, for pixels in `[-1, 1]`.
-const NOISE: f64 = 0.2;
+const NOISE_STD: f64 = 0.2;
 /// Fraction of gradients that RectGrad keeps at each activation.
-const STRONGEST: f64 = 0.05;
+const RECTGRAD_KEEP_FRACTION: f64 = 0.05;
 /// Gaussian sigmas for map smoothing and the blur baseline, as fractions of the shorter side.
-const SMOOTH: f64 = 0.027;
-const BLUR: f64 = 0.125;
+const SMOOTHING_SIGMA: f64 = 0.027;
+const BASELINE_BLUR_SIGMA: f64 = 0.125;
 
 /// A batch of images and the predictions to attribute.
-pub struct ExplainedBatch<'a> {
+pub struct AttributionBatch<'a> {
     pub model: &'a Model,
     /// Normalized images: `[batch, channels, height, width]`, `f32`.
     pub images: Tensor,
     /// Index of each image, which seeds its noise.
-    pub numbers: Vec<u64>,
+    pub image_indices: Vec<u64>,
     /// Log-probabilities: `[batch, num_classes]`, `f32`.
     pub log_probs: Tensor,
     /// One-hot predicted class: `[batch, num_classes]`, `f32`.
@@ -39,7 +39,7 @@ pub struct ExplainedBatch<'a> {
     trace: Option<Trace>,
 }
 
-impl<'a> ExplainedBatch<'a> {
+impl<'a> AttributionBatch<'a> {
     /// Runs the forward pass.
     ///
     /// `images`: `[batch, channels, height, width]`, `f32`.
@@ -55,18 +55,18 @@ impl<'a> ExplainedBatch<'a> {
         let class = output.argmax(1, false).one_hot(output.size()[1]);
         let mean = images.mean_dim(&[2i64, 3][..], true, Kind::Float);
         Ok(Self {
-            baselines: [mean.expand_as(&images), blur(&images, BLUR)],
+            baselines: [mean.expand_as(&images), blur(&images, BASELINE_BLUR_SIGMA)],
             log_probs: output.log_softmax(-1, Kind::Float),
             class: class.to_kind(Kind::Float),
             trace: trace.filter(|trace| feature_maps(trace).next().is_some()),
             model,
             images,
-            numbers,
+            image_indices: numbers,
         })
     }
 
     /// Returns the methods that this network supports, learned rules first.
-    pub fn kinds(&self) -> Vec<AttributionMethod> {
+    pub fn methods(&self) -> Vec<AttributionMethod> {
         let inputs_alone = [
             AttributionMethod::IntegratedGradients,
             AttributionMethod::SmoothGrad,
@@ -91,7 +91,7 @@ impl<'a> ExplainedBatch<'a> {
         kinds.concat()
     }
 
-    /// Computes maps with one of [`ExplainedBatch::kinds`]. `steps` is the number of optimizer
+    /// Computes maps with one of [`AttributionBatch::methods`]. `steps` is the number of optimizer
     /// steps for learned rules.
     ///
     /// Returns `[batch, 1, height, width]`, `f32`.
@@ -100,13 +100,16 @@ impl<'a> ExplainedBatch<'a> {
     /// Returns an error if a libtorch operation fails.
     pub fn map(&self, kind: AttributionMethod, steps: u32) -> Result<Tensor, KernelError> {
         let values = match (kind, &self.trace) {
-            (AttributionMethod::LearnedRules, Some(trace)) => return learned(self, trace, steps),
+            (AttributionMethod::LearnedRules, Some(trace)) => {
+                return learned_rule_maps(self, trace, steps);
+            }
             (AttributionMethod::GradCam, Some(trace)) => return Ok(self.grad_cam(trace)),
             (AttributionMethod::GuidedBackprop, Some(trace)) => {
-                self.inputs() * self.by_rule(trace, &|_, r| r.relu())
+                self.inputs() * self.backward_with_rule(trace, &|_, r| r.relu())
             }
             (AttributionMethod::RectGrad, Some(trace)) => {
-                self.inputs() * self.by_rule(trace, &|output, r| strongest(output, r))
+                self.inputs()
+                    * self.backward_with_rule(trace, &|output, r| rectgrad_rule(output, r))
             }
             (AttributionMethod::IntegratedGradients, _) => {
                 let point = |sample: u32| {
@@ -148,17 +151,21 @@ impl<'a> ExplainedBatch<'a> {
 
     /// Returns the images plus the Gaussian noise of SmoothGrad sample `sample`.
     fn noisy(&self, sample: u32) -> Tensor {
-        let each = self.images.numel() / self.numbers.len().max(1);
-        let noise = self.numbers.iter().flat_map(|number| {
+        let each = self.images.numel() / self.image_indices.len().max(1);
+        let noise = self.image_indices.iter().flat_map(|number| {
             let mut stream = Stream::new(0, Purpose::Noise, *number, sample.into());
-            (0..each).map(move |_| (NOISE * stream.normal()) as f32)
+            (0..each).map(move |_| (NOISE_STD * stream.normal()) as f32)
         });
         let noise = Tensor::from_slice(&noise.collect::<Vec<f32>>());
         &self.images + noise.view_as(&self.images)
     }
 
     /// Backpropagates to the input, applying `rule(activation, gradient)` at each activation.
-    fn by_rule(&self, trace: &Trace, rule: &dyn Fn(&Tensor, &Tensor) -> Tensor) -> Tensor {
+    fn backward_with_rule(
+        &self,
+        trace: &Trace,
+        rule: &dyn Fn(&Tensor, &Tensor) -> Tensor,
+    ) -> Tensor {
         trace.backward(&self.class, &mut |number, r| {
             let activation = &trace.activations[number];
             rule(&activation.output, r) * &activation.derivative
@@ -191,10 +198,10 @@ pub fn feature_maps(trace: &Trace) -> impl Iterator<Item = usize> {
 }
 
 /// Applies the RectGrad rule: keeps each image's largest activation-gradient products.
-fn strongest(output: &Tensor, r: &Tensor) -> Tensor {
+fn rectgrad_rule(output: &Tensor, r: &Tensor) -> Tensor {
     let strength = output * r;
     let all = strength.flatten(1, -1);
-    let weaker = ((1.0 - STRONGEST) * (all.size()[1] - 1) as f64) as i64;
+    let weaker = ((1.0 - RECTGRAD_KEEP_FRACTION) * (all.size()[1] - 1) as f64) as i64;
     let least = all.kthvalue(weaker + 1, 1, false).0.clamp_min(0.0);
     let size: Vec<i64> = (0..r.dim())
         .map(|axis| if axis == 0 { -1 } else { 1 })
@@ -209,7 +216,7 @@ fn strongest(output: &Tensor, r: &Tensor) -> Tensor {
 /// `values`: `[batch, channels, height, width]`, `f32`. Returns `[batch, 1, height, width]`, `f32`.
 pub fn reduce_and_smooth(values: &Tensor) -> Tensor {
     let sum = values.abs().sum_dim_intlist(&[1i64][..], true, Kind::Float);
-    blur(&sum, SMOOTH)
+    blur(&sum, SMOOTHING_SIGMA)
 }
 
 /// Applies a Gaussian blur to each channel. The standard deviation is `part` times the shorter

@@ -3,10 +3,10 @@
 //! Paper: *Learning Propagation Rules for Attribution Map Generation*,
 //! <https://arxiv.org/abs/2010.07210>.
 
-mod draw;
 mod gang;
 mod learned;
 mod maps;
+mod render;
 mod score;
 #[cfg(test)]
 mod tests;
@@ -16,7 +16,7 @@ use evoring_runtime::kernel::{Kernel, Run};
 
 /// Kernel that computes attribution maps and compares attribution methods.
 pub const EXPLAIN: Kernel = Kernel {
-    name: evoring_jobs::kinds::attribution::EXPLAIN,
+    name: evoring_jobs::kinds::attribution::ATTRIBUTION,
     run: Run::Gang(&gang::Explain),
     gpu: GpuUse::Never,
 };

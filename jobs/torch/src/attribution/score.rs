@@ -1,6 +1,6 @@
 //! Insertion and deletion faithfulness metrics (Petsiuk et al. 2018).
 
-use super::maps::ExplainedBatch;
+use super::maps::AttributionBatch;
 use crate::nn::weights::float_values;
 use evoring_jobs::kinds::attribution::Curves;
 use evoring_runtime::KernelError;
@@ -15,7 +15,7 @@ const STEPS: i64 = 12;
 ///
 /// # Errors
 /// Returns an error if the TorchScript module fails.
-pub fn curves(batch: &ExplainedBatch<'_>, map: &Tensor) -> Result<Vec<Curves>, KernelError> {
+pub fn curves(batch: &AttributionBatch<'_>, map: &Tensor) -> Result<Vec<Curves>, KernelError> {
     let size = batch.images.size();
     let (pictures, pixels) = (size[0], size[2] * size[3]);
     let order = map.flatten(1, -1).argsort_stable(true, 1, true);

@@ -3,13 +3,13 @@
 use super::gang::Explain;
 use crate::classify::train_single_rank;
 use crate::data::npy::Array;
-use crate::data::tests::picture;
+use crate::data::tests::write_solid_image;
 use crate::data::zip::Archive;
 use evoring_jobs::calls::{Classifier, TrainCall, decode, encode};
 use evoring_jobs::job_file::Trust;
 use evoring_jobs::kinds::attribution::{
-    AttributionCall, AttributionDriver, AttributionMethod, AttributionResult, EXPLAIN, ModelSource,
-    Scores,
+    ATTRIBUTION, AttributionCall, AttributionDriver, AttributionMethod, AttributionResult,
+    ModelSource, Scores,
 };
 use evoring_protocol::Digest;
 use evoring_protocol::work::KernelName;
@@ -42,7 +42,7 @@ batch_size = 64
 warmup_steps = 10
 "#;
 
-static NAME: KernelName = EXPLAIN;
+static NAME: KernelName = ATTRIBUTION;
 
 fn work<'a>(
     payload: &'a [u8],
@@ -102,7 +102,7 @@ fn run(
 /// Learned maps concentrate on the stripes and beat the gradient baselines; outputs are identical
 /// for any rank count and after resuming.
 #[test]
-fn maps_follow_what_the_network_looks_at() {
+fn learned_maps_focus_on_discriminative_pixels() {
     let folder = tempfile::tempdir().unwrap();
     let (training, weights) = trained(folder.path());
     let call = AttributionCall {
@@ -148,13 +148,13 @@ fn maps_follow_what_the_network_looks_at() {
 /// An image of a different size is attributed, and a corrupt image is skipped without failing the
 /// job.
 #[test]
-fn a_broken_picture_costs_only_itself() {
+fn corrupt_images_are_skipped() {
     let folder = tempfile::tempdir().unwrap();
     let (training, weights) = trained(folder.path());
     let pictures = folder.path().join("pictures");
     std::fs::create_dir(&pictures).unwrap();
     std::fs::write(pictures.join("broken.png"), b"not an image").unwrap();
-    picture(&pictures.join("wide.png"), 60, 40, [200, 90, 10]);
+    write_solid_image(&pictures.join("wide.png"), 60, 40, [200, 90, 10]);
     let call = AttributionCall {
         network: ModelSource::Trained(Box::new(training)),
         image_folder: Some(pictures.display().to_string()),
@@ -176,7 +176,7 @@ fn a_broken_picture_costs_only_itself() {
 
 /// TorchScript models get only the methods based on input gradients.
 #[test]
-fn scripts_have_the_maps_of_input_gradients() {
+fn torchscript_models_use_input_gradient_methods() {
     let folder = tempfile::tempdir().unwrap();
     let (mut training, weights) = trained(folder.path());
     let [model, pictures] = ["model", "pictures"].map(|name| folder.path().join(name));
@@ -189,7 +189,7 @@ fn scripts_have_the_maps_of_input_gradients() {
     (training.data.shape, training.data.num_classes) = ([1, 10, 10], 3);
     let report = serde_json::json!({"result": {"format": "", "metrics": {}, "job": training}});
     std::fs::write(model.join("report.json"), report.to_string()).unwrap();
-    picture(&pictures.join("one.png"), 10, 10, [200, 90, 10]);
+    write_solid_image(&pictures.join("one.png"), 10, 10, [200, 90, 10]);
     let call = AttributionCall {
         network: ModelSource::Folder(model.display().to_string(), Trust::Operator),
         image_folder: Some(pictures.display().to_string()),

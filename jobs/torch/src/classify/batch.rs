@@ -1,8 +1,10 @@
 //! Batch sampling and augmentation, determined by seed, step and sample, never by rank.
 
-use crate::data::{Images, Loaded, Split, image_values, load, normalize_pixel, part_indices};
+use crate::data::{
+    Images, LoadedSplit, Split, load, normalize_pixel, part_indices, values_per_image,
+};
 use evoring_jobs::calls::TrainCall;
-use evoring_jobs::data::Part;
+use evoring_jobs::data::DataSubset;
 use evoring_jobs::random::{Purpose, Stream};
 use evoring_protocol::Digest;
 use evoring_runtime::KernelError;
@@ -30,19 +32,19 @@ impl MicroBatch {
 
 /// Builds the micro-batches of a training run.
 #[derive(Clone)]
-pub struct BatchMaker {
+pub struct BatchLoader {
     call: Arc<TrainCall>,
-    loaded: Loaded,
+    loaded: LoadedSplit,
     indices: Vec<u32>,
     /// Index and sample order of the most recently requested epoch.
     order: (u64, Vec<u32>),
 }
 
-impl BatchMaker {
+impl BatchLoader {
     /// Loads the data and validates the batch size.
     pub fn new(call: Arc<TrainCall>) -> Result<Self, KernelError> {
         let loaded = load(&call.data, Split::Train)?;
-        let indices = part_indices(&call.data, Part::Train, loaded.images.count())?;
+        let indices = part_indices(&call.data, DataSubset::Train, loaded.images.count())?;
         let (batch, shards) = (call.recipe.batch_size, call.shards);
         if !shards.is_power_of_two()
             || batch == 0
@@ -71,7 +73,7 @@ impl BatchMaker {
     }
 
     /// Returns the digest of the training images.
-    pub fn data(&self) -> Digest {
+    pub fn data_digest(&self) -> Digest {
         self.loaded.digest
     }
 
@@ -92,7 +94,7 @@ impl BatchMaker {
         let first_sample = shard as usize * images;
         let start = step_in_epoch as usize * self.call.recipe.batch_size as usize + first_sample;
         let chosen = &self.order.1[start..start + images];
-        let values = image_values(&self.call.data);
+        let values = values_per_image(&self.call.data);
         let (mut pixels, mut image) = (vec![0f32; images * values], vec![0f32; values]);
         for (sample, (index, out)) in chosen
             .iter()

@@ -1,11 +1,11 @@
 //! Kernel `evaluate.classify`: measures a network's test accuracy and inference time with libtorch.
 
-use super::{check_call, check_fits};
+use super::{check_call, check_chromosome};
 use crate::data;
 use crate::nn::forward::{batches, count_correct, evaluate_layers};
 use crate::nn::weights::Weights;
 use evoring_jobs::calls::{self, EvaluateCall, EvaluateItem, EvaluateResult, Score};
-use evoring_jobs::data::Part;
+use evoring_jobs::data::DataSubset;
 use evoring_jobs::network::NetworkSpec;
 use evoring_runtime::KernelError;
 use evoring_runtime::kernel::{MapKernel, Output, Work};
@@ -15,7 +15,7 @@ use tch::Tensor;
 
 /// Range of the number of timed forward passes, and their time budget.
 const TIMED_PASSES: std::ops::RangeInclusive<usize> = 5..=31;
-const TIMED: Duration = Duration::from_millis(500);
+const TIMING_BUDGET: Duration = Duration::from_millis(500);
 
 pub(super) struct Evaluate;
 
@@ -29,8 +29,8 @@ impl MapKernel for Evaluate {
 fn evaluate(work: &Work<'_>, item: &EvaluateItem) -> Result<EvaluateResult, KernelError> {
     let call: EvaluateCall = work.call()?;
     check_call(&call.network, &call.data)?;
-    let (spec, weights) = net(&call, item, work)?;
-    let prepared = data::prepare(&call.data, Part::Test)?;
+    let (spec, weights) = load_network(&call, item, work)?;
+    let prepared = data::prepare(&call.data, DataSubset::Test)?;
     let [channels, height, width] = call.data.shape.map(i64::from);
     let images = Tensor::from_slice(&prepared.images).view([-1, channels, height, width]);
     let labels: Vec<i64> = prepared
@@ -53,7 +53,7 @@ fn evaluate(work: &Work<'_>, item: &EvaluateItem) -> Result<EvaluateResult, Kern
         .map(|(start, count)| count_correct(&run(start, count), &labels.narrow(0, start, count)))
         .sum();
     let images = total.min(i64::from(call.batch_size.max(1)));
-    let nanoseconds = least_nanoseconds(|| {
+    let nanoseconds = min_cpu_nanoseconds(|| {
         let logits = run(0, images);
         // Read a value to force the computation to complete.
         let _ = logits.double_value(&[0, 0]);
@@ -70,7 +70,7 @@ fn evaluate(work: &Work<'_>, item: &EvaluateItem) -> Result<EvaluateResult, Kern
 }
 
 /// Returns the network to evaluate: full, pruned from the full weights, or loaded already pruned.
-fn net(
+fn load_network(
     call: &EvaluateCall,
     item: &EvaluateItem,
     work: &Work<'_>,
@@ -79,9 +79,9 @@ fn net(
     let Some(chromosome) = &item.chromosome else {
         return Ok((call.network.clone(), Weights::load(path, &call.network)?));
     };
-    check_fits(&call.network, chromosome)?;
+    check_chromosome(&call.network, chromosome)?;
     let small = call.network.pruned(chromosome);
-    let weights = match item.is_small {
+    let weights = match item.is_pruned {
         true => Weights::load(path, &small)?,
         false => Weights::load(path, &call.network)?.pruned(&call.network, chromosome),
     };
@@ -90,12 +90,12 @@ fn net(
 
 /// Returns the minimum thread CPU time over several passes. Other slots run concurrently, so wall
 /// time would include scheduling delays; the fastest pass had the least cache interference.
-fn least_nanoseconds(mut pass: impl FnMut()) -> u64 {
+fn min_cpu_nanoseconds(mut pass: impl FnMut()) -> u64 {
     let begin = Instant::now();
     let mut least = Duration::MAX;
     let mut passes = 0;
     while passes < *TIMED_PASSES.start()
-        || (passes < *TIMED_PASSES.end() && begin.elapsed() < TIMED)
+        || (passes < *TIMED_PASSES.end() && begin.elapsed() < TIMING_BUDGET)
     {
         let before = thread_time();
         pass();
@@ -125,7 +125,7 @@ mod tests {
                 std::hint::spin_loop();
             }
         };
-        let measured = least_nanoseconds(|| {
+        let measured = min_cpu_nanoseconds(|| {
             std::thread::scope(|scope| {
                 scope.spawn(others);
             });
@@ -134,7 +134,7 @@ mod tests {
             Duration::from_nanos(measured) < stretch,
             "measured {measured} ns, but the thread only waited for {stretch:?}"
         );
-        let work = least_nanoseconds(|| {
+        let work = min_cpu_nanoseconds(|| {
             let begin = thread_time();
             while thread_time() - begin < Duration::from_millis(2) {}
         });

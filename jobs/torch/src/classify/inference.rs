@@ -14,7 +14,7 @@ use std::ops::Range;
 use tch::{Kind, Tensor};
 
 /// Number of misclassified images to report.
-const MISTAKES: usize = 10;
+const MAX_MISCLASSIFIED: usize = 10;
 
 /// The prediction for one image.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -39,7 +39,7 @@ pub fn predict_sharded(
     gang: &mut dyn ProcessGroup,
 ) -> Result<Vec<ImagePrediction>, KernelError> {
     let at_once = eval_batch_size([data.shape[1], data.shape[2]]);
-    let each = crate::data::image_values(data);
+    let each = crate::data::values_per_image(data);
     let compute = |own: Range<usize>| {
         let mut found = Vec::with_capacity(2 * own.len());
         for indices in indices[own].chunks(at_once) {
@@ -128,6 +128,6 @@ pub fn summary(answers: &[ImagePrediction], names: &[String]) -> TestPredictions
         confusion: counts
             .map(|((label, prediction), images)| [label, prediction, images])
             .collect(),
-        misclassified: wrong.iter().take(MISTAKES).map(mistake).collect(),
+        misclassified: wrong.iter().take(MAX_MISCLASSIFIED).map(mistake).collect(),
     }
 }

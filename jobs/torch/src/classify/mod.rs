@@ -64,7 +64,7 @@ pub(crate) fn check_call(network: &NetworkSpec, data: &DataSpec) -> Result<(), K
 }
 
 /// Checks that a chromosome has the right length for the network and keeps a filter in every layer.
-pub(crate) fn check_fits(
+pub(crate) fn check_chromosome(
     network: &NetworkSpec,
     chromosome: &Chromosome,
 ) -> Result<(), KernelError> {

@@ -1,6 +1,6 @@
 //! Construction and initialization of classifiers.
 
-use super::check_fits;
+use super::check_chromosome;
 use super::inference::check_output;
 use crate::nn::weights::{DEFAULT_INIT_GAIN, Weights, float_values, resolve_pretrained};
 use crate::nn::{Module, backbone, layers, tensors};
@@ -18,12 +18,12 @@ use tch::{Device, Kind, Tensor};
 /// Returns an error if the network does not match the data or its weights are missing.
 pub fn all_reduce_len(call: &TrainCall) -> Result<usize, KernelError> {
     let modules = match &call.network {
-        Classifier::Layers(network) => layers(&trained_layers(call, network)?),
+        Classifier::Layers(network) => layers(&effective_spec(call, network)?),
         Classifier::Backbone { name, weights } => {
             if let Some(weights) = weights {
                 resolve_pretrained(weights)?;
             }
-            with_classes(*name, &call.data)?
+            backbone_with_head(*name, &call.data)?
         }
         Classifier::Script(path) => return Ok(Model::script(Path::new(path))?.all_reduce_len()),
     };
@@ -38,7 +38,7 @@ pub fn all_reduce_len(call: &TrainCall) -> Result<usize, KernelError> {
 pub fn model(call: &TrainCall, inputs: &[PathBuf]) -> Result<Model, KernelError> {
     match &call.network {
         Classifier::Layers(network) => {
-            let small = trained_layers(call, network)?;
+            let small = effective_spec(call, network)?;
             let weights = match (inputs.first(), &call.chromosome) {
                 (None, None) => Weights::initial(network, call.seed),
                 (None, Some(_)) => {
@@ -53,17 +53,17 @@ pub fn model(call: &TrainCall, inputs: &[PathBuf]) -> Result<Model, KernelError>
             Ok(Model::new(layers(&small), &weights))
         }
         Classifier::Backbone { name, weights } => {
-            let modules = with_classes(*name, &call.data)?;
+            let modules = backbone_with_head(*name, &call.data)?;
             let start = weights.as_deref().map(resolve_pretrained).transpose()?;
             let weights = match start {
-                None => Weights::initial_of(tensors(&modules), call.seed, DEFAULT_INIT_GAIN),
-                Some(path) => start_weights(&path, &modules, call.seed)?,
+                None => Weights::initial_with_gain(tensors(&modules), call.seed, DEFAULT_INIT_GAIN),
+                Some(path) => load_pretrained(&path, &modules, call.seed)?,
             };
             Ok(Model::new(modules, &weights))
         }
         Classifier::Script(path) => {
             let model = Model::script(Path::new(path))?;
-            check_evaluates(&model, &call.data, Path::new(path))?;
+            check_eval_mode(&model, &call.data, Path::new(path))?;
             Ok(model)
         }
     }
@@ -71,7 +71,7 @@ pub fn model(call: &TrainCall, inputs: &[PathBuf]) -> Result<Model, KernelError>
 
 /// Rejects a module traced in training mode, whose batch-norm state is not checkpointed and whose
 /// dropout is unseeded.
-fn check_evaluates(model: &Model, data: &DataSpec, path: &Path) -> Result<(), KernelError> {
+fn check_eval_mode(model: &Model, data: &DataSpec, path: &Path) -> Result<(), KernelError> {
     let size = [1, data.shape[0], data.shape[1], data.shape[2]].map(i64::from);
     let image = |value: f64| Tensor::full(size, value, (Kind::Float, Device::Cpu));
     let output = |other: f64| {
@@ -94,10 +94,10 @@ fn check_evaluates(model: &Model, data: &DataSpec, path: &Path) -> Result<(), Ke
 ///
 /// # Errors
 /// Returns an error if the network does not match the data or the weights cannot be read.
-pub fn trained(call: &TrainCall, path: &Path) -> Result<Model, KernelError> {
+pub fn load_trained(call: &TrainCall, path: &Path) -> Result<Model, KernelError> {
     let modules = match &call.network {
-        Classifier::Layers(network) => layers(&trained_layers(call, network)?),
-        Classifier::Backbone { name, .. } => with_classes(*name, &call.data)?,
+        Classifier::Layers(network) => layers(&effective_spec(call, network)?),
+        Classifier::Backbone { name, .. } => backbone_with_head(*name, &call.data)?,
         Classifier::Script(_) => return Model::script(path),
     };
     let weights = Weights::load_subset(path, tensors(&modules))?;
@@ -105,17 +105,17 @@ pub fn trained(call: &TrainCall, path: &Path) -> Result<Model, KernelError> {
 }
 
 /// Returns the network specification, pruned if the call has a chromosome.
-fn trained_layers(call: &TrainCall, network: &NetworkSpec) -> Result<NetworkSpec, KernelError> {
+fn effective_spec(call: &TrainCall, network: &NetworkSpec) -> Result<NetworkSpec, KernelError> {
     super::check_call(network, &call.data)?;
     let Some(chromosome) = &call.chromosome else {
         return Ok(network.clone());
     };
-    check_fits(network, chromosome)?;
+    check_chromosome(network, chromosome)?;
     Ok(network.pruned(chromosome))
 }
 
 /// Returns a backbone with a classification head, named as in torchvision.
-pub fn with_classes(name: Backbone, data: &DataSpec) -> Result<Vec<Module>, KernelError> {
+pub fn backbone_with_head(name: Backbone, data: &DataSpec) -> Result<Vec<Module>, KernelError> {
     if ![1, 3].contains(&data.shape[0]) {
         let message = format!(
             "network {name:?} requires images with 1 or 3 channels, but the dataset has {}",
@@ -131,20 +131,21 @@ pub fn with_classes(name: Backbone, data: &DataSpec) -> Result<Vec<Module>, Kern
     };
     modules.push(Module::Dense {
         name: last.to_owned(),
-        inputs: name.features(),
+        inputs: name.embedding_dim(),
         units: data.num_classes,
     });
     Ok(modules)
 }
 
 /// Loads pretrained weights, reinitializing the head if its number of classes differs.
-fn start_weights(path: &Path, modules: &[Module], seed: u64) -> Result<Weights, KernelError> {
+fn load_pretrained(path: &Path, modules: &[Module], seed: u64) -> Result<Weights, KernelError> {
     let all = tensors(modules);
     if let Ok(weights) = Weights::load_subset(path, all.clone()) {
         return Ok(weights);
     }
     let (others, last) = modules.split_at(modules.len().saturating_sub(1));
     let mut weights = Weights::load_subset(path, tensors(others))?.into_tensors();
-    weights.extend(Weights::initial_of(tensors(last), seed, DEFAULT_INIT_GAIN).into_tensors());
+    weights
+        .extend(Weights::initial_with_gain(tensors(last), seed, DEFAULT_INIT_GAIN).into_tensors());
     Ok(Weights::new(weights))
 }

@@ -2,7 +2,7 @@
 
 use super::inference::classify;
 use super::trained::TrainedClassifier;
-use crate::data::decoding::{decode as decode_picture, write_values};
+use crate::data::decoding::{append_pixels, decode as decode_picture};
 use crate::data::folder::find_images;
 use crate::data::{check_size, normalize_pixel};
 use crate::training::eval_batch_size;
@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 /// Steps between checkpoints.
 const CHECKPOINT_STEPS: u64 = 20;
 /// Number of images classified per step.
-const STEP: usize = if cfg!(test) { 32 } else { 1 << 10 };
+const IMAGES_PER_STEP: usize = if cfg!(test) { 32 } else { 1 << 10 };
 
 pub(super) struct Predict;
 
@@ -41,36 +41,36 @@ impl GangKernel for Predict {
             Some(mut state) => decode(&state.take_bytes("found")?)?,
             None => Vec::new(),
         };
-        Ok(Box::new(Predicting {
+        Ok(Box::new(PredictTask {
             network,
-            pictures: find_images(Path::new(&call.images))?,
-            folder: call.images.into(),
-            found,
+            image_paths: find_images(Path::new(&call.images))?,
+            image_dir: call.images.into(),
+            predictions: found,
         }))
     }
 }
 
-struct Predicting {
+struct PredictTask {
     network: TrainedClassifier,
-    folder: PathBuf,
-    pictures: Vec<PathBuf>,
+    image_dir: PathBuf,
+    image_paths: Vec<PathBuf>,
     /// Class and probability of each image so far; the probability is negative for unreadable
     /// images.
-    found: Vec<(u32, f32)>,
+    predictions: Vec<(u32, f32)>,
 }
 
-impl Predicting {
+impl PredictTask {
     /// Classifies a range of images, encoded for gathering.
-    fn answers(&self, own: Range<usize>) -> Result<Vec<f32>, KernelError> {
+    fn classify_range(&self, own: Range<usize>) -> Result<Vec<f32>, KernelError> {
         let [_, height, width] = self.network.job.data.shape;
         let mut found = Vec::new();
-        for paths in self.pictures[own].chunks(eval_batch_size([height, width])) {
+        for paths in self.image_paths[own].chunks(eval_batch_size([height, width])) {
             let (mut pixels, mut is_read) = (Vec::new(), Vec::new());
             for path in paths {
                 let picture = decode_picture(path);
                 is_read.push(picture.is_ok());
                 if let Ok(picture) = picture {
-                    write_values(&picture, self.network.job.data.shape, &mut pixels);
+                    append_pixels(&picture, self.network.job.data.shape, &mut pixels);
                 }
             }
             let pixels: Vec<f32> = pixels
@@ -91,9 +91,9 @@ impl Predicting {
     }
 }
 
-impl Task for Predicting {
+impl Task for PredictTask {
     fn steps(&self) -> u64 {
-        self.pictures.len().div_ceil(STEP) as u64
+        self.image_paths.len().div_ceil(IMAGES_PER_STEP) as u64
     }
 
     fn checkpoint_steps(&self) -> u64 {
@@ -102,7 +102,7 @@ impl Task for Predicting {
 
     fn state(&self) -> Result<State, KernelError> {
         let mut state = State::default();
-        state.insert("found", &encode(&self.found));
+        state.insert("found", &encode(&self.predictions));
         Ok(state)
     }
 
@@ -112,27 +112,27 @@ impl Task for Predicting {
         gang: &mut dyn ProcessGroup,
     ) -> Result<Vec<(&'static str, f64)>, KernelError> {
         if number == 0 {
-            let names = self.pictures.iter().flat_map(|path| {
-                let name = path.strip_prefix(&self.folder).unwrap_or(path);
+            let names = self.image_paths.iter().flat_map(|path| {
+                let name = path.strip_prefix(&self.image_dir).unwrap_or(path);
                 name.as_os_str().as_encoded_bytes().iter().chain(b"\n")
             });
             check_equal(Digest::of(&names.copied().collect::<Vec<u8>>()), gang)?;
         }
-        let start = number as usize * STEP;
-        let length = STEP.min(self.pictures.len() - start);
+        let start = number as usize * IMAGES_PER_STEP;
+        let length = IMAGES_PER_STEP.min(self.image_paths.len() - start);
         let found = by_shard(length, gang, |own| {
-            self.answers(start + own.start..start + own.end)
+            self.classify_range(start + own.start..start + own.end)
         })?;
         let answers = found.chunks_exact(2);
-        self.found.truncate(start);
-        self.found
+        self.predictions.truncate(start);
+        self.predictions
             .extend(answers.map(|each| (each[0].to_bits(), each[1])));
-        Ok(vec![("images", self.found.len() as f64)])
+        Ok(vec![("images", self.predictions.len() as f64)])
     }
 
     fn finish(self: Box<Self>, work: &Work<'_>) -> Result<Output, KernelError> {
         let prediction = |(path, (class, probability)): (&PathBuf, &(u32, f32))| {
-            let file = path.strip_prefix(&self.folder).unwrap_or(path);
+            let file = path.strip_prefix(&self.image_dir).unwrap_or(path);
             let class = self.network.classes.get(*class as usize);
             Prediction {
                 file: file.display().to_string(),
@@ -140,12 +140,16 @@ impl Task for Predicting {
                 probability: probability.max(0.0).into(),
             }
         };
-        let all = self.pictures.iter().zip(&self.found).map(prediction);
+        let all = self
+            .image_paths
+            .iter()
+            .zip(&self.predictions)
+            .map(prediction);
         let mut files = work.output();
         let bytes = json(&all.collect::<Vec<_>>());
         let result = PredictResult {
             predictions: files.write("predictions.json", &bytes)?,
-            num_images: self.found.len() as u32,
+            num_images: self.predictions.len() as u32,
         };
         Ok(files.finish(&result))
     }

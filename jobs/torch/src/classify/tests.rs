@@ -9,7 +9,7 @@ use crate::nn::weights::Weights;
 use evoring_jobs::calls::{
     Classifier, Recipe, Score, TRAIN_CLASSIFY, TrainCall, TrainResult, decode, encode,
 };
-use evoring_jobs::data::{DataSpec, Part};
+use evoring_jobs::data::{DataSpec, DataSubset};
 use evoring_jobs::evolution::Chromosome;
 use evoring_jobs::kinds::prune::calls::{EVALUATE, PruneEvaluateCall};
 use evoring_jobs::network::{Layer, NetworkSpec};
@@ -51,7 +51,7 @@ fn network() -> NetworkSpec {
 }
 
 struct Fixture {
-    folder: TempDir,
+    dir: TempDir,
     call: TrainCall,
 }
 
@@ -98,7 +98,7 @@ fn fixture() -> Fixture {
         checkpoint_steps: 6,
         is_scored: false,
     };
-    Fixture { folder, call }
+    Fixture { dir: folder, call }
 }
 
 /// Observer that records checkpoints and can stop after a given step.
@@ -128,7 +128,7 @@ impl Observer for Recorder {
 
 impl Fixture {
     fn scratch(&self, name: &str) -> PathBuf {
-        let path = self.folder.path().join(name);
+        let path = self.dir.path().join(name);
         std::fs::create_dir_all(&path).unwrap();
         path
     }
@@ -182,7 +182,7 @@ fn finished(output: Output) -> Result<(TrainResult, Vec<u8>), KernelError> {
 /// Training on 1 to 4 ranks gives the same weights and loss as a single process, bitwise, with
 /// augmentation and dropout enabled.
 #[test]
-fn any_number_of_ranks_gives_the_same_bits() {
+fn results_are_independent_of_world_size() {
     let fixture = fixture();
     let (result, bytes) = fixture
         .run("single", None, &mut Recorder::default())
@@ -212,7 +212,7 @@ fn any_number_of_ranks_gives_the_same_bits() {
 /// A new roster resumes from the most advanced in-memory state, or a later checkpoint, and matches
 /// an uninterrupted run bitwise.
 #[test]
-fn kept_states_are_handed_over() {
+fn new_roster_resumes_from_retained_state() {
     let fixture = fixture();
     let mut whole = Recorder::default();
     let (result, bytes) = fixture.run("whole", None, &mut whole).unwrap();
@@ -266,7 +266,7 @@ fn kept_states_are_handed_over() {
 
 /// Resuming from any checkpoint, including mid-epoch, gives identical bytes.
 #[test]
-fn resuming_gives_the_same_bits() {
+fn resuming_is_bitwise_identical() {
     let fixture = fixture();
     let mut whole = Recorder::default();
     let (result, bytes) = fixture.run("whole", None, &mut whole).unwrap();
@@ -302,7 +302,7 @@ fn resuming_gives_the_same_bits() {
     // A corrupt checkpoint is a non-retryable error.
     let mut broken = std::fs::read(&whole.checkpoints[0].1).unwrap();
     broken.truncate(broken.len() / 2);
-    let path = fixture.folder.path().join("broken");
+    let path = fixture.dir.path().join("broken");
     std::fs::write(&path, broken).unwrap();
     let error = fixture
         .run("wrong", Some((6, &path)), &mut Recorder::default())
@@ -317,7 +317,7 @@ fn resuming_gives_the_same_bits() {
 /// shapes. A different seed gives different weights, and a pruned copy of the trained network can
 /// be fine-tuned.
 #[test]
-fn trained_nets_answer_and_small_nets_are_fine_tuned() {
+fn networks_train_and_pruned_networks_fine_tune() {
     let mut fixture = fixture();
     fixture.call.recipe.epochs = 12;
     let mut observer = Recorder::default();
@@ -339,7 +339,7 @@ fn trained_nets_answer_and_small_nets_are_fine_tuned() {
             != bytes
     );
 
-    let weights = fixture.folder.path().join("full.safetensors");
+    let weights = fixture.dir.path().join("full.safetensors");
     std::fs::write(&weights, &bytes).unwrap();
     let mut chromosome = Chromosome::ones(network().genes());
     [1, 3, 7, 14, 20]
@@ -353,7 +353,7 @@ fn trained_nets_answer_and_small_nets_are_fine_tuned() {
     let (small, small_bytes) = fixture
         .run_with(&tune, &inputs, "tune", None, &mut Recorder::default())
         .unwrap();
-    let path = fixture.folder.path().join("small.safetensors");
+    let path = fixture.dir.path().join("small.safetensors");
     std::fs::write(&path, small_bytes).unwrap();
     Weights::load(&path, &network().pruned(&chromosome)).unwrap();
     assert!(small.final_loss < observer.losses[0]);
@@ -361,7 +361,7 @@ fn trained_nets_answer_and_small_nets_are_fine_tuned() {
     let call = PruneEvaluateCall {
         network: network(),
         data: fixture.call.data.clone(),
-        part: Part::Validation,
+        split: DataSubset::Validation,
     };
     let (payload, digests) = (encode(&call), [result.weights]);
     let work = Work {
@@ -378,7 +378,7 @@ fn trained_nets_answer_and_small_nets_are_fine_tuned() {
 
 /// Invalid calls fail with a specific, non-retryable error.
 #[test]
-fn calls_that_cannot_run_are_refused() {
+fn invalid_calls_are_rejected() {
     let fixture = fixture();
     let recipe = |change: fn(&mut Recipe)| {
         let mut call = fixture.call.clone();
@@ -444,7 +444,7 @@ fn calls_that_cannot_run_are_refused() {
 /// every loss was finite. The test triggers this with an infinite learning rate and with the
 /// variance of a single sample.
 #[test]
-fn broken_weights_are_refused() {
+fn non_finite_weights_are_rejected() {
     let fixture = fixture();
     let mut call = fixture.call.clone();
     (call.recipe.epochs, call.recipe.batch_size) = (1, 180);
@@ -479,12 +479,12 @@ fn broken_weights_are_refused() {
 
 /// Training refuses to resume from a checkpoint created with a different dataset.
 #[test]
-fn checkpoints_of_other_images_are_refused() {
+fn checkpoint_of_different_dataset_is_rejected() {
     let fixture = fixture();
     let mut recorder = Recorder::default();
     let (result, _) = fixture.run("before", None, &mut recorder).unwrap();
     write_shapes(
-        fixture.folder.path(),
+        fixture.dir.path(),
         Shapes {
             train: 270,
             test: 60,

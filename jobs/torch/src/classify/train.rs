@@ -4,7 +4,7 @@
 //! batch-norm statistics and loss to buffers, which are all-reduced along a fixed tree; all ranks
 //! then take the same step. Results are bitwise independent of rank count and interruptions.
 
-use super::batch::{BatchMaker, MicroBatch};
+use super::batch::{BatchLoader, MicroBatch};
 use super::inference::{ImagePrediction, check_output, predict_sharded, score, summary};
 use super::network;
 use crate::data::{self, Images, Split, image_names, load, part_indices};
@@ -14,7 +14,7 @@ use crate::training::{Forward, Model, Prefetch};
 use evoring_jobs::calls::{
     ClassifierEvaluation, OptimizerKind, TrainCall, TrainResult, decode, encode,
 };
-use evoring_jobs::data::{DataSpec, DatasetMetadata, Part};
+use evoring_jobs::data::{DataSpec, DataSubset, DatasetMetadata};
 use evoring_jobs::kinds::classify::Epoch;
 use evoring_jobs::report::json;
 use evoring_protocol::Digest;
@@ -35,7 +35,7 @@ impl GangKernel for Train {
     fn exchange(&self, work: &Work<'_>) -> Result<BufferLayout, KernelError> {
         let mut call: TrainCall = work.call()?;
         if let Some(left_out) = &call.left_out {
-            call.data = data::complete(&call.data, left_out)?;
+            call.data = data::infer_missing_settings(&call.data, left_out)?;
             call.fit_network().map_err(KernelError::InvalidArgument)?;
         }
         Ok(BufferLayout {
@@ -45,7 +45,7 @@ impl GangKernel for Train {
     }
 
     fn begin(&self, work: &Work<'_>, state: Option<State>) -> Result<Box<dyn Task>, KernelError> {
-        let (call, found) = whole_call(work)?;
+        let (call, found) = resolve_call(work)?;
         let mut training = Training::begin(call, found, work.inputs)?;
         if let Some(state) = state {
             training.restore(state)?;
@@ -58,7 +58,7 @@ impl GangKernel for Train {
 type DatasetInfo = (DatasetMetadata, Vec<u8>);
 
 /// Decodes the call and infers omitted settings from the dataset.
-fn whole_call(work: &Work<'_>) -> Result<(TrainCall, Option<DatasetInfo>), KernelError> {
+fn resolve_call(work: &Work<'_>) -> Result<(TrainCall, Option<DatasetInfo>), KernelError> {
     let mut call: TrainCall = work.call()?;
     let Some(left_out) = &call.left_out else {
         return Ok((call, None));
@@ -101,21 +101,21 @@ enum Step {
 }
 
 /// Validation and test images.
-struct ScoredImages {
+struct EvalData {
     /// Validation indices into the training split.
-    selection: Vec<u32>,
+    validation_indices: Vec<u32>,
     test: Arc<Images>,
     /// File names of the test images; empty if the dataset format has none.
     names: Vec<String>,
 }
 
-impl ScoredImages {
-    fn new(data: &DataSpec, maker: &BatchMaker) -> Result<Self, KernelError> {
-        let selection = part_indices(data, Part::Validation, maker.images().count())?;
+impl EvalData {
+    fn new(data: &DataSpec, maker: &BatchLoader) -> Result<Self, KernelError> {
+        let selection = part_indices(data, DataSubset::Validation, maker.images().count())?;
         let test = load(data, Split::Test)?.images;
         let names = image_names(data, Split::Test)?;
         Ok(Self {
-            selection,
+            validation_indices: selection,
             test,
             names,
         })
@@ -124,21 +124,21 @@ impl ScoredImages {
 
 struct Training {
     call: Arc<TrainCall>,
-    found: Option<DatasetInfo>,
+    dataset_info: Option<DatasetInfo>,
     model: Model,
     optimizer: Optimizer,
-    maker: BatchMaker,
+    loader: BatchLoader,
     /// Batch prefetcher, started at this process's first step.
     batches: Option<Prefetch<Vec<MicroBatch>>>,
     steps: u64,
     /// Sum of the per-step mean losses in the current epoch, and the number of steps summed.
     epoch_loss: (f64, u64),
     /// Validation and test data, if the run is evaluated.
-    scored_images: Option<ScoredImages>,
+    eval_data: Option<EvalData>,
     /// Training loss and validation score of each completed epoch.
     history: Vec<Epoch>,
     /// Test predictions, set by the last step.
-    answers: Vec<ImagePrediction>,
+    test_predictions: Vec<ImagePrediction>,
 }
 
 impl Training {
@@ -149,10 +149,8 @@ impl Training {
     ) -> Result<Self, KernelError> {
         let model = network::model(&call, inputs)?;
         let call = Arc::new(call);
-        let maker = BatchMaker::new(Arc::clone(&call))?;
-        let scored_images = call
-            .is_scored
-            .then(|| ScoredImages::new(&call.data, &maker));
+        let maker = BatchLoader::new(Arc::clone(&call))?;
+        let scored_images = call.is_scored.then(|| EvalData::new(&call.data, &maker));
         let recipe = &call.recipe;
         let rule = OptimizerKind::Sgd {
             momentum: recipe.momentum,
@@ -162,24 +160,24 @@ impl Training {
             model,
             steps: maker.steps_per_epoch() * u64::from(recipe.epochs),
             call,
-            found,
-            maker,
+            dataset_info: found,
+            loader: maker,
             batches: None,
             epoch_loss: (0.0, 0),
-            scored_images: scored_images.transpose()?,
+            eval_data: scored_images.transpose()?,
             history: Vec::new(),
-            answers: Vec::new(),
+            test_predictions: Vec::new(),
         })
     }
 
     fn restore(&mut self, mut state: State) -> Result<(), KernelError> {
         let mut data = Digest([0; 32]);
         data.0.copy_from_slice(&state.take::<u8>("data", 32)?);
-        if data != self.maker.data() {
+        if data != self.loader.data_digest() {
             return Err(KernelError::DatasetMismatch {
                 path: state.path().to_owned(),
                 expected: data,
-                got: self.maker.data(),
+                got: self.loader.data_digest(),
             });
         }
         self.model.restore("model", &mut state)?;
@@ -194,7 +192,7 @@ impl Training {
     }
 
     fn plan(&self, number: u64) -> Step {
-        let steps = self.maker.steps_per_epoch();
+        let steps = self.loader.steps_per_epoch();
         let each = steps + u64::from(self.call.is_scored);
         match (number / each, number % each) {
             (epoch, _) if epoch >= self.call.recipe.epochs.into() => Step::Test,
@@ -210,7 +208,7 @@ impl Training {
         gang: &mut dyn ProcessGroup,
     ) -> Result<Vec<(&'static str, f64)>, KernelError> {
         let begin = Instant::now();
-        let (maker, shards) = (&self.maker, gang.shards());
+        let (maker, shards) = (&self.loader, gang.shards());
         let batches = self.batches.get_or_insert_with(|| {
             let mut maker = maker.clone();
             Prefetch::new(number..self.steps, move |step| {
@@ -237,7 +235,7 @@ impl Training {
             .update_running_stats(statistics, self.call.shards);
         let loss =
             f64::from(sum.last().copied().unwrap_or_default()) / f64::from(recipe.batch_size);
-        if number.is_multiple_of(self.maker.steps_per_epoch()) {
+        if number.is_multiple_of(self.loader.steps_per_epoch()) {
             self.epoch_loss = (0.0, 0);
         }
         self.epoch_loss = (self.epoch_loss.0 + loss, self.epoch_loss.1 + 1);
@@ -292,7 +290,7 @@ impl Task for Training {
         self.optimizer.save("optimizer", &mut state);
         state.insert("epoch_loss", &[loss]);
         state.insert("epoch_steps", &[count.cast_signed()]);
-        state.insert("data", &self.maker.data().0);
+        state.insert("data", &self.loader.data_digest().0);
         if self.call.is_scored {
             state.insert("history", &encode(&self.history));
         }
@@ -305,7 +303,7 @@ impl Task for Training {
         gang: &mut dyn ProcessGroup,
     ) -> Result<Vec<(&'static str, f64)>, KernelError> {
         let (model, data) = (&self.model, &self.call.data);
-        let (step, scored_images) = (self.plan(number), &self.scored_images);
+        let (step, scored_images) = (self.plan(number), &self.eval_data);
         let answers = match (step, scored_images) {
             (Step::Train(step), _) => {
                 let values = self.train(step, gang)?;
@@ -317,10 +315,14 @@ impl Task for Training {
                     format!("step {step}: the loss is {loss}; a lower learning_rate may help");
                 return Err(KernelError::InvalidArgument(message));
             }
-            (Step::Validate, Some(ScoredImages { selection, .. })) => {
-                predict_sharded(model, data, self.maker.images(), selection, gang)?
-            }
-            (Step::Test, Some(ScoredImages { test, .. })) => {
+            (
+                Step::Validate,
+                Some(EvalData {
+                    validation_indices: selection,
+                    ..
+                }),
+            ) => predict_sharded(model, data, self.loader.images(), selection, gang)?,
+            (Step::Test, Some(EvalData { test, .. })) => {
                 let all: Vec<u32> = (0..test.count() as u32).collect();
                 predict_sharded(model, data, test, &all, gang)?
             }
@@ -328,7 +330,7 @@ impl Task for Training {
         };
         let score = score(&answers);
         if matches!(step, Step::Test) {
-            self.answers = answers;
+            self.test_predictions = answers;
         } else {
             let loss = self.epoch_loss.0 / self.epoch_loss.1.max(1) as f64;
             self.history.push(Epoch { loss, score });
@@ -349,17 +351,17 @@ impl Task for Training {
         self.model.write(&path)?;
         let mut files = work.output();
         let weights = files.add(path)?;
-        if let Some((_, names)) = &self.found {
+        if let Some((_, names)) = &self.dataset_info {
             files.write("classes.json", names)?;
         }
-        let scored = match self.history.last().zip(self.scored_images.as_ref()) {
+        let scored = match self.history.last().zip(self.eval_data.as_ref()) {
             Some((last, scored_images)) => Some(ClassifierEvaluation {
                 validation: last.score,
-                test: score(&self.answers),
+                test: score(&self.test_predictions),
                 history: files.write("history.json", &json(&self.history))?,
                 predictions: files.write(
                     "test_predictions.json",
-                    &json(&summary(&self.answers, &scored_images.names)),
+                    &json(&summary(&self.test_predictions, &scored_images.names)),
                 )?,
             }),
             None => None,
@@ -368,9 +370,9 @@ impl Task for Training {
             weights,
             steps: self.steps,
             final_loss: self.epoch_loss.0 / self.epoch_loss.1.max(1) as f64,
-            data: self.maker.data(),
-            found: self.found.map(|(facts, _)| facts),
-            scored,
+            data: self.loader.data_digest(),
+            metadata: self.dataset_info.map(|(facts, _)| facts),
+            evaluation: scored,
         };
         Ok(files.finish(&result))
     }

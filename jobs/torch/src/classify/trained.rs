@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use std::path::Path;
 
 /// Maximum size of a job's JSON result file.
-const JSON_BYTES: u64 = 64 << 20;
+const MAX_JSON_BYTES: u64 = 64 << 20;
 
 /// A trained classifier with its class names and training configuration.
 pub struct TrainedClassifier {
@@ -46,7 +46,7 @@ impl TrainedClassifier {
             return Err(KernelError::corrupt(&path, 0, message));
         }
         Ok(Self {
-            model: network::trained(&job, &folder.join(job.network.file()))?,
+            model: network::load_trained(&job, &folder.join(job.network.file()))?,
             classes,
             job,
         })
@@ -58,7 +58,7 @@ impl TrainedClassifier {
     /// Returns an error if the weights do not match the network.
     pub fn new(job: TrainCall, weights: &Path) -> Result<Self, KernelError> {
         Ok(Self {
-            model: network::trained(&job, weights)?,
+            model: network::load_trained(&job, weights)?,
             classes: class_names(&job.data)?,
             job,
         })
@@ -80,7 +80,7 @@ impl TrainedClassifier {
 }
 
 fn read<T: DeserializeOwned>(path: &Path) -> Result<T, KernelError> {
-    let text = read_bounded(path, JSON_BYTES)?;
+    let text = read_bounded(path, MAX_JSON_BYTES)?;
     serde_json::from_slice(&text).map_err(|error| {
         let message = format!("expected the results of a `train.classify` job: {error}");
         KernelError::corrupt(path, 0, message)

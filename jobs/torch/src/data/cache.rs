@@ -3,7 +3,7 @@
 //! Entries are validated by file name, size, inode and timestamps, because executors outlive jobs
 //! and users edit files in between.
 
-use super::{Images, Split, files, place, read};
+use super::{Images, Split, files, read, source_path};
 use evoring_jobs::data::{DataSource, DataSpec};
 use evoring_protocol::Digest;
 use evoring_runtime::KernelError;
@@ -12,11 +12,11 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// Number of cached splits: enough for one dataset.
-const KEPT_SIDES: usize = 2;
+const MAX_CACHED_SPLITS: usize = 2;
 
 /// A cached split.
 #[derive(Debug, Clone)]
-pub struct Loaded {
+pub struct LoadedSplit {
     /// Decoded images.
     pub images: Arc<Images>,
     /// Content digest; see [`Images::digest`].
@@ -25,11 +25,11 @@ pub struct Loaded {
 
 /// Cache key of a split.
 #[derive(Debug, PartialEq, Eq)]
-struct Origin {
+struct CacheKey {
     source: DataSource,
     shape: [u32; 3],
     classes: u32,
-    side: Split,
+    split: Split,
     files: Vec<FileState>,
 }
 
@@ -59,7 +59,7 @@ impl FileState {
     }
 }
 
-impl Origin {
+impl CacheKey {
     /// Builds the key from the files' current metadata.
     fn now(spec: &DataSpec, side: Split) -> Result<Self, KernelError> {
         let files: Result<_, _> = files(spec, side)?.into_iter().map(FileState::of).collect();
@@ -67,20 +67,20 @@ impl Origin {
             source: spec.source.clone(),
             shape: spec.shape,
             classes: spec.num_classes,
-            side,
+            split: side,
             files: files?,
         })
     }
 
     /// Returns whether both keys name the same split, ignoring file metadata.
-    fn is_of(&self, other: &Self) -> bool {
+    fn is_same_split(&self, other: &Self) -> bool {
         self.source == other.source
-            && (self.shape, self.classes, self.side) == (other.shape, other.classes, other.side)
+            && (self.shape, self.classes, self.split) == (other.shape, other.classes, other.split)
     }
 
     /// Returns a retryable error if the files have changed since this key was built.
     fn check_unchanged(&self, spec: &DataSpec) -> Result<(), KernelError> {
-        let now = Self::now(spec, self.side)?;
+        let now = Self::now(spec, self.split)?;
         if now == *self {
             return Ok(());
         }
@@ -89,7 +89,7 @@ impl Origin {
         let path = match changed {
             Some((before, _)) => before.path.clone(),
             // An image was added or removed at the end of the list.
-            None => place(&self.source)?,
+            None => source_path(&self.source)?,
         };
         Err(KernelError::Io {
             path,
@@ -99,19 +99,19 @@ impl Origin {
 }
 
 /// Loads a split, from the cache if its files are unchanged.
-pub fn load(spec: &DataSpec, side: Split) -> Result<Loaded, KernelError> {
-    static KNOWN: Mutex<Vec<(Origin, Loaded)>> = Mutex::new(Vec::new());
-    let origin = Origin::now(spec, side)?;
+pub fn load(spec: &DataSpec, side: Split) -> Result<LoadedSplit, KernelError> {
+    static KNOWN: Mutex<Vec<(CacheKey, LoadedSplit)>> = Mutex::new(Vec::new());
+    let origin = CacheKey::now(spec, side)?;
     let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some((_, loaded)) = known.iter().find(|(known, _)| *known == origin) {
         return Ok(loaded.clone());
     }
     // Evict before loading to limit peak memory.
-    known.retain(|(known, _)| !known.is_of(&origin));
-    known.truncate(KEPT_SIDES - 1);
+    known.retain(|(known, _)| !known.is_same_split(&origin));
+    known.truncate(MAX_CACHED_SPLITS - 1);
     let images = read(spec, side)?;
     origin.check_unchanged(spec)?;
-    let loaded = Loaded {
+    let loaded = LoadedSplit {
         digest: images.digest(spec.shape),
         images: Arc::new(images),
     };

@@ -1,6 +1,6 @@
 //! Dataset inspection before training.
 
-use super::{Split, folder, idx, load, npz, place};
+use super::{Split, folder, idx, load, npz, source_path};
 use evoring_jobs::data::{DataSource, DataSpec, DatasetMetadata, InferredSettings};
 use evoring_protocol::Digest;
 use evoring_runtime::KernelError;
@@ -8,7 +8,10 @@ use std::collections::BTreeSet;
 
 /// Infers omitted class and channel counts without decoding images, because ranks need the network
 /// size before rendezvous.
-pub fn complete(data: &DataSpec, left_out: &InferredSettings) -> Result<DataSpec, KernelError> {
+pub fn infer_missing_settings(
+    data: &DataSpec,
+    left_out: &InferredSettings,
+) -> Result<DataSpec, KernelError> {
     let mut data = data.clone();
     if left_out.channels && folder::has_color(&data)? {
         data.shape[0] = 3;
@@ -25,7 +28,7 @@ pub fn inspect_dataset(
     data: &DataSpec,
     left_out: &InferredSettings,
 ) -> Result<(DatasetMetadata, Vec<u8>), KernelError> {
-    let data = complete(data, left_out)?;
+    let data = infer_missing_settings(data, left_out)?;
     let train = load(&data, Split::Train)?;
     load(&data, Split::Test)?;
     let names = class_names(&data)?;
@@ -43,7 +46,7 @@ pub fn inspect_dataset(
 
 /// Counts the class directories or distinct training labels.
 fn count_classes(data: &DataSpec) -> Result<u32, KernelError> {
-    let place = place(&data.source)?;
+    let place = source_path(&data.source)?;
     let labels = match &data.source {
         DataSource::Folder(_) => return Ok(folder::class_names(&place)?.len() as u32),
         DataSource::Npz(_) => npz::labels(&place, Split::Train)?,
@@ -66,7 +69,7 @@ pub fn class_names(data: &DataSpec) -> Result<Vec<String>, KernelError> {
     if let DataSource::Folder(folder) = &data.source {
         return folder::class_names(folder.as_ref());
     }
-    Ok(match data.source.known() {
+    Ok(match data.source.builtin() {
         Some(set) => set
             .class_names
             .iter()

@@ -6,14 +6,14 @@ use image::{DynamicImage, ImageReader, Limits};
 use std::path::Path;
 
 /// Maximum width and height of a decoded image, in pixels.
-const MAX_PICTURE_SIDE: u32 = 1 << 14;
+const MAX_IMAGE_SIDE: u32 = 1 << 14;
 /// Maximum memory for decoding one image.
-const MAX_PICTURE_BYTES: u64 = 1 << 30;
+const MAX_IMAGE_BYTES: u64 = 1 << 30;
 /// Maximum decoded bytes per file byte: PNG compresses up to 1,032:1, JPEG about 500:1. Both
 /// decoders allocate from the header.
 const MAX_EXPANSION: u64 = 1_100;
 /// Decoding memory allowed regardless of file size.
-const SMALL_PICTURE_BYTES: u64 = 4 << 20;
+const MIN_ALLOC_LIMIT: u64 = 4 << 20;
 
 /// Decodes a PNG or JPEG file. Rejects images that need implausibly much memory for their file
 /// size.
@@ -27,16 +27,16 @@ pub fn decode(path: &Path) -> Result<DynamicImage, KernelError> {
         return Err(corrupt("not a PNG or JPEG file".to_owned()));
     }
     let mut limits = Limits::default();
-    limits.max_image_width = Some(MAX_PICTURE_SIDE);
-    limits.max_image_height = Some(MAX_PICTURE_SIDE);
-    limits.max_alloc = Some(expanded.clamp(SMALL_PICTURE_BYTES, MAX_PICTURE_BYTES));
+    limits.max_image_width = Some(MAX_IMAGE_SIDE);
+    limits.max_image_height = Some(MAX_IMAGE_SIDE);
+    limits.max_alloc = Some(expanded.clamp(MIN_ALLOC_LIMIT, MAX_IMAGE_BYTES));
     reader.limits(limits);
     reader.decode().map_err(|e| corrupt(e.to_string()))
 }
 
 /// Resizes an image to `shape` (`[channels, height, width]`) and appends its pixels in CHW order.
 /// `channels` is 1 for grayscale or 3 for RGB.
-pub fn write_values(picture: &DynamicImage, shape: [u32; 3], pixels: &mut Vec<u8>) {
+pub fn append_pixels(picture: &DynamicImage, shape: [u32; 3], pixels: &mut Vec<u8>) {
     let [channels, height, width] = shape;
     let fits = (picture.width(), picture.height()) == (width, height);
     let resized = if fits {

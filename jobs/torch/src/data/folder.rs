@@ -4,7 +4,7 @@
 //! are numbered by directory name and must match across splits. Images are converted to grayscale
 //! or RGB and resized to the network's input.
 
-use super::decoding::{decode, write_values};
+use super::decoding::{append_pixels, decode};
 use super::{Images, Pixels, Split, check_size};
 use evoring_jobs::data::{DataSource, DataSpec};
 use evoring_runtime::KernelError;
@@ -17,15 +17,15 @@ use std::path::{Path, PathBuf};
 /// image.
 const TEST_EVERY: usize = 5;
 /// Names of the test directory, in order of preference.
-const TEST_FOLDERS: [&str; 4] = ["test", "val", "valid", "validation"];
+const TEST_DIRS: [&str; 4] = ["test", "val", "valid", "validation"];
 /// Images per class sampled to detect color.
-const LOOKED_AT: usize = 20;
+const COLOR_SAMPLES_PER_CLASS: usize = 20;
 /// OS metadata files to ignore.
 const IGNORED_FILES: [&str; 4] = ["thumbs.db", "ehthumbs.db", "desktop.ini", "__macosx"];
 /// Maximum recursion depth when searching a directory for files.
-const DEPTH: usize = 4;
+const MAX_DEPTH: usize = 4;
 /// Maximum class names listed in an error.
-const NAMED: usize = 5;
+const MAX_LISTED_CLASSES: usize = 5;
 
 /// Lists a split's image paths and labels without opening them.
 pub fn list_images(
@@ -91,7 +91,7 @@ pub fn list_images(
 /// Returns the parent of a split's class directories.
 fn root(folder: &Path, side: Split) -> PathBuf {
     let train = folder.join("train");
-    let mut tests = TEST_FOLDERS.iter().map(|name| folder.join(name));
+    let mut tests = TEST_DIRS.iter().map(|name| folder.join(name));
     match (side, tests.find(|test| test.is_dir())) {
         (Split::Train, Some(_)) if train.is_dir() => train,
         (Split::Test, Some(test)) if train.is_dir() => test,
@@ -120,7 +120,7 @@ pub fn has_color(spec: &DataSpec) -> Result<bool, KernelError> {
     };
     let root = root(folder.as_ref(), Split::Train);
     for class in classes(&root)? {
-        let pictures = entries(&class)?.into_iter().take(LOOKED_AT);
+        let pictures = entries(&class)?.into_iter().take(COLOR_SAMPLES_PER_CLASS);
         if pictures
             .into_iter()
             .any(|path| is_coloured(&path) == Some(true))
@@ -139,7 +139,7 @@ pub fn load(folder: &Path, spec: &DataSpec, side: Split) -> Result<Images, Kerne
     };
     let mut pixels = Vec::new();
     for (path, label) in list_images(folder, spec, side)? {
-        write_values(&decode(&path)?, spec.shape, &mut pixels);
+        append_pixels(&decode(&path)?, spec.shape, &mut pixels);
         images.labels.push(label);
     }
     images.pixels = Pixels::Bytes(pixels);
@@ -173,7 +173,7 @@ fn check_equal_classes(
     let (train, test) = (names(train), names(test));
     let only = |one: &BTreeSet<OsString>, other: &BTreeSet<OsString>| {
         let missing: Vec<&OsString> = one.difference(other).collect();
-        let more = missing.len().saturating_sub(NAMED);
+        let more = missing.len().saturating_sub(MAX_LISTED_CLASSES);
         let named = &missing[..missing.len() - more];
         match more {
             0 => format!("{named:?}"),
@@ -196,16 +196,16 @@ fn check_equal_classes(
 /// # Errors
 /// Returns an error if a directory cannot be read or no images are found.
 pub fn find_images(folder: &Path) -> Result<Vec<PathBuf>, KernelError> {
-    files_below(folder, &["png", "jpg", "jpeg"])
+    find_files(folder, &["png", "jpg", "jpeg"])
 }
 
 /// Recursively lists the files that have one of the lowercase extensions `endings`, sorted by path.
 ///
 /// # Errors
 /// Returns an error if a directory cannot be read or no files match.
-pub fn files_below(folder: &Path, endings: &[&str]) -> Result<Vec<PathBuf>, KernelError> {
+pub fn find_files(folder: &Path, endings: &[&str]) -> Result<Vec<PathBuf>, KernelError> {
     let mut found = Vec::new();
-    collect(folder, endings, DEPTH, &mut found)?;
+    collect(folder, endings, MAX_DEPTH, &mut found)?;
     if found.is_empty() {
         let message = format!("{}: no .{} files", folder.display(), endings.join(" or ."));
         return Err(KernelError::InvalidArgument(message));

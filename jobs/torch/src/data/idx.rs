@@ -4,8 +4,8 @@
 //! big-endian `u32` per dimension, and the data bytes. Sizes are validated against the network's
 //! input shape and the memory limits before allocating.
 
-use super::{Images, Pixels, Split, check_size, wrong_label};
-use evoring_jobs::data::{DataSpec, reduction};
+use super::{Images, Pixels, Split, check_size, find_invalid_label};
+use evoring_jobs::data::{DataSpec, downsampling_factor};
 use evoring_runtime::KernelError;
 use flate2::read::MultiGzDecoder;
 use std::fs::File;
@@ -28,11 +28,11 @@ pub fn files(folder: &Path, side: Split) -> Result<[PathBuf; 2], KernelError> {
 /// Reads a split's image and label files.
 pub fn load(folder: &Path, spec: &DataSpec, side: Split) -> Result<Images, KernelError> {
     let [images, labels] = files(folder, side)?;
-    let (mut images, mut labels) = (Idx::open(images)?, Idx::open(labels)?);
+    let (mut images, mut labels) = (IdxReader::open(images)?, IdxReader::open(labels)?);
     let [count, height, width] = images.header(3)?[..] else {
         return Err(images.corrupt(0, "no dimensions"));
     };
-    let Some(factor) = reduction([1, height, width], spec.shape) else {
+    let Some(factor) = downsampling_factor([1, height, width], spec.shape) else {
         let [channels, rows, columns] = spec.shape;
         let message = format!(
             "images of 1 × {height} × {width}, expected {channels} × {rows} × {columns} (network.input_size) or an integer multiple of that height and width"
@@ -49,20 +49,20 @@ pub fn load(folder: &Path, spec: &DataSpec, side: Split) -> Result<Images, Kerne
             format!("{labelled} labels, expected {count} (one per image)"),
         ));
     }
-    let pixels = images.rest(u64::from(count) * u64::from(height) * u64::from(width))?;
-    let (start, numbers) = (labels.offset, labels.rest(count.into())?);
+    let pixels = images.read_data(u64::from(count) * u64::from(height) * u64::from(width))?;
+    let (start, numbers) = (labels.offset, labels.read_data(count.into())?);
     let wide = numbers.iter().map(|label| i64::from(*label));
-    if let Some((index, message)) = wrong_label(wide, spec.num_classes) {
+    if let Some((index, message)) = find_invalid_label(wide, spec.num_classes) {
         return Err(labels.corrupt(start + index, message));
     }
     Ok(Images {
-        pixels: Pixels::Bytes(reduced(pixels, width as usize, factor as usize)),
+        pixels: Pixels::Bytes(downsample(pixels, width as usize, factor as usize)),
         labels: numbers.into_iter().map(u16::from).collect(),
     })
 }
 
 /// Downsamples vertically stacked images of width `width` by averaging `factor` × `factor` blocks.
-pub fn reduced(pixels: Vec<u8>, width: usize, factor: usize) -> Vec<u8> {
+pub fn downsample(pixels: Vec<u8>, width: usize, factor: usize) -> Vec<u8> {
     if factor == 1 {
         return pixels;
     }
@@ -81,9 +81,9 @@ pub fn reduced(pixels: Vec<u8>, width: usize, factor: usize) -> Vec<u8> {
 /// Reads a split's labels.
 pub fn labels(folder: &Path, side: Split) -> Result<Vec<i64>, KernelError> {
     let [_, labels] = files(folder, side)?;
-    let mut labels = Idx::open(labels)?;
+    let mut labels = IdxReader::open(labels)?;
     let count = labels.header(1)?.first().copied().unwrap_or_default();
-    let numbers = labels.rest(count.into())?;
+    let numbers = labels.read_data(count.into())?;
     Ok(numbers.into_iter().map(i64::from).collect())
 }
 
@@ -103,14 +103,14 @@ fn find(folder: &Path, name: &str) -> Result<PathBuf, KernelError> {
 }
 
 /// Streaming IDX reader; offsets count uncompressed bytes.
-struct Idx {
+struct IdxReader {
     path: PathBuf,
     reader: Box<dyn Read>,
     is_compressed: bool,
     offset: u64,
 }
 
-impl Idx {
+impl IdxReader {
     fn open(path: PathBuf) -> Result<Self, KernelError> {
         let file = BufReader::new(File::open(&path).map_err(KernelError::io(&path))?);
         let is_compressed = path.extension().is_some_and(|extension| extension == "gz");
@@ -138,17 +138,17 @@ impl Idx {
 
     /// Reads the header, checks the magic number and returns the size of each dimension.
     fn header(&mut self, dimensions: u32) -> Result<Vec<u32>, KernelError> {
-        let (magic, expected) = (self.number()?, 0x0800 + dimensions);
+        let (magic, expected) = (self.read_u32()?, 0x0800 + dimensions);
         if magic != expected {
             return Err(self.corrupt(
                 0,
                 format!("magic number {magic:#010x}, expected {expected:#010x}"),
             ));
         }
-        (0..dimensions).map(|_| self.number()).collect()
+        (0..dimensions).map(|_| self.read_u32()).collect()
     }
 
-    fn number(&mut self) -> Result<u32, KernelError> {
+    fn read_u32(&mut self) -> Result<u32, KernelError> {
         let mut bytes = [0u8; 4];
         self.reader
             .read_exact(&mut bytes)
@@ -158,7 +158,7 @@ impl Idx {
     }
 
     /// Reads exactly `bytes` bytes and checks that the file ends there.
-    fn rest(&mut self, bytes: u64) -> Result<Vec<u8>, KernelError> {
+    fn read_data(&mut self, bytes: u64) -> Result<Vec<u8>, KernelError> {
         // `take` limits memory to the actual file size, whatever the header claims.
         let mut data = Vec::new();
         let outcome = self.reader.by_ref().take(bytes).read_to_end(&mut data);

@@ -15,11 +15,13 @@ pub(crate) mod shapes;
 pub(crate) mod tests;
 pub(crate) mod zip;
 
-pub use cache::Loaded;
+pub use cache::LoadedSplit;
 pub(crate) use check::class_names;
-pub use check::{complete, inspect_dataset};
+pub use check::{infer_missing_settings, inspect_dataset};
 
-use evoring_jobs::data::{DataSource, DataSpec, PIXEL_MEAN, PIXEL_STD, Part, SHAPES, STRIPES};
+use evoring_jobs::data::{
+    DataSource, DataSpec, DataSubset, PIXEL_MEAN, PIXEL_STD, SHAPES, STRIPES,
+};
 use evoring_protocol::{Digest, named_files};
 use evoring_runtime::KernelError;
 use std::path::{Path, PathBuf};
@@ -27,7 +29,7 @@ use std::path::{Path, PathBuf};
 /// Maximum in-memory size of one split's pixels, in bytes.
 pub const MAX_PIXEL_BYTES: u64 = 8 << 30;
 /// Number of pixel values hashed per chunk.
-const DIGEST_VALUES: usize = 1 << 20;
+const DIGEST_CHUNK_LEN: usize = 1 << 20;
 
 /// A dataset split.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,7 +60,7 @@ pub enum Pixels {
 
 /// A subset of a dataset, normalized for input to the network.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Prepared {
+pub struct NormalizedImages {
     /// Normalized pixels in NCHW order.
     pub images: Vec<f32>,
     /// Class of each image.
@@ -97,11 +99,14 @@ impl Images {
         let (kind, pieces): (&[u8; 4], Vec<Digest>) = match &self.pixels {
             Pixels::Bytes(bytes) => (
                 b"byte",
-                bytes.chunks(DIGEST_VALUES).map(Digest::of).collect(),
+                bytes.chunks(DIGEST_CHUNK_LEN).map(Digest::of).collect(),
             ),
             Pixels::Floats(floats) => (
                 b"real",
-                floats.chunks(DIGEST_VALUES).map(digest_of_floats).collect(),
+                floats
+                    .chunks(DIGEST_CHUNK_LEN)
+                    .map(digest_of_floats)
+                    .collect(),
             ),
         };
         let labels: Vec<u8> = self.labels.iter().flat_map(|l| l.to_le_bytes()).collect();
@@ -129,18 +134,18 @@ pub fn normalize_pixel(pixel: f32) -> f32 {
 }
 
 /// Returns the number of values per image.
-pub fn image_values(spec: &DataSpec) -> usize {
+pub fn values_per_image(spec: &DataSpec) -> usize {
     let sides = spec.shape.iter().map(|side| *side as usize);
     sides.fold(1, usize::saturating_mul)
 }
 
 /// Loads and validates a split, from the cache if its files are unchanged. The training split must
 /// match the digest in `spec`, if any.
-pub fn load(spec: &DataSpec, side: Split) -> Result<Loaded, KernelError> {
+pub fn load(spec: &DataSpec, side: Split) -> Result<LoadedSplit, KernelError> {
     let loaded = cache::load(spec, side)?;
     match spec.digest.filter(|_| side == Split::Train) {
         Some(expected) if expected != loaded.digest => Err(KernelError::DatasetMismatch {
-            path: place(&spec.source)?,
+            path: source_path(&spec.source)?,
             expected,
             got: loaded.digest,
         }),
@@ -149,7 +154,7 @@ pub fn load(spec: &DataSpec, side: Split) -> Result<Loaded, KernelError> {
 }
 
 /// Returns the local path of a data source's file or directory.
-fn place(source: &DataSource) -> Result<PathBuf, KernelError> {
+fn source_path(source: &DataSource) -> Result<PathBuf, KernelError> {
     match source {
         DataSource::Named(name) => {
             let folder = named_files::path(name);
@@ -169,10 +174,10 @@ fn place(source: &DataSource) -> Result<PathBuf, KernelError> {
 
 /// Reads and validates a split, bypassing the cache.
 pub fn read(spec: &DataSpec, side: Split) -> Result<Images, KernelError> {
-    if let Some(is_by_stripes) = drawn(&spec.source) {
+    if let Some(is_by_stripes) = synthetic_labeling(&spec.source) {
         return Ok(shapes::load(side, is_by_stripes, spec.shape));
     }
-    let place = place(&spec.source)?;
+    let place = source_path(&spec.source)?;
     let images = match &spec.source {
         DataSource::Named(_) | DataSource::Idx(_) => idx::load(&place, spec, side)?,
         DataSource::Npz(_) => npz::load(&place, spec, side)?,
@@ -188,7 +193,7 @@ pub fn read(spec: &DataSpec, side: Split) -> Result<Images, KernelError> {
 }
 
 /// Returns whether a synthetic dataset is labeled by stripes; `None` for datasets on disk.
-pub(crate) fn drawn(source: &DataSource) -> Option<bool> {
+pub(crate) fn synthetic_labeling(source: &DataSource) -> Option<bool> {
     match source {
         DataSource::Named(name) if name == SHAPES => Some(false),
         DataSource::Named(name) if name == STRIPES => Some(true),
@@ -198,10 +203,10 @@ pub(crate) fn drawn(source: &DataSource) -> Option<bool> {
 
 /// Returns the files of one split.
 fn files(spec: &DataSpec, side: Split) -> Result<Vec<PathBuf>, KernelError> {
-    if drawn(&spec.source).is_some() {
+    if synthetic_labeling(&spec.source).is_some() {
         return Ok(Vec::new());
     }
-    let place = place(&spec.source)?;
+    let place = source_path(&spec.source)?;
     match &spec.source {
         DataSource::Named(_) | DataSource::Idx(_) => Ok(idx::files(&place, side)?.to_vec()),
         DataSource::Npz(_) => Ok(vec![place]),
@@ -226,7 +231,10 @@ pub fn image_names(spec: &DataSpec, side: Split) -> Result<Vec<String>, KernelEr
 }
 
 /// Returns the index of the first out-of-range label and an error message.
-fn wrong_label(labels: impl IntoIterator<Item = i64>, classes: u32) -> Option<(u64, String)> {
+fn find_invalid_label(
+    labels: impl IntoIterator<Item = i64>,
+    classes: u32,
+) -> Option<(u64, String)> {
     let classes = i64::from(classes).min(1 << 16);
     let is_wrong = |(_, label): &(u64, i64)| !(0..classes).contains(label);
     let (index, label) = (0..).zip(labels).find(is_wrong)?;
@@ -238,7 +246,11 @@ fn wrong_label(labels: impl IntoIterator<Item = i64>, classes: u32) -> Option<(u
 }
 
 /// Returns the indices of `part` within the training split.
-pub fn part_indices(spec: &DataSpec, part: Part, images: usize) -> Result<Vec<u32>, KernelError> {
+pub fn part_indices(
+    spec: &DataSpec,
+    part: DataSubset,
+    images: usize,
+) -> Result<Vec<u32>, KernelError> {
     let indices = u32::try_from(images)
         .ok()
         .and_then(|images| spec.indices(part, images));
@@ -254,18 +266,18 @@ pub fn part_indices(spec: &DataSpec, part: Part, images: usize) -> Result<Vec<u3
 }
 
 /// Loads and normalizes one part of a dataset.
-pub fn prepare(spec: &DataSpec, part: Part) -> Result<Prepared, KernelError> {
-    let side = if part == Part::Test {
+pub fn prepare(spec: &DataSpec, part: DataSubset) -> Result<NormalizedImages, KernelError> {
+    let side = if part == DataSubset::Test {
         Split::Test
     } else {
         Split::Train
     };
-    let Loaded { images, digest } = load(spec, side)?;
+    let LoadedSplit { images, digest } = load(spec, side)?;
     let indices = match side {
         Split::Test => (0..images.count() as u32).collect(),
         Split::Train => part_indices(spec, part, images.count())?,
     };
-    let values = image_values(spec);
+    let values = values_per_image(spec);
     let mut prepared = vec![0f32; indices.len() * values];
     for (index, out) in indices.iter().zip(prepared.chunks_exact_mut(values)) {
         images.write(*index as usize, out);
@@ -274,7 +286,7 @@ pub fn prepare(spec: &DataSpec, part: Part) -> Result<Prepared, KernelError> {
         .iter()
         .map(|index| u32::from(images.labels[*index as usize]))
         .collect();
-    Ok(Prepared {
+    Ok(NormalizedImages {
         images: prepared,
         labels,
         digest,
@@ -291,7 +303,7 @@ pub(crate) fn check_size(
     value_bytes: u64,
 ) -> Result<(), KernelError> {
     let bytes = count
-        .saturating_mul(image_values(spec) as u64)
+        .saturating_mul(values_per_image(spec) as u64)
         .saturating_mul(value_bytes);
     if bytes == 0 || bytes > MAX_PIXEL_BYTES {
         let message = format!("{count} images take {bytes} bytes, expected 1 to {MAX_PIXEL_BYTES}");

@@ -34,7 +34,7 @@ pub struct Array<'a> {
 
 impl Kind {
     /// Parses a NumPy `descr` string. Returns `None` for unsupported dtypes.
-    fn described(description: &str) -> Option<Self> {
+    fn from_descr(description: &str) -> Option<Self> {
         Some(match description {
             "|u1" => Self::Unsigned(1),
             "<u2" => Self::Unsigned(2),
@@ -97,7 +97,7 @@ impl<'a> Array<'a> {
             DType::Plain(plain) => plain.to_string(),
             other => other.descr(),
         };
-        let Some(kind) = Kind::described(&description) else {
+        let Some(kind) = Kind::from_descr(&description) else {
             let message =
                 format!("type {description}, expected integers or float32, little-endian");
             return error(0, &message);

@@ -5,17 +5,17 @@
 
 use super::npy::{Array, Kind};
 use super::zip::Archive;
-use super::{Images, MAX_PIXEL_BYTES, Pixels, Split, check_size, wrong_label};
+use super::{Images, MAX_PIXEL_BYTES, Pixels, Split, check_size, find_invalid_label};
 use crate::nn::weights::floats;
 use evoring_jobs::data::DataSpec;
 use evoring_runtime::KernelError;
 use std::path::Path;
 
 /// Upper bound on an array header's size.
-const HEADER_BYTES: u64 = 64 << 10;
+const MAX_HEADER_BYTES: u64 = 64 << 10;
 
 /// Maximum size of a split's labels.
-const LABEL_BYTES: u64 = 1 << 30;
+const MAX_LABEL_BYTES: u64 = 1 << 30;
 
 /// Dimension order of the stored images.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,14 +31,14 @@ pub fn load(path: &Path, spec: &DataSpec, side: Split) -> Result<Images, KernelE
         Split::Test => ("x_test.npy", "y_test.npy"),
     };
     let archive = Archive::open(path)?;
-    let (bytes, place) = archive.read(x, MAX_PIXEL_BYTES + HEADER_BYTES)?;
+    let (bytes, place) = archive.read(x, MAX_PIXEL_BYTES + MAX_HEADER_BYTES)?;
     let array = parse(path, x, &bytes, place)?;
     let fail = |message: String| KernelError::corrupt(path, place, format!("{x}: {message}"));
     let order = order(&array, spec).map_err(fail)?;
     let count = array.shape.first().copied().unwrap_or_default();
     check_size(path, place, spec, count, array.kind.bytes() as u64)?;
     let pixels = match array.kind {
-        Kind::Unsigned(1) => Pixels::Bytes(arranged(array.data.to_vec(), spec, order)),
+        Kind::Unsigned(1) => Pixels::Bytes(to_channels_first(array.data.to_vec(), spec, order)),
         Kind::Float => {
             let values = floats(array.data);
             if let Some(index) = values.iter().position(|value| !(0.0..=1.0).contains(value)) {
@@ -47,7 +47,7 @@ pub fn load(path: &Path, spec: &DataSpec, side: Split) -> Result<Images, KernelE
                     values[index]
                 )));
             }
-            Pixels::Floats(arranged(values, spec, order))
+            Pixels::Floats(to_channels_first(values, spec, order))
         }
         other => {
             return Err(fail(format!(
@@ -55,7 +55,7 @@ pub fn load(path: &Path, spec: &DataSpec, side: Split) -> Result<Images, KernelE
             )));
         }
     };
-    let (bytes, place) = archive.read(y, 8 * count + HEADER_BYTES)?;
+    let (bytes, place) = archive.read(y, 8 * count + MAX_HEADER_BYTES)?;
     let array = parse(path, y, &bytes, place)?;
     let fail = |message: String| KernelError::corrupt(path, place, format!("{y}: {message}"));
     if array.shape != [count] && array.shape != [count, 1] {
@@ -67,7 +67,7 @@ pub fn load(path: &Path, spec: &DataSpec, side: Split) -> Result<Images, KernelE
     let labels = array
         .integers()
         .ok_or_else(|| fail("expected integers".to_owned()))?;
-    if let Some((index, message)) = wrong_label(labels.iter().copied(), spec.num_classes) {
+    if let Some((index, message)) = find_invalid_label(labels.iter().copied(), spec.num_classes) {
         let offset = array.start + index * array.kind.bytes() as u64;
         return Err(fail(format!("at byte {offset} of the member: {message}")));
     }
@@ -83,7 +83,7 @@ pub fn labels(path: &Path, side: Split) -> Result<Vec<i64>, KernelError> {
         Split::Train => "y_train.npy",
         Split::Test => "y_test.npy",
     };
-    let (bytes, place) = Archive::open(path)?.read(name, LABEL_BYTES)?;
+    let (bytes, place) = Archive::open(path)?.read(name, MAX_LABEL_BYTES)?;
     let labels = parse(path, name, &bytes, place)?.integers();
     labels.ok_or_else(|| KernelError::corrupt(path, place, format!("{name}: expected integers")))
 }
@@ -117,7 +117,7 @@ fn order(array: &Array<'_>, spec: &DataSpec) -> Result<Order, String> {
 }
 
 /// Converts images stored in `order` to channels-first order.
-fn arranged<T: Copy>(values: Vec<T>, spec: &DataSpec, order: Order) -> Vec<T> {
+fn to_channels_first<T: Copy>(values: Vec<T>, spec: &DataSpec, order: Order) -> Vec<T> {
     let [channels, height, width] = spec.shape.map(|side| side as usize);
     match order {
         Order::ChannelsFirst => values,

@@ -1,24 +1,24 @@
 //! Synthetic 24 × 24 images with a shape, a higher-contrast striped patch and noise. One of the two
 //! determines the class, which gives ground truth for attribution.
 
-use super::idx::reduced;
+use super::idx::downsample;
 use super::{Images, Pixels, Split};
-use evoring_jobs::data::reduction;
+use evoring_jobs::data::downsampling_factor;
 use evoring_jobs::random::{Purpose, Stream};
 
 /// Height and width of an image.
 pub const SIDE: usize = 24;
 /// Number of images in the training and test splits.
-const IMAGES: [u64; 2] = [4_000, 1_000];
+const SPLIT_SIZES: [u64; 2] = [4_000, 1_000];
 /// Side lengths of the shape's bounding box and of the striped patch, in pixels.
-const BOXES: [usize; 2] = [9, 10];
+const BOX_SIZES: [usize; 2] = [9, 10];
 /// Number of shape classes and of stripe directions.
 const SHAPES: u64 = 6;
 const DIRECTIONS: u64 = 4;
 /// Standard deviation of the noise, relative to a signal of 1.
-const NOISE: f64 = 0.15;
+const NOISE_STD: f64 = 0.15;
 /// Signal amplitude, leaving headroom for noise.
-const LOUDNESS: f64 = 0.6;
+const AMPLITUDE: f64 = 0.6;
 
 /// A synthetic image with its ground truth.
 pub struct ShapeImage {
@@ -35,10 +35,10 @@ impl ShapeImage {
         let mut stream = Stream::new(0, Purpose::Shape, side as u64, number);
         let (shape, direction) = (stream.below(SHAPES), stream.below(DIRECTIONS));
         let corners = loop {
-            let corners = BOXES.map(|size| [0; 2].map(|_| below(&mut stream, SIDE - size + 1)));
+            let corners = BOX_SIZES.map(|size| [0; 2].map(|_| below(&mut stream, SIDE - size + 1)));
             let is_apart = |axis: usize| {
                 let [one, other] = corners.map(|corner| corner[axis]);
-                one >= other + BOXES[1] || other >= one + BOXES[0]
+                one >= other + BOX_SIZES[1] || other >= one + BOX_SIZES[0]
             };
             if is_apart(0) || is_apart(1) {
                 break corners;
@@ -51,14 +51,14 @@ impl ShapeImage {
                 let [x, y] = [place % SIDE, place / SIDE];
                 [x.wrapping_sub(corner[0]), y.wrapping_sub(corner[1])]
             });
-            let mut value = NOISE * stream.normal();
-            if x < BOXES[0] && y < BOXES[0] && is_in_shape(shape, [x, y]) {
+            let mut value = NOISE_STD * stream.normal();
+            if x < BOX_SIZES[0] && y < BOX_SIZES[0] && is_in_shape(shape, [x, y]) {
                 value += 1.0;
             }
-            if patch.iter().all(|place| *place < BOXES[1]) {
+            if patch.iter().all(|place| *place < BOX_SIZES[1]) {
                 value += stripe(direction, patch, offset, period);
             }
-            let seen = (LOUDNESS * value).clamp(-1.0, 1.0);
+            let seen = (AMPLITUDE * value).clamp(-1.0, 1.0);
             pixels.push((127.5 * (1.0 + seen)).round() as u8);
         }
         Self {
@@ -69,11 +69,11 @@ impl ShapeImage {
     }
 
     /// Returns whether a row-major pixel lies in the shape's box and in the stripes' box.
-    pub fn places(&self, pixel: usize) -> [bool; 2] {
+    pub fn box_membership(&self, pixel: usize) -> [bool; 2] {
         let place = [pixel % SIDE, pixel / SIDE];
         let is_in = |part: usize| {
             let mut axes = place.iter().zip(self.corners[part]);
-            axes.all(|(place, corner)| (corner..corner + BOXES[part]).contains(place))
+            axes.all(|(place, corner)| (corner..corner + BOX_SIZES[part]).contains(place))
         };
         [is_in(0), is_in(1)]
     }
@@ -81,14 +81,14 @@ impl ShapeImage {
 
 /// Generates a split labeled by shape or by stripes, downsampled to `shape` if needed.
 pub fn load(side: Split, is_by_stripes: bool, shape: [u32; 3]) -> Images {
-    let factor = reduction([1, SIDE as u32, SIDE as u32], shape).unwrap_or(1);
-    let drawn = (0..IMAGES[side as usize]).map(|number| ShapeImage::new(side, number));
+    let factor = downsampling_factor([1, SIDE as u32, SIDE as u32], shape).unwrap_or(1);
+    let drawn = (0..SPLIT_SIZES[side as usize]).map(|number| ShapeImage::new(side, number));
     let (mut pixels, mut labels) = (Vec::new(), Vec::new());
     for image in drawn {
         pixels.extend(image.pixels);
         labels.push(image.labels[usize::from(is_by_stripes)]);
     }
-    let pixels = Pixels::Bytes(reduced(pixels, SIDE, factor as usize));
+    let pixels = Pixels::Bytes(downsample(pixels, SIDE, factor as usize));
     Images { pixels, labels }
 }
 
@@ -99,7 +99,7 @@ fn below(stream: &mut Stream, bound: usize) -> usize {
 /// Returns whether a pixel of the bounding box lies inside the shape. Shapes 0 to 5 are square,
 /// disk, triangle, plus, cross and frame.
 fn is_in_shape(shape: u64, pixel: [usize; 2]) -> bool {
-    let [x, y] = pixel.map(|place| place as i64 - BOXES[0] as i64 / 2);
+    let [x, y] = pixel.map(|place| place as i64 - BOX_SIZES[0] as i64 / 2);
     let is_in_square = x.abs() <= 3 && y.abs() <= 3;
     match shape {
         0 => is_in_square,
@@ -117,7 +117,7 @@ fn stripe(direction: u64, [x, y]: [usize; 2], offset: usize, period: usize) -> f
         0 => x,
         1 => y,
         2 => x + y,
-        _ => x + BOXES[1] - y,
+        _ => x + BOX_SIZES[1] - y,
     };
     if ((ramp + offset) / period).is_multiple_of(2) {
         1.0
@@ -132,7 +132,7 @@ mod tests {
 
     /// Classes are balanced, boxes are disjoint, and stripes have more energy than shapes.
     #[test]
-    fn images_are_what_they_say() {
+    fn synthetic_images_have_expected_properties() {
         for (is_by_stripes, classes) in [(false, 6), (true, 4)] {
             let images = load(Split::Test, is_by_stripes, [1, 24, 24]);
             for class in 0..classes {
@@ -151,7 +151,7 @@ mod tests {
         for number in 0..100 {
             let drawn = ShapeImage::new(Split::Test, number);
             for (place, pixel) in drawn.pixels.iter().enumerate() {
-                let places = drawn.places(place);
+                let places = drawn.box_membership(place);
                 assert_ne!(places, [true; 2]);
                 for (sum, is_in) in loudness.iter_mut().zip(places) {
                     let value = f64::from(*pixel) / 127.5 - 1.0;

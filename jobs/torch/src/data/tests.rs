@@ -86,7 +86,7 @@ fn text(path: &Path) -> String {
 
 /// Creates a temporary IDX dataset with four 2 × 3 training images whose pixel values count up from
 /// 0.
-fn idx_folder(is_compressed: bool) -> (TempDir, DataSpec) {
+fn idx_dataset(is_compressed: bool) -> (TempDir, DataSpec) {
     let folder = tempfile::tempdir().unwrap();
     for (name, dimensions, data) in [
         (
@@ -114,7 +114,7 @@ fn idx_folder(is_compressed: bool) -> (TempDir, DataSpec) {
 #[test]
 fn idx_files_are_read() {
     for is_compressed in [false, true] {
-        let (_folder, spec) = idx_folder(is_compressed);
+        let (_folder, spec) = idx_dataset(is_compressed);
         let train = read(&spec, Split::Train).unwrap();
         assert_eq!(
             train,
@@ -139,7 +139,7 @@ fn idx_files_are_read() {
 
 /// A corrupt or mismatched IDX file gives a non-retryable error with the file name and offset.
 #[test]
-fn broken_idx_files_are_refused() {
+fn corrupt_idx_files_are_rejected() {
     let images = idx(&[4, 2, 3], &(0..24).collect::<Vec<u8>>());
     let labels = "train-labels-idx1-ubyte";
     let cases: Vec<(&str, Vec<u8>, &str)> = vec![
@@ -190,7 +190,7 @@ fn broken_idx_files_are_refused() {
         ),
     ];
     for (name, bytes, expected) in cases {
-        let (folder, spec) = idx_folder(false);
+        let (folder, spec) = idx_dataset(false);
         std::fs::write(folder.path().join(name), bytes).unwrap();
         let error = read(&spec, Split::Train).unwrap_err();
         assert!(
@@ -198,7 +198,7 @@ fn broken_idx_files_are_refused() {
             "{error} should contain {expected}"
         );
     }
-    let (folder, spec) = idx_folder(true);
+    let (folder, spec) = idx_dataset(true);
     let path = folder.path().join("train-images-idx3-ubyte.gz");
     let whole = std::fs::read(&path).unwrap();
     // Test a truncated file, then a flipped bit in the checksum.
@@ -355,7 +355,7 @@ fn npz_files_are_read() {
 
 /// A corrupt or mismatched `.npz` file gives a non-retryable error with the file name and offset.
 #[test]
-fn broken_npz_files_are_refused() {
+fn corrupt_npz_files_are_rejected() {
     let good = || (npy("|u1", "2, 2, 3", &[7; 12]), npy("|u1", "2,", &[1, 0]));
     let check = |images: Vec<u8>, labels: Vec<u8>, expected: &str| {
         let (_folder, file, _) = npz(images, labels, false);
@@ -456,7 +456,7 @@ fn broken_npz_files_are_refused() {
 }
 
 /// Writes a solid-color image.
-pub(crate) fn picture(path: &Path, width: u32, height: u32, color: [u8; 3]) {
+pub(crate) fn write_solid_image(path: &Path, width: u32, height: u32, color: [u8; 3]) {
     std::fs::create_dir_all(path.parent().unwrap()).unwrap();
     image::RgbImage::from_pixel(width, height, image::Rgb(color))
         .save(path)
@@ -466,16 +466,16 @@ pub(crate) fn picture(path: &Path, width: u32, height: u32, color: [u8; 3]) {
 /// Classes are labeled in name order, and PNG and JPEG images are resized and converted to the
 /// network's channel count. Without `train` and `test` directories, every fifth image is held out.
 #[test]
-fn folders_are_read() {
+fn class_directories_are_read() {
     let folder = tempfile::tempdir().unwrap();
     for index in 0..6 {
-        picture(
+        write_solid_image(
             &folder.path().join(format!("bees/{index}.png")),
             4,
             4,
             [0, 0, index],
         );
-        picture(
+        write_solid_image(
             &folder.path().join(format!("ants/{index}.jpg")),
             9,
             5,
@@ -509,8 +509,8 @@ fn folders_are_read() {
 
     for class in ["a", "b"] {
         let place = |side: &str| folder.path().join(format!("sides/{side}/{class}/1.png"));
-        picture(&place("train"), 2, 2, [1, 1, 1]);
-        picture(&place("val"), 2, 2, [9, 9, 9]);
+        write_solid_image(&place("train"), 2, 2, [1, 1, 1]);
+        write_solid_image(&place("val"), 2, 2, [9, 9, 9]);
     }
     let sides = spec(
         DataSource::Folder(text(&folder.path().join("sides"))),
@@ -530,12 +530,12 @@ fn folders_are_read() {
 /// Inspection infers classes, channels and names, ignores OS metadata files, and detects corrupt
 /// images in either split.
 #[test]
-fn a_check_finds_out_everything() {
+fn inspection_infers_dataset_metadata() {
     let folder = tempfile::tempdir().unwrap();
     for (class, count) in [("duck", 10), ("goose", 5), ("hen", 5)] {
         for index in 0..count {
             let path = folder.path().join(format!("{class}/{index}.png"));
-            picture(&path, 6, 6, [index * 9, 80, 20]);
+            write_solid_image(&path, 6, 6, [index * 9, 80, 20]);
         }
         std::fs::write(folder.path().join(class).join("Thumbs.db"), "junk").unwrap();
     }
@@ -575,10 +575,10 @@ fn a_check_finds_out_everything() {
 
 /// Class or channel count mismatches are rejected, and errors for corrupt images name the file.
 #[test]
-fn broken_folders_are_refused() {
+fn invalid_class_directories_are_rejected() {
     let folder = tempfile::tempdir().unwrap();
-    picture(&folder.path().join("a/1.png"), 20, 20, [1, 2, 3]);
-    picture(&folder.path().join("b/1.png"), 20, 20, [1, 2, 3]);
+    write_solid_image(&folder.path().join("a/1.png"), 20, 20, [1, 2, 3]);
+    write_solid_image(&folder.path().join("b/1.png"), 20, 20, [1, 2, 3]);
     let two = spec(DataSource::Folder(text(folder.path())), [3, 4, 4], 2);
     let message = |spec: &DataSpec| read(spec, Split::Train).unwrap_err().to_string();
     assert!(
@@ -629,7 +629,7 @@ fn other_layouts_are_explained() {
     ] {
         let folder = tempfile::tempdir().unwrap();
         for name in pictures {
-            picture(&folder.path().join(name), 4, 4, [1, 2, 3]);
+            write_solid_image(&folder.path().join(name), 4, 4, [1, 2, 3]);
         }
         let data = spec(DataSource::Folder(text(folder.path())), [1, 4, 4], 10);
         let left_out = InferredSettings {
@@ -647,15 +647,15 @@ fn other_layouts_are_explained() {
 /// An image whose header claims an implausible size is rejected before allocation; a highly
 /// compressible valid one is read.
 #[test]
-fn claimed_sizes_fit_the_file() {
+fn implausible_image_sizes_are_rejected() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("a/1.jpg");
-    picture(&path, 3_000, 3_000, [200, 200, 200]);
-    picture(&folder.path().join("b/1.png"), 4, 4, [200, 200, 200]);
+    write_solid_image(&path, 3_000, 3_000, [200, 200, 200]);
+    write_solid_image(&folder.path().join("b/1.png"), 4, 4, [200, 200, 200]);
     let one = spec(DataSource::Folder(text(folder.path())), [1, 4, 4], 2);
     let images = read(&one, Split::Train).unwrap();
     assert_eq!(images.pixels, Pixels::Bytes(vec![200; 32]));
-    picture(&path, 8, 8, [200, 200, 200]);
+    write_solid_image(&path, 8, 8, [200, 200, 200]);
     let mut huge = std::fs::read(&path).unwrap();
     let frame = huge.windows(2).position(|two| two == [0xff, 0xc0]).unwrap();
     let side = 16_000u16.to_be_bytes();
@@ -687,19 +687,23 @@ fn parts_are_disjoint() {
         train_images: Some(20),
         ..spec(source, [1, 6, 6], 3)
     };
-    let parts = [Part::Train, Part::Fitness, Part::Validation]
-        .map(|part| part_indices(&spec, part, 50).unwrap());
+    let parts = [
+        DataSubset::Train,
+        DataSubset::Fitness,
+        DataSubset::Validation,
+    ]
+    .map(|part| part_indices(&spec, part, 50).unwrap());
     assert_eq!(parts.each_ref().map(Vec::len), [20, 10, 15]);
     assert_eq!(parts.iter().flatten().collect::<BTreeSet<_>>().len(), 45);
-    assert_eq!(prepare(&spec, Part::Test).unwrap().labels.len(), 9);
-    let fitness = prepare(&spec, Part::Fitness).unwrap();
+    assert_eq!(prepare(&spec, DataSubset::Test).unwrap().labels.len(), 9);
+    let fitness = prepare(&spec, DataSubset::Fitness).unwrap();
     assert_eq!((fitness.images.len(), fitness.labels.len()), (360, 10));
     let error = prepare(
         &DataSpec {
             train_images: Some(26),
             ..spec.clone()
         },
-        Part::Train,
+        DataSubset::Train,
     )
     .unwrap_err();
     assert!(
@@ -712,7 +716,7 @@ fn parts_are_disjoint() {
         source: DataSource::Named("no-such-set".to_owned()),
         ..spec
     };
-    let error = prepare(&missing, Part::Train).unwrap_err();
+    let error = prepare(&missing, DataSubset::Train).unwrap_err();
     assert!(
         error.to_string().contains("run `make setup`") && error.can_retry(),
         "{error}"

@@ -65,7 +65,7 @@ impl Archive {
     }
 
     /// Returns whether the archive has a member named `name`.
-    pub fn has(&self, name: &str) -> bool {
+    pub fn contains(&self, name: &str) -> bool {
         self.members.iter().any(|member| member.name == name)
     }
 

@@ -3,7 +3,7 @@
 
 use super::grammar::Grammar;
 use super::network::Network;
-use super::proposals::{best, class_probabilities, enrich};
+use super::proposals::{class_probabilities, enrich, top_classes};
 use super::rooms::RoomClassifier;
 use super::scenes::{MaskedScene, Scene, SceneSet};
 use crate::nn::weights::float_values;
@@ -15,26 +15,26 @@ use std::ops::Range;
 use tch::Kind;
 
 /// Method name of the network in reports.
-pub const NETWORK: &str = "graph network";
+pub const NETWORK_METHOD: &str = "graph network";
 /// Method name of the co-occurrence baseline.
-pub const COUNTS: &str = "co-occurrence";
+pub const COOCCURRENCE_METHOD: &str = "co-occurrence";
 /// Method name of the exact posterior.
-pub const EXACT: &str = "exact posterior (upper bound)";
+pub const POSTERIOR_METHOD: &str = "exact posterior (upper bound)";
 /// Names of the controls without proposals: the masked scene and the complete scene.
-pub const GIVEN: &str = "none (input objects only)";
-const COMPLETE: &str = "none (complete scene)";
+pub const MASKED_CONTROL: &str = "none (input objects only)";
+const COMPLETE_CONTROL: &str = "none (complete scene)";
 /// The `k` of recall@k.
-const PROPOSALS: usize = 3;
+const RECALL_K: usize = 3;
 /// Number of scenes per forward pass.
-const AT_ONCE: usize = 64;
+const BATCH_SIZE: usize = 64;
 /// Number of example scenes included in the report.
-const EXAMPLES: usize = 6;
+const NUM_EXAMPLES: usize = 6;
 
 /// Returns recall@k: the fraction of removed objects among the top-scoring classes, averaged over
 /// scenes.
 fn recall(puzzles: &[MaskedScene], scores: &[Vec<f64>]) -> f64 {
     let share = |(puzzle, scores): (&MaskedScene, &Vec<f64>)| {
-        let best = best(scores, &puzzle.given, PROPOSALS);
+        let best = top_classes(scores, &puzzle.given, RECALL_K);
         let found = puzzle
             .removed
             .iter()
@@ -46,14 +46,14 @@ fn recall(puzzles: &[MaskedScene], scores: &[Vec<f64>]) -> f64 {
 }
 
 /// Class frequency and co-occurrence statistics.
-struct Counts {
+struct CooccurrenceStats {
     /// Log frequency of each class among the training scenes.
-    alone: Vec<f64>,
+    log_frequency: Vec<f64>,
     /// Pointwise mutual information, indexed by `[class][class]`.
-    together: Vec<Vec<f64>>,
+    pmi: Vec<Vec<f64>>,
 }
 
-impl Counts {
+impl CooccurrenceStats {
     fn new(scenes: &[Scene], classes: usize) -> Self {
         let (mut alone, mut together) = (vec![1.0; classes], vec![vec![0.5; classes]; classes]);
         for scene in scenes {
@@ -72,7 +72,10 @@ impl Counts {
                 *count = libm::log(*count / all) - one - other;
             }
         }
-        Self { alone, together }
+        Self {
+            log_frequency: alone,
+            pmi: together,
+        }
     }
 
     fn score(&self, given: &Scene) -> Vec<f64> {
@@ -80,10 +83,10 @@ impl Counts {
             let others = given
                 .objects
                 .iter()
-                .map(|other| self.together[class][*other as usize]);
-            self.alone[class] + others.sum::<f64>()
+                .map(|other| self.pmi[class][*other as usize]);
+            self.log_frequency[class] + others.sum::<f64>()
         };
-        (0..self.alone.len()).map(speaks).collect()
+        (0..self.log_frequency.len()).map(speaks).collect()
     }
 }
 
@@ -106,23 +109,26 @@ pub fn evaluate(
     let classes = set.vocabulary.classes.len();
     let compute = |own: Range<usize>| {
         let (first, own) = (own.start, &puzzles[own]);
-        Ok(answers(network, own, first, grammar, seed))
+        Ok(predict_scenes(network, own, first, grammar, seed))
     };
     let methods = by_shard(puzzles.len(), gang, compute)?;
     let rows: Vec<&[f32]> = methods.chunks_exact(classes + 2).collect();
 
-    let counts = Counts::new(&set.train, classes);
+    let counts = CooccurrenceStats::new(&set.train, classes);
     let of_all = |score: &dyn Fn(&MaskedScene) -> Vec<f64>| puzzles.iter().map(score).collect();
     let own = rows.iter().map(|row| row[..classes].iter());
     let own = own.map(|row| row.map(|chance| f64::from(*chance)).collect());
     let mut ways: Vec<(&str, Vec<Vec<f64>>)> = vec![
-        ("frequency", of_all(&|_| counts.alone.clone())),
-        (COUNTS, of_all(&|puzzle| counts.score(&puzzle.given))),
-        (NETWORK, own.collect()),
+        ("frequency", of_all(&|_| counts.log_frequency.clone())),
+        (
+            COOCCURRENCE_METHOD,
+            of_all(&|puzzle| counts.score(&puzzle.given)),
+        ),
+        (NETWORK_METHOD, own.collect()),
     ];
     if let Some(grammar) = grammar {
         let exact = |puzzle: &MaskedScene| grammar.posterior(&puzzle.given, puzzle.removed.len());
-        ways.push((EXACT, of_all(&exact)));
+        ways.push((POSTERIOR_METHOD, of_all(&exact)));
     }
     let mut methods: Vec<MethodScores> = ways
         .iter()
@@ -133,11 +139,13 @@ pub fn evaluate(
         })
         .collect();
     if let Some(rooms) = &set.rooms {
-        let recognised = recognise(set, rooms, &puzzles, &ways, seed, gang)?;
+        let recognised = room_accuracies(set, rooms, &puzzles, &ways, seed, gang)?;
         for (methods, share) in methods.iter_mut().zip(&recognised) {
             methods.room_accuracy = Some(*share);
         }
-        let more = [GIVEN, COMPLETE].into_iter().zip(&recognised[ways.len()..]);
+        let more = [MASKED_CONTROL, COMPLETE_CONTROL]
+            .into_iter()
+            .zip(&recognised[ways.len()..]);
         methods.extend(more.map(|(name, share)| MethodScores {
             name: name.to_owned(),
             recall: None,
@@ -150,7 +158,7 @@ pub fn evaluate(
             .sum::<f64>()
     };
     let example = |(puzzle, scores): (&MaskedScene, &Vec<f64>)| {
-        let proposed = best(scores, &puzzle.given, puzzle.removed.len());
+        let proposed = top_classes(scores, &puzzle.given, puzzle.removed.len());
         let name = |class: &u32| set.vocabulary.classes[*class as usize].clone();
         Example {
             scene: enrich(network, &set.vocabulary, &puzzle.given, &proposed),
@@ -161,13 +169,13 @@ pub fn evaluate(
     Ok(Scores {
         methods,
         valid_relations: grammar.map(|_| sum(0) / sum(1).max(1.0)),
-        examples: own.take(EXAMPLES).map(example).collect(),
+        examples: own.take(NUM_EXAMPLES).map(example).collect(),
     })
 }
 
 /// Returns room accuracy for each method's enriched scenes, then for masked and complete scenes.
 /// One rank trains the room classifier.
-fn recognise(
+fn room_accuracies(
     set: &SceneSet,
     rooms: &[Vec<u64>; 2],
     puzzles: &[MaskedScene],
@@ -176,7 +184,7 @@ fn recognise(
     gang: &mut dyn ProcessGroup,
 ) -> Result<Vec<f64>, KernelError> {
     let enriched = |(puzzle, scores): (&MaskedScene, &Vec<f64>)| {
-        let proposed = best(scores, &puzzle.given, puzzle.removed.len());
+        let proposed = top_classes(scores, &puzzle.given, puzzle.removed.len());
         let proposed = proposed.iter().map(|class| *class as u32);
         puzzle
             .given
@@ -208,7 +216,7 @@ fn recognise(
 
 /// Returns, per scene, the class probabilities and the counts of valid and total sampled relations.
 /// `first` is the first scene's index.
-fn answers(
+fn predict_scenes(
     network: &Network,
     puzzles: &[MaskedScene],
     first: usize,
@@ -216,13 +224,13 @@ fn answers(
     seed: u64,
 ) -> Vec<f32> {
     let mut all = Vec::new();
-    for (part, puzzles) in puzzles.chunks(AT_ONCE).enumerate() {
+    for (part, puzzles) in puzzles.chunks(BATCH_SIZE).enumerate() {
         let asked = tch::no_grad(|| network.predict_classes(puzzles));
         let probabilities = float_values(&asked.scores.softmax(-1, Kind::Float));
         let classes = asked.scores.size()[1] as usize;
         let chances = class_probabilities(&probabilities, classes, puzzles);
         let stream = |number: usize| {
-            let scene = first + part * AT_ONCE + number;
+            let scene = first + part * BATCH_SIZE + number;
             Stream::new(seed, Purpose::Removal, 1, scene as u64)
         };
         let mut streams: Vec<Stream> = (0..puzzles.len()).map(stream).collect();

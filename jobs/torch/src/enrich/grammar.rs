@@ -34,7 +34,7 @@ const CLASSES: [&str; 24] = [
     "towel",
 ];
 /// Index of the first class in each category: furniture, small items, wall decorations, textiles.
-const KINDS: [usize; 4] = [0, 8, 18, 21];
+const CATEGORY_STARTS: [usize; 4] = [0, 8, 18, 21];
 const ROOMS: [&str; 6] = [
     "bed pillow wardrobe lamp rug mirror curtain radio",
     "pillow rug sofa television flower picture fireplace bookshelf",
@@ -48,9 +48,9 @@ const PREDICATES: [&str; 8] = [
     "on", "carries", "above", "below", "left of", "right of", "before", "behind",
 ];
 /// Predicate index that means "no relation".
-pub const NONE: u32 = PREDICATES.len() as u32;
+pub const NO_RELATION: u32 = PREDICATES.len() as u32;
 /// Valid predicates for each pair of categories `(a, b)` with `a <= b`.
-const LEGAL: [(usize, usize, &[u32]); 10] = [
+const VALID_PREDICATES: [(usize, usize, &[u32]); 10] = [
     (0, 0, &[4, 5, 6, 7]),
     (0, 1, &[1, 4, 5]),
     (0, 2, &[3, 6, 4]),
@@ -64,12 +64,12 @@ const LEGAL: [(usize, usize, &[u32]); 10] = [
 ];
 /// Odds of a class that is typical of the room (indexed by `class % 3`), and the factor applied to
 /// them for atypical classes.
-const POPULAR: [f64; 3] = [2.0, 1.0, 0.5];
-const UNTYPICAL: f64 = 0.08;
+const TYPICAL_ODDS: [f64; 3] = [2.0, 1.0, 0.5];
+const ATYPICAL_FACTOR: f64 = 0.08;
 /// Probability that two objects are related, and that a relation uses the room's preferred
 /// predicate.
-const RELATED: f64 = 0.5;
-const PREFERRED: f64 = 0.8;
+const RELATION_PROBABILITY: f64 = 0.5;
+const PREFERRED_PROBABILITY: f64 = 0.8;
 
 /// Object and relation probabilities for each room type.
 pub struct Grammar {
@@ -85,8 +85,11 @@ fn pairs(count: usize) -> impl Iterator<Item = (usize, usize)> {
     (0..count).flat_map(move |one| (one + 1..count).map(move |other| (one, other)))
 }
 
-fn kind(class: usize) -> usize {
-    KINDS.iter().rposition(|first| *first <= class).unwrap_or(0)
+fn category(class: usize) -> usize {
+    CATEGORY_STARTS
+        .iter()
+        .rposition(|first| *first <= class)
+        .unwrap_or(0)
 }
 
 impl Grammar {
@@ -100,18 +103,18 @@ impl Grammar {
         for (room, typical) in ROOMS.iter().enumerate() {
             for (class, name) in CLASSES.iter().enumerate() {
                 let is_typical = typical.split(' ').any(|other| other == *name);
-                let factor = if is_typical { 1.0 } else { UNTYPICAL };
-                odds[room][class] = POPULAR[class % 3] * factor;
+                let factor = if is_typical { 1.0 } else { ATYPICAL_FACTOR };
+                odds[room][class] = TYPICAL_ODDS[class % 3] * factor;
             }
             for (one, other) in pairs(24) {
-                let kinds = (kind(one), kind(other));
-                let legal = LEGAL.iter().find(|(a, b, _)| (*a, *b) == kinds);
+                let kinds = (category(one), category(other));
+                let legal = VALID_PREDICATES.iter().find(|(a, b, _)| (*a, *b) == kinds);
                 let legal = legal.map_or(&[][..], |(_, _, legal)| legal);
                 let favourite = room / (1 + (kinds.0 + kinds.1) % 2) % legal.len();
                 for (place, predicate) in legal.iter().enumerate() {
                     let probability = match place == favourite {
-                        true => PREFERRED,
-                        false => (1.0 - PREFERRED) / (legal.len() - 1) as f64,
+                        true => PREFERRED_PROBABILITY,
+                        false => (1.0 - PREFERRED_PROBABILITY) / (legal.len() - 1) as f64,
                     };
                     relations[room][one][other][*predicate as usize] = probability;
                     relations[room][other][one][(*predicate ^ 1) as usize] = probability;
@@ -151,10 +154,13 @@ impl Grammar {
             }
         };
         stream.shuffle(&mut objects);
-        let mut scene = Scene::new(objects.iter().map(|class| *class as u32).collect(), NONE);
+        let mut scene = Scene::new(
+            objects.iter().map(|class| *class as u32).collect(),
+            NO_RELATION,
+        );
         for one in 0..count {
             for other in one + 1..count {
-                if stream.uniform() >= RELATED {
+                if stream.uniform() >= RELATION_PROBABILITY {
                     continue;
                 }
                 let mut rest = stream.uniform();
@@ -189,8 +195,8 @@ impl Grammar {
         let (mut sum, mut missing) = (0.0, vec![0.0; 24]);
         for (room, odds) in self.odds.iter().enumerate() {
             let left_odds: Vec<f64> = left.iter().map(|class| odds[*class]).collect();
-            let sets = symmetric(&left_odds, removed);
-            let all = symmetric(odds, given.objects.len() + removed);
+            let sets = elementary_symmetric(&left_odds, removed);
+            let all = elementary_symmetric(odds, given.objects.len() + removed);
             let own: f64 = given
                 .objects
                 .iter()
@@ -200,7 +206,7 @@ impl Grammar {
             for one in 0..given.objects.len() {
                 for other in one + 1..given.objects.len() {
                     let predicate = given.relation(one, other);
-                    if predicate != NONE {
+                    if predicate != NO_RELATION {
                         let [one, other] = [one, other].map(|index| given.objects[index] as usize);
                         weight *= self.relations[room][one][other][predicate as usize];
                     }
@@ -220,7 +226,7 @@ impl Grammar {
 
 /// Returns the elementary symmetric polynomials of `odds` for degrees 0 to `degree`: the total
 /// weight of all subsets of each size.
-fn symmetric(odds: &[f64], degree: usize) -> Vec<f64> {
+fn elementary_symmetric(odds: &[f64], degree: usize) -> Vec<f64> {
     let mut sums = vec![0.0; degree + 1];
     sums[0] = 1.0;
     for odds in odds {
@@ -238,14 +244,14 @@ mod tests {
     /// The posterior matches brute-force enumeration of all pairs of missing objects, for a scene
     /// with one relation.
     #[test]
-    fn posterior_is_the_definition() {
+    fn posterior_matches_enumeration() {
         let grammar = Grammar::new();
-        let mut given = Scene::new(vec![0, 8, 21], NONE);
+        let mut given = Scene::new(vec![0, 8, 21], NO_RELATION);
         given.relate(0, 1, 1);
         let found = grammar.posterior(&given, 2);
         let (mut expected, mut sum) = (vec![0.0; 24], 0.0);
         for (room, odds) in grammar.odds.iter().enumerate() {
-            let all = symmetric(odds, 5)[5];
+            let all = elementary_symmetric(odds, 5)[5];
             for one in 0..24 {
                 for other in one + 1..24 {
                     if [one, other]
@@ -283,7 +289,7 @@ mod tests {
                 for other in 0..scene.objects.len() {
                     let predicate = scene.relation(one, other);
                     let [a, b] = [one, other].map(|index| scene.objects[index]);
-                    assert!(predicate == NONE || grammar.is_legal(a, b, predicate));
+                    assert!(predicate == NO_RELATION || grammar.is_legal(a, b, predicate));
                 }
             }
         }

@@ -18,12 +18,12 @@ const WIDTH: u32 = 32;
 const HIDDEN: u32 = 64;
 const LAYERS: usize = 3;
 /// Number of query node tokens: one per object that can be missing.
-const QUERIES: u32 = super::scenes::REMOVED as u32;
+const QUERIES: u32 = super::scenes::MAX_REMOVED as u32;
 /// Logit penalty for classes already in the scene.
-const TAKEN: f32 = -20.0;
+const PRESENT_CLASS_PENALTY: f32 = -20.0;
 
 /// Submodules of the network, which the forward pass runs individually.
-struct Parts {
+struct Submodules {
     token: Vec<Module>,
     /// Modules of each message-passing layer: receiver, relation and sender projections, and the
     /// node update MLP.
@@ -47,7 +47,7 @@ fn dense(name: &str, sizes: &[u32]) -> Vec<Module> {
     modules
 }
 
-impl Parts {
+impl Submodules {
     fn new(classes: u32, predicates: u32) -> Self {
         let layer = |number: usize| {
             let name = |part: &str| format!("layers.{number}.{part}");
@@ -80,7 +80,7 @@ impl Parts {
 
 /// The scene graph network and its parameters.
 pub struct Network {
-    parts: Parts,
+    parts: Submodules,
     /// Parameter storage; the modules are not sequential.
     pub model: Model,
     classes: usize,
@@ -88,18 +88,18 @@ pub struct Network {
 }
 
 /// A padded batch of scene graphs with query nodes, as tensors.
-struct Graphs {
+struct GraphBatch {
     /// One-hot node tokens: `[scenes, nodes, tokens]`, `f32`.
     tokens: Tensor,
     /// One-hot relation of each node pair: `[scenes, nodes, nodes, relations]`, `f32`.
     relations: Tensor,
     /// Aggregation weight of each sender for each receiver: `[scenes, nodes, nodes, 1]`, `f32`.
-    shares: Tensor,
+    aggregation_weights: Tensor,
     /// Row of each query node in the flattened `[scenes * nodes]` node list.
     queries: Vec<i64>,
-    /// Additive logit mask, [`TAKEN`] for classes already in the scene: `[queries, classes]`,
+    /// Additive logit mask, [`PRESENT_CLASS_PENALTY`] for classes already in the scene: `[queries, classes]`,
     /// `f32`.
-    taken: Tensor,
+    class_mask: Tensor,
     /// Query index, query node row and input object row of each query-object pair.
     pairs: Vec<[i64; 3]>,
 }
@@ -119,15 +119,15 @@ impl Network {
     /// Returns the tensor names and shapes for a vocabulary.
     pub fn tensors(vocabulary: &Vocabulary) -> Vec<Described> {
         let [classes, predicates] = [&vocabulary.classes, &vocabulary.predicates].map(Vec::len);
-        tensors(&Parts::new(classes as u32, predicates as u32).all())
+        tensors(&Submodules::new(classes as u32, predicates as u32).all())
     }
 
     /// Creates a network from `weights`, or with random initialization.
     pub fn new(vocabulary: &Vocabulary, weights: Option<&Weights>, seed: u64) -> Self {
         let [classes, predicates] = [&vocabulary.classes, &vocabulary.predicates].map(Vec::len);
-        let parts = Parts::new(classes as u32, predicates as u32);
+        let parts = Submodules::new(classes as u32, predicates as u32);
         let modules = parts.all();
-        let first = Weights::initial_of(tensors(&modules), seed, DEFAULT_INIT_GAIN);
+        let first = Weights::initial_with_gain(tensors(&modules), seed, DEFAULT_INIT_GAIN);
         Self {
             model: Model::new(modules, weights.unwrap_or(&first)),
             parts,
@@ -145,13 +145,16 @@ impl Network {
             let heard = pass.run(receiver, &nodes).unsqueeze(2)
                 + pass.run(relation, &graphs.relations)
                 + pass.run(sender, &nodes).unsqueeze(1);
-            let message =
-                (heard.relu() * &graphs.shares).sum_dim_intlist(&[2i64][..], false, Kind::Float);
+            let message = (heard.relu() * &graphs.aggregation_weights).sum_dim_intlist(
+                &[2i64][..],
+                false,
+                Kind::Float,
+            );
             nodes = &nodes + pass.run(node, &Tensor::cat(&[&nodes, &message], -1));
         }
         let states = nodes.reshape([-1, i64::from(WIDTH)]);
         let queries = states.index_select(0, &Tensor::from_slice(&graphs.queries));
-        let scores = pass.run(&self.parts.classify, &queries) + graphs.taken;
+        let scores = pass.run(&self.parts.classify, &queries) + graphs.class_mask;
         QueryOutput {
             pass,
             predict_relations: &self.parts.relate,
@@ -162,7 +165,7 @@ impl Network {
         }
     }
 
-    fn graphs(&self, puzzles: &[MaskedScene]) -> Graphs {
+    fn graphs(&self, puzzles: &[MaskedScene]) -> GraphBatch {
         let nodes_of = |puzzle: &MaskedScene| puzzle.given.objects.len() + puzzle.removed.len();
         let nodes = puzzles.iter().map(nodes_of).max().unwrap_or_default();
         let (tokens_each, relations_each) = (self.classes + QUERIES as usize, self.predicates + 2);
@@ -196,7 +199,7 @@ impl Network {
                 given
                     .objects
                     .iter()
-                    .for_each(|class| masked[*class as usize] = TAKEN);
+                    .for_each(|class| masked[*class as usize] = PRESENT_CLASS_PENALTY);
                 taken.extend(masked);
                 pairs.extend((0..count).map(|other| [query, row, (first + other) as i64]));
             }
@@ -205,11 +208,11 @@ impl Network {
         let shaped = |values: &[f32], sizes: &[usize]| {
             Tensor::from_slice(values).view(size(sizes).as_slice())
         };
-        Graphs {
+        GraphBatch {
             tokens: shaped(&tokens, &[puzzles.len(), nodes, tokens_each]),
             relations: shaped(&relations, &[puzzles.len(), nodes, nodes, relations_each]),
-            shares: shaped(&shares, &[puzzles.len(), nodes, nodes, 1]),
-            taken: shaped(&taken, &[queries.len(), self.classes]),
+            aggregation_weights: shaped(&shares, &[puzzles.len(), nodes, nodes, 1]),
+            class_mask: shaped(&taken, &[queries.len(), self.classes]),
             queries,
             pairs,
         }
@@ -253,7 +256,7 @@ pub fn loss(
         let rows = known[first * network.classes..].chunks_exact(network.classes);
         let rows: Vec<&[f32]> = rows.take(puzzle.removed.len()).collect();
         let given = puzzle.given.objects.len();
-        for object in likeliest(&rows, &puzzle.removed) {
+        for object in best_assignment(&rows, &puzzle.removed) {
             classes.push(puzzle.removed[object]);
             let own = &puzzle.relations[object * given..][..given];
             relations.extend(own.iter().map(|predicate| i64::from(*predicate)));
@@ -277,7 +280,7 @@ pub fn loss(
 
 /// Returns the maximum-likelihood assignment of removed objects to queries. `logs` has one row per
 /// query.
-fn likeliest(logs: &[&[f32]], removed: &[u32]) -> Vec<usize> {
+fn best_assignment(logs: &[&[f32]], removed: &[u32]) -> Vec<usize> {
     let orders: &[&[usize]] = match removed.len() {
         0 | 1 => &[&[0]],
         2 => &[&[0, 1], &[1, 0]],
@@ -308,7 +311,7 @@ mod tests {
     #[test]
     fn queries_are_matched_together() {
         let logs: [&[f32]; 2] = [&[-1.0, -1.1], &[-0.1, -9.0]];
-        assert_eq!(likeliest(&logs, &[0, 1]), [1, 0]);
-        assert_eq!(likeliest(&logs[..1], &[1]), [0]);
+        assert_eq!(best_assignment(&logs, &[0, 1]), [1, 0]);
+        assert_eq!(best_assignment(&logs[..1], &[1]), [0]);
     }
 }

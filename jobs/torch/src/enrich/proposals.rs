@@ -1,13 +1,13 @@
 //! Decoding of network outputs into proposed objects and relations.
 
 use super::network::Network;
-use super::scenes::{MaskedScene, REMOVED, Scene};
+use super::scenes::{MAX_REMOVED, MaskedScene, Scene};
 use crate::nn::weights::float_values;
 use evoring_jobs::kinds::enrich::{EnrichedScene, Vocabulary};
 use tch::Kind;
 
 /// Maximum number of relations reported per proposed object.
-const RELATIONS: usize = 2;
+const MAX_RELATIONS: usize = 2;
 
 /// Returns, per scene, the probability that at least one query predicts each class.
 pub fn class_probabilities(
@@ -29,7 +29,7 @@ pub fn class_probabilities(
 }
 
 /// Returns the `count` highest-scoring classes that are not in the scene, best first.
-pub fn best(scores: &[f64], given: &Scene, count: usize) -> Vec<usize> {
+pub fn top_classes(scores: &[f64], given: &Scene, count: usize) -> Vec<usize> {
     let is_new = |class: &usize| !given.objects.contains(&(*class as u32));
     let mut classes: Vec<usize> = (0..scores.len()).filter(is_new).collect();
     classes.sort_by(|a, b| scores[*b].total_cmp(&scores[*a]));
@@ -38,10 +38,10 @@ pub fn best(scores: &[f64], given: &Scene, count: usize) -> Vec<usize> {
 }
 
 /// Wraps a scene for inference, with the maximum number of query nodes and placeholder targets.
-pub fn question(given: Scene) -> MaskedScene {
+pub fn with_queries(given: Scene) -> MaskedScene {
     MaskedScene {
         given,
-        removed: vec![0; REMOVED],
+        removed: vec![0; MAX_REMOVED],
         relations: Vec::new(),
     }
 }
@@ -49,7 +49,7 @@ pub fn question(given: Scene) -> MaskedScene {
 /// Returns the most likely relations between a new object of `class` and the input objects, as
 /// `(predicate, object index)` pairs.
 pub fn relations(network: &Network, given: &Scene, class: usize) -> Vec<(usize, usize)> {
-    let question = [question(given.clone())];
+    let question = [with_queries(given.clone())];
     let asked = network.predict_classes(&question);
     let classes = asked.scores.size()[1] as usize;
     // Use the query most likely to have this class.
@@ -58,7 +58,7 @@ pub fn relations(network: &Network, given: &Scene, class: usize) -> Vec<(usize, 
     let query = chances.enumerate().max_by(|a, b| a.1.total_cmp(b.1));
     let first = query.map_or(0, |(query, _)| query * given.objects.len());
     let scores = asked
-        .predict_relations(&[class as u32; REMOVED])
+        .predict_relations(&[class as u32; MAX_REMOVED])
         .softmax(-1, Kind::Float);
     let width = scores.size()[1] as usize;
     let rows = float_values(&scores);
@@ -71,7 +71,7 @@ pub fn relations(network: &Network, given: &Scene, class: usize) -> Vec<(usize, 
     let rows = rows.take(given.objects.len()).enumerate();
     let mut all: Vec<(f32, (usize, usize))> = rows.filter_map(likeliest).collect();
     all.sort_by(|a, b| b.0.total_cmp(&a.0));
-    all.truncate(RELATIONS);
+    all.truncate(MAX_RELATIONS);
     all.into_iter().map(|(_, relation)| relation).collect()
 }
 

@@ -2,8 +2,8 @@
 //! supports each.
 
 use super::network::Network;
-use super::proposals::{best, class_probabilities, enrich, question, relations};
-use super::scenes::{INVERSE, OBJECTS, Scene};
+use super::proposals::{class_probabilities, enrich, relations, top_classes, with_queries};
+use super::scenes::{INVERSE, MAX_OBJECTS, Scene};
 use crate::nn::weights::{Weights, float_values};
 use evoring_jobs::job_file::did_you_mean;
 use evoring_jobs::kinds::enrich::{
@@ -40,12 +40,12 @@ impl GangKernel for Propose {
         let scene = parse(&call.scene, &words).map_err(KernelError::InvalidArgument)?;
         let weights =
             Weights::load_subset(&folder.join("model.safetensors"), Network::tensors(&words))?;
-        Ok(Box::new(Proposing {
+        Ok(Box::new(ProposeTask {
             network: Network::new(&words, Some(&weights), 0),
-            words,
+            vocabulary: words,
             scene,
             count: call.top_k as usize,
-            found: Vec::new(),
+            proposals: Vec::new(),
             enriched: EnrichedScene::default(),
         }))
     }
@@ -98,7 +98,7 @@ fn parse(text: &str, words: &Vocabulary) -> Result<Scene, String> {
             None => enter(class(&part)?),
         }
     }
-    let most = OBJECTS.min(words.classes.len().saturating_sub(1));
+    let most = MAX_OBJECTS.min(words.classes.len().saturating_sub(1));
     if objects.is_empty() || objects.len() > most {
         let got = objects.len();
         return Err(format!(
@@ -115,30 +115,30 @@ fn parse(text: &str, words: &Vocabulary) -> Result<Scene, String> {
     Ok(scene)
 }
 
-struct Proposing {
-    words: Vocabulary,
+struct ProposeTask {
+    vocabulary: Vocabulary,
     network: Network,
     scene: Scene,
     count: usize,
     /// Proposals, set by the only step.
-    found: Vec<Proposal>,
+    proposals: Vec<Proposal>,
     enriched: EnrichedScene,
 }
 
-impl Proposing {
-    fn chances(&self, scene: &Scene) -> Vec<f64> {
-        let question = [question(scene.clone())];
+impl ProposeTask {
+    fn probabilities(&self, scene: &Scene) -> Vec<f64> {
+        let question = [with_queries(scene.clone())];
         let asked = self.network.predict_classes(&question);
         let rows = float_values(&asked.scores.softmax(-1, Kind::Float));
-        class_probabilities(&rows, self.words.classes.len(), &question).remove(0)
+        class_probabilities(&rows, self.vocabulary.classes.len(), &question).remove(0)
     }
 
     fn name(&self, place: usize) -> &str {
-        &self.words.classes[self.scene.objects[place] as usize]
+        &self.vocabulary.classes[self.scene.objects[place] as usize]
     }
 }
 
-impl Task for Proposing {
+impl Task for ProposeTask {
     fn steps(&self) -> u64 {
         1
     }
@@ -156,13 +156,13 @@ impl Task for Proposing {
         _: u64,
         _: &mut dyn ProcessGroup,
     ) -> Result<Vec<(&'static str, f64)>, KernelError> {
-        let all = self.chances(&self.scene);
+        let all = self.probabilities(&self.scene);
         // Leave-one-out probabilities: rerun the scene without each object to measure that object's
         // contribution.
         let count = self.scene.objects.len();
         let without = |object: usize| {
             let kept: Vec<usize> = (0..count).filter(|other| *other != object).collect();
-            self.chances(&self.scene.keep(&kept))
+            self.probabilities(&self.scene.subgraph(&kept))
         };
         let without: Vec<Vec<f64>> = match count {
             1 => Vec::new(),
@@ -173,14 +173,14 @@ impl Task for Proposing {
             let most = gains.enumerate().max_by(|a, b| a.1.total_cmp(&b.1));
             let relations = relations(&self.network, &self.scene, class).into_iter();
             let relation = |(predicate, object): (usize, usize)| {
-                let (name, object) = (&self.words.predicates[predicate], self.name(object));
+                let (name, object) = (&self.vocabulary.predicates[predicate], self.name(object));
                 match name.strip_suffix(INVERSE) {
                     Some(name) => format!("{object} {name} it"),
                     None => format!("{name} {object}"),
                 }
             };
             Proposal {
-                object: self.words.classes[class].clone(),
+                object: self.vocabulary.classes[class].clone(),
                 probability: all[class],
                 relations: relations.map(relation).collect(),
                 evidence: most
@@ -188,16 +188,16 @@ impl Task for Proposing {
                     .map(|(object, gain)| (self.name(object).to_owned(), gain)),
             }
         };
-        let best = best(&all, &self.scene, self.count);
-        let enriched = enrich(&self.network, &self.words, &self.scene, &best);
-        self.found = best.into_iter().map(proposal).collect();
+        let best = top_classes(&all, &self.scene, self.count);
+        let enriched = enrich(&self.network, &self.vocabulary, &self.scene, &best);
+        self.proposals = best.into_iter().map(proposal).collect();
         self.enriched = enriched;
         Ok(Vec::new())
     }
 
     fn finish(self: Box<Self>, work: &Work<'_>) -> Result<Output, KernelError> {
         let mut files = work.output();
-        let proposals = files.write("proposals.json", &json(&self.found))?;
+        let proposals = files.write("proposals.json", &json(&self.proposals))?;
         let scene = files.write("scene.json", &json(&self.enriched))?;
         Ok(files.finish(&ProposeResult { proposals, scene }))
     }
@@ -211,7 +211,7 @@ mod tests {
     /// Parsing sets each relation and its inverse, rejects invalid scenes, and suggests the closest
     /// class for an unknown word.
     #[test]
-    fn scenes_are_read() {
+    fn scene_descriptions_are_parsed() {
         let words = Grammar::vocabulary();
         let scene = parse("Bed, lamp on table, sofa left of bed", &words).unwrap();
         assert_eq!(scene.objects, [0, 8, 6, 2]);

@@ -18,7 +18,7 @@ use tch::{Kind, Reduction, Tensor};
 const SIDE: usize = 16;
 const CHANNELS: usize = 4;
 /// Standard deviation of an object's position, in pixels.
-const SPREAD: f64 = 1.5;
+const POSITION_STD: f64 = 1.5;
 /// Training hyperparameters.
 const EPOCHS: usize = 12;
 const BATCH: usize = 64;
@@ -26,34 +26,34 @@ const LEARNING_RATE: f64 = 0.002;
 
 /// Appearance of an object class.
 struct Appearance {
-    colour: [f32; CHANNELS],
+    color: [f32; CHANNELS],
     /// Mean center and half extent of the object, as `[x, y]` in pixels.
-    centre: [f64; 2],
-    reach: [f64; 2],
+    center: [f64; 2],
+    half_extent: [f64; 2],
 }
 
 impl Appearance {
     fn new(class: u64) -> Self {
-        let mut stream = Stream::new(0, Purpose::Painting, 0, class);
+        let mut stream = Stream::new(0, Purpose::Rendering, 0, class);
         Self {
-            colour: [(); CHANNELS].map(|()| stream.normal() as f32),
-            centre: [(); 2].map(|()| stream.between(3.0, 13.0)),
-            reach: [(); 2].map(|()| stream.between(1.0, 2.5)),
+            color: [(); CHANNELS].map(|()| stream.normal() as f32),
+            center: [(); 2].map(|()| stream.between(3.0, 13.0)),
+            half_extent: [(); 2].map(|()| stream.between(1.0, 2.5)),
         }
     }
 
     /// Returns the object's soft coverage of each pixel along one axis.
     fn cover(&self, axis: usize, shift: f64) -> [f32; SIDE] {
         std::array::from_fn(|pixel| {
-            let distance = (self.centre[axis] + shift - pixel as f64 - 0.5).abs();
-            (1.0 / (1.0 + libm::exp(-3.0 * (self.reach[axis] - distance)))) as f32
+            let distance = (self.center[axis] + shift - pixel as f64 - 0.5).abs();
+            (1.0 / (1.0 + libm::exp(-3.0 * (self.half_extent[axis] - distance)))) as f32
         })
     }
 }
 
 /// A CNN that predicts the room type from a rendered scene.
 pub struct RoomClassifier {
-    looks: Vec<Appearance>,
+    appearances: Vec<Appearance>,
     model: Model,
 }
 
@@ -97,9 +97,9 @@ impl RoomClassifier {
                 units: kinds as u32,
             },
         ];
-        let first = Weights::initial_of(tensors(&modules), seed, DEFAULT_INIT_GAIN);
+        let first = Weights::initial_with_gain(tensors(&modules), seed, DEFAULT_INIT_GAIN);
         let mut recogniser = Self {
-            looks: (0..classes as u64).map(Appearance::new).collect(),
+            appearances: (0..classes as u64).map(Appearance::new).collect(),
             model: Model::new(modules, &first),
         };
         recogniser.train(scenes, rooms, seed)?;
@@ -107,7 +107,7 @@ impl RoomClassifier {
     }
 
     fn train(&mut self, scenes: &[Scene], rooms: &[u64], seed: u64) -> Result<(), KernelError> {
-        let mut stream = Stream::new(seed, Purpose::Painting, 1, 0);
+        let mut stream = Stream::new(seed, Purpose::Rendering, 1, 0);
         let mut order: Vec<usize> = (0..scenes.len()).collect();
         let mut optimizer = Optimizer::new(OptimizerKind::Adam, 0.0, self.model.parameters().len());
         let mut gradients = vec![0f32; self.model.all_reduce_len()];
@@ -117,7 +117,7 @@ impl RoomClassifier {
             stream.shuffle(&mut order);
             for batch in order.chunks(BATCH) {
                 let objects = batch.iter().map(|scene| scenes[*scene].objects.as_slice());
-                let pictures = self.paint(objects, &mut stream);
+                let pictures = self.render(objects, &mut stream);
                 let labels: Vec<i64> = batch.iter().map(|scene| rooms[*scene] as i64).collect();
                 let labels = Tensor::from_slice(&labels);
                 let output = self.model.forward(&pictures, Vec::new())?.output;
@@ -136,18 +136,19 @@ impl RoomClassifier {
 
     /// Renders each list of object classes as an image. Returns `[batch, channels, height, width]`,
     /// `f32`.
-    fn paint<'a>(&self, scenes: impl Iterator<Item = &'a [u32]>, stream: &mut Stream) -> Tensor {
+    fn render<'a>(&self, scenes: impl Iterator<Item = &'a [u32]>, stream: &mut Stream) -> Tensor {
         let mut pixels = Vec::new();
         for objects in scenes {
             let start = pixels.len();
             pixels.resize(start + CHANNELS * SIDE * SIDE, 0f32);
             let picture = &mut pixels[start..];
             for class in objects {
-                let look = &self.looks[*class as usize];
-                let [across, down] = [0, 1].map(|axis| look.cover(axis, SPREAD * stream.normal()));
+                let look = &self.appearances[*class as usize];
+                let [across, down] =
+                    [0, 1].map(|axis| look.cover(axis, POSITION_STD * stream.normal()));
                 for (place, value) in picture.iter_mut().enumerate() {
                     let (channel, row) = (place / (SIDE * SIDE), place / SIDE % SIDE);
-                    *value += look.colour[channel] * down[row] * across[place % SIDE];
+                    *value += look.color[channel] * down[row] * across[place % SIDE];
                 }
             }
         }
@@ -168,8 +169,8 @@ impl RoomClassifier {
     ) -> Result<f64, KernelError> {
         let mut right = 0.0;
         for (number, (scenes, rooms)) in (0..).zip(scenes.chunks(BATCH).zip(rooms.chunks(BATCH))) {
-            let mut stream = Stream::new(seed, Purpose::Painting, 2, number);
-            let pictures = self.paint(scenes.iter().map(Vec::as_slice), &mut stream);
+            let mut stream = Stream::new(seed, Purpose::Rendering, 2, number);
+            let pictures = self.render(scenes.iter().map(Vec::as_slice), &mut stream);
             let said = self.model.evaluate(&pictures)?.argmax(1, false);
             let rooms: Vec<i64> = rooms.iter().map(|room| *room as i64).collect();
             let is_right = said.eq_tensor(&Tensor::from_slice(&rooms));

@@ -11,17 +11,17 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 /// Maximum number of objects removed from a scene.
-pub const REMOVED: usize = 3;
+pub const MAX_REMOVED: usize = 3;
 /// Maximum number of objects per scene. Objects with the fewest relations are dropped first.
-pub const OBJECTS: usize = 30;
+pub const MAX_OBJECTS: usize = 30;
 /// One in this many scenes from a file is held out for testing.
 const TEST_EVERY: usize = 5;
 /// Maximum size of a scene file, in bytes. Visual Genome's is 700 MB.
-const FILE_BYTES: u64 = 1 << 30;
+const MAX_FILE_BYTES: u64 = 1 << 30;
 /// Suffix of inverse predicate names.
 pub const INVERSE: &str = " (from the other side)";
 /// Number of synthetic training and test scenes.
-const DRAWN: [u64; 2] = [3_000, 1_000];
+const SYNTHETIC_SPLIT_SIZES: [u64; 2] = [3_000, 1_000];
 
 /// A scene graph.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -53,7 +53,7 @@ impl Scene {
     }
 
     /// Returns the subgraph induced by the objects at `kept`.
-    pub fn keep(&self, kept: &[usize]) -> Self {
+    pub fn subgraph(&self, kept: &[usize]) -> Self {
         let pairs = kept
             .iter()
             .flat_map(|one| kept.iter().map(move |other| (*one, *other)));
@@ -81,7 +81,7 @@ impl MaskedScene {
     /// Masks a scene by removing one to three random objects, leaving at least one.
     pub fn new(scene: &Scene, stream: &mut Stream) -> Self {
         let count = scene.objects.len();
-        let most = REMOVED.min(count.saturating_sub(1)) as u64;
+        let most = MAX_REMOVED.min(count.saturating_sub(1)) as u64;
         let removed = 1 + stream.below(most) as usize;
         let mut order: Vec<usize> = (0..count).collect();
         stream.shuffle(&mut order);
@@ -90,7 +90,7 @@ impl MaskedScene {
             .iter()
             .flat_map(|one| kept.iter().map(move |other| (*one, *other)));
         Self {
-            given: scene.keep(kept),
+            given: scene.subgraph(kept),
             removed: removed.iter().map(|index| scene.objects[*index]).collect(),
             relations: pairs
                 .map(|(one, other)| scene.relation(one, other))
@@ -130,20 +130,23 @@ pub fn read(scenes: &Scenes, words: [u32; 2]) -> Result<SceneSet, KernelError> {
             };
             return Ok(SceneSet {
                 vocabulary: Grammar::vocabulary(),
-                train: draw(0, DRAWN[0]),
-                test: draw(DRAWN[0], DRAWN[1]),
-                rooms: Some([rooms(0, DRAWN[0]), rooms(DRAWN[0], DRAWN[1])]),
+                train: draw(0, SYNTHETIC_SPLIT_SIZES[0]),
+                test: draw(SYNTHETIC_SPLIT_SIZES[0], SYNTHETIC_SPLIT_SIZES[1]),
+                rooms: Some([
+                    rooms(0, SYNTHETIC_SPLIT_SIZES[0]),
+                    rooms(SYNTHETIC_SPLIT_SIZES[0], SYNTHETIC_SPLIT_SIZES[1]),
+                ]),
             });
         }
         Scenes::File(path) => Path::new(path),
     };
-    let bytes = read_bounded(path, FILE_BYTES)?;
+    let bytes = read_bounded(path, MAX_FILE_BYTES)?;
     let images: Vec<Image> = serde_json::from_slice(&bytes).map_err(|error| {
         let message = format!("expected Visual Genome's relationships.json: {error}");
         KernelError::corrupt(path, 0, message)
     })?;
     drop(bytes);
-    let set = of_images(&images, words);
+    let set = build_scene_set(&images, words);
     if set.train.is_empty() || set.test.is_empty() {
         let message = format!(
             "found {} scenes with two or more objects in {} images, expected at least {TEST_EVERY}",
@@ -178,16 +181,16 @@ struct Named {
 impl Named {
     fn word(&self) -> String {
         let name = self.name.as_ref().or(self.names.first());
-        tidy(name.map_or("", String::as_str))
+        normalize_word(name.map_or("", String::as_str))
     }
 }
 
-fn tidy(word: &str) -> String {
+fn normalize_word(word: &str) -> String {
     word.trim().to_lowercase()
 }
 
 /// Builds a vocabulary of up to `most` words, mapping each to its frequency rank.
-fn frequent(words: impl Iterator<Item = String>, most: u32) -> BTreeMap<String, u32> {
+fn most_frequent(words: impl Iterator<Item = String>, most: u32) -> BTreeMap<String, u32> {
     let mut counts: BTreeMap<String, u64> = BTreeMap::new();
     for word in words.filter(|word| !word.is_empty()) {
         *counts.entry(word).or_default() += 1;
@@ -201,17 +204,20 @@ fn frequent(words: impl Iterator<Item = String>, most: u32) -> BTreeMap<String, 
         .collect()
 }
 
-fn of_images(images: &[Image], [classes, predicates]: [u32; 2]) -> SceneSet {
+fn build_scene_set(images: &[Image], [classes, predicates]: [u32; 2]) -> SceneSet {
     let all = || images.iter().flat_map(|image| &image.relationships);
     let objects = all().flat_map(|each| [each.subject.word(), each.object.word()]);
-    let classes = frequent(objects, classes);
-    let predicates = frequent(all().map(|each| tidy(&each.predicate)), predicates);
+    let classes = most_frequent(objects, classes);
+    let predicates = most_frequent(
+        all().map(|each| normalize_word(&each.predicate)),
+        predicates,
+    );
     let none = 2 * predicates.len() as u32;
     let scene = |image: &Image| {
         let known = image.relationships.iter().filter_map(|each| {
             let [subject, object] =
                 [&each.subject, &each.object].map(|named| classes.get(&named.word()));
-            let predicate = predicates.get(&tidy(&each.predicate))?;
+            let predicate = predicates.get(&normalize_word(&each.predicate))?;
             Some((*subject?, 2 * predicate, *object?))
                 .filter(|(subject, _, object)| subject != object)
         });
@@ -223,7 +229,7 @@ fn of_images(images: &[Image], [classes, predicates]: [u32; 2]) -> SceneSet {
         }
         let mut objects: Vec<(u32, u32)> = degrees.into_iter().collect();
         objects.sort_by_key(|(class, degree)| (std::cmp::Reverse(*degree), *class));
-        objects.truncate(OBJECTS);
+        objects.truncate(MAX_OBJECTS);
         let mut scene = Scene::new(objects.into_iter().map(|(class, _)| class).collect(), none);
         for (subject, predicate, object) in known {
             let place = |class| scene.objects.iter().position(|other| *other == class);
@@ -287,7 +293,7 @@ mod tests {
     /// Loading a Visual Genome file keeps the most frequent words and drops same-class relations,
     /// rare words and single-object scenes. The error for a malformed file includes its name.
     #[test]
-    fn scenes_of_a_file() {
+    fn visual_genome_file_is_loaded() {
         let triple = |subject: &str, predicate: &str, object: &str| {
             serde_json::json!({
                 "predicate": predicate,

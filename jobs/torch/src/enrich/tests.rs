@@ -69,11 +69,11 @@ fn any_number_of_ranks_finds_missing_objects() {
     assert_eq!(checkpoints[0].0, 100);
     assert_eq!(run(2, Some(&checkpoints[0])).0, one);
 
-    proposals_say_what_they_rest_on(&folder.path().join("1-0"));
+    check_proposals(&folder.path().join("1-0"));
 }
 
 /// Proposals are sorted by probability and include relations and supporting evidence.
-fn proposals_say_what_they_rest_on(model: &Path) {
+fn check_proposals(model: &Path) {
     let payload = encode(&ProposeCall {
         model: model.display().to_string(),
         scene: "bed, lamp on table".to_owned(),

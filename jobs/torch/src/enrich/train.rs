@@ -1,7 +1,9 @@
 //! Kernel `enrich.gce`: trains a graph network to predict objects removed from scenes. The last
 //! step evaluates it.
 
-use super::evaluate::{COUNTS, EXACT, GIVEN, NETWORK, evaluate};
+use super::evaluate::{
+    COOCCURRENCE_METHOD, MASKED_CONTROL, NETWORK_METHOD, POSTERIOR_METHOD, evaluate,
+};
 use super::grammar::Grammar;
 use super::network::{Network, loss};
 use super::scenes::{MaskedScene, SceneSet, read};
@@ -18,13 +20,13 @@ use evoring_runtime::kernel::{BufferLayout, GangKernel, Output, Task, Work};
 use evoring_runtime::process_group::{ProcessGroup, check_equal, rows_of};
 
 /// First RNG stream index for training masks; lower ones are used for evaluation.
-const FIRST_STEP: u64 = 2;
+const FIRST_TRAINING_STREAM: u64 = 2;
 
 pub(super) struct Train;
 
 /// Returns an upper bound on the vocabulary without reading the dataset, which could exceed the
 /// rendezvous timeout.
-fn most_words(call: &TrainCall) -> Vocabulary {
+fn max_vocabulary(call: &TrainCall) -> Vocabulary {
     let names = |count: u32| (0..count).map(|name| name.to_string()).collect();
     let [classes, predicates] = call.vocabulary_sizes;
     match call.scenes {
@@ -40,7 +42,7 @@ fn most_words(call: &TrainCall) -> Vocabulary {
 impl GangKernel for Train {
     fn exchange(&self, work: &Work<'_>) -> Result<BufferLayout, KernelError> {
         let call: TrainCall = work.call()?;
-        let tensors = Network::tensors(&most_words(&call));
+        let tensors = Network::tensors(&max_vocabulary(&call));
         let values: u64 = tensors.iter().map(|tensor| tensor.values()).sum();
         Ok(BufferLayout {
             shards: call.shards,
@@ -110,8 +112,12 @@ impl Training {
         let batch = self.call.batch_size as usize;
         let chosen = order[place as usize * batch..].iter().take(batch).zip(0..);
         let puzzle = |(scene, sample): (&usize, u64)| {
-            let mut stream =
-                Stream::new(self.call.seed, Purpose::Removal, FIRST_STEP + step, sample);
+            let mut stream = Stream::new(
+                self.call.seed,
+                Purpose::Removal,
+                FIRST_TRAINING_STREAM + step,
+                sample,
+            );
             MaskedScene::new(&self.set.train[*scene], &mut stream)
         };
         chosen.map(puzzle).collect()
@@ -193,13 +199,16 @@ impl Task for Training {
             )?,
             model: files.write("model.json", &json(&model))?,
             scores: files.write("scores.json", &json(&self.scores))?,
-            recall: recall(NETWORK).unwrap_or_default(),
-            cooccurrence_recall: recall(COUNTS).unwrap_or_default(),
-            recall_upper_bound: recall(EXACT),
+            recall: recall(NETWORK_METHOD).unwrap_or_default(),
+            cooccurrence_recall: recall(COOCCURRENCE_METHOD).unwrap_or_default(),
+            recall_upper_bound: recall(POSTERIOR_METHOD),
             valid_relations: self.scores.valid_relations,
-            rooms: room(GIVEN)
-                .zip(room(NETWORK))
-                .map(|(given, enriched)| RoomAccuracy { given, enriched }),
+            rooms: room(MASKED_CONTROL)
+                .zip(room(NETWORK_METHOD))
+                .map(|(given, enriched)| RoomAccuracy {
+                    input_only: given,
+                    enriched,
+                }),
         };
         Ok(files.finish(&result))
     }

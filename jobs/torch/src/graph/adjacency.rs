@@ -18,7 +18,9 @@ pub struct Adjacency {
 
 impl Adjacency {
     /// Creates an adjacency from each node's source neighbors.
-    pub fn of<N: IntoIterator<Item = u32>>(neighbours: impl IntoIterator<Item = N>) -> Self {
+    pub fn from_neighbors<N: IntoIterator<Item = u32>>(
+        neighbours: impl IntoIterator<Item = N>,
+    ) -> Self {
         let (mut starts, mut sources) = (vec![0], Vec::new());
         for own in neighbours {
             sources.extend(own);
@@ -50,12 +52,12 @@ impl Adjacency {
     /// Returns a copy with self-loops added.
     pub fn with_loops(&self) -> Self {
         let own = |node: usize| self.sources(self.incoming(node)).iter().copied();
-        Self::of((0..self.nodes()).map(|node| own(node).chain([node as u32])))
+        Self::from_neighbors((0..self.nodes()).map(|node| own(node).chain([node as u32])))
     }
 
     /// Returns the deduplicated union of two edge sets.
     pub fn union(&self, other: &Self) -> Self {
-        Self::of((0..self.nodes()).map(|node| {
+        Self::from_neighbors((0..self.nodes()).map(|node| {
             let both = [self, other].map(|links| links.sources(links.incoming(node)));
             let mut all = both.concat();
             all.sort_unstable();
@@ -74,11 +76,21 @@ impl Adjacency {
     ///
     /// Distances are divided by their mean so that teachers and students of different widths are
     /// comparable.
-    pub fn structure(&self, features: &[f32], width: usize, settings: &Distillation) -> Vec<f32> {
-        self.alike(features, width, settings).logs
+    pub fn local_structure(
+        &self,
+        features: &[f32],
+        width: usize,
+        settings: &Distillation,
+    ) -> Vec<f32> {
+        self.edge_similarity(features, width, settings).log_probs
     }
 
-    fn alike(&self, features: &[f32], width: usize, settings: &Distillation) -> EdgeSimilarity {
+    fn edge_similarity(
+        &self,
+        features: &[f32],
+        width: usize,
+        settings: &Distillation,
+    ) -> EdgeSimilarity {
         let row = |node: usize| &features[node * width..][..width];
         let mut distances = Vec::with_capacity(self.sources.len());
         for node in 0..self.nodes() {
@@ -105,7 +117,7 @@ impl Adjacency {
             distances,
             scale,
             values,
-            logs,
+            log_probs: logs,
         }
     }
 
@@ -123,16 +135,16 @@ impl Adjacency {
         settings: &Distillation,
         teacher: &[f32],
     ) -> (f32, Vec<f32>) {
-        let found = self.alike(features, width, settings);
+        let found = self.edge_similarity(features, width, settings);
         let each = 1.0 / self.nodes().max(1) as f32;
         // Gradient with respect to each pre-softmax similarity, times that similarity.
-        let mut slopes = vec![0f32; found.logs.len()];
+        let mut slopes = vec![0f32; found.log_probs.len()];
         let mut divergence = 0.0;
         for node in 0..self.nodes() {
             let edges = self.incoming(node);
             let term = |edge: usize| {
-                let share = libm::expf(found.logs[edge]);
-                (share, found.logs[edge] - teacher[edge])
+                let share = libm::expf(found.log_probs[edge]);
+                (share, found.log_probs[edge] - teacher[edge])
             };
             let own: f32 = edges
                 .clone()
@@ -175,7 +187,7 @@ struct EdgeSimilarity {
     /// RBF similarity of each edge, multiplied by the inverse temperature.
     values: Vec<f32>,
     /// Log-softmax of the similarities over each node's incoming edges.
-    logs: Vec<f32>,
+    log_probs: Vec<f32>,
 }
 
 #[cfg(test)]
@@ -194,10 +206,10 @@ mod tests {
     /// Equidistant neighbors get equal probabilities, identical features have zero divergence, and
     /// the gradient matches central finite differences. The graph is a path plus an isolated node.
     #[test]
-    fn gradient_is_that_of_the_divergence() {
-        let links = Adjacency::of([vec![1], vec![0, 2], vec![1], vec![]]);
+    fn lsp_gradient_matches_finite_differences() {
+        let links = Adjacency::from_neighbors([vec![1], vec![0, 2], vec![1], vec![]]);
         let even = [1f32, 2.0, 3.0, 9.0];
-        let logs = links.structure(&even, 1, &SETTINGS);
+        let logs = links.local_structure(&even, 1, &SETTINGS);
         let expected = [0.0, 0.5f32.ln(), 0.5f32.ln(), 0.0];
         let is_near = |(a, b): (&f32, &f32)| (a - b).abs() < 1e-5;
         assert!(logs.iter().zip(&expected).all(is_near), "{logs:?}");
@@ -223,13 +235,16 @@ mod tests {
     /// `union` deduplicates edges, `with_loops` adds self-loops, and `shuffle` permutes values only
     /// within a node's incoming edges.
     #[test]
-    fn edges_are_put_together() {
-        let links = Adjacency::of([vec![2, 1], vec![0]]);
-        let other = Adjacency::of([vec![2, 0], vec![]]);
-        assert_eq!(links.union(&other), Adjacency::of([vec![0, 1, 2], vec![0]]));
+    fn union_self_loops_and_shuffle() {
+        let links = Adjacency::from_neighbors([vec![2, 1], vec![0]]);
+        let other = Adjacency::from_neighbors([vec![2, 0], vec![]]);
+        assert_eq!(
+            links.union(&other),
+            Adjacency::from_neighbors([vec![0, 1, 2], vec![0]])
+        );
         assert_eq!(
             links.with_loops(),
-            Adjacency::of([vec![2, 1, 0], vec![0, 1]])
+            Adjacency::from_neighbors([vec![2, 1, 0], vec![0, 1]])
         );
         let mut values = [1.0, 2.0, 3.0];
         let stream = |number| super::super::batch::RngStream::Shuffled.stream(number, 0);

@@ -10,7 +10,7 @@ use crate::nn::weights::float_values;
 use tch::{Kind, Tensor};
 
 /// Negative slope of the leaky ReLU on attention scores (Veličković et al. 2018, §2.1).
-const SLOPE: f32 = 0.2;
+const NEGATIVE_SLOPE: f32 = 0.2;
 
 /// Dimensions of a graph attention (GAT) layer.
 #[derive(Debug, Clone, Copy)]
@@ -27,9 +27,9 @@ pub struct Trace {
     /// Layer input: `[nodes, inputs]`, `f32`.
     input: Tensor,
     /// Output of the fused projection, row-major `[nodes, units]`; see [`Attention::units`].
-    parts: Vec<f32>,
+    projections: Vec<f32>,
     /// Attention coefficient of each edge and head.
-    shares: Vec<f32>,
+    coefficients: Vec<f32>,
 }
 
 impl Attention {
@@ -61,7 +61,7 @@ impl Attention {
                 let start = shares.len();
                 let score = |source: &u32| {
                     let other = parts[*source as usize * units + 2 * all + head];
-                    leaky(other + own[2 * all + self.heads + head])
+                    leaky_relu(other + own[2 * all + self.heads + head])
                 };
                 shares.extend(sources.iter().map(score));
                 softmax(&mut shares[start..]);
@@ -76,8 +76,8 @@ impl Attention {
         }
         let trace = Trace {
             input: input.shallow_clone(),
-            parts,
-            shares,
+            projections: parts,
+            coefficients: shares,
         };
         (Tensor::from_slice(&output).view([-1, all as i64]), trace)
     }
@@ -96,7 +96,7 @@ impl Attention {
         buffer: &mut [f32],
     ) -> Tensor {
         let (units, all, width) = (self.units(), self.outputs(), self.width);
-        let mut changes = vec![0f32; trace.parts.len()];
+        let mut changes = vec![0f32; trace.projections.len()];
         let mut first = 0;
         let mut products = Vec::new();
         for node in 0..links.nodes() {
@@ -105,12 +105,13 @@ impl Attention {
             let sources = links.sources(links.incoming(node));
             for head in 0..self.heads {
                 let above = &above[head * width..][..width];
-                let shares = &trace.shares[first..][..sources.len()];
+                let shares = &trace.coefficients[first..][..sources.len()];
                 first += sources.len();
                 products.clear();
                 for (source, share) in sources.iter().zip(shares) {
                     let place = *source as usize * units + head * width;
-                    let (sent, change) = (&trace.parts[place..], &mut changes[place..][..width]);
+                    let (sent, change) =
+                        (&trace.projections[place..], &mut changes[place..][..width]);
                     let mut product = 0.0;
                     for ((above, sent), change) in above.iter().zip(sent).zip(change) {
                         product += above * sent;
@@ -122,8 +123,9 @@ impl Attention {
                 let own = node * units + 2 * all + self.heads + head;
                 for ((source, share), product) in sources.iter().zip(shares).zip(&products) {
                     let other = *source as usize * units + 2 * all + head;
-                    let is_low = trace.parts[other] + trace.parts[own] < 0.0;
-                    let slope = share * (product - mean) * if is_low { SLOPE } else { 1.0 };
+                    let is_low = trace.projections[other] + trace.projections[own] < 0.0;
+                    let slope =
+                        share * (product - mean) * if is_low { NEGATIVE_SLOPE } else { 1.0 };
                     changes[other] += slope;
                     changes[own] += slope;
                 }
@@ -139,8 +141,12 @@ impl Attention {
     }
 }
 
-fn leaky(value: f32) -> f32 {
-    if value < 0.0 { SLOPE * value } else { value }
+fn leaky_relu(value: f32) -> f32 {
+    if value < 0.0 {
+        NEGATIVE_SLOPE * value
+    } else {
+        value
+    }
 }
 
 fn softmax(values: &mut [f32]) {

@@ -9,7 +9,7 @@ use tch::Tensor;
 #[repr(u64)]
 pub enum RngStream {
     /// Parameters shared by all synthetic graphs.
-    World = 0,
+    SharedParameters = 0,
     /// Sampling of one synthetic graph or point cloud.
     Graph = 1,
     /// Train/test split.
@@ -66,7 +66,7 @@ impl Batch {
     pub fn with_loops(&self) -> Adjacency {
         match &self.connectivity {
             Connectivity::Edges(links) => links.with_loops(),
-            Connectivity::Knn { .. } => Adjacency::of([[0; 0]; 0]),
+            Connectivity::Knn { .. } => Adjacency::from_neighbors([[0; 0]; 0]),
         }
     }
 }
@@ -79,14 +79,14 @@ pub struct Splits {
     /// Test batches.
     pub test: Vec<Batch>,
     /// Whether the task is single-label rather than multi-label.
-    pub has_classes: bool,
+    pub is_single_label: bool,
     /// Mean and standard deviation of each feature before standardization; empty if not
     /// standardized.
     pub scaling: Vec<[f64; 2]>,
 }
 
 /// Returns uniform weights over `rows` and zero elsewhere: `[count, 1]`, `f32`.
-pub fn weights(rows: &[usize], count: usize) -> Tensor {
+pub fn uniform_weights(rows: &[usize], count: usize) -> Tensor {
     let mut weights = vec![0f32; count];
     let each = 1.0 / rows.len().max(1) as f32;
     rows.iter().for_each(|row| weights[*row] = each);
@@ -103,6 +103,6 @@ pub fn sample_fraction(rows: &[usize], share: f64, mut stream: Stream) -> Vec<us
 }
 
 /// Converts row-major values to a tensor: `[values.len() / width, width]`, `f32`.
-pub fn table(values: &[f32], width: usize) -> Tensor {
+pub fn matrix(values: &[f32], width: usize) -> Tensor {
     Tensor::from_slice(values).view([-1, width as i64])
 }

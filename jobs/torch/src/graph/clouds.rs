@@ -1,6 +1,8 @@
 //! Normalization and batching of labeled point clouds.
 
-use super::batch::{Batch, Connectivity, RngStream, Splits, sample_fraction, table, weights};
+use super::batch::{
+    Batch, Connectivity, RngStream, Splits, matrix, sample_fraction, uniform_weights,
+};
 use std::collections::BTreeSet;
 
 /// The points of a point cloud and its class index.
@@ -23,7 +25,7 @@ pub fn normalize(points: &mut [[f64; 3]]) {
 
 /// Batches equally sized point clouds, shuffling the training split. Students see a fraction
 /// `labelled` of the training labels.
-pub fn sides(
+pub fn into_splits(
     [mut train, test]: [Vec<Cloud>; 2],
     classes: usize,
     seed: u64,
@@ -48,10 +50,10 @@ pub fn sides(
             connectivity: Connectivity::Knn {
                 points: (points.len() / 3 / clouds.len()) as i64,
             },
-            features: table(&points, 3),
-            labels: table(&labels, classes),
-            teacher_weights: weights(&all, all.len()),
-            student_weights: weights(seen, all.len()),
+            features: matrix(&points, 3),
+            labels: matrix(&labels, classes),
+            teacher_weights: uniform_weights(&all, all.len()),
+            student_weights: uniform_weights(seen, all.len()),
         }
     };
     let train = train.chunks(at_once).enumerate().map(|(number, part)| {
@@ -65,7 +67,7 @@ pub fn sides(
         test: test
             .map(|part| batch(part, &(0..part.len()).collect::<Vec<_>>()))
             .collect(),
-        has_classes: true,
+        is_single_label: true,
         scaling: Vec::new(),
     }
 }

@@ -26,7 +26,7 @@ fn file(folder: &Path, name: &str, bytes: &[u8]) -> std::path::PathBuf {
 }
 
 /// Returns the error message of `result`; panics if it is `Ok`.
-fn refusal<T>(result: Result<T, KernelError>) -> String {
+fn error_message<T>(result: Result<T, KernelError>) -> String {
     match result {
         Ok(_) => panic!("an invalid file was accepted"),
         Err(error) => error.to_string(),
@@ -59,15 +59,15 @@ fn graphs_are_read_from_files() {
         ("features.npy", features),
     ];
     let archive = write("graph.npz", &zip(&members, true));
-    let mut found = vec![tables::archive(&archive, 1, 1.0).unwrap()];
+    let mut found = vec![tables::load_archive(&archive, 1, 1.0).unwrap()];
     for (name, bytes) in [
         ("wide.npy", wide),
         ("long.npy", integers(&pairs, "5, 2")),
         ("edges.txt", text.to_vec()),
     ] {
         let edges = write(name, &bytes);
-        found.push(tables::files([&edges, &labels], Some(&of_nodes), 1, 1.0).unwrap());
-        let made = tables::files([&edges, &labels], None, 1, 1.0).unwrap();
+        found.push(tables::load_files([&edges, &labels], Some(&of_nodes), 1, 1.0).unwrap());
+        let made = tables::load_files([&edges, &labels], None, 1, 1.0).unwrap();
         let made = float_values(&made.train[0].features);
         assert!(
             made.iter().all(|value| value.is_finite()),
@@ -86,7 +86,7 @@ fn graphs_are_read_from_files() {
             own,
             [&[1u32, 4][..], &[0, 2], &[1, 3], &[2, 4], &[0, 3], &[]]
         );
-        assert!(sides.has_classes);
+        assert!(sides.is_single_label);
         // A constant feature column is standardized to 0.
         let features = float_values(&batch.features);
         assert!(
@@ -105,7 +105,7 @@ fn graphs_are_read_from_files() {
 
 /// Invalid graph files are rejected with the location of the problem.
 #[test]
-fn wrong_graphs_are_refused() {
+fn invalid_graphs_are_rejected() {
     crate::initialize();
     let folder = tempfile::tempdir().unwrap();
     let write = |name: &str, bytes: &[u8]| file(folder.path(), name, bytes);
@@ -113,7 +113,7 @@ fn wrong_graphs_are_refused() {
     let labels = write("labels.npy", &integers(&[0, 1, 0, 1], "4"));
     let with_edges = |bytes: &[u8]| {
         let edges = write("wrong.txt", bytes);
-        refusal(tables::files([&edges, &labels], None, 1, 1.0))
+        error_message(tables::load_files([&edges, &labels], None, 1, 1.0))
     };
     for (bytes, expected) in [
         (&b"0 1\n1 4\n"[..], "line 2: node 4, expected 0 to 3"),
@@ -140,17 +140,22 @@ fn wrong_graphs_are_refused() {
         (b"no array".to_vec(), "labels: "),
     ] {
         let labels = write("wrong.npy", &bytes);
-        let found = refusal(tables::files([&edges, &labels], None, 1, 1.0));
+        let found = error_message(tables::load_files([&edges, &labels], None, 1, 1.0));
         assert!(found.contains(expected), "{found}");
     }
     let features = write("features.npy", &floats(&[0.0, 1.0, f32::NAN, 2.0], "4, 1"));
-    let found = refusal(tables::files([&edges, &labels], Some(&features), 1, 1.0));
+    let found = error_message(tables::load_files(
+        [&edges, &labels],
+        Some(&features),
+        1,
+        1.0,
+    ));
     assert!(found.contains("node 2, feature 0: NaN"), "{found}");
     let archive = write(
         "half.npz",
         &zip(&[("edges.npy", integers(&[0, 1], "2, 1"))], false),
     );
-    let found = refusal(tables::archive(&archive, 1, 1.0));
+    let found = error_message(tables::load_archive(&archive, 1, 1.0));
     assert!(found.contains("labels.npy"), "{found}");
 }
 
@@ -169,7 +174,7 @@ fn line_of_points(count: usize) -> String {
 /// Meshes (OFF) are sampled on their surface and point clouds (PLY) are subsampled, to 256 points
 /// each. Directory names determine the class and split.
 #[test]
-fn point_clouds_are_read_from_folders() {
+fn point_clouds_are_read_from_directories() {
     crate::initialize();
     let folder = tempfile::tempdir().unwrap();
     let line = line_of_points(300);
@@ -179,8 +184,8 @@ fn point_clouds_are_read_from_folders() {
     for name in ["line/train/1.ply", "line/test/2.PLY"] {
         file(folder.path(), name, line.as_bytes());
     }
-    let sides = meshes::folder(folder.path(), 1, 1.0).unwrap();
-    assert!(sides.has_classes);
+    let sides = meshes::load_directory(folder.path(), 1, 1.0).unwrap();
+    assert!(sides.is_single_label);
     let clouds = |batches: &[super::batch::Batch]| {
         let rows = batches.iter().map(|batch| batch.features.size()[0]);
         rows.sum::<i64>()
@@ -213,7 +218,7 @@ fn point_clouds_are_read_from_folders() {
 
 /// Malformed meshes and files outside a class directory are rejected with a descriptive error.
 #[test]
-fn wrong_meshes_are_refused() {
+fn invalid_meshes_are_rejected() {
     crate::initialize();
     for (name, bytes, expected) in [
         (
@@ -269,7 +274,7 @@ fn wrong_meshes_are_refused() {
     ] {
         let folder = tempfile::tempdir().unwrap();
         file(folder.path(), name, bytes.as_bytes());
-        let found = refusal(meshes::folder(folder.path(), 1, 1.0));
+        let found = error_message(meshes::load_directory(folder.path(), 1, 1.0));
         assert!(found.contains(expected), "{found}");
     }
 }
@@ -290,7 +295,7 @@ fn point_clouds_are_read_from_arrays() {
         "labels.npy",
         &integers(&[0, 1, 0, 1, 0, 1, 0, 1], "8"),
     );
-    let sides = meshes::arrays([&points, &labels], 1, 1.0).unwrap();
+    let sides = meshes::load_arrays([&points, &labels], 1, 1.0).unwrap();
     let rows = [&sides.train, &sides.test].map(|side| {
         side.iter()
             .map(|batch| batch.features.size()[0])
@@ -302,15 +307,21 @@ fn point_clouds_are_read_from_arrays() {
     let clouds = file(folder.path(), "many.npy", &of_many);
     let classes: Vec<i64> = (0..many as i64).map(|each| each % 2).collect();
     let classes = file(folder.path(), "classes.npy", &integers(&classes, "400"));
-    let sides = meshes::arrays([&clouds, &classes], 1, 0.01).unwrap();
+    let sides = meshes::load_arrays([&clouds, &classes], 1, 0.01).unwrap();
     let seen = sides.train.iter().map(|batch| &batch.student_weights);
     let seen: f64 = seen
         .map(|weights| weights.gt(0.0).sum(tch::Kind::Double).double_value(&[]))
         .sum();
     assert_eq!(seen, 3.0);
     let few = file(folder.path(), "few.npy", &integers(&[0, 1], "2"));
-    assert!(refusal(meshes::arrays([&points, &few], 1, 1.0)).contains("expected 8 class labels"));
+    assert!(
+        error_message(meshes::load_arrays([&points, &few], 1, 1.0))
+            .contains("expected 8 class labels")
+    );
     values[5 * 3 + 4] = f32::INFINITY;
     let points = file(folder.path(), "points.npy", &floats(&values, "8, 5, 3"));
-    assert!(refusal(meshes::arrays([&points, &labels], 1, 1.0)).contains("cloud 1, point 1: inf"));
+    assert!(
+        error_message(meshes::load_arrays([&points, &labels], 1, 1.0))
+            .contains("cloud 1, point 1: inf")
+    );
 }

@@ -2,7 +2,7 @@
 
 use super::batch::{RngStream, Splits};
 use super::clouds::{self, Cloud, normalize};
-use crate::data::folder::files_below;
+use crate::data::folder::find_files;
 use crate::data::npy::{Array, Kind};
 use crate::nn::weights::floats;
 use evoring_jobs::random::Stream;
@@ -16,10 +16,10 @@ use std::path::Path;
 /// Maximum points per cloud. The k-NN search is quadratic and runs in every layer.
 const POINTS: usize = 256;
 /// Number of point clouds per batch.
-const AT_ONCE: usize = 16;
+const BATCH_SIZE: usize = 16;
 /// Maximum size of an array file and of a single mesh file, in bytes.
-const FILE_BYTES: u64 = 4 << 30;
-const MESH_BYTES: u64 = 256 << 20;
+const MAX_ARRAY_BYTES: u64 = 4 << 30;
+const MAX_MESH_BYTES: u64 = 256 << 20;
 /// Maximum number of classes.
 const MAX_CLASSES: i64 = 10_000;
 /// Without a predefined split, one in this many clouds is held out for testing.
@@ -31,12 +31,12 @@ const TEST_EVERY: usize = 4;
 /// # Errors
 /// Returns an error if a file cannot be read, a shape or class is invalid, or a coordinate is not
 /// finite.
-pub fn arrays(
+pub fn load_arrays(
     [points, labels]: [&Path; 2],
     seed: u64,
     labelled: f64,
 ) -> Result<Splits, KernelError> {
-    let bytes = read_bounded(points, FILE_BYTES)?;
+    let bytes = read_bounded(points, MAX_ARRAY_BYTES)?;
     let array =
         Array::parse(&bytes).map_err(|(at, text)| KernelError::corrupt(points, at, text))?;
     let (count, each) = match (array.kind, &array.shape[..]) {
@@ -61,7 +61,7 @@ pub fn arrays(
             message,
         ));
     }
-    let bytes = read_bounded(labels, FILE_BYTES)?;
+    let bytes = read_bounded(labels, MAX_ARRAY_BYTES)?;
     let array =
         Array::parse(&bytes).map_err(|(at, text)| KernelError::corrupt(labels, at, text))?;
     let classes = array.integers().filter(|classes| classes.len() == count);
@@ -82,7 +82,7 @@ pub fn arrays(
             sample_points(
                 &Mesh {
                     points,
-                    corners: Vec::new(),
+                    triangles: Vec::new(),
                 },
                 stream,
             ),
@@ -92,7 +92,7 @@ pub fn arrays(
     let mut clouds: Vec<Cloud> = clouds.collect();
     RngStream::Test.stream(seed, 0).shuffle(&mut clouds);
     let train = clouds.split_off(clouds.len().div_ceil(TEST_EVERY));
-    sides([train, clouds], points, seed, labelled)
+    checked_splits([train, clouds], points, seed, labelled)
 }
 
 /// Loads `.off` and `.ply` files from class directories. Files under `test` form the test split, as
@@ -100,8 +100,8 @@ pub fn arrays(
 ///
 /// # Errors
 /// Returns an error if a file cannot be read.
-pub fn folder(folder: &Path, seed: u64, labelled: f64) -> Result<Splits, KernelError> {
-    let paths = files_below(folder, &["off", "ply"])?;
+pub fn load_directory(folder: &Path, seed: u64, labelled: f64) -> Result<Splits, KernelError> {
+    let paths = find_files(folder, &["off", "ply"])?;
     let (mut names, mut found) = (BTreeSet::new(), Vec::new());
     for path in &paths {
         let inner = path
@@ -139,10 +139,10 @@ pub fn folder(folder: &Path, seed: u64, labelled: f64) -> Result<Splits, KernelE
         RngStream::Test.stream(seed, 0).shuffle(&mut train);
         test = train.split_off(train.len() - train.len().div_ceil(TEST_EVERY));
     }
-    sides([train, test], folder, seed, labelled)
+    checked_splits([train, test], folder, seed, labelled)
 }
 
-fn sides(
+fn checked_splits(
     both: [Vec<Cloud>; 2],
     path: &Path,
     seed: u64,
@@ -150,9 +150,9 @@ fn sides(
 ) -> Result<Splits, KernelError> {
     let classes: BTreeSet<usize> = both.iter().flatten().map(|(_, class)| *class).collect();
     match classes.last() {
-        Some(last) if classes.len() > 1 && both.iter().all(|side| !side.is_empty()) => {
-            Ok(clouds::sides(both, last + 1, seed, labelled, AT_ONCE))
-        }
+        Some(last) if classes.len() > 1 && both.iter().all(|side| !side.is_empty()) => Ok(
+            clouds::into_splits(both, last + 1, seed, labelled, BATCH_SIZE),
+        ),
         _ => {
             let [train, test] = both.map(|side| side.len());
             Err(KernelError::InvalidArgument(format!(
@@ -166,16 +166,16 @@ fn sides(
 /// A triangle mesh, or a point cloud if there are no triangles.
 struct Mesh {
     points: Vec<[f64; 3]>,
-    corners: Vec<[u32; 3]>,
+    triangles: Vec<[u32; 3]>,
 }
 
 /// Samples up to [`POINTS`] normalized points from a mesh surface or point cloud.
 fn sample_points(mesh: &Mesh, mut stream: Stream) -> Vec<[f64; 3]> {
     let corner = |number: u32| mesh.points[number as usize];
-    let mut sums = Vec::with_capacity(mesh.corners.len());
+    let mut sums = Vec::with_capacity(mesh.triangles.len());
     let mut area = 0.0;
-    for [a, b, c] in &mesh.corners {
-        let [one, other] = [b, c].map(|end| less(corner(*end), corner(*a)));
+    for [a, b, c] in &mesh.triangles {
+        let [one, other] = [b, c].map(|end| subtract(corner(*end), corner(*a)));
         let cross = [0, 1, 2].map(|axis| {
             let [next, last] = [(axis + 1) % 3, (axis + 2) % 3];
             one[next] * other[last] - one[last] * other[next]
@@ -197,7 +197,7 @@ fn sample_points(mesh: &Mesh, mut stream: Stream) -> Vec<[f64; 3]> {
             let triangle = sums
                 .partition_point(|sum| *sum <= wanted)
                 .min(sums.len() - 1);
-            let [a, b, c] = mesh.corners[triangle].map(corner);
+            let [a, b, c] = mesh.triangles[triangle].map(corner);
             // Sample uniformly within the triangle (Osada et al. 2002, §4.2).
             let (root, part) = (stream.uniform().sqrt(), stream.uniform());
             let weights = [1.0 - root, root * (1.0 - part), root * part];
@@ -208,20 +208,20 @@ fn sample_points(mesh: &Mesh, mut stream: Stream) -> Vec<[f64; 3]> {
     points
 }
 
-fn less(one: [f64; 3], other: [f64; 3]) -> [f64; 3] {
+fn subtract(one: [f64; 3], other: [f64; 3]) -> [f64; 3] {
     [0, 1, 2].map(|axis| one[axis] - other[axis])
 }
 
 /// Reads and validates a PLY or OFF file, depending on its extension.
 fn read(path: &Path) -> Result<Mesh, KernelError> {
-    let bytes = read_bounded(path, MESH_BYTES)?;
+    let bytes = read_bounded(path, MAX_MESH_BYTES)?;
     let is_ply = path
         .extension()
         .is_some_and(|ending| ending.eq_ignore_ascii_case("ply"));
     let mesh = if is_ply {
-        ply(&bytes)
+        parse_ply(&bytes)
     } else {
-        off(&String::from_utf8_lossy(&bytes))
+        parse_off(&String::from_utf8_lossy(&bytes))
     };
     let mesh = mesh.map_err(|message| KernelError::corrupt(path, 0, message))?;
     if mesh.points.is_empty() || mesh.points.iter().flatten().any(|value| !value.is_finite()) {
@@ -230,7 +230,7 @@ fn read(path: &Path) -> Result<Mesh, KernelError> {
     }
     let count = mesh.points.len() as u32;
     if let Some(corner) = mesh
-        .corners
+        .triangles
         .iter()
         .flatten()
         .find(|corner| **corner >= count)
@@ -242,7 +242,7 @@ fn read(path: &Path) -> Result<Mesh, KernelError> {
 }
 
 /// Triangulates a polygon as a fan around its first vertex.
-fn fan(face: &[u32]) -> impl Iterator<Item = [u32; 3]> + '_ {
+fn triangulate(face: &[u32]) -> impl Iterator<Item = [u32; 3]> + '_ {
     face.windows(2)
         .skip(1)
         .map(|pair| [face[0], pair[0], pair[1]])
@@ -250,7 +250,7 @@ fn fan(face: &[u32]) -> impl Iterator<Item = [u32; 3]> + '_ {
 
 /// Parses an Object File Format (OFF) mesh. Accepts the counts on the header line, as in some
 /// ModelNet files.
-fn off(text: &str) -> Result<Mesh, String> {
+fn parse_off(text: &str) -> Result<Mesh, String> {
     let text = text.trim_start().strip_prefix("OFF");
     let text = text.ok_or("expected an OFF file, which begins with `OFF`")?;
     let lines = text
@@ -279,7 +279,7 @@ fn off(text: &str) -> Result<Mesh, String> {
     };
     let mut mesh = Mesh {
         points: Vec::new(),
-        corners: Vec::new(),
+        triangles: Vec::new(),
     };
     for _ in 0..points as usize {
         let values = line("points")?;
@@ -297,7 +297,7 @@ fn off(text: &str) -> Result<Mesh, String> {
         let corners: Option<Vec<u32>> =
             corners.and_then(|corners| corners.iter().map(whole).collect());
         let corners = corners.ok_or_else(|| format!("expected a face, got {values:?}"))?;
-        mesh.corners.extend(fan(&corners));
+        mesh.triangles.extend(triangulate(&corners));
     }
     Ok(mesh)
 }
@@ -306,14 +306,14 @@ fn off(text: &str) -> Result<Mesh, String> {
 struct Element {
     point: [f64; 3],
     /// Vertex indices of a face; `None` if invalid.
-    corners: Option<Vec<u32>>,
+    vertex_indices: Option<Vec<u32>>,
 }
 
 impl PropertyAccess for Element {
     fn new() -> Self {
         Self {
             point: [0.0; 3],
-            corners: Some(Vec::new()),
+            vertex_indices: Some(Vec::new()),
         }
     }
 
@@ -324,7 +324,7 @@ impl PropertyAccess for Element {
                 other => other.to_f32_lossy().map_or(f64::NAN, f64::from),
             };
         } else if ["vertex_indices", "vertex_index"].contains(&name) {
-            self.corners = property.to_u32_list();
+            self.vertex_indices = property.to_u32_list();
         } else {
             return PropertyAccessResult::Ignored;
         }
@@ -335,7 +335,7 @@ impl PropertyAccess for Element {
 const AXES: [&str; 3] = ["x", "y", "z"];
 
 /// Parses an ASCII or binary Polygon File Format (PLY) mesh.
-fn ply(bytes: &[u8]) -> Result<Mesh, String> {
+fn parse_ply(bytes: &[u8]) -> Result<Mesh, String> {
     let parser = Parser::<Element>::new();
     let header = parser.read_ply_header(&mut &bytes[..]);
     let header = header.map_err(|error| error.to_string())?;
@@ -357,11 +357,14 @@ fn ply(bytes: &[u8]) -> Result<Mesh, String> {
     let points = take("vertex").map(|vertex| vertex.point).collect();
     let mut corners = Vec::new();
     for (number, face) in take("face").enumerate() {
-        let face = face.corners;
+        let face = face.vertex_indices;
         let face = face.ok_or_else(|| {
             format!("face {number}: expected non-negative integer vertex indices")
         })?;
-        corners.extend(fan(&face));
+        corners.extend(triangulate(&face));
     }
-    Ok(Mesh { points, corners })
+    Ok(Mesh {
+        points,
+        triangles: corners,
+    })
 }

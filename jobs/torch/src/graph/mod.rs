@@ -37,31 +37,33 @@ use std::collections::{BTreeMap, BTreeSet};
 use train::Study;
 
 /// Kernel that trains a teacher and distills it into one student per method.
-pub const DISTIL: Kernel = Kernel {
+pub const DISTILL: Kernel = Kernel {
     name: graph::DISTILL,
-    run: Run::Map(|| Box::new(NoGrad(Distil))),
+    run: Run::Map(|| Box::new(NoGrad(Distill))),
     gpu: GpuUse::Never,
 };
 
-struct Distil;
+struct Distill;
 
-impl MapKernel for Distil {
+impl MapKernel for Distill {
     fn item(&mut self, work: &Work<'_>, item: &[u8]) -> Result<Output, KernelError> {
         let call: DistillCall = work.call()?;
         let item: DistillItem = calls::decode(item)?;
-        let sides = sides(&call, item.seed)?;
+        let sides = load_splits(&call, item.seed)?;
         let (study, teacher) = Study::new(&call, &sides, item.seed)?;
         let mut networks = vec![teacher];
         for (method, _) in &METHODS[1..] {
-            networks.push(study.trained(*method)?);
+            networks.push(study.train_network(*method)?);
         }
         let scores: Vec<[f64; 2]> = networks
             .iter()
             .map(|network| study.score(network))
             .collect();
         let mut files = work.output();
-        let kept = match item.is_kept {
-            true => Some(keep(&call, &sides, &study, &networks, &mut files)?),
+        let kept = match item.save_artifacts {
+            true => Some(write_artifacts(
+                &call, &sides, &study, &networks, &mut files,
+            )?),
             false => None,
         };
         let of = |place: usize| scores.iter().map(|score| score[place] as f32).collect();
@@ -69,31 +71,31 @@ impl MapKernel for Distil {
             data: digest(&sides),
             scores: of(0),
             kl_divergences: of(1),
-            kept,
+            artifacts: kept,
         };
         Ok(files.finish(&result))
     }
 }
 
 /// Loads or generates the job's training and test splits, and samples the students' labeled subset.
-fn sides(call: &DistillCall, seed: u64) -> Result<Splits, KernelError> {
+fn load_splits(call: &DistillCall, seed: u64) -> Result<Splits, KernelError> {
     let labelled = call.label_rate;
     match &call.source {
-        Source::Sbm => Ok(synthetic::blocks(seed, labelled)),
+        Source::Sbm => Ok(synthetic::stochastic_block_model(seed, labelled)),
         Source::Solids => Ok(synthetic::solids(seed, labelled)),
-        Source::Npz(path) => tables::archive(path.as_ref(), seed, labelled),
+        Source::Npz(path) => tables::load_archive(path.as_ref(), seed, labelled),
         Source::Tables {
             edges,
             labels,
             features,
         } => {
             let features = features.as_ref().map(AsRef::as_ref);
-            tables::files([edges.as_ref(), labels.as_ref()], features, seed, labelled)
+            tables::load_files([edges.as_ref(), labels.as_ref()], features, seed, labelled)
         }
         Source::Points { points, labels } => {
-            meshes::arrays([points.as_ref(), labels.as_ref()], seed, labelled)
+            meshes::load_arrays([points.as_ref(), labels.as_ref()], seed, labelled)
         }
-        Source::Folder(path) => meshes::folder(path.as_ref(), seed, labelled),
+        Source::Folder(path) => meshes::load_directory(path.as_ref(), seed, labelled),
     }
 }
 
@@ -130,7 +132,7 @@ fn digest(sides: &Splits) -> Digest {
 }
 
 /// Writes the weights of all networks, the model metadata and the plot data.
-fn keep(
+fn write_artifacts(
     call: &DistillCall,
     sides: &Splits,
     study: &Study<'_>,
@@ -146,10 +148,10 @@ fn keep(
     let first = &sides.train[0];
     let model = serde_json::json!({
         "format": "graph.lsp/1",
-        "network": if call.source.is_clouds() { "edgeconv" } else { "gat" },
+        "network": if call.source.is_point_clouds() { "edgeconv" } else { "gat" },
         "features": first.features.size()[1],
         "labels": first.labels.size()[1],
-        "has_classes": sides.has_classes,
+        "has_classes": sides.is_single_label,
         "feature_scaling": sides.scaling,
         "teacher": call.teacher,
         "student": call.student,
@@ -167,6 +169,6 @@ fn keep(
     Ok(DistillArtifacts {
         weights: files.write("models.safetensors", &Weights::new(tensors).to_bytes()?)?,
         model: files.write("model.json", &text(&model))?,
-        picture: files.write("graph.json", &text(&picture))?,
+        agreement_graph: files.write("graph.json", &text(&picture))?,
     })
 }

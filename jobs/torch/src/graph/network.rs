@@ -13,11 +13,11 @@ use evoring_runtime::KernelError;
 use tch::{Device, Kind, Tensor};
 
 /// Negative slope of EdgeConv's leaky ReLU.
-const SLOPE: f32 = 0.2;
+const NEGATIVE_SLOPE: f32 = 0.2;
 /// Number of nearest neighbors per point in EdgeConv.
 const NUM_NEIGHBORS: i64 = 8;
 /// Gain of the random weight initialization.
-const GAIN: f64 = 2.0;
+const INIT_GAIN: f64 = 2.0;
 
 /// A network with its parameters.
 #[derive(Debug)]
@@ -50,7 +50,7 @@ pub struct NetworkOutput {
     /// to `hidden` if there is no adapter.
     pub adapted: Tensor,
     /// The last layer's k-NN edges, for point clouds.
-    pub links: Option<Adjacency>,
+    pub knn_edges: Option<Adjacency>,
     statistics: Vec<Tensor>,
     /// Saved values and output of each graph attention layer.
     traces: Vec<(Trace, Tensor)>,
@@ -113,7 +113,7 @@ impl Network {
         let adapter = adapted.map(|units| dense(ADAPTER.to_owned(), hidden, units));
         let adapter = Vec::from_iter(adapter);
         modules.extend(adapter.clone());
-        let first = Weights::initial_of(tensors(&modules), seed, GAIN);
+        let first = Weights::initial_with_gain(tensors(&modules), seed, INIT_GAIN);
         Self {
             model: Model::new(modules, &first),
             body,
@@ -125,7 +125,7 @@ impl Network {
     pub fn run(&self, batch: &Batch, links: &Adjacency, is_training: bool) -> NetworkOutput {
         match &self.body {
             Body::Attention(layers) => {
-                let output = self.attend(layers, batch, links);
+                let output = self.forward_attention(layers, batch, links);
                 match is_training {
                     true => output,
                     // Drop the traces, which are large and needed only for gradients.
@@ -140,14 +140,19 @@ impl Network {
                     true => self.model.pass(),
                     false => self.model.evaluation(),
                 };
-                self.convolve(pass, layers, last, batch)
+                self.forward_edge_conv(pass, layers, last, batch)
             }
         }
     }
 
     /// Runs graph attention. Logits and hidden features are autograd leaves;
     /// [`Network::write_gradients`] continues from them manually.
-    fn attend(&self, layers: &[Attention], batch: &Batch, links: &Adjacency) -> NetworkOutput {
+    fn forward_attention(
+        &self,
+        layers: &[Attention],
+        batch: &Batch,
+        links: &Adjacency,
+    ) -> NetworkOutput {
         let parameters = self.model.parameter_tensors();
         let mut traces: Vec<(Trace, Tensor)> = Vec::new();
         let [logits, hidden] = tch::no_grad(|| {
@@ -174,7 +179,7 @@ impl Network {
             logits,
             hidden,
             adapted,
-            links: None,
+            knn_edges: None,
             statistics: Vec::new(),
             traces,
         }
@@ -182,7 +187,7 @@ impl Network {
 
     /// Runs EdgeConv (Wang et al., *Dynamic Graph CNN*, 2019, §3) with one linear layer, using
     /// `max(Ax + By) = Ax + max(By)` over neighbors `y`. Neighbors are recomputed in each layer.
-    fn convolve(
+    fn forward_edge_conv(
         &self,
         mut pass: Pass<'_>,
         layers: &[([Module; 2], i64)],
@@ -192,12 +197,12 @@ impl Network {
         let Connectivity::Knn { points } = batch.connectivity else {
             panic!("EdgeConv requires point clouds, got a graph with fixed edges");
         };
-        let slope = Tensor::from_slice(&[SLOPE]);
+        let slope = Tensor::from_slice(&[NEGATIVE_SLOPE]);
         let (mut x, mut near, mut kept) = (batch.features.shallow_clone(), None, Vec::new());
         for ([dense, norm], width) in layers {
-            let rows = tch::no_grad(|| nearest(&x, points));
+            let rows = tch::no_grad(|| knn_indices(&x, points));
             let parts = pass.run(std::slice::from_ref(dense), &x).split(*width, 1);
-            let sum = &parts[0] + largest(&parts[1], &rows);
+            let sum = &parts[0] + max_aggregate(&parts[1], &rows);
             x = pass.run(std::slice::from_ref(norm), &sum).prelu(&slope);
             kept.push(x.shallow_clone());
             near = Some(rows);
@@ -210,13 +215,13 @@ impl Network {
             let count = rows.size()[1] as usize;
             let rows = Vec::<i64>::try_from(rows.flatten(0, -1)).unwrap_or_default();
             let own = rows.chunks_exact(count);
-            Adjacency::of(own.map(|own| own.iter().map(|row| *row as u32)))
+            Adjacency::from_neighbors(own.map(|own| own.iter().map(|row| *row as u32)))
         });
         NetworkOutput {
             adapted: pass.run(&self.adapter, &x),
             logits,
             hidden: x,
-            links,
+            knn_edges: links,
             statistics: pass.into_statistics(),
             traces: Vec::new(),
         }
@@ -291,7 +296,7 @@ impl Network {
 }
 
 /// Returns the row indices of each point's nearest neighbors within its cloud: `[nodes, k]`, `i64`.
-fn nearest(x: &Tensor, points: i64) -> Tensor {
+fn knn_indices(x: &Tensor, points: i64) -> Tensor {
     let clouds = x.view([-1, points, x.size()[1]]);
     let count = NUM_NEIGHBORS.min(points - 1);
     let (_, near) = Tensor::cdist(&clouds, &clouds, 2.0, None).topk(count + 1, 2, false, true);
@@ -303,7 +308,7 @@ fn nearest(x: &Tensor, points: i64) -> Tensor {
 
 /// Max-aggregates `x` (`[nodes, features]`) over the neighbor indices `rows` (`[nodes, k]`).
 /// Gathers only the argmax entries, which avoids a `[nodes, k, features]` gradient.
-fn largest(x: &Tensor, rows: &Tensor) -> Tensor {
+fn max_aggregate(x: &Tensor, rows: &Tensor) -> Tensor {
     let best = tch::no_grad(|| {
         let all = x.index_select(0, &rows.flatten(0, -1));
         let (_, places) = all

@@ -9,9 +9,9 @@ use evoring_jobs::kinds::graph::AgreementGraph;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of plotted nodes, small enough to draw all edges between them.
-const NODES: usize = 140;
+const MAX_NODES: usize = 140;
 /// Number of iterations of the force-directed layout.
-const ROUNDS: u32 = 300;
+const LAYOUT_ITERATIONS: u32 = 300;
 
 /// Returns the layout of a test subgraph and each student's per-node agreement with the teacher.
 pub fn plot_data(
@@ -23,15 +23,15 @@ pub fn plot_data(
     let teacher = evaluate(teacher, batch);
     let (nodes, edges, places) = match &batch.connectivity {
         Connectivity::Edges(links) => {
-            let nodes = around(links);
+            let nodes = select_subgraph(links);
             let edges = edges_among(&nodes, links);
-            let places = laid_out(nodes.len(), &edges);
+            let places = force_layout(nodes.len(), &edges);
             (nodes, edges, places)
         }
         Connectivity::Knn { points } => {
             let nodes: Vec<usize> = (0..*points as usize).collect();
             let edges = teacher
-                .links
+                .knn_edges
                 .as_ref()
                 .map(|links| edges_among(&nodes, links));
             let edges = edges.unwrap_or_default();
@@ -40,13 +40,13 @@ pub fn plot_data(
             (
                 nodes.clone(),
                 edges,
-                fitted(nodes.iter().map(place).collect()),
+                fit_to_unit_square(nodes.iter().map(place).collect()),
             )
         }
     };
     let agreement = |(name, student): &(&str, &Network)| {
         let student = evaluate(student, batch);
-        let shares: Vec<f64> = match [&student, &teacher].map(|seen| seen.links.as_ref()) {
+        let shares: Vec<f64> = match [&student, &teacher].map(|seen| seen.knn_edges.as_ref()) {
             [Some(own), Some(wanted)] => {
                 let share = |node: &usize| {
                     let [own, wanted] =
@@ -72,7 +72,7 @@ pub fn plot_data(
 }
 
 /// Selects nodes by breadth-first search from the highest-degree node.
-fn around(links: &Adjacency) -> Vec<usize> {
+fn select_subgraph(links: &Adjacency) -> Vec<usize> {
     let most = (0..links.nodes())
         .rev()
         .max_by_key(|node| links.incoming(*node).len());
@@ -81,7 +81,7 @@ fn around(links: &Adjacency) -> Vec<usize> {
     let mut next = 0;
     while let Some(node) = nodes.get(next).copied() {
         for other in links.sources(links.incoming(node)) {
-            if nodes.len() < NODES && known.insert(*other as usize) {
+            if nodes.len() < MAX_NODES && known.insert(*other as usize) {
                 nodes.push(*other as usize);
             }
         }
@@ -106,14 +106,14 @@ fn edges_among(nodes: &[usize], links: &Adjacency) -> Vec<[u32; 2]> {
 }
 
 /// Computes a force-directed layout (Fruchterman and Reingold 1991, §2).
-fn laid_out(count: usize, edges: &[[u32; 2]]) -> Vec<[f64; 2]> {
-    let mut stream = RngStream::World.stream(0, 1);
+fn force_layout(count: usize, edges: &[[u32; 2]]) -> Vec<[f64; 2]> {
+    let mut stream = RngStream::SharedParameters.stream(0, 1);
     let mut places: Vec<[f64; 2]> = (0..count)
         .map(|_| [stream.uniform(), stream.uniform()])
         .collect();
     // Ideal distance between nodes if they were spread evenly over the unit square.
     let usual = (1.0 / count.max(1) as f64).sqrt();
-    for round in 0..ROUNDS {
+    for round in 0..LAYOUT_ITERATIONS {
         let mut moves = vec![[0.0; 2]; count];
         let mut act = |one: usize, other: usize, force: fn(f64, f64) -> f64| {
             let [x, y] = [0, 1].map(|axis| places[one][axis] - places[other][axis]);
@@ -130,17 +130,17 @@ fn laid_out(count: usize, edges: &[[u32; 2]]) -> Vec<[f64; 2]> {
         for [one, other] in edges {
             act(*one as usize, *other as usize, |d, usual| -d * d / usual);
         }
-        let longest = 0.1 * (1.0 - f64::from(round) / f64::from(ROUNDS));
+        let longest = 0.1 * (1.0 - f64::from(round) / f64::from(LAYOUT_ITERATIONS));
         for (place, [x, y]) in places.iter_mut().zip(moves) {
             let scale = longest / (x * x + y * y).sqrt().max(longest);
             *place = [place[0] + x * scale, place[1] + y * scale];
         }
     }
-    fitted(places)
+    fit_to_unit_square(places)
 }
 
 /// Rescales positions to the unit square.
-fn fitted(mut places: Vec<[f64; 2]>) -> Vec<[f64; 2]> {
+fn fit_to_unit_square(mut places: Vec<[f64; 2]>) -> Vec<[f64; 2]> {
     let all = |axis: usize| places.iter().map(move |place| place[axis]);
     let lows = [0, 1].map(|axis| all(axis).fold(f64::INFINITY, f64::min));
     let highs = [0, 1].map(|axis| all(axis).fold(f64::NEG_INFINITY, f64::max));

@@ -1,7 +1,9 @@
 //! Synthetic graphs and point clouds.
 
 use super::adjacency::Adjacency;
-use super::batch::{Batch, Connectivity, RngStream, Splits, sample_fraction, table, weights};
+use super::batch::{
+    Batch, Connectivity, RngStream, Splits, matrix, sample_fraction, uniform_weights,
+};
 use evoring_jobs::random::Stream;
 
 /// Stochastic block model sizes: communities, nodes per graph, and latent features and labels per
@@ -11,14 +13,14 @@ const NODES: usize = 150;
 const HIDDEN: usize = 8;
 const LABELS: usize = 10;
 /// Edge probability within a community and between communities.
-const EDGES: [f64; 2] = [0.25, 0.03];
+const EDGE_PROBABILITIES: [f64; 2] = [0.25, 0.03];
 /// Number of graphs per split and per batch.
 const GRAPHS: u64 = 8;
-const AT_ONCE: u64 = 2;
+const GRAPHS_PER_BATCH: u64 = 2;
 
 /// Generative parameters shared by all graphs of a seed.
-struct World {
-    centres: Vec<[f64; HIDDEN]>,
+struct SbmParameters {
+    centers: Vec<[f64; HIDDEN]>,
     offsets: Vec<[f64; LABELS]>,
     weights: Vec<[f64; LABELS]>,
 }
@@ -30,43 +32,43 @@ fn normals<const N: usize>(stream: &mut Stream) -> [f64; N] {
 /// Generates stochastic block model graphs. Labels depend on a node's community and latent
 /// features. Observed features are noisy, so inferring the community requires neighbors. Students
 /// see a fraction `labelled` of the training labels.
-pub fn blocks(seed: u64, labelled: f64) -> Splits {
-    let mut stream = RngStream::World.stream(seed, 0);
-    let world = World {
-        centres: (0..COMMUNITIES).map(|_| normals(&mut stream)).collect(),
+pub fn stochastic_block_model(seed: u64, labelled: f64) -> Splits {
+    let mut stream = RngStream::SharedParameters.stream(seed, 0);
+    let world = SbmParameters {
+        centers: (0..COMMUNITIES).map(|_| normals(&mut stream)).collect(),
         offsets: (0..COMMUNITIES).map(|_| normals(&mut stream)).collect(),
         weights: (0..HIDDEN).map(|_| normals(&mut stream)).collect(),
     };
     let batch = |first: u64, labelled: f64| {
         let (mut features, mut labels, mut neighbours) = (Vec::new(), Vec::new(), Vec::new());
-        for graph in first..first + AT_ONCE {
+        for graph in first..first + GRAPHS_PER_BATCH {
             let stream = RngStream::Graph.stream(seed, graph);
             add_graph(&world, stream, &mut features, &mut labels, &mut neighbours);
         }
         let all: Vec<usize> = (0..neighbours.len()).collect();
         let seen = sample_fraction(&all, labelled, RngStream::Labeled.stream(seed, first));
         Batch {
-            features: table(&features, 2 * HIDDEN),
-            labels: table(&labels, LABELS),
-            teacher_weights: weights(&all, all.len()),
-            student_weights: weights(&seen, all.len()),
-            connectivity: Connectivity::Edges(Adjacency::of(neighbours)),
+            features: matrix(&features, 2 * HIDDEN),
+            labels: matrix(&labels, LABELS),
+            teacher_weights: uniform_weights(&all, all.len()),
+            student_weights: uniform_weights(&seen, all.len()),
+            connectivity: Connectivity::Edges(Adjacency::from_neighbors(neighbours)),
         }
     };
     let side = |first: u64, labelled: f64| {
-        let firsts = (first..first + GRAPHS).step_by(AT_ONCE as usize);
+        let firsts = (first..first + GRAPHS).step_by(GRAPHS_PER_BATCH as usize);
         firsts.map(|first| batch(first, labelled)).collect()
     };
     Splits {
         train: side(0, labelled),
         test: side(GRAPHS, 1.0),
-        has_classes: false,
+        is_single_label: false,
         scaling: Vec::new(),
     }
 }
 
 fn add_graph(
-    world: &World,
+    world: &SbmParameters,
     mut stream: Stream,
     features: &mut Vec<f32>,
     labels: &mut Vec<f32>,
@@ -76,7 +78,7 @@ fn add_graph(
     for community in communities {
         let hidden: [f64; HIDDEN] = normals(&mut stream);
         features.extend(hidden.map(|value| (value + 0.2 * stream.normal()) as f32));
-        let centre = world.centres[community];
+        let centre = world.centers[community];
         features.extend(centre.map(|value| (value + stream.normal()) as f32));
         labels.extend((0..LABELS).map(|label| {
             let pairs = hidden.iter().zip(&world.weights);
@@ -89,7 +91,7 @@ fn add_graph(
     neighbours.resize(first + NODES, Vec::new());
     for one in 0..NODES {
         for other in one + 1..NODES {
-            let chance = EDGES[usize::from(communities[one] != communities[other])];
+            let chance = EDGE_PROBABILITIES[usize::from(communities[one] != communities[other])];
             if stream.uniform() < chance {
                 neighbours[first + one].push((first + other) as u32);
                 neighbours[first + other].push((first + one) as u32);
@@ -102,7 +104,7 @@ fn add_graph(
 const POINTS: usize = 128;
 const CLOUDS: [usize; 2] = [20, 50];
 /// Number of point clouds per batch.
-const CLOUDS_AT_ONCE: usize = 16;
+const CLOUDS_PER_BATCH: usize = 16;
 /// Standard deviation of the Gaussian noise added to each coordinate.
 const NOISE: f64 = 0.05;
 
@@ -134,12 +136,12 @@ pub fn solids(seed: u64, labelled: f64) -> Splits {
         };
         (0..count).map(cloud).collect::<Vec<_>>()
     };
-    super::clouds::sides(
+    super::clouds::into_splits(
         [clouds(0), clouds(1)],
         SOLIDS.len(),
         seed,
         labelled,
-        CLOUDS_AT_ONCE,
+        CLOUDS_PER_BATCH,
     )
 }
 

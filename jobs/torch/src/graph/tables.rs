@@ -1,7 +1,9 @@
 //! Loading of a single graph from user-supplied edges, labels and optional node features.
 
 use super::adjacency::Adjacency;
-use super::batch::{Batch, Connectivity, RngStream, Splits, sample_fraction, table, weights};
+use super::batch::{
+    Batch, Connectivity, RngStream, Splits, matrix, sample_fraction, uniform_weights,
+};
 use crate::data::npy::{Array, Kind};
 use crate::data::zip::Archive;
 use crate::nn::weights::floats;
@@ -11,21 +13,21 @@ use std::path::Path;
 use tch::Tensor;
 
 /// Maximum size of an array or edge list file, in bytes.
-const FILE_BYTES: u64 = 4 << 30;
+const MAX_FILE_BYTES: u64 = 4 << 30;
 /// Maximum elements in an array, or in a graph's labels or features.
 const MAX_ELEMENTS: usize = 1 << 29;
 /// Maximum number of classes or labels.
 const MAX_LABELS: usize = 10_000;
 /// Number of spectral features per node (excluding the log degree), and of subspace iterations that
 /// compute them.
-const SPECTRAL: usize = 64;
-const ROUNDS: usize = 20;
+const SPECTRAL_FEATURES: usize = 64;
+const SUBSPACE_ITERATIONS: usize = 20;
 
 /// Contents of an input file or of an archive member.
 struct Source<'a> {
     path: &'a Path,
     /// Name of the input in error messages: `edges`, `labels` or `features`.
-    what: &'static str,
+    name: &'static str,
     bytes: Vec<u8>,
     /// Offset of `bytes` in the file.
     start: u64,
@@ -35,25 +37,25 @@ impl<'a> Source<'a> {
     fn open(path: &'a Path, what: &'static str) -> Result<Self, KernelError> {
         Ok(Self {
             path,
-            what,
-            bytes: read_bounded(path, FILE_BYTES)?,
+            name: what,
+            bytes: read_bounded(path, MAX_FILE_BYTES)?,
             start: 0,
         })
     }
 
-    fn wrong(&self, offset: u64, message: impl std::fmt::Display) -> KernelError {
-        let message = format!("{}: {message}", self.what);
+    fn error_at(&self, offset: u64, message: impl std::fmt::Display) -> KernelError {
+        let message = format!("{}: {message}", self.name);
         KernelError::corrupt(self.path, self.start + offset, message)
     }
 
     fn array(&self) -> Result<Array<'_>, KernelError> {
         let array = Array::parse(&self.bytes);
-        let array = array.map_err(|(offset, message)| self.wrong(offset, message))?;
+        let array = array.map_err(|(offset, message)| self.error_at(offset, message))?;
         let numbers = array.shape.iter().product::<u64>();
         if numbers > MAX_ELEMENTS as u64 {
             let message =
                 format!("the array has {numbers} elements, expected at most {MAX_ELEMENTS}");
-            return Err(self.wrong(array.start, message));
+            return Err(self.error_at(array.start, message));
         }
         Ok(array)
     }
@@ -63,45 +65,45 @@ impl<'a> Source<'a> {
 ///
 /// # Errors
 /// Returns an error if a member is missing or malformed.
-pub fn archive(path: &Path, seed: u64, labelled: f64) -> Result<Splits, KernelError> {
+pub fn load_archive(path: &Path, seed: u64, labelled: f64) -> Result<Splits, KernelError> {
     let archive = Archive::open(path)?;
     let member = |what: &'static str| {
-        let (bytes, start) = archive.read(&format!("{what}.npy"), FILE_BYTES)?;
+        let (bytes, start) = archive.read(&format!("{what}.npy"), MAX_FILE_BYTES)?;
         Ok::<_, KernelError>(Source {
             path,
-            what,
+            name: what,
             bytes,
             start,
         })
     };
     let (edges, labels) = (member("edges")?, member("labels")?);
-    let features = match archive.has("features.npy") {
+    let features = match archive.contains("features.npy") {
         true => {
-            let (bytes, start) = archive.read("features.npy", FILE_BYTES)?;
+            let (bytes, start) = archive.read("features.npy", MAX_FILE_BYTES)?;
             Some(Source {
                 path,
-                what: "features",
+                name: "features",
                 bytes,
                 start,
             })
         }
         false => None,
     };
-    sides(&edges, &labels, features.as_ref(), seed, labelled)
+    build_splits(&edges, &labels, features.as_ref(), seed, labelled)
 }
 
 /// Loads a graph from separate files.
 ///
 /// # Errors
 /// Returns an error if a file is missing or malformed.
-pub fn files(
+pub fn load_files(
     [edges, labels]: [&Path; 2],
     features: Option<&Path>,
     seed: u64,
     labelled: f64,
 ) -> Result<Splits, KernelError> {
     let features = features.map(|path| Source::open(path, "features"));
-    sides(
+    build_splits(
         &Source::open(edges, "edges")?,
         &Source::open(labels, "labels")?,
         features.transpose()?.as_ref(),
@@ -112,7 +114,7 @@ pub fn files(
 
 /// Holds out a random half of the nodes. Training is transductive: networks see all features and
 /// edges (Kipf and Welling 2017, §3).
-fn sides(
+fn build_splits(
     edges: &Source<'_>,
     labels: &Source<'_>,
     features: Option<&Source<'_>>,
@@ -124,12 +126,12 @@ fn sides(
     let links = read_edges(edges, nodes)?;
     let (mut values, columns) = match features {
         Some(features) => read_features(features, nodes)?,
-        None if nodes > MAX_ELEMENTS / (SPECTRAL + 1) => {
-            let most = MAX_ELEMENTS / (SPECTRAL + 1);
+        None if nodes > MAX_ELEMENTS / (SPECTRAL_FEATURES + 1) => {
+            let most = MAX_ELEMENTS / (SPECTRAL_FEATURES + 1);
             let message = format!(
                 "{nodes} nodes, but spectral features are limited to {most}; provide node features"
             );
-            return Err(edges.wrong(0, message));
+            return Err(edges.error_at(0, message));
         }
         None => spectral_features(&links),
     };
@@ -139,16 +141,16 @@ fn sides(
     let (test, train) = order.split_at(nodes / 2);
     let seen = sample_fraction(train, labelled, RngStream::Labeled.stream(seed, 0));
     let batch = |taught: &[usize], labelled: &[usize]| Batch {
-        features: table(&values, columns),
+        features: matrix(&values, columns),
         connectivity: Connectivity::Edges(links.clone()),
-        labels: table(&labels, width),
-        teacher_weights: weights(taught, nodes),
-        student_weights: weights(labelled, nodes),
+        labels: matrix(&labels, width),
+        teacher_weights: uniform_weights(taught, nodes),
+        student_weights: uniform_weights(labelled, nodes),
     };
     Ok(Splits {
         train: vec![batch(train, &seen)],
         test: vec![batch(test, test)],
-        has_classes,
+        is_single_label: has_classes,
         scaling,
     })
 }
@@ -157,7 +159,7 @@ fn sides(
 /// single-label.
 fn read_labels(source: &Source<'_>) -> Result<(Vec<f32>, usize, bool), KernelError> {
     let array = source.array()?;
-    let wrong = |message: String| source.wrong(array.start, message);
+    let wrong = |message: String| source.error_at(array.start, message);
     let Some(numbers) = array.integers() else {
         return Err(wrong("expected integers, got floats".to_owned()));
     };
@@ -223,7 +225,7 @@ fn read_edges(source: &Source<'_>, nodes: usize) -> Result<Adjacency, KernelErro
                     "{}: node {end}, expected 0 to {last}: there are labels for {nodes} nodes",
                     place()
                 );
-                return Err(source.wrong(0, message));
+                return Err(source.error_at(0, message));
             }
         }
         if one != other {
@@ -245,7 +247,7 @@ fn read_edges(source: &Source<'_>, nodes: usize) -> Result<Adjacency, KernelErro
                 let shape = &array.shape;
                 let message =
                     format!("shape {shape:?}, expected integers, [2, edges] or [edges, 2]");
-                return Err(source.wrong(array.start, message));
+                return Err(source.error_at(array.start, message));
             }
         };
         for (number, pair) in pairs.into_iter().enumerate() {
@@ -267,7 +269,7 @@ fn read_edges(source: &Source<'_>, nodes: usize) -> Result<Adjacency, KernelErro
             let mut end = || ends.next()?.parse::<i64>().ok();
             let (Some(one), Some(other)) = (end(), end()) else {
                 let message = format!("line {number}: expected two node indices, got {line:?}");
-                return Err(source.wrong(0, message));
+                return Err(source.error_at(0, message));
             };
             add([one, other], &|| format!("line {number}"))?;
         }
@@ -276,7 +278,7 @@ fn read_edges(source: &Source<'_>, nodes: usize) -> Result<Adjacency, KernelErro
         own.sort_unstable();
         own.dedup();
     }
-    Ok(Adjacency::of(neighbours))
+    Ok(Adjacency::from_neighbors(neighbours))
 }
 
 /// Reads node features. Returns the row-major values and the number of features per node.
@@ -289,7 +291,7 @@ fn read_features(source: &Source<'_>, nodes: usize) -> Result<(Vec<f32>, usize),
             let message = format!(
                 "shape {shape:?}, expected [{nodes}, features]: there are labels for {nodes} nodes"
             );
-            return Err(source.wrong(array.start, message));
+            return Err(source.error_at(array.start, message));
         }
     };
     let values: Vec<f32> = match (array.kind, array.integers()) {
@@ -302,7 +304,7 @@ fn read_features(source: &Source<'_>, nodes: usize) -> Result<(Vec<f32>, usize),
     if let Some(place) = values.iter().position(|value| !value.is_finite()) {
         let (node, feature, value) = (place / columns, place % columns, values[place]);
         let message = format!("node {node}, feature {feature}: {value}, expected a finite number");
-        return Err(source.wrong(array.start + 4 * place as u64, message));
+        return Err(source.error_at(array.start + 4 * place as u64, message));
     }
     Ok((values, columns))
 }
@@ -311,7 +313,7 @@ fn read_features(source: &Source<'_>, nodes: usize) -> Result<(Vec<f32>, usize),
 /// iteration, and the log degree.
 fn spectral_features(links: &Adjacency) -> (Vec<f32>, usize) {
     let nodes = links.nodes();
-    let columns = SPECTRAL.min(nodes / 2);
+    let columns = SPECTRAL_FEATURES.min(nodes / 2);
     let links = links.with_loops();
     let scale: Vec<f32> = (0..nodes)
         .map(|node| 1.0 / (links.incoming(node).len() as f32).sqrt())
@@ -321,7 +323,7 @@ fn spectral_features(links: &Adjacency) -> (Vec<f32>, usize) {
     let mut values: Vec<f32> = (0..nodes * columns)
         .map(|_| stream.normal() as f32)
         .collect();
-    for _ in 0..ROUNDS {
+    for _ in 0..SUBSPACE_ITERATIONS {
         let mut next = vec![0f32; values.len()];
         for (node, row) in next.chunks_exact_mut(columns).enumerate() {
             for source in links.sources(links.incoming(node)) {
@@ -333,7 +335,7 @@ fn spectral_features(links: &Adjacency) -> (Vec<f32>, usize) {
                 }
             }
         }
-        let (basis, _) = Tensor::linalg_qr(&table(&next, columns), "reduced");
+        let (basis, _) = Tensor::linalg_qr(&matrix(&next, columns), "reduced");
         values = crate::nn::weights::float_values(&basis);
     }
     let degree = |node: usize| (links.incoming(node).len() as f32).ln();

@@ -13,7 +13,7 @@ fn run(lines: &str, folder: &Path) -> Result<DistillResult, KernelError> {
     let call = driver.downcast::<graph::GraphDriver>().unwrap().call();
     let item = encode(&DistillItem {
         seed: 3,
-        is_kept: true,
+        save_artifacts: true,
     });
     let work = Work {
         kernel: &graph::DISTILL,
@@ -22,7 +22,7 @@ fn run(lines: &str, folder: &Path) -> Result<DistillResult, KernelError> {
         digests: &[],
         scratch: folder,
     };
-    let output = tch::no_grad(|| Distil.item(&work, &item))?;
+    let output = tch::no_grad(|| Distill.item(&work, &item))?;
     assert!(output.value.len() <= evoring_protocol::limits::RESULT_BYTES);
     Ok(decode(&output.value).unwrap())
 }
@@ -32,7 +32,7 @@ fn run(lines: &str, folder: &Path) -> Result<DistillResult, KernelError> {
 #[test]
 fn students_learn_structure() {
     let folder = tempfile::tempdir().unwrap();
-    let lines = "[data]\nset = \"blocks\"\n[train]\nsteps = 80\n";
+    let lines = "[data]\nset = \"sbm\"\n[train]\nsteps = 80\n";
     let found = run(lines, folder.path()).unwrap();
     let [labels, lsp] = [Method::Labels, Method::Lsp].map(|method| method as usize);
     assert!(found.scores[0] > found.scores[labels] + 5.0, "{found:?}");
@@ -101,9 +101,9 @@ fn clouds_and_classes_are_learned() {
 /// The manual GAT backward pass matches central finite differences for every seventh parameter,
 /// with a loss on logits, hidden features and the adapter.
 #[test]
-fn gradients_of_attention_are_those_of_the_loss() {
+fn attention_gradients_match_finite_differences() {
     crate::initialize();
-    let sides = synthetic::blocks(5, 0.5);
+    let sides = synthetic::stochastic_block_model(5, 0.5);
     let batch = &sides.train[0];
     let size = evoring_jobs::kinds::graph::NetworkSize {
         hidden_channels: vec![3, 2],

@@ -17,7 +17,7 @@ const TEMPERATURE: f64 = 2.0;
 /// Data and teacher outputs shared by the students of one seed.
 pub struct Study<'a> {
     call: &'a DistillCall,
-    sides: &'a Splits,
+    splits: &'a Splits,
     seed: u64,
     /// Cached teacher output for each training batch; empty until the teacher is trained.
     train_outputs: Vec<TeacherOutput>,
@@ -27,7 +27,7 @@ pub struct Study<'a> {
 
 /// Teacher output for one batch, computed once because batches are fixed.
 struct TeacherOutput {
-    seen: NetworkOutput,
+    output: NetworkOutput,
     /// Row-major hidden features and their width.
     hidden: (Vec<f32>, usize),
     /// Local structure on fixed edges; `None` for point clouds, whose edges change every step.
@@ -39,14 +39,14 @@ pub fn evaluate(network: &Network, batch: &Batch) -> NetworkOutput {
     tch::no_grad(|| network.run(batch, &batch.with_loops(), false))
 }
 
-fn rows(hidden: &Tensor) -> (Vec<f32>, usize) {
+fn row_major_features(hidden: &Tensor) -> (Vec<f32>, usize) {
     (float_values(&hidden.detach()), hidden.size()[1] as usize)
 }
 
 /// Returns the supervised loss, weighted per row.
 fn label_loss(sides: &Splits, logits: &Tensor, batch: &Batch, weights: &Tensor) -> Tensor {
     let labels = batch.labels.size()[1] as f64;
-    match sides.has_classes {
+    match sides.is_single_label {
         true => -(logits.log_softmax(1, Kind::Float) * &batch.labels * weights).sum(Kind::Float),
         false => {
             let weights = weights / labels;
@@ -73,23 +73,23 @@ impl<'a> Study<'a> {
     ) -> Result<(Self, Network), KernelError> {
         let mut study = Self {
             call,
-            sides,
+            splits: sides,
             seed,
             train_outputs: Vec::new(),
             test_outputs: Vec::new(),
         };
-        let teacher = study.trained(Method::Teacher)?;
+        let teacher = study.train_network(Method::Teacher)?;
         let output = |batch: &Batch| {
             let seen = evaluate(&teacher, batch);
-            let hidden = rows(&seen.hidden);
+            let hidden = row_major_features(&seen.hidden);
             let structure = match &batch.connectivity {
                 Connectivity::Edges(links) => {
-                    Some(links.structure(&hidden.0, hidden.1, &call.distillation))
+                    Some(links.local_structure(&hidden.0, hidden.1, &call.distillation))
                 }
                 Connectivity::Knn { .. } => None,
             };
             TeacherOutput {
-                seen,
+                output: seen,
                 hidden,
                 structure,
             }
@@ -104,24 +104,24 @@ impl<'a> Study<'a> {
     ///
     /// # Errors
     /// Returns an error if training diverges or a libtorch operation fails.
-    pub fn trained(&self, method: Method) -> Result<Network, KernelError> {
+    pub fn train_network(&self, method: Method) -> Result<Network, KernelError> {
         let mut seeds = RngStream::Seeds.stream(self.seed, 0);
         let [teacher, student] = [(); 2].map(|()| seeds.bits());
         let (size, seed) = match method {
             Method::Teacher => (&self.call.teacher, teacher),
             _ => (&self.call.student, student),
         };
-        let first = &self.sides.train[0];
+        let first = &self.splits.train[0];
         let shape = [&first.features, &first.labels].map(|values| values.size()[1] as usize);
         let adapted = (method == Method::FitNet).then(|| self.train_outputs[0].hidden.1);
-        let is_clouds = self.call.source.is_clouds();
+        let is_clouds = self.call.source.is_point_clouds();
         let mut network = Network::new(size, shape, is_clouds, adapted, seed);
         self.train(&mut network, method)?;
         Ok(network)
     }
 
     fn train(&self, network: &mut Network, method: Method) -> Result<(), KernelError> {
-        let batches = &self.sides.train;
+        let batches = &self.splits.train;
         let links: Vec<Adjacency> = batches.iter().map(Batch::with_loops).collect();
         let is_teacher = method == Method::Teacher;
         let decay = if is_teacher {
@@ -149,7 +149,7 @@ impl<'a> Study<'a> {
             };
             tch::with_grad(|| {
                 let seen = network.run(batch, &links[number], true);
-                let mut loss = label_loss(self.sides, &seen.logits, batch, weights);
+                let mut loss = label_loss(self.splits, &seen.logits, batch, weights);
                 if let Some(teacher) = self.train_outputs.get(number) {
                     loss += self.distillation_loss(method, batch, teacher, &seen, step);
                 }
@@ -181,7 +181,7 @@ impl<'a> Study<'a> {
         step: u64,
     ) -> Tensor {
         let weights = &self.call.distillation;
-        let teacher = &output.seen;
+        let teacher = &output.output;
         let logits = || weights.kd_weight * self.kd_loss(&seen.logits, &teacher.logits);
         let lsp = |is_shuffled: bool| {
             let (_, gradient) = self.divergence(batch, output, seen, is_shuffled.then_some(step));
@@ -196,17 +196,17 @@ impl<'a> Study<'a> {
                 weights.fitnet_weight * seen.adapted.mse_loss(&teacher.hidden, Reduction::Mean)
             }
             Method::Attention => {
-                let difference = energy(&seen.hidden) - energy(&teacher.hidden);
+                let difference = attention_map(&seen.hidden) - attention_map(&teacher.hidden);
                 weights.attention_weight * difference.square().sum(Kind::Float)
             }
             Method::Lsp => lsp(false),
             Method::Shuffled => lsp(true),
-            Method::Both => logits() + lsp(false),
+            Method::LspAndLogits => logits() + lsp(false),
         }
     }
 
     fn kd_loss(&self, student: &Tensor, teacher: &Tensor) -> Tensor {
-        if self.sides.has_classes {
+        if self.splits.is_single_label {
             let wanted = (teacher / TEMPERATURE).softmax(1, Kind::Float);
             let logs = (student / TEMPERATURE).log_softmax(1, Kind::Float);
             let rows = student.size()[0] as f64;
@@ -232,13 +232,13 @@ impl<'a> Study<'a> {
             _ => {
                 // Teacher and student have different k-NN graphs, so compare them on the union of
                 // their edges.
-                let found = [&output.seen, seen].map(|seen| seen.links.as_ref());
+                let found = [&output.output, seen].map(|seen| seen.knn_edges.as_ref());
                 let [Some(one), Some(other)] = found else {
                     panic!("a forward pass over point clouds must return k-NN edges");
                 };
                 union = one.union(other);
                 let (hidden, width) = &output.hidden;
-                (&union, union.structure(hidden, *width, settings))
+                (&union, union.local_structure(hidden, *width, settings))
             }
         };
         if let Some(step) = shuffled {
@@ -246,7 +246,7 @@ impl<'a> Study<'a> {
             let step = if output.structure.is_some() { 0 } else { step };
             links.shuffle(&mut teacher, RngStream::Shuffled.stream(self.seed, step));
         }
-        let (hidden, width) = rows(&seen.hidden);
+        let (hidden, width) = row_major_features(&seen.hidden);
         links.divergence(&hidden, width, settings, &teacher)
     }
 
@@ -254,7 +254,7 @@ impl<'a> Study<'a> {
     /// the teacher's local structure.
     pub fn score(&self, network: &Network) -> [f64; 2] {
         let (mut hits, mut answers, mut divergence) = (0.0, 0.0, 0.0);
-        for (batch, teacher) in self.sides.test.iter().zip(&self.test_outputs) {
+        for (batch, teacher) in self.splits.test.iter().zip(&self.test_outputs) {
             let seen = evaluate(network, batch);
             let said = self.predictions(&seen.logits);
             let is_scored = batch.teacher_weights.gt(0.0);
@@ -263,7 +263,7 @@ impl<'a> Study<'a> {
             answers += count(&said) + count(&batch.labels);
             divergence += f64::from(self.divergence(batch, teacher, &seen, None).0);
         }
-        let batches = self.sides.test.len().max(1) as f64;
+        let batches = self.splits.test.len().max(1) as f64;
         [100.0 * hits / f64::max(answers, 1.0), divergence / batches]
     }
 
@@ -274,7 +274,7 @@ impl<'a> Study<'a> {
     pub fn agreement(&self, one: &Tensor, other: &Tensor) -> Tensor {
         let [one, other] = [one, other].map(|logits| self.predictions(logits));
         let is_same = one.eq_tensor(&other);
-        match self.sides.has_classes {
+        match self.splits.is_single_label {
             true => is_same.all_dim(1, false).to_kind(Kind::Float),
             false => is_same.mean_dim(&[1i64][..], false, Kind::Float),
         }
@@ -282,7 +282,7 @@ impl<'a> Study<'a> {
 
     /// Converts logits to 0/1 predictions, `[rows, labels]`.
     fn predictions(&self, logits: &Tensor) -> Tensor {
-        match self.sides.has_classes {
+        match self.splits.is_single_label {
             true => logits.ge_tensor(&logits.amax(1, true)).to_kind(Kind::Float),
             false => logits.gt(0.0).to_kind(Kind::Float),
         }
@@ -290,7 +290,7 @@ impl<'a> Study<'a> {
 }
 
 /// Returns the L2-normalized attention map (Zagoruyko and Komodakis 2017, §3.1).
-fn energy(hidden: &Tensor) -> Tensor {
+fn attention_map(hidden: &Tensor) -> Tensor {
     let energy = hidden.square().mean_dim(&[1i64][..], false, Kind::Float);
     &energy / energy.norm().clamp_min(1e-12)
 }

@@ -1,12 +1,12 @@
 //! End-to-end tests that run whole jobs on tiny images in this process.
 
 use super::*;
-use crate::data::tests::{npy, picture, zip};
+use crate::data::tests::{npy, write_solid_image, zip};
 use crate::data::{Split, load, prepare};
 use crate::nn::weights::Weights;
 use crate::prune::masked;
 use evoring_jobs::calls::{Classifier, Recipe, Score, TrainResult};
-use evoring_jobs::data::{DataSource, DataSpec, Part};
+use evoring_jobs::data::{DataSource, DataSpec, DataSubset};
 use evoring_jobs::evolution::Chromosome;
 use evoring_jobs::kind::JobDriver;
 use evoring_jobs::kinds::prune::PruneKind;
@@ -173,12 +173,12 @@ fn write_npz(path: &Path, relabel: impl Fn(usize, u8) -> u8) {
 }
 
 /// Writes the same dataset as PNG files in class directories.
-fn write_folder(folder: &Path) {
+fn write_class_directories(folder: &Path) {
     for (side, count) in [("train", TRAIN), ("test", TEST)] {
         for class in 0..CLASSES {
             for index in 0..count {
                 let name = format!("{side}/class-{class}/{index:02}.png");
-                picture(&folder.join(name), SIDE, SIDE, color(class, index));
+                write_solid_image(&folder.join(name), SIDE, SIDE, color(class, index));
             }
         }
     }
@@ -191,7 +191,7 @@ fn equal_images_give_equal_results() {
     let room = tempfile::tempdir().unwrap();
     let (file, folder) = (room.path().join("set.npz"), room.path().join("pictures"));
     write_npz(&file, |_, label| label);
-    write_folder(&folder);
+    write_class_directories(&folder);
     let mut first = Collector::new(&room.path().join("first"));
     first.run(job("npz", &file));
     let mut second = Collector::new(&room.path().join("second"));
@@ -226,14 +226,18 @@ fn equal_images_give_equal_results() {
 /// are unchanged. The test changes only the fitness labels, which do not affect training, between
 /// two jobs in one process.
 #[test]
-fn a_corrected_file_is_another_job() {
+fn edited_dataset_invalidates_cached_results() {
     let room = tempfile::tempdir().unwrap();
     let file = room.path().join("set.npz");
     write_npz(&file, |_, label| label);
     let driver = job("npz", &file);
     let inner = driver.downcast::<PruneKind>().unwrap().one_shot().unwrap();
     let images = u32::from(CLASSES * TRAIN);
-    let fitness = inner.job().data.indices(Part::Fitness, images).unwrap();
+    let fitness = inner
+        .job()
+        .data
+        .indices(DataSubset::Fitness, images)
+        .unwrap();
     let mut collector = Collector::new(&room.path().join("blobs"));
     collector.run(driver.clone());
     let weights = collector.artifacts["full.safetensors"];
@@ -328,7 +332,7 @@ fn vgg_small_trains_and_is_evaluated() {
     let result: TrainResult = decode(&result).unwrap();
     assert_eq!(result.steps, 2);
     assert_eq!(result.data, load(&data, Split::Train).unwrap().digest);
-    let weights = Weights::load(&local.blob(&result.weights), &network).unwrap();
+    let weights = Weights::load(&local.blob_path(&result.weights), &network).unwrap();
 
     let mut half = Chromosome::zeros(network.genes());
     let mut stream = Stream::new(6, Purpose::Breeding, 0, 0);
@@ -347,14 +351,14 @@ fn vgg_small_trains_and_is_evaluated() {
                 digest: Some(result.data),
                 ..data.clone()
             },
-            part: Part::Fitness,
+            split: DataSubset::Fitness,
         }),
         runs_user_code: false,
         inputs: vec![result.weights],
     };
     let items = chromosomes.each_ref().map(encode);
     let answers = local.map(&evaluate, &items, true).unwrap();
-    let prepared = prepare(&data, Part::Fitness).unwrap();
+    let prepared = prepare(&data, DataSubset::Fitness).unwrap();
     let images = Tensor::from_slice(&prepared.images).view([-1, 3, 32, 32]);
     let labels: Vec<i64> = prepared
         .labels

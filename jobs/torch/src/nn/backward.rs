@@ -46,12 +46,12 @@ enum Step {
         window: [i64; 3],
     },
     /// Average pooling with this kernel size.
-    AverageWindows {
+    AvgPool {
         input: Tensor,
         size: i64,
     },
     /// Global average pooling over this height and width.
-    AveragePool([i64; 2]),
+    GlobalAvgPool([i64; 2]),
     Flatten(Vec<i64>),
     Sum(Vec<Step>, Vec<Step>),
 }
@@ -168,11 +168,11 @@ fn transpose(pass: &Pass<'_>, module: &Module, x: &Tensor) -> Option<Step> {
             })
         }
         Module::ImageNet => Step::ImageNet { channels: size[1] },
-        Module::AvgPool { size } => Step::AverageWindows {
+        Module::AvgPool { size } => Step::AvgPool {
             input: x.shallow_clone(),
             size: i64::from(*size),
         },
-        Module::GlobalAvgPool => Step::AveragePool([size[2], size[3]]),
+        Module::GlobalAvgPool => Step::GlobalAvgPool([size[2], size[3]]),
         Module::Flatten => Step::Flatten(size),
         // Dropout is the identity in eval mode.
         Module::Dropout { .. } => return None,
@@ -194,7 +194,7 @@ fn backward(
                 weight,
                 geometry,
                 size,
-            } => convolve_back(&r, weight, *geometry, *size),
+            } => conv_backward(&r, weight, *geometry, *size),
             Step::Dense(weight) => r.matmul(weight),
             Step::Scale(scale) => r * scale,
             Step::ImageNet { channels } => {
@@ -214,10 +214,10 @@ fn backward(
                 let [size, stride, padding] = *window;
                 input.max_pool2d_with_indices_backward(&r, size, stride, padding, 1, false, indices)
             }
-            Step::AverageWindows { input, size } => {
+            Step::AvgPool { input, size } => {
                 input.avg_pool2d_backward(&r, *size, *size, 0, false, true, None)
             }
-            Step::AveragePool([height, width]) => {
+            Step::GlobalAvgPool([height, width]) => {
                 let each = r / (height * width) as f64;
                 let size = [each.size()[0], each.size()[1], *height, *width];
                 each.unsqueeze(2).unsqueeze(3).expand(size, false)
@@ -230,7 +230,7 @@ fn backward(
 }
 
 /// Returns a convolution's input gradient, given its output gradient `r`.
-fn convolve_back(
+fn conv_backward(
     r: &Tensor,
     weight: &Tensor,
     [stride, padding, groups]: [i64; 3],
@@ -256,7 +256,7 @@ mod tests {
     /// blocks, grouped convolutions, overlapping pooling, batch norm, linear layers and image sizes
     /// that the strides do not divide.
     #[test]
-    fn backward_is_the_gradient() {
+    fn backward_matches_autograd() {
         crate::initialize();
         tch::manual_seed(5);
         let networks = [
@@ -269,7 +269,7 @@ mod tests {
             if channels == 3 && height == 45 {
                 modules.insert(0, Module::ImageNet);
             }
-            let weights = Weights::initial_of(tensors(&modules), 3, DEFAULT_INIT_GAIN);
+            let weights = Weights::initial_with_gain(tensors(&modules), 3, DEFAULT_INIT_GAIN);
             let model = Model::new(modules, &weights);
             let images = Tensor::randn([2, channels, height, width], (Kind::Float, Device::Cpu));
             let trace = model.trace(&images).unwrap();

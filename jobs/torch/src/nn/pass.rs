@@ -12,7 +12,7 @@ use tch::Tensor;
 pub const BATCH_NORM_EPSILON: f64 = 1e-5;
 /// Input convolutions with at most this many channels use im2col, because libtorch vectorizes them
 /// poorly (gradients of 128 one-channel images on one thread: 7 ms instead of 16 ms).
-const FEW_CHANNELS: u32 = 4;
+const IM2COL_MAX_CHANNELS: u32 = 4;
 
 /// State of one forward pass. Modules consume their tensors in the order of [`super::tensors`].
 pub struct Pass<'a> {
@@ -125,7 +125,7 @@ impl<'a> Pass<'a> {
                 let (weight, bias) = (self.parameter(), self.parameter());
                 x.linear(weight, Some(bias))
             }
-            Module::Dropout { percent } => self.drop_out(x, *percent),
+            Module::Dropout { percent } => self.dropout(x, *percent),
             Module::Sum(one, other) => {
                 let one = self.run(one, x);
                 one + self.run(other, x)
@@ -151,7 +151,7 @@ impl<'a> Pass<'a> {
         let bias = has_bias.then(|| self.parameter());
         let [kernel, stride, padding, groups] =
             [*kernel, *stride, *padding, *groups].map(i64::from);
-        if x.requires_grad() || *inputs > FEW_CHANNELS {
+        if x.requires_grad() || *inputs > IM2COL_MAX_CHANNELS {
             let x = x.permute([0, 2, 3, 1]).contiguous().permute([0, 3, 1, 2]);
             return x.conv2d(weight, bias, stride, padding, 1, groups);
         }
@@ -201,7 +201,7 @@ impl<'a> Pass<'a> {
     }
 
     /// Applies inverted dropout using the job's RNG streams.
-    fn drop_out(&mut self, x: &Tensor, percent: u32) -> Tensor {
+    fn dropout(&mut self, x: &Tensor, percent: u32) -> Tensor {
         let Mode::Training { streams, .. } = &mut self.mode else {
             return x.shallow_clone();
         };

@@ -49,14 +49,14 @@ impl Weights {
         self.0
     }
 
-    /// Creates He-initialized weights; see [`Weights::initial_of`].
+    /// Creates He-initialized weights; see [`Weights::initial_with_gain`].
     pub fn initial(spec: &NetworkSpec, seed: u64) -> Self {
-        Self::initial_of(spec.tensors(), seed, 6.0)
+        Self::initial_with_gain(spec.tensors(), seed, 6.0)
     }
 
     /// Creates seeded weights, uniform within `±√(gain / fan_in)`. Gain 6 is He initialization (He
     /// et al. 2015, §2.2), 1 is PyTorch's default. Biases are 0 and batch-norm scales 1.
-    pub fn initial_of(tensors: Vec<Described>, seed: u64, gain: f64) -> Self {
+    pub fn initial_with_gain(tensors: Vec<Described>, seed: u64, gain: f64) -> Self {
         let tensors = tensors.into_iter().enumerate().map(|(index, tensor)| {
             let values = tensor.values() as usize;
             let data = if tensor.shape.len() > 1 {
@@ -166,7 +166,7 @@ impl Weights {
     /// Returns the weights of the pruned network: the kept filters and their kept input channels.
     pub fn pruned(&self, spec: &NetworkSpec, chromosome: &Chromosome) -> Self {
         let mut tensors = BTreeMap::new();
-        for cut in spec.cuts(chromosome) {
+        for cut in spec.kept_indices(chromosome) {
             let outputs = index_tensor(&cut.outputs);
             for name in ["weight", "bias", "running_mean", "running_var"] {
                 let key = format!("{}.{name}", cut.layer);

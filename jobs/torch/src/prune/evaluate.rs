@@ -1,11 +1,11 @@
 //! Kernel `prune.evaluate`: counts the correct predictions of pruned networks.
 
 use super::engine::Engine;
-use crate::classify::{check_call, check_fits};
+use crate::classify::{check_call, check_chromosome};
 use crate::data::{self, Split};
 use crate::nn::weights::{Weights, float_values};
 use evoring_jobs::calls::{self, Score};
-use evoring_jobs::data::{DataSpec, Part};
+use evoring_jobs::data::{DataSpec, DataSubset};
 use evoring_jobs::evolution::Chromosome;
 use evoring_jobs::kinds::prune::calls::PruneEvaluateCall;
 use evoring_jobs::network::NetworkSpec;
@@ -15,7 +15,7 @@ use evoring_runtime::kernel::{MapKernel, Output, Work};
 use std::path::Path;
 
 /// Number of cached engines: one each for a job's fitness and validation sets.
-const KEPT_ENGINES: usize = 2;
+const MAX_CACHED_ENGINES: usize = 2;
 
 /// LRU cache of one [`Engine`] per recently evaluated network.
 #[derive(Debug, Default)]
@@ -28,7 +28,7 @@ pub(super) struct Evaluate {
 struct EngineKey {
     network: NetworkSpec,
     data: DataSpec,
-    part: Part,
+    part: DataSubset,
     weights: Digest,
 }
 
@@ -51,11 +51,11 @@ impl Evaluate {
         let key = EngineKey {
             network: call.network,
             data,
-            part: call.part,
+            part: call.split,
             weights,
         };
         let engine = self.engine(key, path)?;
-        check_fits(engine.network(), chromosome)?;
+        check_chromosome(engine.network(), chromosome)?;
         Ok(engine.score(chromosome))
     }
 
@@ -64,7 +64,7 @@ impl Evaluate {
             Some(index) => self.engines[..=index].rotate_right(1),
             None => {
                 check_call(&key.network, &key.data)?;
-                self.engines.truncate(KEPT_ENGINES - 1);
+                self.engines.truncate(MAX_CACHED_ENGINES - 1);
                 let weights = Weights::load(weights, &key.network)?;
                 let prepared = data::prepare(&key.data, key.part)?;
                 let tensor = |layer: usize, name: &str| float_values(weights.tensor(layer, name));

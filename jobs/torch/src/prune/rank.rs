@@ -11,14 +11,14 @@ pub(super) struct Rank;
 
 impl MapKernel for Rank {
     fn item(&mut self, work: &Work<'_>, item: &[u8]) -> Result<Output, KernelError> {
-        let ranks = filters(&work.call()?, work.input(0)?.0, &calls::decode(item)?)?;
+        let ranks = rank_filters(&work.call()?, work.input(0)?.0, &calls::decode(item)?)?;
         Ok(Output::of(&ranks))
     }
 }
 
 /// Returns the ranks of the requested filters within their layer. Rank 0 has the largest norm; ties
 /// are broken by index.
-fn filters(call: &RankCall, weights: &Path, item: &RankItem) -> Result<Vec<u16>, KernelError> {
+fn rank_filters(call: &RankCall, weights: &Path, item: &RankItem) -> Result<Vec<u16>, KernelError> {
     call.network
         .validate()
         .map_err(|error| KernelError::InvalidArgument(error.to_string()))?;

@@ -9,7 +9,7 @@ use evoring_jobs::calls::{
     Classifier, EVALUATE_CLASSIFY, EvaluateCall, EvaluateItem, EvaluateResult, Recipe, Score,
     TRAIN_CLASSIFY, TrainCall, decode, encode,
 };
-use evoring_jobs::data::{DataSpec, Part};
+use evoring_jobs::data::{DataSpec, DataSubset};
 use evoring_jobs::evolution::Chromosome;
 use evoring_jobs::kinds::prune::calls::{
     EVALUATE, PruneEvaluateCall, RANK, RankCall, RankItem, TUNE, TuneItem, TuneResult,
@@ -24,7 +24,7 @@ use tch::Tensor;
 use tempfile::TempDir;
 
 struct Fixture {
-    folder: TempDir,
+    dir: TempDir,
     network: NetworkSpec,
     data: DataSpec,
     weights: Weights,
@@ -80,7 +80,7 @@ fn fixture() -> Fixture {
     let input = folder.path().join("full.safetensors");
     std::fs::write(&input, weights.to_bytes().unwrap()).unwrap();
     Fixture {
-        folder,
+        dir: folder,
         network,
         data,
         weights,
@@ -100,11 +100,11 @@ impl Fixture {
         chromosome
     }
 
-    fn evaluate_call(&self, part: Part) -> Vec<u8> {
+    fn evaluate_call(&self, part: DataSubset) -> Vec<u8> {
         encode(&PruneEvaluateCall {
             network: self.network.clone(),
             data: self.data.clone(),
-            part,
+            split: part,
         })
     }
 }
@@ -142,7 +142,7 @@ fn map_kernels() -> MapKernels {
 /// Scores match libtorch's masked full network, regardless of evaluation order and of switching
 /// between data splits.
 #[test]
-fn scores_are_those_of_the_masked_net() {
+fn scores_match_the_masked_network() {
     let fixture = fixture();
     let items: Vec<Vec<u8>> = (0..6)
         .map(|number| encode(&fixture.chromosome(number)))
@@ -150,7 +150,11 @@ fn scores_are_those_of_the_masked_net() {
     let backwards: Vec<Vec<u8>> = items.iter().rev().cloned().collect();
     let inputs = std::slice::from_ref(&fixture.input);
     let mut kernels = map_kernels();
-    for part in [Part::Fitness, Part::Validation, Part::Fitness] {
+    for part in [
+        DataSubset::Fitness,
+        DataSubset::Validation,
+        DataSubset::Fitness,
+    ] {
         let payload = fixture.evaluate_call(part);
         let results = run(&mut kernels, EVALUATE, &payload, inputs, &items);
         let mut other = run(&mut kernels, EVALUATE, &payload, inputs, &backwards);
@@ -184,23 +188,23 @@ fn scores_are_those_of_the_masked_net() {
 /// If a call has no dataset digest, a long-lived evaluator picks up changes to the files. The test
 /// shifts every label between two calls, so no image can be counted as correct in both.
 #[test]
-fn a_living_evaluator_sees_corrected_files() {
+fn cached_evaluator_picks_up_changed_files() {
     let fixture = fixture();
     let inputs = std::slice::from_ref(&fixture.input);
     let items = [encode(&fixture.chromosome(1))];
-    let payload = fixture.evaluate_call(Part::Fitness);
+    let payload = fixture.evaluate_call(DataSubset::Fitness);
     let mut kernels = map_kernels();
     let mut score = || {
         let results = run(&mut kernels, EVALUATE, &payload, inputs, &items);
         decode::<Score>(results[0].as_ref().unwrap()).unwrap()
     };
     let before = score();
-    let file = fixture.folder.path().join("train-labels-idx1-ubyte");
+    let file = fixture.dir.path().join("train-labels-idx1-ubyte");
     let mut bytes = std::fs::read(&file).unwrap();
     bytes[8..]
         .iter_mut()
         .for_each(|label| *label = (*label + 1) % 3);
-    let new = fixture.folder.path().join("new");
+    let new = fixture.dir.path().join("new");
     std::fs::write(&new, &bytes).unwrap();
     std::fs::rename(&new, &file).unwrap();
     let after = score();
@@ -211,10 +215,10 @@ fn a_living_evaluator_sees_corrected_files() {
 /// A network pruned from the full weights has the same test score as one loaded from its own file,
 /// and inference time is reported.
 #[test]
-fn cut_and_small_nets_score_alike() {
+fn pruned_and_reloaded_networks_have_equal_scores() {
     let fixture = fixture();
     let chromosome = fixture.chromosome(1);
-    let small = fixture.folder.path().join("small.safetensors");
+    let small = fixture.dir.path().join("small.safetensors");
     std::fs::write(
         &small,
         fixture
@@ -238,7 +242,7 @@ fn cut_and_small_nets_score_alike() {
         encode(&EvaluateItem {
             input,
             chromosome,
-            is_small,
+            is_pruned: is_small,
         })
     });
     let inputs = [fixture.input.clone(), small];
@@ -292,8 +296,8 @@ fn pruned_nets_learn() {
             chromosome: fixture.chromosome(1),
             steps,
             seed: 5,
-            parts: vec![Part::Fitness, Part::Test],
-            is_kept: false,
+            splits: vec![DataSubset::Fitness, DataSubset::Test],
+            save_weights: false,
         })
     });
     let inputs = std::slice::from_ref(&fixture.input);
@@ -320,7 +324,7 @@ fn pruned_nets_learn() {
 
 /// Filter ranks computed in chunks form a consistent ranking, with rank 0 for the largest L1 norm.
 #[test]
-fn ranks_come_in_pieces() {
+fn ranks_are_consistent_across_chunks() {
     let fixture = fixture();
     let payload = encode(&RankCall {
         network: fixture.network.clone(),
@@ -354,7 +358,7 @@ fn ranks_come_in_pieces() {
 
 /// An invalid item fails with a descriptive error and does not affect the other items.
 #[test]
-fn items_that_cannot_run_are_refused_one_by_one() {
+fn invalid_items_fail_individually() {
     let fixture = fixture();
     let inputs = std::slice::from_ref(&fixture.input);
     let mut empty = fixture.chromosome(1);
@@ -365,7 +369,7 @@ fn items_that_cannot_run_are_refused_one_by_one() {
         b"junk".to_vec(),
         encode(&fixture.chromosome(1)),
     ];
-    let payload = fixture.evaluate_call(Part::Fitness);
+    let payload = fixture.evaluate_call(DataSubset::Fitness);
     let mut kernels = map_kernels();
     let results = run(&mut kernels, EVALUATE, &payload, inputs, &items);
     for result in &results[..3] {
@@ -387,7 +391,7 @@ fn items_that_cannot_run_are_refused_one_by_one() {
     let elsewhere = encode(&PruneEvaluateCall {
         network: fixture.network.clone(),
         data: elsewhere,
-        part: Part::Fitness,
+        split: DataSubset::Fitness,
     });
     let result = run(&mut kernels, EVALUATE, &elsewhere, inputs, &items[3..]);
     let error = result[0].as_ref().unwrap_err();
@@ -396,7 +400,7 @@ fn items_that_cannot_run_are_refused_one_by_one() {
     let mut other = PruneEvaluateCall {
         network: fixture.network.clone(),
         data: fixture.data.clone(),
-        part: Part::Fitness,
+        split: DataSubset::Fitness,
     };
     other.data.num_classes = 4;
     let message = |kernel, payload: &[u8], inputs: &[PathBuf]| {
@@ -415,7 +419,7 @@ fn items_that_cannot_run_are_refused_one_by_one() {
             .contains("has no kernel train.classify/2 for a map")
     );
     // Weights of a different network are rejected.
-    let wrong = fixture.folder.path().join("wrong.safetensors");
+    let wrong = fixture.dir.path().join("wrong.safetensors");
     std::fs::write(
         &wrong,
         Weights::initial(&NetworkSpec::lenet(10), 1)

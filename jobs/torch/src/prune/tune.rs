@@ -1,11 +1,11 @@
 //! Kernel `prune.tune`: briefly fine-tunes and evaluates a pruned network.
 
 use crate::classify::train_single_rank;
-use crate::data::{self, Prepared};
+use crate::data::{self, NormalizedImages};
 use crate::nn::forward::{batches, count_correct};
 use crate::training::{Model, eval_batch_size};
 use evoring_jobs::calls::{self, Score, TrainCall};
-use evoring_jobs::data::{DataSpec, Part};
+use evoring_jobs::data::{DataSpec, DataSubset};
 use evoring_jobs::kinds::prune::calls::{TuneItem, TuneResult, TunedScore};
 use evoring_runtime::KernelError;
 use evoring_runtime::kernel::{MapKernel, Output, Work};
@@ -25,10 +25,10 @@ impl MapKernel for Tune {
         let data = call.data.clone();
         // Map kernels run under `no_grad` by default.
         let model = tch::with_grad(|| train_single_rank(call, item.steps.into(), work.inputs))?;
-        let scores = item.parts.iter().map(|part| score(&model, &data, *part));
+        let scores = item.splits.iter().map(|part| score(&model, &data, *part));
         let scores = scores.collect::<Result<_, _>>()?;
         let mut files = work.output();
-        let weights = match item.is_kept {
+        let weights = match item.save_weights {
             true => Some(files.write("model.safetensors", &model.weights().to_bytes()?)?),
             false => None,
         };
@@ -37,8 +37,8 @@ impl MapKernel for Tune {
 }
 
 /// Returns the number of correct predictions and the mean cross-entropy loss on one data split.
-fn score(model: &Model, data: &DataSpec, part: Part) -> Result<TunedScore, KernelError> {
-    let Prepared { images, labels, .. } = data::prepare(data, part)?;
+fn score(model: &Model, data: &DataSpec, part: DataSubset) -> Result<TunedScore, KernelError> {
+    let NormalizedImages { images, labels, .. } = data::prepare(data, part)?;
     let [channels, height, width] = data.shape.map(i64::from);
     let images = Tensor::from_slice(&images).view([-1, channels, height, width]);
     let labels: Vec<i64> = labels.into_iter().map(i64::from).collect();

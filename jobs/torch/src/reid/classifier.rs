@@ -63,16 +63,16 @@ impl Classifier {
         let every = [(0..values.len(), true)];
         self.optimizer
             .step(&mut values, &float_values(gradient), 1.0, rate, &every);
-        self.set(&values);
+        self.set_weight(&values);
     }
 
     /// Applies an EMA update to the weight: `w ← keep·w + (1 − keep)·w_other`.
     pub fn ema_update(&mut self, other: &Self, keep: f64) {
         let rows = tch::no_grad(|| keep * &self.rows + (1.0 - keep) * &other.rows);
-        self.set(&float_values(&rows));
+        self.set_weight(&float_values(&rows));
     }
 
-    fn set(&mut self, values: &[f32]) {
+    fn set_weight(&mut self, values: &[f32]) {
         let values = Tensor::from_slice(values).view_as(&self.rows);
         tch::no_grad(|| self.rows.copy_(&values));
     }
@@ -90,7 +90,7 @@ impl Classifier {
     /// Returns an error if the checkpoint has a different number of labels.
     pub fn restore(&mut self, name: &str, state: &mut State) -> Result<(), KernelError> {
         let rows = state.take(&format!("{name}.rows"), self.rows.numel())?;
-        self.set(&rows);
+        self.set_weight(&rows);
         self.optimizer.restore(name, state)
     }
 }

@@ -12,18 +12,18 @@ use tch::Tensor;
 /// Temperature that divides squared distances in the neighbor weights. Zhong et al. divide by the
 /// column maximum, which is similar in size. Without it, clusters split an identity by camera more
 /// often.
-pub const SPREAD: f32 = 3.0;
+pub const DISTANCE_TEMPERATURE: f32 = 3.0;
 
 /// A sparse matrix in CSR format.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Sparse {
+pub struct CsrMatrix {
     /// End offset of each row in `entries`.
     ends: Vec<usize>,
     /// `(column, value)` pairs, sorted by column within each row.
     entries: Vec<(u32, f32)>,
 }
 
-impl Sparse {
+impl CsrMatrix {
     fn push(&mut self, row: impl IntoIterator<Item = (u32, f32)>) {
         self.entries.extend(row);
         self.ends.push(self.entries.len());
@@ -122,9 +122,9 @@ impl SparseAccumulator {
 
 /// The k-reciprocal encoding: each row's neighbors, with weights that sum to 1.
 pub struct ReciprocalEncoding {
-    rows: Sparse,
+    rows: CsrMatrix,
     /// Inverted index from neighbors to rows.
-    transposed: Sparse,
+    transposed: CsrMatrix,
 }
 
 impl ReciprocalEncoding {
@@ -144,17 +144,21 @@ impl ReciprocalEncoding {
         let found = NearestNeighbors::find(features, wide.max(averaged), gang)?;
         let half = (f64::from(neighbours) / 2.0).round_ties_even() as usize + 1;
         let narrow: Vec<Vec<u32>> = (0..found.rows())
-            .map(|row| found.mutual(row, half).collect())
+            .map(|row| found.reciprocal_neighbors(row, half).collect())
             .collect();
-        let weighted = Sparse::by_shard(found.rows(), gang, |own, rows| {
+        let weighted = CsrMatrix::by_shard(found.rows(), gang, |own, rows| {
             for row in own {
-                rows.push(weights(features, row, &members(&found, &narrow, row, wide)));
+                rows.push(weights(
+                    features,
+                    row,
+                    &expanded_neighbors(&found, &narrow, row, wide),
+                ));
             }
         })?;
-        let rows = Sparse::by_shard(found.rows(), gang, |own, rows| {
+        let rows = CsrMatrix::by_shard(found.rows(), gang, |own, rows| {
             let mut sums = SparseAccumulator::new(found.rows());
             for row in own {
-                let near = found.of(row, averaged);
+                let near = found.neighbors(row, averaged);
                 let each = 1.0 / near.len() as f32;
                 for other in near {
                     let weights = weighted.row(*other as usize);
@@ -195,8 +199,13 @@ impl ReciprocalEncoding {
 }
 
 /// Returns the expanded k-reciprocal neighbor set of a row.
-fn members(found: &NearestNeighbors, narrow: &[Vec<u32>], row: usize, wide: usize) -> Vec<u32> {
-    let own: Vec<u32> = found.mutual(row, wide).collect();
+fn expanded_neighbors(
+    found: &NearestNeighbors,
+    narrow: &[Vec<u32>],
+    row: usize,
+    wide: usize,
+) -> Vec<u32> {
+    let own: Vec<u32> = found.reciprocal_neighbors(row, wide).collect();
     let mut members = own.clone();
     for other in &own {
         let theirs = &narrow[*other as usize];
@@ -211,12 +220,12 @@ fn members(found: &NearestNeighbors, narrow: &[Vec<u32>], row: usize, wide: usiz
 }
 
 /// Returns the normalized weights of a row's neighbors `members`, proportional to `exp(−d² / T)`
-/// for the Euclidean distance `d` and the temperature `T` = [`SPREAD`].
+/// for the Euclidean distance `d` and the temperature `T` = [`DISTANCE_TEMPERATURE`].
 fn weights(features: &Tensor, row: usize, members: &[u32]) -> Vec<(u32, f32)> {
     let indices: Vec<i64> = members.iter().map(|member| i64::from(*member)).collect();
     let others = features.index_select(0, &Tensor::from_slice(&indices));
     let products = others.mv(&features.get(row as i64));
-    let weight = |product: f32| libm::expf(-(2.0 - 2.0 * product).max(0.0) / SPREAD);
+    let weight = |product: f32| libm::expf(-(2.0 - 2.0 * product).max(0.0) / DISTANCE_TEMPERATURE);
     let weights: Vec<f32> = crate::nn::weights::float_values(&products)
         .into_iter()
         .map(weight)
@@ -238,7 +247,7 @@ pub fn cluster(
     gang: &mut dyn ProcessGroup,
 ) -> Result<Vec<Option<usize>>, KernelError> {
     let sets = ReciprocalEncoding::new(features, settings.k1, settings.k2, gang)?;
-    let near = Sparse::by_shard(features.size()[0] as usize, gang, |own, rows| {
+    let near = CsrMatrix::by_shard(features.size()[0] as usize, gang, |own, rows| {
         sets.distances(own, |_, all| {
             let is_near = |(_, distance): &(u32, f32)| f64::from(*distance) <= settings.eps;
             rows.push(all.filter(is_near));
@@ -249,7 +258,7 @@ pub fn cluster(
 
 /// Runs DBSCAN on precomputed eps-neighborhoods, each of which includes its own row. A border point
 /// reachable from several clusters is assigned to the first one.
-fn dbscan(near: &Sparse, min_rows: usize) -> Vec<Option<usize>> {
+fn dbscan(near: &CsrMatrix, min_rows: usize) -> Vec<Option<usize>> {
     let rows = near.ends.len();
     let is_core: Vec<bool> = (0..rows)
         .map(|row| near.row(row).len() >= min_rows)

@@ -6,7 +6,7 @@
 
 use super::synthetic::{self, SyntheticImage};
 use crate::data::MAX_PIXEL_BYTES;
-use crate::data::decoding::{decode, write_values};
+use crate::data::decoding::{append_pixels, decode};
 use crate::data::folder::find_images;
 use evoring_jobs::kinds::reid::{Encoder, ReidDataSource};
 use evoring_protocol::Digest;
@@ -22,7 +22,7 @@ use std::sync::{Arc, OnceLock};
 /// Identity of distractor images.
 const DISTRACTOR_ID: i32 = 0;
 /// Maximum size of an MSMT17 list file, in bytes. The largest published list is 4 MB.
-const LIST_BYTES: u64 = 64 * JOB_FILE_BYTES as u64;
+const MAX_LIST_BYTES: u64 = 64 * JOB_FILE_BYTES as u64;
 
 /// Identity and camera of an image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,7 +41,7 @@ pub struct ImageSet {
     identities: Option<Vec<Person>>,
     /// Cache of decoded pixels per image, filled until the byte budget is exhausted.
     decoded: Vec<OnceLock<Arc<[u8]>>>,
-    room: AtomicU64,
+    cache_budget_bytes: AtomicU64,
 }
 
 /// Converts channels-first pixels to an RGB image.
@@ -63,11 +63,11 @@ pub struct ReidDataset {
     pub gallery: ImageSet,
 }
 
-type Named = (PathBuf, Option<Person>);
+type ImageEntry = (PathBuf, Option<Person>);
 
 impl ImageSet {
     /// Creates an image set from file paths and their optional identities.
-    fn new(encoder: &Encoder, named: Vec<Named>) -> Self {
+    fn new(encoder: &Encoder, named: Vec<ImageEntry>) -> Self {
         let people: Option<Vec<Person>> = named.iter().map(|(_, person)| *person).collect();
         let files: Vec<PathBuf> = named.into_iter().map(|(path, _)| path).collect();
         Self {
@@ -75,11 +75,11 @@ impl ImageSet {
             decoded: files.iter().map(|_| OnceLock::new()).collect(),
             identities: people.filter(|_| !files.is_empty()),
             files,
-            room: AtomicU64::new(MAX_PIXEL_BYTES / 4),
+            cache_budget_bytes: AtomicU64::new(MAX_PIXEL_BYTES / 4),
         }
     }
 
-    fn drawn(encoder: &Encoder, drawn: Vec<SyntheticImage>) -> Self {
+    fn from_synthetic(encoder: &Encoder, drawn: Vec<SyntheticImage>) -> Self {
         let shape = [3, encoder.height, encoder.width];
         let [height, width] = synthetic::SIZE.map(|side| side as u32);
         let people = drawn.iter().map(|drawn| drawn.person).collect();
@@ -89,7 +89,7 @@ impl ImageSet {
             }
             let mut values = Vec::new();
             let picture = to_rgb_image(&drawn.pixels, [height, width]);
-            write_values(&picture.into(), shape, &mut values);
+            append_pixels(&picture.into(), shape, &mut values);
             values
         };
         let decoded = drawn
@@ -101,12 +101,12 @@ impl ImageSet {
             files: vec![PathBuf::from("<synthetic image>"); decoded.len()],
             identities: Some(people),
             decoded,
-            room: AtomicU64::new(0),
+            cache_budget_bytes: AtomicU64::new(0),
         }
     }
 
     /// Creates an image set that contains a single unlabeled file.
-    pub fn one(file: &Path, encoder: &Encoder) -> Self {
+    pub fn from_file(file: &Path, encoder: &Encoder) -> Self {
         Self::new(encoder, vec![(file.to_owned(), None)])
     }
 
@@ -114,8 +114,8 @@ impl ImageSet {
     ///
     /// # Errors
     /// Returns an error if there are no images.
-    pub fn below(folder: &Path, encoder: &Encoder) -> Result<Self, KernelError> {
-        Ok(Self::new(encoder, named_below(folder)?))
+    pub fn from_directory(folder: &Path, encoder: &Encoder) -> Result<Self, KernelError> {
+        Ok(Self::new(encoder, list_entries(folder)?))
     }
 
     /// Returns the number of images.
@@ -147,13 +147,13 @@ impl ImageSet {
             return Ok(known.clone());
         }
         let mut pixels = Vec::new();
-        write_values(&decode(&self.files[index])?, self.shape, &mut pixels);
+        append_pixels(&decode(&self.files[index])?, self.shape, &mut pixels);
         let pixels: Arc<[u8]> = pixels.into();
         let bytes = pixels.len() as u64;
         let take = |room: u64| room.checked_sub(bytes);
-        let has_room = self
-            .room
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
+        let has_room =
+            self.cache_budget_bytes
+                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
         if has_room.is_ok() {
             // Another thread may already have cached the same pixels.
             let _ = self.decoded[index].set(pixels.clone());
@@ -219,20 +219,23 @@ pub fn read(people: &ReidDataSource, encoder: &Encoder) -> Result<ReidDataset, K
     let none = || ImageSet::new(encoder, Vec::new());
     let folder = match people {
         ReidDataSource::Synthetic { world, seed } => {
-            let others = synthetic::people(*world, *seed, false);
-            let (query, gallery) = cut(others, |drawn| drawn.person);
+            let others = synthetic::generate_split(*world, *seed, false);
+            let (query, gallery) = split_queries(others, |drawn| drawn.person);
             return Ok(ReidDataset {
-                train: Arc::new(ImageSet::drawn(
+                train: Arc::new(ImageSet::from_synthetic(
                     encoder,
-                    synthetic::people(*world, *seed, true),
+                    synthetic::generate_split(*world, *seed, true),
                 )),
-                query: ImageSet::drawn(encoder, query),
-                gallery: ImageSet::drawn(encoder, gallery),
+                query: ImageSet::from_synthetic(encoder, query),
+                gallery: ImageSet::from_synthetic(encoder, gallery),
             });
         }
         ReidDataSource::Patterns { seed } => {
             return Ok(ReidDataset {
-                train: Arc::new(ImageSet::drawn(encoder, synthetic::patterns(*seed))),
+                train: Arc::new(ImageSet::from_synthetic(
+                    encoder,
+                    synthetic::patterns(*seed),
+                )),
                 query: none(),
                 gallery: none(),
             });
@@ -240,18 +243,18 @@ pub fn read(people: &ReidDataSource, encoder: &Encoder) -> Result<ReidDataset, K
         ReidDataSource::Folder(folder) => Path::new(folder),
     };
     let [train, query, gallery] = if folder.join("bounding_box_train").is_dir() {
-        let part = |name: &str| named_below(&folder.join(name));
+        let part = |name: &str| list_entries(&folder.join(name));
         [
             part("bounding_box_train")?,
             part("query")?,
             part("bounding_box_test")?,
         ]
     } else if folder.join("list_train.txt").is_file() {
-        msmt17(folder)?
+        read_msmt17(folder)?
     } else {
-        let named = named_below(folder)?;
+        let named = list_entries(folder)?;
         match named.iter().all(|(_, person)| person.is_some()) {
-            true => halves(named),
+            true => split_by_identity(named),
             false => [named, Vec::new(), Vec::new()],
         }
     };
@@ -271,7 +274,7 @@ pub fn read(people: &ReidDataSource, encoder: &Encoder) -> Result<ReidDataset, K
 }
 
 /// Splits off the first image of each identity and camera as queries.
-fn cut<T>(all: Vec<T>, person: impl Fn(&T) -> Person) -> (Vec<T>, Vec<T>) {
+fn split_queries<T>(all: Vec<T>, person: impl Fn(&T) -> Person) -> (Vec<T>, Vec<T>) {
     let mut seen = BTreeSet::new();
     let is_first = |picture: &T| {
         let person = person(picture);
@@ -281,8 +284,8 @@ fn cut<T>(all: Vec<T>, person: impl Fn(&T) -> Person) -> (Vec<T>, Vec<T>) {
 }
 
 /// Splits a flat directory, holding out every second identity for testing.
-fn halves(named: Vec<Named>) -> [Vec<Named>; 3] {
-    let person = |named: &Named| {
+fn split_by_identity(named: Vec<ImageEntry>) -> [Vec<ImageEntry>; 3] {
+    let person = |named: &ImageEntry| {
         named.1.unwrap_or(Person {
             id: DISTRACTOR_ID,
             camera: 0,
@@ -291,27 +294,27 @@ fn halves(named: Vec<Named>) -> [Vec<Named>; 3] {
     let ids = named.iter().map(|named| person(named).id);
     let ids: BTreeSet<i32> = ids.filter(|id| *id != DISTRACTOR_ID).collect();
     let tested: BTreeSet<i32> = ids.into_iter().skip(1).step_by(2).collect();
-    let is_tested = |named: &Named| {
+    let is_tested = |named: &ImageEntry| {
         let id = person(named).id;
         id == DISTRACTOR_ID || tested.contains(&id)
     };
-    let (test, train): (Vec<Named>, Vec<Named>) = named.into_iter().partition(is_tested);
+    let (test, train): (Vec<ImageEntry>, Vec<ImageEntry>) = named.into_iter().partition(is_tested);
     // Queries stay in the gallery: one may be another camera's only match, and same-camera matches
     // are ignored.
-    let (query, _) = cut(test.clone(), person);
+    let (query, _) = split_queries(test.clone(), person);
     [train, query, test]
 }
 
 /// Lists the images under a directory recursively, sorted by name, excluding junk images (identity
 /// −1).
-fn named_below(folder: &Path) -> Result<Vec<Named>, KernelError> {
+fn list_entries(folder: &Path) -> Result<Vec<ImageEntry>, KernelError> {
     let pictures = find_images(folder)?.into_iter();
     let named = pictures.map(|path| {
-        let person = person_of(&path);
+        let person = parse_person(&path);
         (path, person)
     });
     let is_junk = |person: Person| person.id < DISTRACTOR_ID;
-    let named: Vec<Named> = named
+    let named: Vec<ImageEntry> = named
         .filter(|(_, person)| !person.is_some_and(is_junk))
         .collect();
     if named.is_empty() {
@@ -325,7 +328,7 @@ fn named_below(folder: &Path) -> Result<Vec<Named>, KernelError> {
 }
 
 /// Parses the identity and camera from a file name like `0002_c1s1_000451_03.jpg`.
-fn person_of(path: &Path) -> Option<Person> {
+fn parse_person(path: &Path) -> Option<Person> {
     let (id, rest) = path.file_name()?.to_str()?.split_once("_c")?;
     let digits = rest
         .find(|c: char| !c.is_ascii_digit())
@@ -338,7 +341,7 @@ fn person_of(path: &Path) -> Option<Person> {
 
 /// Reads the training, query and gallery lists of MSMT17 (V1 or V2). The validation split is merged
 /// into the training split, as in published results.
-fn msmt17(folder: &Path) -> Result<[Vec<Named>; 3], KernelError> {
+fn read_msmt17(folder: &Path) -> Result<[Vec<ImageEntry>; 3], KernelError> {
     let is_second = folder.join("mask_train_v2").is_dir();
     let [train, test] = match is_second {
         true => ["mask_train_v2", "mask_test_v2"],
@@ -346,7 +349,7 @@ fn msmt17(folder: &Path) -> Result<[Vec<Named>; 3], KernelError> {
     };
     let read = |list: &str, pictures: &str| {
         let path = folder.join(format!("list_{list}.txt"));
-        let bytes = evoring_runtime::files::read_bounded(&path, LIST_BYTES)?;
+        let bytes = evoring_runtime::files::read_bounded(&path, MAX_LIST_BYTES)?;
         let wrong = |offset: usize, message: &str| {
             KernelError::corrupt(&path, offset as u64, message.to_owned())
         };
@@ -373,7 +376,7 @@ fn msmt17(folder: &Path) -> Result<[Vec<Named>; 3], KernelError> {
             let expected = "expected a line like `0000/0000_000_01_0303morning_0015_0.jpg 0`";
             named.push(named_person.ok_or_else(|| wrong(offset, expected))?);
         }
-        Ok::<Vec<Named>, KernelError>(named)
+        Ok::<Vec<ImageEntry>, KernelError>(named)
     };
     let mut all = read("train", train)?;
     all.extend(read("val", train)?);
@@ -411,7 +414,7 @@ mod tests {
     /// Each layout yields the published identities and cameras; junk is dropped and distractors are
     /// kept.
     #[test]
-    fn layouts_are_understood() {
+    fn dataset_layouts_are_parsed() {
         let folder = tempfile::tempdir().unwrap();
         let root = folder.path();
         let read = |name: &str| {
@@ -492,7 +495,7 @@ mod tests {
 
     /// Datasets without cross-camera matches are rejected up front, naming the directory.
     #[test]
-    fn sets_without_an_answer_are_refused() {
+    fn datasets_without_cross_camera_matches_are_rejected() {
         let folder = tempfile::tempdir().unwrap();
         let root = folder.path();
         write(
@@ -518,7 +521,7 @@ mod tests {
     /// The digest check fails if ranks see different files, here because one directory has an extra
     /// image.
     #[test]
-    fn other_files_are_noticed() {
+    fn dataset_mismatch_between_ranks_is_detected() {
         let folder = tempfile::tempdir().unwrap();
         write(folder.path(), &["0/a.png", "1/a.png", "1/b.png"]);
         let exchange = evoring_runtime::kernel::BufferLayout {
@@ -541,7 +544,7 @@ mod tests {
 
     /// Synthetic domains have disjoint training and test identities and depend on the seed.
     #[test]
-    fn drawn_worlds() {
+    fn synthetic_domains_are_seeded_with_disjoint_splits() {
         let world = |seed| {
             let source = ReidDataSource::Synthetic {
                 world: SyntheticDomain::Target,

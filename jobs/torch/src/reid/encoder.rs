@@ -67,7 +67,7 @@ pub fn extract_embeddings(
                     Err(error) if !skip_corrupt => return Err(error),
                     Err(_) => {
                         broken.push(row);
-                        values.resize(values.len() + picture_values(pictures), 0.0);
+                        values.resize(values.len() + values_per_image(pictures), 0.0);
                     }
                 }
             }
@@ -130,13 +130,13 @@ pub fn recalibrate(
                 }
             }
             // Batch variance needs at least two images.
-            if values.len() < 2 * picture_values(pictures) {
+            if values.len() < 2 * values_per_image(pictures) {
                 continue;
             }
             let forward = tch::no_grad(|| model.forward(&images(&values, pictures), Vec::new()))?;
             let statistics = forward.statistics.iter().flat_map(float_values);
             // Weight by batch size; the last batch may be smaller.
-            let count = (values.len() / picture_values(pictures)) as f32;
+            let count = (values.len() / values_per_image(pictures)) as f32;
             for (sum, value) in sums.iter_mut().zip(statistics.chain([1.0])) {
                 *sum += count * value;
             }
@@ -152,7 +152,7 @@ pub fn recalibrate(
     Ok(())
 }
 
-fn picture_values(pictures: &ImageSet) -> usize {
+fn values_per_image(pictures: &ImageSet) -> usize {
     pictures.shape().iter().map(|side| *side as usize).product()
 }
 

@@ -2,7 +2,7 @@
 
 use super::dataset::{Person, ReidDataset};
 use super::encoder::{Embeddings, extract_embeddings, l2_normalize};
-use super::figure::{MatchStatus, Row, most_similar};
+use super::figure::{MatchStatus, RankingRow, most_similar};
 use super::ranking::{Ranking, score};
 use crate::training::Model;
 use evoring_jobs::kinds::reid::{RetrievalEvaluation, TrainCall};
@@ -11,8 +11,8 @@ use evoring_runtime::process_group::ProcessGroup;
 
 /// Size of the ranking figure: the number of evenly spaced example queries, and of matches per
 /// query.
-const ROWS: usize = 8;
-const RESULTS: usize = 8;
+const NUM_EXAMPLE_QUERIES: usize = 8;
+const MATCHES_PER_QUERY: usize = 8;
 
 /// Evaluates retrieval on the query and gallery sets. Unlabeled datasets get no metrics, only
 /// example rankings of training images.
@@ -24,11 +24,11 @@ pub fn evaluate_retrieval<'a>(
     set: &'a ReidDataset,
     call: &TrainCall,
     gang: &mut dyn ProcessGroup,
-) -> Result<(RetrievalEvaluation, Vec<Row<'a>>), KernelError> {
+) -> Result<(RetrievalEvaluation, Vec<RankingRow<'a>>), KernelError> {
     let rows = |count: usize| {
-        let shown = ROWS.min(count);
+        let shown = NUM_EXAMPLE_QUERIES.min(count);
         // Offset each row by one, because query lists often cycle through the cameras.
-        let turn = usize::from(count >= ROWS * ROWS);
+        let turn = usize::from(count >= NUM_EXAMPLE_QUERIES * NUM_EXAMPLE_QUERIES);
         (0..shown).map(move |row| row * count / shown + turn * row)
     };
     let (Some(wanted), Some(seen)) = (set.query.identities(), set.gallery.identities()) else {
@@ -37,13 +37,18 @@ pub fn evaluate_retrieval<'a>(
         let row = |query: usize| {
             let judge = |other| match other == query {
                 true => MatchStatus::Ignored,
-                false => MatchStatus::Shown(None),
+                false => MatchStatus::Ranked(None),
             };
-            let found = most_similar(&features.get(query as i64), &features, RESULTS, judge);
+            let found = most_similar(
+                &features.get(query as i64),
+                &features,
+                MATCHES_PER_QUERY,
+                judge,
+            );
             let picture = |row: usize| (&*set.train, own.image_indices[row]);
-            Row {
+            RankingRow {
                 query: picture(query),
-                found: found
+                matches: found
                     .iter()
                     .map(|similar| (&*set.train, own.image_indices[similar.row], None))
                     .collect(),
@@ -78,12 +83,17 @@ pub fn evaluate_retrieval<'a>(
             Person { id, camera } if (id, camera) == (wanted.id, wanted.camera) => {
                 MatchStatus::Ignored
             }
-            Person { id, .. } => MatchStatus::Shown(Some(id == wanted.id)),
+            Person { id, .. } => MatchStatus::Ranked(Some(id == wanted.id)),
         };
-        let similar = most_similar(&queries.get(number as i64), &pictures, RESULTS, judge);
-        Row {
+        let similar = most_similar(
+            &queries.get(number as i64),
+            &pictures,
+            MATCHES_PER_QUERY,
+            judge,
+        );
+        RankingRow {
             query: (&set.query, query.image_indices[number]),
-            found: similar
+            matches: similar
                 .iter()
                 .map(|similar| {
                     (

@@ -9,15 +9,15 @@ use tch::Tensor;
 
 /// Height of each image in the figure and width of its border, in pixels.
 const HEIGHT: u32 = 128;
-const FRAME: u32 = 4;
+const BORDER: u32 = 4;
 /// Gaps between matches and after the query image, in pixels.
 const GAP: u32 = 6;
-const FIRST_GAP: u32 = 24;
+const QUERY_GAP: u32 = 24;
 /// The colorblind-safe Okabe-Ito palette.
 const BLUE: Rgb<u8> = Rgb([0x00, 0x72, 0xB2]);
 const GREEN: Rgb<u8> = Rgb([0x00, 0x9E, 0x73]);
 const ORANGE: Rgb<u8> = Rgb([0xD5, 0x5E, 0x00]);
-const GREY: Rgb<u8> = Rgb([0xB0, 0xB0, 0xB0]);
+const GRAY: Rgb<u8> = Rgb([0xB0, 0xB0, 0xB0]);
 
 /// A retrieved gallery image.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -36,7 +36,7 @@ pub enum MatchStatus {
     /// Excluded from the ranking.
     Ignored,
     /// Included in the ranking, with the value for [`GalleryMatch::is_correct`].
-    Shown(Option<bool>),
+    Ranked(Option<bool>),
 }
 
 /// Returns the top `count` gallery rows by cosine similarity.
@@ -52,7 +52,7 @@ pub fn most_similar(
     let similarities = float_values(&gallery.mv(query));
     let shown = |(row, similarity)| match judge(row) {
         MatchStatus::Ignored => None,
-        MatchStatus::Shown(is_right) => Some(GalleryMatch {
+        MatchStatus::Ranked(is_right) => Some(GalleryMatch {
             row,
             similarity,
             is_correct: is_right,
@@ -69,11 +69,11 @@ pub fn most_similar(
 }
 
 /// A query and its matches in the figure.
-pub struct Row<'a> {
+pub struct RankingRow<'a> {
     /// Image set and index of the query.
     pub query: (&'a ImageSet, usize),
     /// Image set, index and correctness of each match.
-    pub found: Vec<(&'a ImageSet, usize, Option<bool>)>,
+    pub matches: Vec<(&'a ImageSet, usize, Option<bool>)>,
 }
 
 /// Renders the ranking figure as PNG. Borders are blue for queries, green for correct matches,
@@ -81,7 +81,7 @@ pub struct Row<'a> {
 ///
 /// # Errors
 /// Returns an error if `rows` is empty or an image cannot be read.
-pub fn sheet(rows: &[Row<'_>]) -> Result<Vec<u8>, KernelError> {
+pub fn render_ranking(rows: &[RankingRow<'_>]) -> Result<Vec<u8>, KernelError> {
     let Some(first) = rows.first() else {
         return Err(KernelError::InvalidArgument(
             "cannot render the ranking figure: there are no queries".to_owned(),
@@ -89,14 +89,14 @@ pub fn sheet(rows: &[Row<'_>]) -> Result<Vec<u8>, KernelError> {
     };
     let [_, height, width] = first.query.0.shape();
     let width = (HEIGHT * width).div_ceil(height.max(1));
-    let [tile_width, tile_height] = [width, HEIGHT].map(|side| side + 2 * FRAME + GAP);
+    let [tile_width, tile_height] = [width, HEIGHT].map(|side| side + 2 * BORDER + GAP);
     let columns = rows
         .iter()
-        .map(|row| row.found.len())
+        .map(|row| row.matches.len())
         .max()
         .unwrap_or_default() as u32;
     let size = [
-        GAP + tile_width * (1 + columns) + FIRST_GAP,
+        GAP + tile_width * (1 + columns) + QUERY_GAP,
         GAP + tile_height * rows.len() as u32,
     ];
     let mut sheet = RgbImage::from_pixel(size[0], size[1], Rgb([255; 3]));
@@ -104,21 +104,21 @@ pub fn sheet(rows: &[Row<'_>]) -> Result<Vec<u8>, KernelError> {
         let top = GAP + row * tile_height;
         let (pictures, index) = line.query;
         let mut place = |left: u32, picture: RgbImage, colour: Rgb<u8>| {
-            let [width, height] = [picture.width(), picture.height()].map(|side| side + 2 * FRAME);
+            let [width, height] = [picture.width(), picture.height()].map(|side| side + 2 * BORDER);
             let frame = RgbImage::from_pixel(width, height, colour);
             imageops::replace(&mut sheet, &frame, left.into(), top.into());
-            let [left, top] = [left, top].map(|side| i64::from(side + FRAME));
+            let [left, top] = [left, top].map(|side| i64::from(side + BORDER));
             imageops::replace(&mut sheet, &picture, left, top);
         };
-        place(GAP, scaled(pictures, index, width)?, BLUE);
-        for (column, (pictures, index, is_right)) in (1..).zip(&line.found) {
+        place(GAP, thumbnail(pictures, index, width)?, BLUE);
+        for (column, (pictures, index, is_right)) in (1..).zip(&line.matches) {
             let colour = match is_right {
                 Some(true) => GREEN,
                 Some(false) => ORANGE,
-                None => GREY,
+                None => GRAY,
             };
-            let left = GAP + FIRST_GAP + column * tile_width;
-            place(left, scaled(pictures, *index, width)?, colour);
+            let left = GAP + QUERY_GAP + column * tile_width;
+            place(left, thumbnail(pictures, *index, width)?, colour);
         }
     }
     let mut png = Cursor::new(Vec::new());
@@ -130,7 +130,7 @@ pub fn sheet(rows: &[Row<'_>]) -> Result<Vec<u8>, KernelError> {
 }
 
 /// Returns an image resized for display.
-fn scaled(pictures: &ImageSet, index: usize, width: u32) -> Result<RgbImage, KernelError> {
+fn thumbnail(pictures: &ImageSet, index: usize, width: u32) -> Result<RgbImage, KernelError> {
     let pixels = pictures.pixels(index)?;
     let [_, height, own_width] = pictures.shape();
     let picture = to_rgb_image(&pixels, [height, own_width]);

@@ -45,7 +45,7 @@ pub fn with_label_noise(
     if share <= 0.0 || count < 2 {
         return labels;
     }
-    let mut stream = Stream::new(seed, Purpose::Flip, epoch, 0);
+    let mut stream = Stream::new(seed, Purpose::LabelNoise, epoch, 0);
     let mut known: Vec<usize> = (0..labels.len())
         .filter(|row| labels[*row].is_some())
         .collect();
@@ -59,7 +59,7 @@ pub fn with_label_noise(
 }
 
 /// Groups rows by label, omitting empty labels.
-pub fn members(labels: &[Option<usize>]) -> Members {
+pub fn group_by_label(labels: &[Option<usize>]) -> Members {
     let mut members = BTreeMap::<usize, Vec<usize>>::new();
     for (row, label) in labels.iter().enumerate() {
         if let Some(label) = label {
@@ -117,7 +117,7 @@ mod tests {
     /// The ARI is 1 for identical partitions regardless of label values, and matches scikit-learn
     /// otherwise.
     #[test]
-    fn agreement_is_the_adjusted_rand_index() {
+    fn adjusted_rand_index_matches_scikit_learn() {
         let labels = |labels: &[usize]| labels.iter().map(|label| Some(*label)).collect::<Vec<_>>();
         assert_eq!(
             adjusted_rand_index(&labels(&[1, 1, 0, 0]), &[7, 7, 9, 9]),
@@ -131,7 +131,7 @@ mod tests {
     /// Label noise changes exactly the requested fraction of labels and is deterministic for a
     /// given seed and epoch.
     #[test]
-    fn a_share_is_flipped() {
+    fn label_noise_changes_the_requested_fraction() {
         let labels: Vec<Option<usize>> = (0..100)
             .map(|row| (row % 10 > 0).then_some(row % 3))
             .collect();

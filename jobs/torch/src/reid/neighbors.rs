@@ -5,9 +5,9 @@ use evoring_runtime::process_group::ProcessGroup;
 use tch::Tensor;
 
 /// Maximum rows per matrix block. Smaller blocks halve the throughput.
-const BLOCK: usize = 1_024;
+const MAX_BLOCK_ROWS: usize = 1_024;
 /// Number of block pairs that each shard processes between two barriers.
-const ROUND: usize = if cfg!(test) { 3 } else { 256 };
+const PAIRS_PER_ROUND: usize = if cfg!(test) { 3 } else { 256 };
 /// Number of similarities compared at once (SIMD) against the current top-k threshold.
 const LANES: usize = 16;
 
@@ -15,9 +15,9 @@ const LANES: usize = 16;
 #[derive(Debug, Clone, PartialEq)]
 pub struct NearestNeighbors {
     /// Number of neighbors stored per row.
-    each: usize,
+    k: usize,
     /// Neighbor indices, row-major `[rows, k]`.
-    all: Vec<u32>,
+    indices: Vec<u32>,
 }
 
 impl NearestNeighbors {
@@ -36,22 +36,21 @@ impl NearestNeighbors {
         let rows = features.size()[0] as usize;
         let each = count.min(rows);
         let shards = gang.shard_count();
-        let mut pairs = Pairs::new(features, shards);
-        let mut found: Vec<Vec<Nearest>> = gang
-            .shards()
-            .map(|_| vec![Nearest::new(each); rows])
-            .collect();
-        for round in (0..pairs.count()).step_by(ROUND * shards as usize) {
+        let mut pairs = BlockPairs::new(features, shards);
+        let mut found: Vec<Vec<TopK>> =
+            gang.shards().map(|_| vec![TopK::new(each); rows]).collect();
+        for round in (0..pairs.count()).step_by(PAIRS_PER_ROUND * shards as usize) {
             for (shard, lists) in gang.shards().zip(&mut found) {
                 let own = (round + shard as usize..pairs.count()).step_by(shards as usize);
-                own.take(ROUND).for_each(|pair| pairs.enter(pair, lists));
+                own.take(PAIRS_PER_ROUND)
+                    .for_each(|pair| pairs.process_pair(pair, lists));
             }
             // A barrier per round keeps each wait short.
             gang.gather(&vec![Vec::new(); found.len()])
                 .map_err(|lost| KernelError::lost(0, lost))?;
         }
         // Wire format of a row: neighbor count, indices, similarities.
-        let flat = |list: &Nearest| {
+        let flat = |list: &TopK| {
             let length = f32::from_bits(list.indices.len() as u32);
             let indices = list.indices.iter().map(|index| f32::from_bits(*index));
             let products = list.products.iter().copied();
@@ -69,7 +68,7 @@ impl NearestNeighbors {
         let gathered = gang
             .gather(&own)
             .map_err(|lost| KernelError::lost(0, lost))?;
-        let mut lists = vec![Nearest::new(each); rows];
+        let mut lists = vec![TopK::new(each); rows];
         for mut rest in gathered.iter().map(Vec::as_slice) {
             for list in &mut lists {
                 let Some((length, behind)) = rest.split_first() else {
@@ -84,46 +83,52 @@ impl NearestNeighbors {
             }
         }
         let all = lists.into_iter().flat_map(|list| list.indices).collect();
-        Ok(Self { each, all })
+        Ok(Self {
+            k: each,
+            indices: all,
+        })
     }
 
     /// Returns the number of embeddings that were searched.
     pub fn rows(&self) -> usize {
-        self.all.len() / self.each.max(1)
+        self.indices.len() / self.k.max(1)
     }
 
     /// Returns the `count` nearest neighbors of `row`, nearest first.
-    pub fn of(&self, row: usize, count: usize) -> &[u32] {
-        &self.all[row * self.each..][..count.min(self.each)]
+    pub fn neighbors(&self, row: usize, count: usize) -> &[u32] {
+        &self.indices[row * self.k..][..count.min(self.k)]
     }
 
     /// Returns the k-reciprocal neighbors of a row for `k = count` (Zhong et al. 2017, §3.2).
-    pub fn mutual(&self, row: usize, count: usize) -> impl Iterator<Item = u32> {
-        let is_mutual = move |other: &u32| self.of(*other as usize, count).contains(&(row as u32));
-        self.of(row, count).iter().copied().filter(is_mutual)
+    pub fn reciprocal_neighbors(&self, row: usize, count: usize) -> impl Iterator<Item = u32> {
+        let is_mutual = move |other: &u32| {
+            self.neighbors(*other as usize, count)
+                .contains(&(row as u32))
+        };
+        self.neighbors(row, count).iter().copied().filter(is_mutual)
     }
 }
 
 /// The unordered pairs of row blocks that tile the similarity matrix.
-struct Pairs<'a> {
+struct BlockPairs<'a> {
     features: &'a Tensor,
     /// Number of rows per block.
-    side: usize,
+    block_rows: usize,
     all: Vec<(usize, usize)>,
     /// Scratch buffer for the similarities of two blocks.
     products: Vec<f32>,
 }
 
-impl<'a> Pairs<'a> {
+impl<'a> BlockPairs<'a> {
     fn new(features: &'a Tensor, shards: u32) -> Self {
         let rows = features.size()[0] as usize;
         // Use smaller blocks for small datasets so that every shard gets work.
-        let side = (rows / (2 * shards as usize)).clamp(1, BLOCK);
+        let side = (rows / (2 * shards as usize)).clamp(1, MAX_BLOCK_ROWS);
         let blocks = rows.div_ceil(side);
         let pairs = (0..blocks).flat_map(|one| (one..blocks).map(move |other| (one, other)));
         Self {
             features,
-            side,
+            block_rows: side,
             all: pairs.collect(),
             products: vec![0f32; side * side],
         }
@@ -134,44 +139,44 @@ impl<'a> Pairs<'a> {
     }
 
     /// Updates the neighbor lists from one pair of blocks.
-    fn enter(&mut self, pair: usize, lists: &mut [Nearest]) {
+    fn process_pair(&mut self, pair: usize, lists: &mut [TopK]) {
         let (one, other) = self.all[pair];
         let rows = self.features.size()[0] as usize;
         let block = |number: usize| {
-            let start = number * self.side;
-            let length = self.side.min(rows - start) as i64;
+            let start = number * self.block_rows;
+            let length = self.block_rows.min(rows - start) as i64;
             (start, self.features.narrow(0, start as i64, length))
         };
         let ((first, rows), (second, columns)) = (block(one), block(other));
         let product = rows.matmul(&columns.tr());
-        self.enter_rows(&mut lists[first..], second, &product);
+        self.update_lists(&mut lists[first..], second, &product);
         if one != other {
-            self.enter_rows(&mut lists[second..], first, &product.tr());
+            self.update_lists(&mut lists[second..], first, &product.tr());
         }
     }
 
     /// Updates `lists` from the similarity block `product`, whose columns are the embeddings from
     /// index `start` onward.
-    fn enter_rows(&mut self, lists: &mut [Nearest], start: usize, product: &Tensor) {
+    fn update_lists(&mut self, lists: &mut [TopK], start: usize, product: &Tensor) {
         let [height, width] = [0, 1].map(|side| product.size()[side] as usize);
         let products = &mut self.products[..height * width];
         product.contiguous().copy_data(products, height * width);
         for (list, line) in lists.iter_mut().zip(products.chunks_exact(width)) {
-            list.enter(line, start as u32);
+            list.update(line, start as u32);
         }
     }
 }
 
 /// Running top-k by similarity.
 #[derive(Debug, Clone)]
-struct Nearest {
+struct TopK {
     count: usize,
     /// Similarities in descending order; ties are ordered by ascending index.
     products: Vec<f32>,
     indices: Vec<u32>,
 }
 
-impl Nearest {
+impl TopK {
     fn new(count: usize) -> Self {
         Self {
             count,
@@ -182,9 +187,9 @@ impl Nearest {
 
     /// Updates the top-k from `line`, the similarities to consecutive embeddings starting at index
     /// `first`.
-    fn enter(&mut self, line: &[f32], first: u32) {
+    fn update(&mut self, line: &[f32], first: u32) {
         for (place, lanes) in line.chunks(LANES).enumerate() {
-            let least = self.least();
+            let least = self.threshold();
             if lanes
                 .iter()
                 .fold(false, |any, product| any | (*product >= least))
@@ -198,7 +203,7 @@ impl Nearest {
     }
 
     /// Returns the minimum similarity needed to enter the list.
-    fn least(&self) -> f32 {
+    fn threshold(&self) -> f32 {
         match self.products.len() < self.count {
             true => f32::NEG_INFINITY,
             false => self.products.last().copied().unwrap_or(f32::INFINITY),
@@ -206,7 +211,7 @@ impl Nearest {
     }
 
     fn insert(&mut self, product: f32, index: u32) {
-        if product < self.least() {
+        if product < self.threshold() {
             return;
         }
         let mut place = self.products.partition_point(|other| *other > product);

@@ -4,9 +4,9 @@ use evoring_jobs::kinds::reid::Objective;
 use tch::{Kind, Reduction, Tensor};
 
 /// Label smoothing factor of the cross-entropy loss (Szegedy et al. 2016, §7).
-const SMOOTHING: f64 = 0.1;
+const LABEL_SMOOTHING: f64 = 0.1;
 /// Distance offset that masks a pair out of hard mining.
-const FAR: f64 = 1e6;
+const MASK_DISTANCE: f64 = 1e6;
 
 /// Encoder outputs for one augmented view of a batch.
 pub struct View {
@@ -38,7 +38,7 @@ pub fn loss(objective: &Objective, views: &[View], slow: &[View], labels: &Tenso
             if objective.ce_weight > 0.0 {
                 let none = Reduction::None;
                 let entropy =
-                    logits.cross_entropy_loss(labels, None::<Tensor>, none, -100, SMOOTHING);
+                    logits.cross_entropy_loss(labels, None::<Tensor>, none, -100, LABEL_SMOOTHING);
                 each += objective.ce_weight * entropy;
             }
             if let Some(trusted) = &trusted {
@@ -71,7 +71,7 @@ fn triplet(features: &Tensor, labels: &Tensor, trusted: Option<&Tensor>) -> Tens
         positive = positive.logical_and(trusted);
         negative = negative.logical_and(trusted);
     }
-    let without = |wanted: &Tensor| wanted.logical_not().to_kind(Kind::Float) * FAR;
+    let without = |wanted: &Tensor| wanted.logical_not().to_kind(Kind::Float) * MASK_DISTANCE;
     let farthest = (&distances - without(&positive))
         .amax(1, false)
         .clamp_min(0.0);

@@ -6,7 +6,7 @@
 
 use super::clusters::ReciprocalEncoding;
 use super::dataset::Person;
-use evoring_jobs::kinds::reid::{BIN, BINS, RetrievalEvaluation, Scores};
+use evoring_jobs::kinds::reid::{HISTOGRAM_BIN_WIDTH, HISTOGRAM_BINS, RetrievalEvaluation, Scores};
 use evoring_runtime::KernelError;
 use evoring_runtime::process_group::{ProcessGroup, by_shard};
 use std::collections::BTreeMap;
@@ -14,15 +14,15 @@ use std::ops::Range;
 use tch::Tensor;
 
 /// Maximum number of queries, and of distances (64 MB), computed per chunk.
-const QUERIES: usize = 1_024;
-const DISTANCES: usize = 1 << 24;
+const MAX_CHUNK_QUERIES: usize = 1_024;
+const MAX_CHUNK_DISTANCES: usize = 1 << 24;
 /// Approximate number of queries sampled for the distance histograms.
-const COUNTED: usize = 500;
+const HISTOGRAM_QUERIES: usize = 500;
 /// Ranks at which the cumulative matching characteristic (CMC) is reported.
-const RANKS: [usize; 3] = [1, 5, 10];
+const CMC_RANKS: [usize; 3] = [1, 5, 10];
 /// Weight of the Jaccard distance in re-ranking, and its `k1` and `k2` (Zhong et al. 2017, §4.2).
-const RERANKED: f32 = 0.7;
-const RERANK_NEIGHBOURS: [u32; 2] = [20, 6];
+const RERANK_JACCARD_WEIGHT: f32 = 0.7;
+const RERANK_NEIGHBORS: [u32; 2] = [20, 6];
 
 /// Query and gallery embeddings with their identities.
 #[derive(Clone, Copy)]
@@ -48,25 +48,25 @@ pub fn score(
 ) -> Result<RetrievalEvaluation, KernelError> {
     let sets = rerank.then(|| {
         let all = Tensor::cat(&[ranking.queries, ranking.gallery], 0);
-        ReciprocalEncoding::new(&all, RERANK_NEIGHBOURS[0], RERANK_NEIGHBOURS[1], gang)
+        ReciprocalEncoding::new(&all, RERANK_NEIGHBORS[0], RERANK_NEIGHBORS[1], gang)
     });
     let sets = sets.transpose()?;
     let mut by_person = ByPerson::new();
     for (picture, person) in ranking.gallery_ids.iter().enumerate() {
         by_person.entry(person.id).or_default().push(picture);
     }
-    let every = ranking.query_ids.len().div_ceil(COUNTED);
+    let every = ranking.query_ids.len().div_ceil(HISTOGRAM_QUERIES);
     // Each shard returns both histograms, then AP, first-match rank and INP for each valid query.
     let found = by_shard(ranking.query_ids.len(), gang, |own| {
-        let (mut found, mut pairs) = (Vec::new(), [[0u32; BINS]; 2]);
+        let (mut found, mut pairs) = (Vec::new(), [[0u32; HISTOGRAM_BINS]; 2]);
         distances(ranking, sets.as_ref(), own, |query, distances| {
             let wanted = ranking.query_ids[query];
             if query.is_multiple_of(every) {
                 for (seen, distance) in ranking.gallery_ids.iter().zip(distances.iter()) {
-                    let bin = (f64::from(*distance) / BIN) as usize;
+                    let bin = (f64::from(*distance) / HISTOGRAM_BIN_WIDTH) as usize;
                     // Exclude same-camera pairs, which may be near duplicates.
                     if seen.camera != wanted.camera {
-                        pairs[usize::from(seen.id != wanted.id)][bin.min(BINS - 1)] += 1;
+                        pairs[usize::from(seen.id != wanted.id)][bin.min(HISTOGRAM_BINS - 1)] += 1;
                     }
                 }
             }
@@ -87,9 +87,10 @@ pub fn score(
         let length = f32::from_bits(found.len() as u32);
         Ok(pairs.chain([length]).chain(found).collect())
     })?;
-    let (mut pairs, mut places, mut rest) = ([[0u32; BINS]; 2], Vec::new(), found.as_slice());
-    while rest.len() > 2 * BINS {
-        let (counts, behind) = rest.split_at(2 * BINS);
+    let (mut pairs, mut places, mut rest) =
+        ([[0u32; HISTOGRAM_BINS]; 2], Vec::new(), found.as_slice());
+    while rest.len() > 2 * HISTOGRAM_BINS {
+        let (counts, behind) = rest.split_at(2 * HISTOGRAM_BINS);
         for (sum, count) in pairs.as_flattened_mut().iter_mut().zip(counts) {
             *sum = sum.saturating_add(count.to_bits());
         }
@@ -104,7 +105,7 @@ pub fn score(
     };
     let scores = Scores {
         mean_ap: mean(&|each| each[0].into()),
-        cmc: RANKS.map(|rank| mean(&|each| f64::from(u8::from(each[1] < rank as f32)))),
+        cmc: CMC_RANKS.map(|rank| mean(&|each| f64::from(u8::from(each[1] < rank as f32)))),
         mean_inp: mean(&|each| each[2].into()),
         queries: queries as u32,
     };
@@ -125,8 +126,8 @@ pub fn distances(
 ) {
     let (queries, pictures) = (ranking.query_ids.len(), ranking.gallery.size()[0] as usize);
     let gallery = ranking.gallery.tr();
-    let at_once = (DISTANCES / pictures.max(1))
-        .clamp(1, QUERIES)
+    let at_once = (MAX_CHUNK_DISTANCES / pictures.max(1))
+        .clamp(1, MAX_CHUNK_QUERIES)
         .min(own.len().max(1));
     let mut all = vec![0f32; at_once * pictures];
     for start in own.clone().step_by(at_once) {
@@ -138,13 +139,14 @@ pub fn distances(
             .for_each(|value| *value = (2.0 - 2.0 * *value).max(0.0));
         if let Some(sets) = sets {
             // Start from a Jaccard distance of 1, the value for pairs without shared neighbors.
-            rows.iter_mut()
-                .for_each(|value| *value = (1.0 - RERANKED) * *value + RERANKED);
+            rows.iter_mut().for_each(|value| {
+                *value = (1.0 - RERANK_JACCARD_WEIGHT) * *value + RERANK_JACCARD_WEIGHT
+            });
             sets.distances(start..start + count, |query, near| {
                 let row = &mut rows[(query - start) * pictures..][..pictures];
                 for (other, distance) in near {
                     if let Some(picture) = (other as usize).checked_sub(queries) {
-                        row[picture] -= RERANKED * (1.0 - distance);
+                        row[picture] -= RERANK_JACCARD_WEIGHT * (1.0 - distance);
                     }
                 }
             });
@@ -199,7 +201,7 @@ mod tests {
     /// Metrics match hand-computed values in the presence of same-camera junk, ties and a query
     /// without a match.
     #[test]
-    fn scores_by_hand() {
+    fn metrics_match_hand_computed_values() {
         crate::initialize();
         let person = |id, camera| Person { id, camera };
         // Each value is the cosine similarity to the query `[1, 0]`.

@@ -2,7 +2,7 @@
 
 use super::dataset::ImageSet;
 use super::encoder::{extract_embeddings, l2_normalize, modules};
-use super::figure::{MatchStatus, Row, most_similar, sheet};
+use super::figure::{MatchStatus, RankingRow, most_similar, render_ranking};
 use crate::nn::tensors;
 use crate::nn::weights::Weights;
 use crate::training::Model;
@@ -41,29 +41,29 @@ impl GangKernel for Search {
         let encoder = file.encoder().map_err(wrong)?;
         let modules = modules(&encoder);
         let weights = Weights::load_subset(&folder.join("model.safetensors"), tensors(&modules))?;
-        Ok(Box::new(Searching {
+        Ok(Box::new(SearchTask {
             model: Model::new(modules, &weights),
-            query: ImageSet::one(Path::new(&call.query), &encoder),
-            gallery: ImageSet::below(gallery, &encoder)?,
-            looked_at: 0,
-            found: Vec::new(),
+            query: ImageSet::from_file(Path::new(&call.query), &encoder),
+            gallery: ImageSet::from_directory(gallery, &encoder)?,
+            num_images: 0,
+            matches: Vec::new(),
             call,
         }))
     }
 }
 
-struct Searching {
+struct SearchTask {
     call: SearchCall,
     model: Model,
     query: ImageSet,
     gallery: ImageSet,
     /// Number of readable gallery images.
-    looked_at: u32,
+    num_images: u32,
     /// Top matches as gallery index and similarity.
-    found: Vec<(usize, f32)>,
+    matches: Vec<(usize, f32)>,
 }
 
-impl Task for Searching {
+impl Task for SearchTask {
     fn steps(&self) -> u64 {
         1
     }
@@ -87,7 +87,7 @@ impl Task for Searching {
         let judge =
             |row: usize| match self.gallery.file(all.image_indices[row]) == self.query.file(0) {
                 true => MatchStatus::Ignored,
-                false => MatchStatus::Shown(None),
+                false => MatchStatus::Ranked(None),
             };
         let count = self.call.top_k as usize;
         let found = most_similar(
@@ -96,9 +96,9 @@ impl Task for Searching {
             count,
             judge,
         );
-        self.looked_at = all.image_indices.len() as u32;
+        self.num_images = all.image_indices.len() as u32;
         let picture = |row: usize| all.image_indices[row];
-        self.found = found
+        self.matches = found
             .iter()
             .map(|found| (picture(found.row), found.similarity))
             .collect();
@@ -118,20 +118,20 @@ impl Task for Searching {
             file: name(*index),
             similarity: f64::from(*similarity),
         };
-        let listed: Vec<GalleryMatch> = self.found.iter().map(listed).collect();
+        let listed: Vec<GalleryMatch> = self.matches.iter().map(listed).collect();
         let found = self
-            .found
+            .matches
             .iter()
             .map(|(index, _)| (&self.gallery, *index, None));
-        let row = Row {
+        let row = RankingRow {
             query: (&self.query, 0),
-            found: found.collect(),
+            matches: found.collect(),
         };
         let mut files = work.output();
         let result = SearchResult {
             matches: files.write("matches.json", &json(&listed))?,
-            gallery: files.write("gallery.png", &sheet(&[row])?)?,
-            num_images: self.looked_at,
+            gallery: files.write("gallery.png", &render_ranking(&[row])?)?,
+            num_images: self.num_images,
         };
         Ok(files.finish(&result))
     }

@@ -11,12 +11,12 @@ use std::f64::consts::TAU;
 /// Height and width of a synthetic image.
 pub const SIZE: [usize; 2] = [32, 16];
 /// Number of identities per split.
-const PEOPLE: usize = 40;
+const NUM_IDENTITIES: usize = 40;
 /// Number of images per identity and camera.
-const SHOTS: usize = 4;
+const IMAGES_PER_CAMERA: usize = 4;
 /// Number of pattern classes, and of images per class.
-const PATTERNS: usize = 64;
-const PATTERN_SHOTS: usize = 24;
+const NUM_PATTERNS: usize = 64;
+const IMAGES_PER_PATTERN: usize = 24;
 
 type Color = [f64; 3];
 /// RGB pixels in row-major order.
@@ -39,13 +39,13 @@ struct DomainStyle {
     cameras: usize,
     /// Log-gain strength of the cameras' color casts, and their starting hue.
     cast: f64,
-    first_cast: f64,
+    cast_hue: f64,
     /// Log-gain spread of the cameras' brightness.
     gain: f64,
     /// Maximum weight of a neighboring pixel in the cameras' blur.
     blur: f64,
     /// Variation of the background brightness between cameras.
-    scene: f64,
+    background_spread: f64,
 }
 
 impl DomainStyle {
@@ -56,20 +56,20 @@ impl DomainStyle {
                 saturation: [0.45, 0.9],
                 cameras: 4,
                 cast: 0.15,
-                first_cast: 0.0,
+                cast_hue: 0.0,
                 gain: 0.11,
                 blur: 0.22,
-                scene: 0.06,
+                background_spread: 0.06,
             },
             SyntheticDomain::Source => Self {
                 hue: 0.06,
                 saturation: [0.3, 0.7],
                 cameras: 3,
                 cast: 0.05,
-                first_cast: 0.5,
+                cast_hue: 0.5,
                 gain: 0.05,
                 blur: 0.10,
-                scene: 0.05,
+                background_spread: 0.05,
             },
         }
     }
@@ -79,7 +79,7 @@ impl DomainStyle {
 struct Outfit {
     head: Color,
     shirt: Color,
-    second: Color,
+    pattern_color: Color,
     pattern: u64,
     trousers: Color,
     bag: Option<Color>,
@@ -98,7 +98,7 @@ struct Camera {
 }
 
 /// Converts an HSV color to RGB. All components are in `[0, 1]`.
-fn colour(hue: f64, saturation: f64, value: f64) -> Color {
+fn hsv_to_rgb(hue: f64, saturation: f64, value: f64) -> Color {
     let hue = 6.0 * (hue - hue.floor());
     [5.0, 3.0, 1.0].map(|offset| {
         let place = (offset + hue) % 6.0;
@@ -107,24 +107,24 @@ fn colour(hue: f64, saturation: f64, value: f64) -> Color {
 }
 
 /// Generates the training or test images of a domain.
-pub fn people(world: SyntheticDomain, seed: u64, is_training: bool) -> Vec<SyntheticImage> {
+pub fn generate_split(world: SyntheticDomain, seed: u64, is_training: bool) -> Vec<SyntheticImage> {
     let look = DomainStyle::of(world);
     let world = world as u64;
     let (outfits, cameras) = (outfits(&look, world, seed), cameras(&look, world, seed));
-    let first = if is_training { 0 } else { PEOPLE };
+    let first = if is_training { 0 } else { NUM_IDENTITIES };
     let mut drawn = Vec::new();
-    for (number, outfit) in outfits[first..first + PEOPLE].iter().enumerate() {
+    for (number, outfit) in outfits[first..first + NUM_IDENTITIES].iter().enumerate() {
         for (place, camera) in cameras.iter().enumerate() {
-            for _ in 0..SHOTS {
-                let picture = (first * cameras.len() * SHOTS + drawn.len()) as u64;
-                let mut stream = Stream::new(seed, Purpose::Picture, world, picture);
+            for _ in 0..IMAGES_PER_CAMERA {
+                let picture = (first * cameras.len() * IMAGES_PER_CAMERA + drawn.len()) as u64;
+                let mut stream = Stream::new(seed, Purpose::ReidImage, world, picture);
                 drawn.push(SyntheticImage {
                     person: Person {
                         // ID 0 marks distractors in Market-1501.
                         id: (first + number) as i32 + 1,
                         camera: place as u32 + 1,
                     },
-                    pixels: pixels(&draw(&mut stream, outfit, camera)),
+                    pixels: pixels(&render_person(&mut stream, outfit, camera)),
                 });
             }
         }
@@ -136,31 +136,31 @@ pub fn people(world: SyntheticDomain, seed: u64, is_training: bool) -> Vec<Synth
 /// individual colors.
 fn outfits(look: &DomainStyle, world: u64, seed: u64) -> Vec<Outfit> {
     let mut outfits: Vec<u64> = (0..5 * 4 * 4).collect();
-    Stream::new(seed, Purpose::Person, world, u64::MAX).shuffle(&mut outfits);
+    Stream::new(seed, Purpose::Identity, world, u64::MAX).shuffle(&mut outfits);
     let outfit = |(number, outfit): (u64, u64)| {
         let (shirt, pattern, trousers) = (outfit % 5, outfit / 5 % 4, outfit / 20);
-        let mut stream = Stream::new(seed, Purpose::Person, world, number);
+        let mut stream = Stream::new(seed, Purpose::Identity, world, number);
         let stream = &mut stream;
         let [low, high] = look.saturation;
         Outfit {
-            head: colour(0.07, stream.between(0.2, 0.6), stream.between(0.35, 0.9)),
-            shirt: colour(
+            head: hsv_to_rgb(0.07, stream.between(0.2, 0.6), stream.between(0.35, 0.9)),
+            shirt: hsv_to_rgb(
                 look.hue + shirt as f64 / 5.0,
                 stream.between(low, high),
                 stream.between(0.5, 0.9),
             ),
-            second: colour(
+            pattern_color: hsv_to_rgb(
                 look.hue + stream.below(5) as f64 / 5.0,
                 stream.between(0.0, high),
                 stream.between(0.2, 0.95),
             ),
             pattern,
-            trousers: colour(
+            trousers: hsv_to_rgb(
                 look.hue + trousers as f64 / 4.0,
                 stream.between(0.0, 0.6),
                 stream.between(0.15, 0.7),
             ),
-            bag: (stream.uniform() < 0.4).then(|| colour(stream.uniform(), 0.8, 0.6)),
+            bag: (stream.uniform() < 0.4).then(|| hsv_to_rgb(stream.uniform(), 0.8, 0.6)),
             half_width: 3 + stream.below(3) as i64,
             height: stream.below(3) as i64,
         }
@@ -172,7 +172,7 @@ fn outfits(look: &DomainStyle, world: u64, seed: u64) -> Vec<Outfit> {
 /// difficulty varies little between seeds.
 fn cameras(look: &DomainStyle, world: u64, seed: u64) -> Vec<Camera> {
     let mut common = Stream::new(seed, Purpose::Camera, world, u64::MAX);
-    let turn = look.first_cast + common.between(0.0, 1.0 / look.cameras as f64);
+    let turn = look.cast_hue + common.between(0.0, 1.0 / look.cameras as f64);
     let mut spread = || {
         let last = (look.cameras - 1) as f64;
         let mut values: Vec<f64> = (0..look.cameras)
@@ -192,8 +192,12 @@ fn cameras(look: &DomainStyle, world: u64, seed: u64) -> Vec<Camera> {
         Camera {
             gain,
             blur: look.blur * (blurs[place] + 1.0) / 2.0,
-            background: colour(stream.uniform(), 0.1, 0.5 + look.scene * backgrounds[place]),
-            texture: look.scene * stream.between(0.2, 0.4),
+            background: hsv_to_rgb(
+                stream.uniform(),
+                0.1,
+                0.5 + look.background_spread * backgrounds[place],
+            ),
+            texture: look.background_spread * stream.between(0.2, 0.4),
             period: 3.0 + stream.below(5) as f64,
             slope: stream.below(3) as f64,
             shift: [(); 2].map(|()| stream.below(3) as i64 - 1),
@@ -202,7 +206,7 @@ fn cameras(look: &DomainStyle, world: u64, seed: u64) -> Vec<Camera> {
     (0..look.cameras).map(camera).collect()
 }
 
-fn draw(stream: &mut Stream, person: &Outfit, camera: &Camera) -> Canvas {
+fn render_person(stream: &mut Stream, person: &Outfit, camera: &Camera) -> Canvas {
     let [height, width] = SIZE;
     let [down, right] = camera.shift.map(|shift| shift + stream.below(3) as i64 - 1);
     let (top, middle) = (down + 3 - person.height, right + 8);
@@ -229,7 +233,7 @@ fn draw(stream: &mut Stream, person: &Outfit, camera: &Camera) -> Canvas {
                     _ => row >= 10,
                 };
                 pixel = if is_second {
-                    person.second
+                    person.pattern_color
                 } else {
                     person.shirt
                 };
@@ -294,12 +298,12 @@ fn pixels(canvas: &Canvas) -> Vec<u8> {
 pub fn patterns(seed: u64) -> Vec<SyntheticImage> {
     let [height, width] = SIZE;
     let mut drawn = Vec::new();
-    for label in 0..PATTERNS {
-        let mut stream = Stream::new(seed, Purpose::Picture, u64::MAX, label as u64);
+    for label in 0..NUM_PATTERNS {
+        let mut stream = Stream::new(seed, Purpose::ReidImage, u64::MAX, label as u64);
         let stream = &mut stream;
         let colours = [(); 3].map(|()| [(); 3].map(|()| stream.between(0.1, 0.9)));
         let (kind, period) = (stream.below(3), 3 + stream.below(6));
-        for _ in 0..PATTERN_SHOTS {
+        for _ in 0..IMAGES_PER_PATTERN {
             let (phase, cut) = (stream.below(period), 10 + stream.below(12) as usize);
             let light = [(); 3].map(|()| libm::exp(0.15 * stream.normal()));
             let mut canvas = Vec::with_capacity(height * width);

@@ -1,7 +1,7 @@
 //! End-to-end training tests on synthetic data, and clustering tests against a dense reference
 //! implementation.
 
-use super::clusters::{ReciprocalEncoding, SPREAD, cluster};
+use super::clusters::{DISTANCE_TEMPERATURE, ReciprocalEncoding, cluster};
 use super::train::Train;
 use evoring_jobs::calls::{decode, encode};
 use evoring_jobs::kinds::reid::{self, Clusters, Labels, ReidDataSource, TrainCall, TrainResult};
@@ -22,8 +22,8 @@ static TRAIN: KernelName = reid::TRAIN;
 fn features(rows: usize, length: usize) -> Tensor {
     let mut values = vec![0f32; rows * length];
     for (row, values) in values.chunks_exact_mut(length).enumerate() {
-        let mut middle = Stream::new(1, Purpose::Person, row as u64 % 9, 0);
-        let mut own = Stream::new(1, Purpose::Picture, row as u64, 0);
+        let mut middle = Stream::new(1, Purpose::Identity, row as u64 % 9, 0);
+        let mut own = Stream::new(1, Purpose::ReidImage, row as u64, 0);
         let mut places: Vec<usize> = (0..length).collect();
         middle.shuffle(&mut places);
         if own.uniform() < 0.4 {
@@ -37,7 +37,7 @@ fn features(rows: usize, length: usize) -> Tensor {
 
 /// Dense reference implementation of the k-reciprocal Jaccard distance (Zhong et al. 2017, §3) and
 /// DBSCAN (Ester et al. 1996). Returns all pairwise distances and the cluster labels.
-fn dense(features: &Tensor, settings: &Clusters) -> (Vec<Vec<f32>>, Vec<Option<usize>>) {
+fn dense_reference(features: &Tensor, settings: &Clusters) -> (Vec<Vec<f32>>, Vec<Option<usize>>) {
     let rows = features.size()[0] as usize;
     let products = crate::nn::weights::float_values(&features.matmul(&features.tr()));
     let product = |a: usize, b: usize| products[a * rows + b].min(1.0);
@@ -68,7 +68,8 @@ fn dense(features: &Tensor, settings: &Clusters) -> (Vec<Vec<f32>>, Vec<Option<u
             }
             let mut weights = vec![0f32; rows];
             for member in members {
-                weights[member] = (-(2.0 - 2.0 * product(row, member)) / SPREAD).exp();
+                weights[member] =
+                    (-(2.0 - 2.0 * product(row, member)) / DISTANCE_TEMPERATURE).exp();
             }
             let sum: f32 = weights.iter().sum();
             weights.iter().map(|weight| weight / sum).collect()
@@ -118,7 +119,7 @@ fn dense(features: &Tensor, settings: &Clusters) -> (Vec<Vec<f32>>, Vec<Option<u
 /// Sparse distances and cluster labels match the dense reference for any number of ranks, even when
 /// most distances tie.
 #[test]
-fn clusters_are_those_of_the_definition() {
+fn clustering_matches_dense_reference() {
     crate::initialize();
     let settings = Clusters {
         k1: 12,
@@ -127,7 +128,7 @@ fn clusters_are_those_of_the_definition() {
         min_samples: 4,
         label_noise: 0.0,
     };
-    let (expected, labels) = dense(&features(300, 12), &settings);
+    let (expected, labels) = dense_reference(&features(300, 12), &settings);
     let found: std::collections::BTreeSet<_> = labels.iter().collect();
     assert!(found.len() > 4 && found.contains(&None), "{found:?}");
     let exchange = BufferLayout {
@@ -159,7 +160,7 @@ fn clusters_are_those_of_the_definition() {
 /// Returns a training call with an EMA teacher and a classifier: two epochs of three steps on
 /// synthetic data.
 fn call() -> TrainCall {
-    let text = "name = \"x\"\nkind = \"reid.train\"\nmethod = \"scc\"\n[data]\nset = \"drawn\"\n[train]\nepochs = 2\nsteps_per_epoch = 3\ncheckpoint_steps = 2\n[clusters]\neps = 0.6\n";
+    let text = "name = \"x\"\nkind = \"reid.train\"\nmethod = \"scc\"\n[data]\nset = \"synthetic\"\n[train]\nepochs = 2\nsteps_per_epoch = 3\ncheckpoint_steps = 2\n[clusters]\neps = 0.6\n";
     let spec = evoring_jobs::job_file::parse("x.toml", text).unwrap();
     let driver: &reid::ReidDriver = spec.driver.downcast().unwrap();
     driver.calls().last().unwrap().clone()
@@ -228,7 +229,7 @@ fn run(
 /// Weights, history and figure are bitwise identical for 1 to 4 ranks, and after resuming mid-epoch
 /// with a different number of ranks. The objective enables every loss term.
 #[test]
-fn ranks_and_interruptions_leave_the_same_bytes() {
+fn output_is_independent_of_rank_count_and_resume() {
     let folder = tempfile::tempdir().unwrap();
     let call = call();
     let (outputs, checkpoints) = run(&call, 1, folder.path(), None).unwrap();
@@ -271,7 +272,7 @@ fn ranks_and_interruptions_leave_the_same_bytes() {
 
 /// The agreement filter works with and without distillation.
 #[test]
-fn labels_may_count_only_where_they_are_confirmed() {
+fn agreement_filter_works_with_and_without_distillation() {
     let folder = tempfile::tempdir().unwrap();
     let mut call = call();
     (
@@ -290,7 +291,7 @@ fn labels_may_count_only_where_they_are_confirmed() {
 /// A truncated image fails the job before training with an error that names the file, unless
 /// `skip_corrupt` is set.
 #[test]
-fn broken_pictures_are_named_or_left_out() {
+fn corrupt_images_are_reported_or_skipped() {
     let folder = tempfile::tempdir().unwrap();
     let source = folder.path().join("people");
     std::fs::create_dir_all(&source).unwrap();

@@ -12,7 +12,7 @@ use super::clusters::cluster;
 use super::dataset::{ReidDataset, read};
 use super::encoder::{extract_embeddings, images, l2_normalize, modules, recalibrate};
 use super::evaluate::evaluate_retrieval;
-use super::figure::sheet;
+use super::figure::render_ranking;
 use super::labels::{self, Members};
 use super::objective::{View, loss};
 use super::views::{Augmenter, Batch, batch};
@@ -57,13 +57,13 @@ impl GangKernel for Train {
 }
 
 /// A sampled batch and the augmented pixels of each of this rank's shards.
-type Prepared = (Batch, Vec<Vec<f32>>);
+type PreparedBatch = (Batch, Vec<Vec<f32>>);
 
 struct Training {
     call: TrainCall,
     set: ReidDataset,
     /// Whether the encoder was pretrained on another dataset in an earlier stage.
-    has_start: bool,
+    is_pretrained: bool,
     model: Model,
     optimizer: Optimizer,
     /// EMA teacher, if the objective uses one.
@@ -71,8 +71,8 @@ struct Training {
     /// Student and teacher classifier heads, as the objective requires.
     classifiers: Vec<Classifier>,
     /// Prefetcher for the remainder of the epoch.
-    batches: Option<Prefetch<Prepared>>,
-    rest: TrainingState,
+    batches: Option<Prefetch<PreparedBatch>>,
+    progress: TrainingState,
     /// Ranking figure as PNG, set by the last step.
     gallery: Option<Vec<u8>>,
 }
@@ -81,7 +81,7 @@ struct Training {
 #[derive(Default, Serialize, Deserialize)]
 struct TrainingState {
     /// Digest of the dataset.
-    data: [u8; 32],
+    dataset_digest: [u8; 32],
     /// Image indices grouped by their label in the current epoch.
     members: Members,
     history: History,
@@ -103,22 +103,22 @@ impl Training {
             .transpose()?;
         let weights = match work.inputs.first().or(given.as_ref()) {
             Some(path) => Weights::load_subset(path, described)?,
-            None => Weights::initial_of(described, call.seed, DEFAULT_INIT_GAIN),
+            None => Weights::initial_with_gain(described, call.seed, DEFAULT_INIT_GAIN),
         };
         let model = Model::new(modules.clone(), &weights);
         let has_slow_copy = call.objective.has_ema_teacher();
         let rest = TrainingState {
-            data: set.digest().0,
+            dataset_digest: set.digest().0,
             ..TrainingState::default()
         };
         Ok(Self {
-            has_start: !work.inputs.is_empty(),
+            is_pretrained: !work.inputs.is_empty(),
             optimizer: optimizer(&call, &model),
             teacher: has_slow_copy.then(|| Model::new(modules, &weights)),
             model,
             classifiers: Vec::new(),
             batches: None,
-            rest,
+            progress: rest,
             gallery: None,
             set,
             call,
@@ -129,19 +129,19 @@ impl Training {
         self.model.restore("model", &mut state)?;
         self.optimizer.restore("optimizer", &mut state)?;
         let rest: TrainingState = evoring_jobs::calls::decode(&state.take_bytes("rest")?)?;
-        if rest.data != self.rest.data {
+        if rest.dataset_digest != self.progress.dataset_digest {
             return Err(KernelError::DatasetMismatch {
                 path: state.path().to_owned(),
-                expected: Digest(rest.data),
-                got: Digest(self.rest.data),
+                expected: Digest(rest.dataset_digest),
+                got: Digest(self.progress.dataset_digest),
             });
         }
         if let Some(slow) = &mut self.teacher {
             slow.restore("slow", &mut state)?;
         }
-        self.rest = rest;
-        if !self.rest.members.is_empty() {
-            let size = [self.rest.members.len() as i64, self.length()];
+        self.progress = rest;
+        if !self.progress.members.is_empty() {
+            let size = [self.progress.members.len() as i64, self.embedding_dim()];
             self.make_classifiers(&Tensor::zeros(size, (Kind::Float, tch::Device::Cpu)));
             for (name, classifier) in ["classifier", "slow_classifier"]
                 .iter()
@@ -153,8 +153,8 @@ impl Training {
         Ok(())
     }
 
-    fn length(&self) -> i64 {
-        self.call.encoder.backbone.features().into()
+    fn embedding_dim(&self) -> i64 {
+        self.call.encoder.backbone.embedding_dim().into()
     }
 
     fn make_classifiers(&mut self, rows: &Tensor) {
@@ -184,14 +184,18 @@ impl Training {
         }
         let (found, rows) = evaluate_retrieval(&self.model, &self.set, &self.call, gang)?;
         if is_last {
-            self.gallery = Some(sheet(&rows)?);
+            self.gallery = Some(render_ranking(&rows)?);
         }
         Ok(found)
     }
 
     /// Assigns an epoch's labels. They depend only on the encoder, so a retried step reproduces
     /// them.
-    fn label(&mut self, epoch: u64, gang: &mut dyn ProcessGroup) -> Result<(), KernelError> {
+    fn assign_labels(
+        &mut self,
+        epoch: u64,
+        gang: &mut dyn ProcessGroup,
+    ) -> Result<(), KernelError> {
         let call = &self.call;
         let own = extract_embeddings(&self.model, &self.set.train, call.skip_corrupt, gang)?;
         let rows = l2_normalize(&own.rows);
@@ -202,7 +206,7 @@ impl Training {
                 labels::with_label_noise(found, settings.label_noise, call.seed, epoch)
             }
         };
-        let members = labels::members(&found);
+        let members = labels::group_by_label(&found);
         let people = self.set.train.identities();
         let people = people.map(|all| {
             own.image_indices
@@ -210,8 +214,8 @@ impl Training {
                 .map(|index| all[*index].id)
                 .collect::<Vec<_>>()
         });
-        self.rest.history.epochs.truncate(epoch as usize);
-        self.rest.history.epochs.push(Epoch {
+        self.progress.history.epochs.truncate(epoch as usize);
+        self.progress.history.epochs.push(Epoch {
             clusters: members.len() as u32,
             outliers: found.iter().filter(|label| label.is_none()).count() as u32,
             ari: people.map(|people| labels::adjusted_rand_index(&found, &people)),
@@ -219,7 +223,7 @@ impl Training {
         });
         if members.len() < 2 {
             // Too few labels to train on: keep the previous epoch's labels, if there are any.
-            return match self.rest.members.is_empty() {
+            return match self.progress.members.is_empty() {
                 true => Err(labels::too_few_labels(&found, &call.labels)),
                 false => Ok(()),
             };
@@ -230,16 +234,20 @@ impl Training {
         }
         let picture = |row: usize| own.image_indices[row];
         let indices = |members: Vec<usize>| members.into_iter().map(picture).collect();
-        self.rest.members = members.into_iter().map(indices).collect();
+        self.progress.members = members.into_iter().map(indices).collect();
         Ok(())
     }
 
     /// Starts prefetching the batches from `step` to the end of its epoch.
-    fn prefetch(&self, step: u64, gang: &dyn ProcessGroup) -> Prefetch<Prepared> {
+    fn prefetch(&self, step: u64, gang: &dyn ProcessGroup) -> Prefetch<PreparedBatch> {
         let (recipe, seed) = (self.call.recipe.clone(), self.call.seed);
-        let (members, shards, all) = (self.rest.members.clone(), gang.shards(), gang.shard_count());
+        let (members, shards, all) = (
+            self.progress.members.clone(),
+            gang.shards(),
+            gang.shard_count(),
+        );
         let maker = Augmenter {
-            pictures: self.set.train.clone(),
+            images: self.set.train.clone(),
             augmentation: recipe.augmentation.clone(),
             views: recipe.num_views,
             seed,
@@ -249,7 +257,7 @@ impl Training {
             let batch = batch(&recipe, &members, seed, step);
             let values = shards.clone().map(|shard| {
                 let places = rows_of(shard, all, batch.image_indices.len());
-                maker.make(step, &batch, places)
+                maker.make_views(step, &batch, places)
             });
             let values = values.collect::<Result<_, _>>()?;
             Ok((batch, values))
@@ -289,13 +297,19 @@ impl Training {
         // Every rank computes the loss over the global batch.
         let copies = 1 + i64::from(self.teacher.is_some());
         let views = i64::from(self.call.recipe.num_views);
-        let size = [gang.shard_count().into(), copies, views, -1, self.length()];
+        let size = [
+            gang.shard_count().into(),
+            copies,
+            views,
+            -1,
+            self.embedding_dim(),
+        ];
         let all = Tensor::from_slice(&all.concat()).view(size);
         let features = all.select(1, 0).contiguous().set_requires_grad(true);
         let labels = Tensor::from_slice(&batch.labels);
         let see = |features: &Tensor, classifier: Option<&Classifier>| {
             let view = |view: i64| {
-                let features = features.select(1, view).reshape([-1, self.length()]);
+                let features = features.select(1, view).reshape([-1, self.embedding_dim()]);
                 let logits = classifier.map(|classifier| classifier.logits(&features));
                 View { features, logits }
             };
@@ -323,7 +337,7 @@ impl Training {
                 .get(shard.into())
                 .reshape(output.size().as_slice());
             let product = (output * gradient).sum(Kind::Float);
-            let sums = sums(statistics);
+            let sums = sum_statistics(statistics);
             self.model
                 .write_gradients(&product, &sums, gang.shard_buffer(shard))?;
         }
@@ -361,7 +375,7 @@ impl Training {
 }
 
 /// Returns mAP and rank-1 accuracy in percent, for progress reports.
-fn shown(found: &RetrievalEvaluation) -> Vec<(&'static str, f64)> {
+fn progress_metrics(found: &RetrievalEvaluation) -> Vec<(&'static str, f64)> {
     let Some(scores) = found.scores else {
         return Vec::new();
     };
@@ -372,7 +386,7 @@ fn shown(found: &RetrievalEvaluation) -> Vec<(&'static str, f64)> {
 }
 
 /// Sums the batch-norm statistics of all ghost batches, tensor by tensor.
-fn sums(groups: &[Vec<Tensor>]) -> Vec<Tensor> {
+fn sum_statistics(groups: &[Vec<Tensor>]) -> Vec<Tensor> {
     let Some((first, others)) = groups.split_first() else {
         return Vec::new();
     };
@@ -414,7 +428,7 @@ impl Task for Training {
         {
             classifier.save(name, &mut state);
         }
-        state.insert("rest", &encode(&self.rest));
+        state.insert("rest", &encode(&self.progress));
         Ok(state)
     }
 
@@ -426,7 +440,7 @@ impl Task for Training {
         let begin = Instant::now();
         if number == 0 {
             check_equal(self.set.digest(), gang)?;
-            if self.has_start {
+            if self.is_pretrained {
                 recalibrate(
                     &mut self.model,
                     &self.set.train,
@@ -438,20 +452,20 @@ impl Task for Training {
                 }
             }
             let found = self.evaluate(false, gang)?;
-            let values = shown(&found);
-            self.rest.history.before = Some(found);
+            let values = progress_metrics(&found);
+            self.progress.history.before = Some(found);
             return Ok(values);
         }
         if number > self.training_steps() {
             let found = self.evaluate(true, gang)?;
-            let values = shown(&found);
-            self.rest.history.after = Some(found);
+            let values = progress_metrics(&found);
+            self.progress.history.after = Some(found);
             return Ok(values);
         }
         let (step, steps) = (number - 1, u64::from(self.call.recipe.steps_per_epoch));
         if step.is_multiple_of(steps) {
             self.batches = None;
-            self.label(step / steps, gang)?;
+            self.assign_labels(step / steps, gang)?;
         }
         let loss = self.train(step, gang)?;
         if !loss.is_finite() {
@@ -463,7 +477,7 @@ impl Task for Training {
         let pictures = f64::from(recipe.num_identities * recipe.num_instances * recipe.num_views);
         let speed = pictures / begin.elapsed().as_secs_f64().max(1e-9);
         let mut values = vec![("loss", loss), ("images/s", speed)];
-        if let Some(epoch) = self.rest.history.epochs.last_mut() {
+        if let Some(epoch) = self.progress.history.epochs.last_mut() {
             epoch.loss += loss / steps as f64;
             values.push(("clusters", epoch.clusters.into()));
             values.push(("outliers", epoch.outliers.into()));
@@ -474,7 +488,7 @@ impl Task for Training {
     fn finish(self: Box<Self>, work: &Work<'_>) -> Result<Output, KernelError> {
         let mut files = work.output();
         let weights = files.write("encoder.safetensors", &self.model.weights().to_bytes()?)?;
-        let TrainingState { history, .. } = &self.rest;
+        let TrainingState { history, .. } = &self.progress;
         let text = serde_json::to_vec(history)
             .map_err(|error| KernelError::InvalidArgument(error.to_string()))?;
         let scores = [&history.before, &history.after].map(|found| found.as_ref()?.scores);

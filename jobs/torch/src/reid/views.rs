@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// Range of side lengths for random erasing, as fractions of the image.
-const ERASED: [f64; 2] = [0.1, 0.5];
+const ERASE_SIDE_RANGE: [f64; 2] = [0.1, 0.5];
 
 /// The global batch of one step, split evenly across shards.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,12 +26,12 @@ pub fn batch(recipe: &Recipe, members: &[Vec<usize>], seed: u64, step: u64) -> B
     let mut stream = Stream::new(seed, Purpose::Batch, step, 0);
     let [people, pictures] =
         [recipe.num_identities, recipe.num_instances].map(|count| count as usize);
-    let chosen = draw(&mut stream, members.len(), people);
+    let chosen = sample_indices(&mut stream, members.len(), people);
     let drawn: Vec<Vec<usize>> = chosen
         .iter()
         .map(|&label| {
             let own = &members[label];
-            let places = draw(&mut stream, own.len(), pictures);
+            let places = sample_indices(&mut stream, own.len(), pictures);
             places.into_iter().map(|place| own[place]).collect()
         })
         .collect();
@@ -46,7 +46,7 @@ pub fn batch(recipe: &Recipe, members: &[Vec<usize>], seed: u64, step: u64) -> B
 }
 
 /// Samples `count` indices from `0..all`, with replacement only if `all < count`.
-fn draw(stream: &mut Stream, all: usize, count: usize) -> Vec<usize> {
+fn sample_indices(stream: &mut Stream, all: usize, count: usize) -> Vec<usize> {
     if all < count {
         return (0..count)
             .map(|_| stream.below(all as u64) as usize)
@@ -72,13 +72,13 @@ pub fn normalized_pixels(pictures: &ImageSet, index: usize) -> Result<Vec<f32>, 
     let plane = |(channel, plane): (usize, &[u8])| {
         let values = plane
             .iter()
-            .map(|value| normalised(f32::from(*value), channel));
+            .map(|value| normalize_channel(f32::from(*value), channel));
         values.collect::<Vec<f32>>()
     };
     Ok(planes.flat_map(plane).collect())
 }
 
-fn normalised(value: f32, channel: usize) -> f32 {
+fn normalize_channel(value: f32, channel: usize) -> f32 {
     (value / 255.0 - IMAGENET_MEAN[channel]) / IMAGENET_STD[channel]
 }
 
@@ -86,7 +86,7 @@ fn normalised(value: f32, channel: usize) -> f32 {
 #[derive(Clone)]
 pub struct Augmenter {
     /// Source images.
-    pub pictures: Arc<ImageSet>,
+    pub images: Arc<ImageSet>,
     /// Augmentation settings.
     pub augmentation: AugmentationConfig,
     /// Number of augmented views per image.
@@ -101,7 +101,7 @@ impl Augmenter {
     ///
     /// # Errors
     /// Returns an error if an image cannot be read.
-    pub fn make(
+    pub fn make_views(
         &self,
         step: u64,
         batch: &Batch,
@@ -112,7 +112,7 @@ impl Augmenter {
             for place in places.clone() {
                 let sample = view * batch.image_indices.len() as u64 + place as u64;
                 let mut stream = Stream::new(self.seed, Purpose::Augmentation, step, sample);
-                let pixels = self.pictures.pixels(batch.image_indices[place])?;
+                let pixels = self.images.pixels(batch.image_indices[place])?;
                 self.augment(&pixels, &mut stream, &mut values);
             }
         }
@@ -126,7 +126,7 @@ impl Augmenter {
             color_jitter,
             random_erasing_prob,
         } = self.augmentation;
-        let [_, height, width] = self.pictures.shape().map(|side| side as usize);
+        let [_, height, width] = self.images.shape().map(|side| side as usize);
         let is_mirrored = stream.bits() & 1 == 1 && horizontal_flip;
         let mut shift =
             || stream.below(2 * u64::from(crop_padding) + 1) as isize - crop_padding as isize;
@@ -134,7 +134,10 @@ impl Augmenter {
         let gains = [(); 3].map(|()| libm::exp(color_jitter * stream.normal()) as f32);
         let is_erased = stream.uniform() < random_erasing_prob;
         let mut stretch = |side: usize| {
-            let (middle, length) = (stream.uniform(), stream.between(ERASED[0], ERASED[1]));
+            let (middle, length) = (
+                stream.uniform(),
+                stream.between(ERASE_SIDE_RANGE[0], ERASE_SIDE_RANGE[1]),
+            );
             let end = |place: f64| (place.clamp(0.0, 1.0) * side as f64).round() as usize;
             end(middle - length / 2.0)..end(middle + length / 2.0)
         };
@@ -154,7 +157,7 @@ impl Augmenter {
                     }
                     let from = near(column, right, width);
                     let from = if is_mirrored { width - 1 - from } else { from };
-                    normalised(f32::from(line[from]) * gains[channel], channel)
+                    normalize_channel(f32::from(line[from]) * gains[channel], channel)
                 }));
             }
         }

@@ -17,7 +17,7 @@ use std::path::Path;
 use tch::{CModule, Device, Kind, TchError, Tensor};
 
 /// Batch-norm momentum: weight of the newest batch in the running statistics.
-const STATISTICS_MOMENTUM: f32 = 0.1;
+const BATCH_NORM_MOMENTUM: f32 = 0.1;
 
 /// Maximum size of a TorchScript file.
 const MAX_SCRIPT_BYTES: u64 = 8 << 30;
@@ -46,8 +46,8 @@ const SYNC_CHUNK_LEN: usize = 1 << 16;
 #[derive(Debug)]
 pub struct Model {
     body: Body,
-    parameter_tensors: Flat,
-    running: Flat,
+    parameter_tensors: FlatTensors,
+    running: FlatTensors,
 }
 
 #[derive(Debug)]
@@ -59,7 +59,7 @@ enum Body {
 
 /// Tensors stored in one flat host vector and mirrored in libtorch.
 #[derive(Debug)]
-struct Flat {
+struct FlatTensors {
     described: Vec<Described>,
     values: Vec<f32>,
     /// Device copy of `values`; `tensors` are views into it.
@@ -76,7 +76,7 @@ pub struct Forward {
     pub statistics: Vec<Tensor>,
 }
 
-impl Flat {
+impl FlatTensors {
     fn new(described: Vec<Described>, weights: &Weights, is_learned: bool) -> Self {
         let all = described
             .iter()
@@ -148,8 +148,8 @@ impl Model {
             .partition(Described::is_parameter);
         Self {
             body: Body::Modules(modules),
-            parameter_tensors: Flat::new(learned, weights, true),
-            running: Flat::new(running, weights, false),
+            parameter_tensors: FlatTensors::new(learned, weights, true),
+            running: FlatTensors::new(running, weights, false),
         }
     }
 
@@ -184,7 +184,7 @@ impl Model {
         let values = parameters
             .iter()
             .flat_map(|(_, tensor)| float_values(&tensor.detach()));
-        let mut learned = Flat::of(described, values.collect(), true);
+        let mut learned = FlatTensors::of(described, values.collect(), true);
         for ((_, parameter), view) in parameters.iter_mut().zip(&learned.tensors) {
             parameter.f_set_data(&view.detach()).map_err(torch_error)?;
         }
@@ -192,7 +192,7 @@ impl Model {
         Ok(Self {
             body: Body::Script(script, Digest::of(&bytes)),
             parameter_tensors: learned,
-            running: Flat::of(Vec::new(), Vec::new(), false),
+            running: FlatTensors::of(Vec::new(), Vec::new(), false),
         })
     }
 
@@ -342,7 +342,7 @@ impl Model {
     pub fn update_running_stats(&mut self, sums: &[f32], batches: u32) {
         let each = 1.0 / batches as f32;
         for (value, sum) in self.running.values.iter_mut().zip(sums) {
-            *value = (1.0 - STATISTICS_MOMENTUM) * *value + STATISTICS_MOMENTUM * (sum * each);
+            *value = (1.0 - BATCH_NORM_MOMENTUM) * *value + BATCH_NORM_MOMENTUM * (sum * each);
         }
         self.running.sync_to_device();
     }
@@ -462,7 +462,7 @@ mod tests {
     /// Gradients match autograd on [`evaluate_layers`], for LeNet with one input channel (im2col
     /// path) and with five (regular convolution).
     #[test]
-    fn gradients_are_those_of_ordinary_convolutions() {
+    fn gradients_match_reference_convolutions() {
         crate::initialize();
         let mut five = NetworkSpec::lenet(10);
         five.input[0] = 5;
@@ -513,7 +513,7 @@ mod tests {
 
     /// Running statistics use momentum 0.1, only weights are decayed, and checkpoints round-trip.
     #[test]
-    fn statistics_move_and_come_back() {
+    fn running_stats_update_and_round_trip() {
         crate::initialize();
         let spec = NetworkSpec {
             name: "x".to_owned(),

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::mpsc::{Receiver, sync_channel};
 
 /// Number of prefetched steps.
-const AHEAD: usize = 2;
+const PREFETCH_DEPTH: usize = 2;
 
 /// Prepares batches (decoding, augmentation) on a background thread, a few steps ahead. The
 /// producer must not call libtorch, whose settings are thread-local.
@@ -20,7 +20,7 @@ impl<T: Send + 'static> Prefetch<T> {
         steps: Range<u64>,
         mut make: impl FnMut(u64) -> Result<T, KernelError> + Send + 'static,
     ) -> Self {
-        let (sender, ready) = sync_channel(AHEAD);
+        let (sender, ready) = sync_channel(PREFETCH_DEPTH);
         std::thread::spawn(move || {
             for step in steps {
                 let made = make(step);

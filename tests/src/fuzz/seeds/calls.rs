@@ -6,7 +6,7 @@ use evoring_jobs::calls::{
     self, Classifier, EvaluateCall, EvaluateItem, EvaluateResult, Recipe, Score, TrainCall,
     TrainResult,
 };
-use evoring_jobs::data::{DataSource, DataSpec, DatasetMetadata, InferredSettings, Part};
+use evoring_jobs::data::{DataSource, DataSpec, DataSubset, DatasetMetadata, InferredSettings};
 use evoring_jobs::evolution::Chromosome;
 use evoring_jobs::kinds::prune::calls::{PruneEvaluateCall, RankCall, RankItem};
 use evoring_jobs::network::NetworkSpec;
@@ -58,19 +58,19 @@ pub fn calls() -> Vec<Seed> {
         steps: 42,
         final_loss: 0.25,
         data: Digest([2; 32]),
-        found: Some(DatasetMetadata {
+        metadata: Some(DatasetMetadata {
             classes: 10,
             channels: 1,
             images: 60_000,
             digest: Digest([2; 32]),
             class_names: Digest([3; 32]),
         }),
-        scored: None,
+        evaluation: None,
     };
     let evaluate = EvaluateItem {
         input: 1,
         chromosome: Some(chromosome.clone()),
-        is_small: false,
+        is_pruned: false,
     };
     let score = Score {
         correct: 9,
@@ -84,7 +84,7 @@ pub fn calls() -> Vec<Seed> {
     let fitness = PruneEvaluateCall {
         network: network.clone(),
         data: data(&network),
-        part: Part::Fitness,
+        split: DataSubset::Fitness,
     };
     let values = [
         ("train", calls::encode(&train(&network, &chromosome))),

@@ -3,7 +3,7 @@
 
 use command_fds::{CommandFdExt as _, FdMapping};
 use evoring_jobs::calls::{self, Classifier, Recipe, Score, TrainCall, TrainResult};
-use evoring_jobs::data::{DataSource, DataSpec, Part};
+use evoring_jobs::data::{DataSource, DataSpec, DataSubset};
 use evoring_jobs::evolution::Chromosome;
 use evoring_jobs::kinds::prune::calls::{EVALUATE, PruneEvaluateCall};
 use evoring_jobs::network::NetworkSpec;
@@ -238,7 +238,7 @@ fn trains_and_evaluates() {
     let evaluate = PruneEvaluateCall {
         network: NetworkSpec::lenet(10),
         data: data(),
-        part: Part::Fitness,
+        split: DataSubset::Fitness,
     };
     let all = Chromosome::ones(NetworkSpec::lenet(10).genes());
     let items: Vec<(ItemIndex, Vec<u8>)> = vec![

@@ -5,13 +5,13 @@ use super::*;
 /// After the first training run, every call carries the dataset digest. Mismatched test data fails
 /// the job.
 #[test]
-fn calls_name_the_content_of_the_data() {
+fn calls_carry_the_dataset_digest() {
     let record = run(JOB, Order::First, None);
-    assert_eq!(record.named[0], None);
-    let calls = record.gangs.len() + record.asked.len() + 1;
-    assert_eq!(record.named.len(), calls);
+    assert_eq!(record.data_digests[0], None);
+    let calls = record.gangs.len() + record.evaluations.len() + 1;
+    assert_eq!(record.data_digests.len(), calls);
     assert!(
-        record.named[1..]
+        record.data_digests[1..]
             .iter()
             .all(|name| *name == Some(TRAIN_DATA))
     );

@@ -7,15 +7,15 @@ use crate::network::NetworkSpec;
 /// Generation 0 includes the unpruned network, no layer is empty, and the best fitness never
 /// decreases.
 #[test]
-fn the_search_keeps_its_promises() {
+fn search_invariants_hold() {
     for preset in ["default", "paper"] {
         let text = JOB.replace("[search]", &format!("[search]\npreset = \"{preset}\""));
         let record = run(&text, Order::First, None);
         let network = record.gangs[0].network.layers().unwrap().clone();
-        assert!(record.asked[0].1[0] == Chromosome::ones(network.genes()));
+        assert!(record.evaluations[0].1[0] == Chromosome::ones(network.genes()));
         assert!(
             record
-                .asked
+                .evaluations
                 .iter()
                 .all(|(_, genomes)| genomes.iter().all(|genome| network.fits(genome)))
         );
@@ -42,12 +42,12 @@ fn is_filled(network: &NetworkSpec, genome: &Chromosome) -> bool {
 
 /// Offspring fill the parameter budget exactly when `repair` is enabled.
 #[test]
-fn children_have_the_wanted_size() {
+fn repair_fills_the_parameter_budget() {
     for is_fit in [true, false] {
         let text = JOB.replace("[search]", &format!("[search]\nrepair = {is_fit}"));
         let record = run(&text, Order::First, None);
         let network = record.gangs[0].network.layers().unwrap().clone();
-        let first = &record.asked[0].1;
+        let first = &record.evaluations[0].1;
         assert_eq!(first.len(), 16);
         assert!(first[1..].iter().all(|genome| is_filled(&network, genome)));
         let (mut filled, mut other) = (0, 0);
@@ -92,7 +92,7 @@ fn elites_keep_their_scores() {
                 total: 500,
             })
             .collect();
-        search.enter(job, &scores, asked as u32, 0);
+        search.record_scores(job, &scores, asked as u32, 0);
         best.push(search.progress(job).unwrap().value("best fitness").unwrap());
         assert!(search.advance(job, &l1));
     }

@@ -1,7 +1,7 @@
 //! Real-valued encoding of layer widths and filter choices.
 
-use super::super::allocation::grown;
-use crate::evolution::{Chromosome, strongest};
+use super::super::allocation::maximal_widths;
+use crate::evolution::{Chromosome, keep_top_filters};
 use crate::network::{Layer, NetworkSpec, SizeFormula};
 use crate::random::Stream;
 use serde::{Deserialize, Serialize};
@@ -9,42 +9,42 @@ use std::ops::Range;
 
 /// Sampling ranges of width ratios. Dense layers get less: they hold most parameters and are least
 /// sensitive to pruning.
-const CONV_SHARES: [f64; 2] = [0.25, 1.0];
-const DENSE_SHARES: [f64; 2] = [0.05, 0.5];
+const CONV_WIDTH_RATIOS: [f64; 2] = [0.25, 1.0];
+const DENSE_WIDTH_RATIOS: [f64; 2] = [0.05, 0.5];
 /// Mutation probability and standard deviation for log width ratios. The next constant holds the
 /// same pair for filter keys.
-const SHARE_MOVES: (f64, f64) = (0.4, 0.4);
-const KEY_MOVES: (f64, f64) = (0.1, 0.7);
+const RATIO_MUTATION: (f64, f64) = (0.4, 0.4);
+const KEY_MUTATION: (f64, f64) = (0.1, 0.7);
 
 /// A width ratio per layer and a random key per filter. Ratios are scaled to the budget and each
 /// layer keeps its highest keys, so every candidate has the target size and mutations are local.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Candidate {
     /// Natural logarithm of each layer's width ratio.
-    shares: Vec<f64>,
+    log_ratios: Vec<f64>,
     keys: Vec<f32>,
 }
 
 /// Search space of one network.
-pub(super) struct Space {
+pub(super) struct SearchSpace {
     layers: Vec<Range<u32>>,
     filters: Vec<u32>,
-    shares: Vec<[f64; 2]>,
+    ratio_ranges: Vec<[f64; 2]>,
     formula: SizeFormula,
     /// Filters of each layer, largest L1 norm first.
     l1: Vec<Vec<u32>>,
 }
 
-impl Space {
+impl SearchSpace {
     pub(super) fn new(network: &NetworkSpec, l1: &[Vec<u32>]) -> Self {
         let layers = network.prunable();
         let shares = |layer: usize| match network.layers.get(layer) {
-            Some(Layer::Conv { .. }) => CONV_SHARES,
-            _ => DENSE_SHARES,
+            Some(Layer::Conv { .. }) => CONV_WIDTH_RATIOS,
+            _ => DENSE_WIDTH_RATIOS,
         };
         Self {
             filters: layers.iter().map(|layer| layer.filters).collect(),
-            shares: layers.iter().map(|layer| shares(layer.layer)).collect(),
+            ratio_ranges: layers.iter().map(|layer| shares(layer.layer)).collect(),
             layers: layers.iter().map(|layer| layer.genes()).collect(),
             formula: network.size_formula(),
             l1: l1.to_vec(),
@@ -53,7 +53,7 @@ impl Space {
 
     /// Returns the L1-norm pruning with the given layer widths.
     pub(super) fn l1(&self, widths: &[u32]) -> Chromosome {
-        strongest(&self.layers, &self.l1, widths)
+        keep_top_filters(&self.layers, &self.l1, widths)
     }
 
     /// Returns the number of filters that `genome` keeps in each layer.
@@ -64,16 +64,16 @@ impl Space {
 
     /// Returns the largest widths within `budget` parameters that keep the same fraction of every
     /// layer.
-    pub(super) fn even_widths(&self, budget: u64) -> Vec<u32> {
+    pub(super) fn uniform_widths(&self, budget: u64) -> Vec<u32> {
         let shares = vec![1.0; self.filters.len()];
-        grown(&self.formula, &self.filters, &shares, budget)
+        maximal_widths(&self.formula, &self.filters, &shares, budget)
     }
 
     /// Samples a candidate with random layer widths and filters ordered by L1 norm.
-    pub(super) fn draw(&self, stream: &mut Stream) -> Candidate {
+    pub(super) fn sample(&self, stream: &mut Stream) -> Candidate {
         let share = |[low, high]: &[f64; 2]| stream.between(libm::log(*low), libm::log(*high));
         Candidate {
-            shares: self.shares.iter().map(share).collect(),
+            log_ratios: self.ratio_ranges.iter().map(share).collect(),
             keys: self.l1.iter().flat_map(|order| l1_keys(order)).collect(),
         }
     }
@@ -84,26 +84,30 @@ impl Space {
         for (layer, genes) in self.layers.iter().enumerate() {
             let parent = parents[stream.below(2) as usize];
             let genes = genes.start as usize..genes.end as usize;
-            child.shares[layer] = parent.shares[layer];
+            child.log_ratios[layer] = parent.log_ratios[layer];
             child.keys[genes.clone()].copy_from_slice(&parent.keys[genes]);
         }
         let mut moved = |(rate, distance): (f64, f64)| match stream.uniform() < rate {
             true => distance * stream.normal(),
             false => 0.0,
         };
-        for share in &mut child.shares {
-            *share += moved(SHARE_MOVES);
+        for share in &mut child.log_ratios {
+            *share += moved(RATIO_MUTATION);
         }
         for key in &mut child.keys {
-            *key += moved(KEY_MOVES) as f32;
+            *key += moved(KEY_MUTATION) as f32;
         }
         child
     }
 
     /// Decodes a candidate into a filter mask with at most `budget` parameters.
     pub(super) fn genome(&self, candidate: &Candidate, budget: u64) -> Chromosome {
-        let shares: Vec<f64> = candidate.shares.iter().map(|log| libm::exp(*log)).collect();
-        let widths = grown(&self.formula, &self.filters, &shares, budget);
+        let shares: Vec<f64> = candidate
+            .log_ratios
+            .iter()
+            .map(|log| libm::exp(*log))
+            .collect();
+        let widths = maximal_widths(&self.formula, &self.filters, &shares, budget);
         let order = |genes: &Range<u32>| {
             let keys = &candidate.keys[genes.start as usize..genes.end as usize];
             let mut order: Vec<u32> = (0..keys.len() as u32).collect();
@@ -112,7 +116,7 @@ impl Space {
             order
         };
         let orders: Vec<Vec<u32>> = self.layers.iter().map(order).collect();
-        strongest(&self.layers, &orders, &widths)
+        keep_top_filters(&self.layers, &orders, &widths)
     }
 }
 

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 /// Pruning method that produced a network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Net {
+pub enum PruningMethod {
     /// Unpruned network.
     Full,
     /// Result of the evolutionary search.
@@ -32,7 +32,7 @@ pub enum Net {
     L1EqualBudget,
 }
 
-impl Net {
+impl PruningMethod {
     fn title(self) -> &'static str {
         match self {
             Self::Full => "unpruned network",
@@ -60,7 +60,7 @@ pub struct Curve {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Row {
     /// Pruning method.
-    pub net: Net,
+    pub net: PruningMethod,
     /// Target compression ratio.
     pub compression: f64,
     /// Number of kept filters in each prunable layer.
@@ -82,7 +82,7 @@ pub struct Row {
 impl Row {
     pub(super) fn new(
         network: &NetworkSpec,
-        net: Net,
+        net: PruningMethod,
         genome: &Chromosome,
         steps: u32,
         size: Option<&SizeSearch>,
@@ -109,7 +109,7 @@ impl Row {
             compression: size.map_or(1.0, SizeSearch::compression),
             widths: network.widths(genome),
             parameters: small.parameters(),
-            macs: small.multiplications(),
+            macs: small.macs(),
             steps,
             runs: trainings.len() as u32,
             accuracy: correct as f64 / total as f64,
@@ -118,7 +118,7 @@ impl Row {
     }
 
     /// Returns the row's sort key.
-    pub(super) fn order(&self) -> (f64, Net, u32) {
+    pub(super) fn sort_key(&self) -> (f64, PruningMethod, u32) {
         (self.compression, self.net, self.steps)
     }
 }
@@ -148,8 +148,8 @@ pub(in super::super) fn report(
     };
     let [short, long] = curve.steps;
     let mut pictures = vec![
-        picture("curve-short", title, &curve, short),
-        picture("curve", title, &curve, long),
+        accuracy_figure("curve-short", title, &curve, short),
+        accuracy_figure("curve", title, &curve, long),
         losses(title, &curve),
     ];
     let given = curve.rows.iter().find(|row| row.is_selected);
@@ -206,7 +206,7 @@ fn table(curve: &Curve) -> Table {
 }
 
 /// Plots accuracy against size after `steps` steps of fine-tuning.
-fn picture(name: &'static str, title: &str, curve: &Curve, steps: u32) -> Figure {
+fn accuracy_figure(name: &'static str, title: &str, curve: &Curve, steps: u32) -> Figure {
     let points = |is_wanted: &dyn Fn(&Row) -> bool| {
         let rows = curve.rows.iter().rev().filter(|row| is_wanted(row));
         rows.map(|row| (row.parameters as f64, 100.0 * row.accuracy))
@@ -214,17 +214,21 @@ fn picture(name: &'static str, title: &str, curve: &Curve, steps: u32) -> Figure
     };
     let of = |net| points(&|row: &Row| row.net == net && row.steps == steps);
     let mut drawn = vec![
-        series("L1, uniform", Style::Dots, of(Net::L1Uniform)),
-        series("L1, best widths", Style::Dashes, of(Net::L1BestWidths)),
-        series("evolved", Style::Line, of(Net::Evolved)),
+        series("L1, uniform", Style::Dots, of(PruningMethod::L1Uniform)),
+        series(
+            "L1, best widths",
+            Style::Dashes,
+            of(PruningMethod::L1BestWidths),
+        ),
+        series("evolved", Style::Line, of(PruningMethod::Evolved)),
         series(
             "unpruned network",
             Style::Square,
-            points(&|row| row.net == Net::Full),
+            points(&|row| row.net == PruningMethod::Full),
         ),
     ];
     if steps == curve.steps[1] {
-        let long = points(&|row| row.net == Net::L1EqualBudget);
+        let long = points(&|row| row.net == PruningMethod::L1EqualBudget);
         drawn.push(series("L1, equal budget", Style::Triangle, long));
     }
     let subtitle = format!("after {steps} steps of fine-tuning, on the test set");

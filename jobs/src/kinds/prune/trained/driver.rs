@@ -3,12 +3,12 @@
 
 use super::super::calls::{RANK, RankCall, TUNE, TuneItem, TuneResult, TunedScore};
 use super::super::ranking::{l1_order, rank_items};
-use super::candidate::Space;
-use super::curve::{Curve, Net, Row};
+use super::candidate::SearchSpace;
+use super::curve::{Curve, PruningMethod, Row};
 use super::job::TrainedJob;
 use super::size_search::SizeSearch;
 use crate::calls::{TRAIN_CLASSIFY, TrainResult};
-use crate::data::Part;
+use crate::data::DataSubset;
 use crate::driver::{Demand, Driver, DriverAction, DriverError, DriverEvent};
 use crate::evolution::Chromosome;
 use crate::network::{NetworkSpec, model_file};
@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 const STAGES: [&str; 3] = ["train", "search", "finetune"];
 /// Short fine-tuning runs to average; accuracy varies by 2 points between data orders.
-const SHORT_TRAININGS: u32 = 4;
+const SHORT_RUNS: u32 = 4;
 
 /// Driver of a pruning job with trained fitness.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -35,18 +35,18 @@ pub struct TrainedDriver {
 enum Phase {
     New,
     Train,
-    Rank(Full),
+    Rank(BaseModel),
     Search {
-        full: Full,
+        full: BaseModel,
         sizes: Vec<SizeSearch>,
         generation: u32,
     },
     Choose {
-        full: Full,
+        full: BaseModel,
         sizes: Vec<SizeSearch>,
     },
     Tune {
-        full: Full,
+        full: BaseModel,
         sizes: Vec<SizeSearch>,
         trainings: Vec<FinalTraining>,
     },
@@ -55,7 +55,7 @@ enum Phase {
 
 /// The trained unpruned network and its filter ranking.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-struct Full {
+struct BaseModel {
     weights: Digest,
     /// Blob with the class names.
     classes: Digest,
@@ -66,13 +66,13 @@ struct Full {
 /// A network to fine-tune and test in the final stage.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct FinalTraining {
-    net: Net,
+    method: PruningMethod,
     /// Index of the target size; `None` for the unpruned network.
     size: Option<u32>,
     genome: Chromosome,
     steps: u32,
     /// Number of runs, each with a different data order.
-    orders: u32,
+    runs: u32,
     /// Whether the run can be selected; if so, it is also validated and its weights are saved.
     is_long: bool,
 }
@@ -125,7 +125,7 @@ impl Driver for TrainedDriver {
             }
             (DriverEvent::GangFinished { demand, result }, Phase::Train) => {
                 step.demands.close(*demand)?;
-                on_full(job, result, &mut step)?
+                on_trained(job, result, &mut step)?
             }
             (
                 DriverEvent::MapFinished {
@@ -148,9 +148,13 @@ fn fail(error: String, step: &mut Step<'_>) -> Phase {
 }
 
 /// Handles the trained unpruned network and starts ranking its filters.
-fn on_full(job: &mut TrainedJob, bytes: &[u8], step: &mut Step<'_>) -> Result<Phase, DriverError> {
+fn on_trained(
+    job: &mut TrainedJob,
+    bytes: &[u8],
+    step: &mut Step<'_>,
+) -> Result<Phase, DriverError> {
     let trained: TrainResult = result("training", bytes)?;
-    let found = trained.found.as_ref();
+    let found = trained.metadata.as_ref();
     let found = found.ok_or_else(|| error("training: the result lacks dataset metadata"))?;
     step.artifact("full.safetensors", trained.weights);
     step.artifact("classes.json", found.class_names);
@@ -164,7 +168,7 @@ fn on_full(job: &mut TrainedJob, bytes: &[u8], step: &mut Step<'_>) -> Result<Ph
     let items = rank_items(&network);
     let what = map(RANK, &RankCall { network }, &items, vec![trained.weights]);
     step.run("search", "ranking filters by L1 norm".to_owned(), what);
-    Ok(Phase::Rank(Full {
+    Ok(Phase::Rank(BaseModel {
         weights: trained.weights,
         classes: found.class_names,
         l1: Vec::new(),
@@ -183,7 +187,7 @@ fn on_map(
             let l1 = l1_order(network, results)?;
             let size = |compression: &f64| SizeSearch::new(*compression, network.parameters());
             let sizes = job.search.compression_ratios.iter().map(size).collect();
-            breed(job, Full { l1, ..full }, sizes, 0, step)
+            breed(job, BaseModel { l1, ..full }, sizes, 0, step)
         }
         Phase::Search {
             full,
@@ -195,7 +199,7 @@ fn on_map(
             let mut left = tuned.as_slice();
             for size in &mut sizes {
                 let (own, others) = left.split_at(size.tried().len());
-                size.enter(&job.search, own);
+                size.record_losses(&job.search, own);
                 left = others;
             }
             if sizes.iter().any(|size| size.losses()[0].is_infinite()) {
@@ -205,7 +209,7 @@ fn on_map(
             step.actions.push(progress(job, &sizes, generation));
             match generation < job.search.generations {
                 true => breed(job, full, sizes, generation + 1, step),
-                false => choose(job, full, sizes, step),
+                false => validate_finalists(job, full, sizes, step),
             }
         }
         Phase::Choose { full, sizes } => on_finalists(job, full, sizes, results, step),
@@ -231,13 +235,13 @@ fn tuned(what: &str, bytes: &[Vec<u8>], count: usize) -> Result<Vec<TunedScore>,
 
 /// Builds the item for one short fine-tuning run. Runs with the same `order` see the same batches,
 /// so they are comparable.
-fn item(job: &TrainedJob, chromosome: Chromosome, order: u64, part: Part) -> TuneItem {
+fn item(job: &TrainedJob, chromosome: Chromosome, order: u64, part: DataSubset) -> TuneItem {
     TuneItem {
         chromosome,
         steps: job.search.steps,
         seed: seed(job, order),
-        parts: vec![part],
-        is_kept: false,
+        splits: vec![part],
+        save_weights: false,
     }
 }
 
@@ -249,19 +253,19 @@ fn seed(job: &TrainedJob, order: u64) -> u64 {
 /// slots.
 fn breed(
     job: &TrainedJob,
-    full: Full,
+    full: BaseModel,
     mut sizes: Vec<SizeSearch>,
     generation: u32,
     step: &mut Step<'_>,
 ) -> Result<Phase, DriverError> {
-    let space = Space::new(job.network()?, &full.l1);
+    let space = SearchSpace::new(job.network()?, &full.l1);
     let mut items = Vec::new();
     for (index, size) in (0..).zip(&mut sizes) {
         let stream = |purpose| Stream::new(job.train.seed, purpose, generation.into(), index);
         let streams = [Purpose::Breeding, Purpose::RandomSearch].map(stream);
         size.breed(&space, &job.search, streams);
         let genomes = size.tried().iter().map(|each| size.genome(&space, each));
-        items.extend(genomes.map(|genome| item(job, genome, 0, Part::Fitness)));
+        items.extend(genomes.map(|genome| item(job, genome, 0, DataSubset::Fitness)));
     }
     let what = map(TUNE, &job.tune_call(), &items, vec![full.weights]);
     let title = format!("generation {generation} of {}", job.search.generations);
@@ -286,19 +290,19 @@ fn progress(job: &TrainedJob, sizes: &[SizeSearch], generation: u32) -> DriverAc
 }
 
 /// Retrains the finalists with another data order and evaluates them on the validation set.
-fn choose(
+fn validate_finalists(
     job: &TrainedJob,
-    full: Full,
+    full: BaseModel,
     sizes: Vec<SizeSearch>,
     step: &mut Step<'_>,
 ) -> Result<Phase, DriverError> {
-    let space = Space::new(job.network()?, &full.l1);
+    let space = SearchSpace::new(job.network()?, &full.l1);
     let finalists = sizes
         .iter()
         .flat_map(|size| size.finalists(&space, &job.search));
     let items: Vec<TuneItem> = finalists
         .flatten()
-        .map(|genome| item(job, genome, 1, Part::Validation))
+        .map(|genome| item(job, genome, 1, DataSubset::Validation))
         .collect();
     let what = map(TUNE, &job.tune_call(), &items, vec![full.weights]);
     step.run("search", "validating finalists".to_owned(), what);
@@ -308,19 +312,19 @@ fn choose(
 /// Starts short and long fine-tuning of the winners and baselines.
 fn on_finalists(
     job: &TrainedJob,
-    full: Full,
+    full: BaseModel,
     sizes: Vec<SizeSearch>,
     bytes: &[Vec<u8>],
     step: &mut Step<'_>,
 ) -> Result<Phase, DriverError> {
     let network = job.network()?;
-    let space = Space::new(network, &full.l1);
+    let space = SearchSpace::new(network, &full.l1);
     let mut trainings = vec![FinalTraining {
-        net: Net::Full,
+        method: PruningMethod::Full,
         size: None,
         genome: Chromosome::ones(network.genes()),
         steps: 0,
-        orders: 1,
+        runs: 1,
         is_long: false,
     }];
     let finalists: Vec<[Vec<Chromosome>; 2]> = sizes
@@ -362,33 +366,39 @@ fn on_finalists(
 /// best random-width chromosome.
 fn size_trainings(
     job: &TrainedJob,
-    space: &Space,
+    space: &SearchSpace,
     index: u32,
     size: &SizeSearch,
     best: [Chromosome; 2],
 ) -> Vec<FinalTraining> {
     let [evolved, random] = best;
     let own_widths = space.l1(&space.widths(&evolved));
-    let even_widths = space.l1(&space.even_widths(size.budget()));
+    let even_widths = space.l1(&space.uniform_widths(size.budget()));
     let training = |net, genome: &Chromosome, steps, orders, is_long| FinalTraining {
-        net,
+        method: net,
         size: Some(index),
         genome: genome.clone(),
         steps,
-        orders,
+        runs: orders,
         is_long,
     };
     let steps = job.search_steps().saturating_add(job.long_steps);
-    let mut trainings = vec![training(Net::L1EqualBudget, &even_widths, steps, 1, true)];
+    let mut trainings = vec![training(
+        PruningMethod::L1EqualBudget,
+        &even_widths,
+        steps,
+        1,
+        true,
+    )];
     for (net, genome) in [
-        (Net::Evolved, evolved),
-        (Net::L1BestWidths, random),
-        (Net::L1EvolvedWidths, own_widths),
-        (Net::L1Uniform, even_widths),
+        (PruningMethod::Evolved, evolved),
+        (PruningMethod::L1BestWidths, random),
+        (PruningMethod::L1EvolvedWidths, own_widths),
+        (PruningMethod::L1Uniform, even_widths),
     ] {
         let short = job.search.steps;
         trainings.push(training(net, &genome, 0, 1, false));
-        trainings.push(training(net, &genome, short, SHORT_TRAININGS, false));
+        trainings.push(training(net, &genome, short, SHORT_RUNS, false));
         trainings.push(training(net, &genome, job.long_steps, 1, true));
     }
     trainings
@@ -396,27 +406,24 @@ fn size_trainings(
 
 fn training_items(job: &TrainedJob, training: &FinalTraining) -> impl Iterator<Item = TuneItem> {
     let parts = match training.is_long {
-        true => vec![Part::Test, Part::Validation],
-        false => vec![Part::Test],
+        true => vec![DataSubset::Test, DataSubset::Validation],
+        false => vec![DataSubset::Test],
     };
     let item = |order: u32| TuneItem {
         chromosome: training.genome.clone(),
         steps: training.steps,
         // Data orders 0 and 1 were already used by the search.
         seed: seed(job, 2 + u64::from(order)),
-        parts: parts.clone(),
-        is_kept: training.is_long,
+        splits: parts.clone(),
+        save_weights: training.is_long,
     };
-    (0..training.orders)
-        .map(item)
-        .collect::<Vec<_>>()
-        .into_iter()
+    (0..training.runs).map(item).collect::<Vec<_>>().into_iter()
 }
 
 /// Writes the curve and each size's best model by validation accuracy.
 fn finish(
     job: &TrainedJob,
-    full: &Full,
+    full: &BaseModel,
     sizes: &[SizeSearch],
     trainings: &[FinalTraining],
     bytes: &[Vec<u8>],
@@ -425,7 +432,7 @@ fn finish(
     let network = job.network()?;
     let count = trainings
         .iter()
-        .map(|training| training.orders as usize)
+        .map(|training| training.runs as usize)
         .sum();
     let trained: Vec<TuneResult> = results("fine-tuning", bytes, count)?;
     let mut left = trained.as_slice();
@@ -433,12 +440,12 @@ fn finish(
     // Validation score, row index and weights of the best model for each target size.
     let mut given: Vec<Option<(u32, usize, Digest)>> = vec![None; sizes.len()];
     for (at, training) in trainings.iter().enumerate() {
-        let (own, others) = left.split_at(training.orders as usize);
+        let (own, others) = left.split_at(training.runs as usize);
         left = others;
         let size = training.size.and_then(|size| sizes.get(size as usize));
         rows.push(Row::new(
             network,
-            training.net,
+            training.method,
             &training.genome,
             training.steps,
             size,
@@ -467,8 +474,8 @@ fn finish(
         emit_model(network, size, &trainings[at], [weights, full.classes], step);
     }
     rows.sort_by(|a, b| {
-        a.order()
-            .partial_cmp(&b.order())
+        a.sort_key()
+            .partial_cmp(&b.sort_key())
             .unwrap_or(std::cmp::Ordering::Equal)
     });
     let curve = Curve {

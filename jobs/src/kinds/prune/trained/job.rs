@@ -1,6 +1,6 @@
 //! Parameters and job file sections of a search with trained fitness.
 
-use super::super::job_file::{ALLOCATION_LAYERS, FullNet};
+use super::super::job_file::{BaseSettings, MAX_ALLOCATION_LAYERS};
 use crate::calls::{Classifier, Recipe, TrainCall, Training};
 use crate::data::InferredSettings;
 use crate::driver::DriverError;
@@ -78,7 +78,7 @@ impl TrainedJob {
 pub(in super::super) fn read(
     top: &mut Section<'_>,
     mut section: Section<'_>,
-    full: FullNet,
+    full: BaseSettings,
 ) -> Option<TrainedJob> {
     let search = search(&mut section, full.network.as_ref());
     section.finish();
@@ -102,7 +102,7 @@ pub(in super::super) fn read(
         ..full.train.clone()
     };
     training::check_batch(&section, &tune, full.images);
-    training::check_norm(&section, &tune, 1, full.network.as_ref());
+    training::check_batch_norm(&section, &tune, 1, full.network.as_ref());
     section.finish();
 
     let data = full.data?;
@@ -111,9 +111,9 @@ pub(in super::super) fn read(
         chromosome: None,
         data: data.spec,
         left_out: Some(InferredSettings {
-            batch_size: full.has_usual_batch,
+            batch_size: full.has_default_batch_size,
             finetune_batch_size: Some(tune.recipe.batch_size),
-            ..data.left_out
+            ..data.inferred
         }),
         recipe: full.train.recipe,
         seed: full.seed,
@@ -161,7 +161,7 @@ fn search(section: &mut Section<'_>, network: Option<&NetworkSpec>) -> TrainedSe
     });
     for (candidates, parts, name, most) in [
         (trained + sizes * best, filters, "filters", MAX_KEYS),
-        (trained, layers, "layers", ALLOCATION_LAYERS as u64),
+        (trained, layers, "layers", MAX_ALLOCATION_LAYERS as u64),
     ] {
         if candidates * parts > most {
             let message = format!(

@@ -14,7 +14,7 @@ mod size_search;
 mod tests;
 
 pub(super) use curve::report;
-pub use curve::{Curve, Net, Row};
+pub use curve::{Curve, PruningMethod, Row};
 pub use driver::TrainedDriver;
 pub(super) use job::read;
 pub use job::{TrainedJob, TrainedSearch};

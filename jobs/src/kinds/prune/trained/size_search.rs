@@ -2,7 +2,7 @@
 //! with random widths.
 
 use super::super::calls::TunedScore;
-use super::candidate::{Candidate, Space};
+use super::candidate::{Candidate, SearchSpace};
 use super::job::TrainedSearch;
 use crate::evolution::Chromosome;
 use crate::random::Stream;
@@ -52,7 +52,7 @@ impl SizeSearch {
     }
 
     /// Decodes a candidate into a filter mask of this target size.
-    pub(super) fn genome(&self, space: &Space, candidate: &Candidate) -> Chromosome {
+    pub(super) fn genome(&self, space: &SearchSpace, candidate: &Candidate) -> Chromosome {
         space.genome(candidate, self.budget)
     }
 
@@ -69,7 +69,7 @@ impl SizeSearch {
     /// Breeds the next generation from the best candidates of all earlier generations.
     pub(super) fn breed(
         &mut self,
-        space: &Space,
+        space: &SearchSpace,
         search: &TrainedSearch,
         [mut bred, mut drawn]: [Stream; 2],
     ) {
@@ -88,12 +88,12 @@ impl SizeSearch {
             space.breed(pair, &mut bred)
         };
         let mut tried: Vec<Candidate> = (0..children).map(child).collect();
-        tried.extend((0..random).map(|_| space.draw(&mut drawn)));
+        tried.extend((0..random).map(|_| space.sample(&mut drawn)));
         self.tried = tried;
     }
 
     /// Records the generation's losses.
-    pub(super) fn enter(&mut self, search: &TrainedSearch, tuned: &[TunedScore]) {
+    pub(super) fn record_losses(&mut self, search: &TrainedSearch, tuned: &[TunedScore]) {
         let is_first = self.history.is_empty();
         let size = search.num_parents.max(search.num_finalists) as usize;
         let tried = std::mem::take(&mut self.tried).into_iter().zip(tuned);
@@ -113,7 +113,11 @@ impl SizeSearch {
     }
 
     /// Returns the best chromosomes, as `[evolved, random widths]`.
-    pub(super) fn finalists(&self, space: &Space, search: &TrainedSearch) -> [Vec<Chromosome>; 2] {
+    pub(super) fn finalists(
+        &self,
+        space: &SearchSpace,
+        search: &TrainedSearch,
+    ) -> [Vec<Chromosome>; 2] {
         self.best.each_ref().map(|best| {
             let best = best.iter().take(search.num_finalists as usize);
             best.map(|(_, candidate)| self.genome(space, candidate))

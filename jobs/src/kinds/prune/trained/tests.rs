@@ -1,7 +1,7 @@
 //! End-to-end tests with fake kernels. The driver is serialized between steps.
 
 use super::super::calls::{TUNE, TuneResult, TunedScore};
-use super::{Curve, Net};
+use super::{Curve, PruningMethod};
 use crate::calls::{decode, encode};
 use crate::driver::{Demand, Driver, DriverAction, DriverEvent};
 use crate::fake;
@@ -98,12 +98,12 @@ fn run(change: impl Fn(TuneResult) -> TuneResult) -> Record {
 /// A job deterministically selects one network per size, and the search is no worse than random
 /// widths.
 #[test]
-fn a_net_for_each_size() {
+fn selects_one_network_per_size() {
     let record = run(|result| result);
     assert_eq!(record.failure, None);
     let curve: Curve = serde_json::from_slice(&record.files["curve.json"]).unwrap();
     let full = &curve.rows[0];
-    assert_eq!((full.net, full.steps), (Net::Full, 0));
+    assert_eq!((full.net, full.steps), (PruningMethod::Full, 0));
     for (size, losses) in [4.0, 8.0].into_iter().zip(&curve.losses) {
         let rows = curve.rows.iter().filter(|row| row.compression == size);
         let rows: Vec<_> = rows.collect();

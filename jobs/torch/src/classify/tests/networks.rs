@@ -24,7 +24,7 @@ impl Fixture {
     }
 
     fn script(&self) -> Classifier {
-        let path = self.folder.path().join("net.pt");
+        let path = self.dir.path().join("net.pt");
         std::fs::write(&path, SCRIPT).unwrap();
         Classifier::Script(path.display().to_string())
     }
@@ -51,7 +51,7 @@ fn any_network_is_trained_and_scored() {
             (found.unwrap(), fixture.scratch(&folder))
         };
         let ((result, bytes), folder) = run("whole", None, &mut whole);
-        let scored = result.scored.clone().unwrap();
+        let scored = result.evaluation.clone().unwrap();
         assert!(scored.test.accuracy() > 0.8, "{name}: {scored:?}");
         assert_eq!((scored.test.total, scored.validation.total), (60, 40));
         let read = |file: &str| std::fs::read(folder.join(file)).unwrap();
@@ -103,7 +103,7 @@ fn any_network_is_trained_and_scored() {
 
 /// Training leaves a TorchScript module's frozen parameters unchanged.
 #[test]
-fn scripts_keep_what_is_frozen() {
+fn frozen_script_parameters_are_unchanged() {
     let fixture = fixture();
     let network = fixture.script();
     let Classifier::Script(before) = &network else {
@@ -133,13 +133,13 @@ fn scripts_keep_what_is_frozen() {
 /// Pretrained weights load except for a mismatched head; missing files and wrong output shapes are
 /// reported.
 #[test]
-fn given_weights() {
+fn pretrained_weights_are_loaded() {
     let fixture = fixture();
     let mut call = fixture.scored(small());
     let (_, bytes) = fixture
         .run_with(&call, &[], "first", None, &mut Recorder::default())
         .unwrap();
-    let path = fixture.folder.path().join("given.safetensors");
+    let path = fixture.dir.path().join("given.safetensors");
     std::fs::write(&path, &bytes).unwrap();
     let given = |weights: &Path| Classifier::Backbone {
         name: Backbone::Small,
@@ -176,14 +176,14 @@ fn given_weights() {
 
 /// Modules traced in training mode and invalid files are rejected with their path.
 #[test]
-fn unfit_scripts_are_refused() {
+fn invalid_scripts_are_rejected() {
     let fixture = fixture();
     let traced_in_training = include_bytes!("training.pt");
     for (bytes, expected) in [
         (&traced_in_training[..], "call net.eval()"),
         (b"PK", "invalid TorchScript"),
     ] {
-        let path = fixture.folder.path().join("unfit.pt");
+        let path = fixture.dir.path().join("unfit.pt");
         std::fs::write(&path, bytes).unwrap();
         let call = fixture.scored(Classifier::Script(path.display().to_string()));
         let error = super::super::network::model(&call, &[]).unwrap_err();
@@ -197,7 +197,7 @@ fn unfit_scripts_are_refused() {
 
 /// The backbone sizes used to validate job files are upper bounds within 10% of the actual sizes.
 #[test]
-fn backbones_have_the_size_that_is_said() {
+fn backbones_match_their_declared_size() {
     for (name, backbone) in Backbone::NAMES {
         let modules = crate::nn::backbone(backbone, 2);
         let tensors = crate::nn::tensors(&modules);
@@ -212,7 +212,7 @@ fn backbones_have_the_size_that_is_said() {
 
 /// A trained model classifies the images in any directory and skips corrupt ones.
 #[test]
-fn results_classify_other_pictures() {
+fn trained_model_classifies_new_images() {
     let fixture = fixture();
     let call = fixture.scored(small());
     let (result, bytes) = fixture
@@ -225,7 +225,7 @@ fn results_classify_other_pictures() {
     std::fs::write(model.join("report.json"), report.to_string()).unwrap();
 
     let pictures = fixture.scratch("pictures");
-    let test = crate::data::prepare(&call.data, Part::Test).unwrap();
+    let test = crate::data::prepare(&call.data, DataSubset::Test).unwrap();
     for (index, (pixels, label)) in test.images.chunks(100).zip(&test.labels).enumerate() {
         let values = pixels
             .iter()
@@ -264,7 +264,7 @@ fn results_classify_other_pictures() {
         let found: Vec<Prediction> = serde_json::from_slice(&found).unwrap();
         let is_right = |found: &&Prediction| Some(&found.file[..1]) == found.prediction.as_deref();
         let right = found.iter().filter(is_right).count() as u32;
-        assert_eq!(right, result.scored.as_ref().unwrap().test.correct);
+        assert_eq!(right, result.evaluation.as_ref().unwrap().test.correct);
         let unread: Vec<&str> = found
             .iter()
             .filter(|found| found.prediction.is_none())

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 /// size is unchanged. The test sets the mtime explicitly so that clock resolution does not matter.
 #[test]
 fn changed_files_are_read_again() {
-    let (folder, spec) = idx_folder(false);
+    let (folder, spec) = idx_dataset(false);
     let path = folder.path().join("train-labels-idx1-ubyte");
     let first = load(&spec, Split::Train).unwrap();
     let again = load(&spec, Split::Train).unwrap();
@@ -33,8 +33,8 @@ fn changed_files_are_read_again() {
 /// A training split that does not match the call's digest gives a retryable error with the path and
 /// both digests. The test split is not checked.
 #[test]
-fn data_of_other_content_are_refused() {
-    let (folder, spec) = idx_folder(false);
+fn digest_mismatch_is_rejected() {
+    let (folder, spec) = idx_dataset(false);
     let digest = load(&spec, Split::Train).unwrap().digest;
     let named = |digest| DataSpec {
         digest: Some(digest),
@@ -54,10 +54,10 @@ fn data_of_other_content_are_refused() {
 /// The digest is independent of the file format (IDX, gzipped IDX, `.npz` with channels first or
 /// last), but changes with the pixels, labels, shape or dtype.
 #[test]
-fn the_digest_is_that_of_the_images() {
+fn digest_is_independent_of_file_format() {
     let digest = |spec: &DataSpec| load(spec, Split::Train).unwrap().digest;
-    let (_plain, plain) = idx_folder(false);
-    let (_packed, packed) = idx_folder(true);
+    let (_plain, plain) = idx_dataset(false);
+    let (_packed, packed) = idx_dataset(true);
     let pixels: Vec<u8> = (0..24).collect();
     let labels = || {
         npy(
@@ -101,10 +101,10 @@ fn the_digest_is_that_of_the_images() {
 /// The training and test directories must contain the same class names, not just the same number of
 /// classes. Otherwise their labels would disagree.
 #[test]
-fn sides_with_other_classes_are_refused() {
+fn splits_with_different_classes_are_rejected() {
     let folder = tempfile::tempdir().unwrap();
     for name in ["train/ant", "train/bee", "test/ant", "test/cat"] {
-        picture(&folder.path().join(name).join("1.png"), 2, 2, [1, 1, 1]);
+        write_solid_image(&folder.path().join(name).join("1.png"), 2, 2, [1, 1, 1]);
     }
     let spec = spec(DataSource::Folder(text(folder.path())), [1, 2, 2], 2);
     for side in [Split::Train, Split::Test] {

@@ -108,7 +108,7 @@ mod tests {
     /// On random inputs, the AVX2 path, the portable path and a scalar chain of fused multiply-adds
     /// give bitwise identical results.
     #[test]
-    fn every_instruction_set_gives_the_same_bits() {
+    fn instruction_sets_are_bitwise_identical() {
         let mut stream =
             evoring_jobs::random::Stream::new(1, evoring_jobs::random::Purpose::Order, 0, 0);
         let mut draw = || (stream.uniform() - 0.5) as f32;

@@ -11,27 +11,27 @@
 //! efficiently. A chromosome's result is bitwise independent of other chromosomes, the batch
 //! composition and the cache contents.
 
+mod cache;
 pub mod lanes;
 mod plan;
-mod shared;
 mod stage;
 #[cfg(test)]
 mod tests;
 
+use cache::{ActivationCache, Entry};
 use evoring_jobs::calls::Score;
 use evoring_jobs::evolution::Chromosome;
 use evoring_jobs::network::NetworkSpec;
 use lanes::{LANES, Lanes};
 use plan::Plan;
-use shared::{Entries, Entry};
-use stage::{Packed, apply};
+use stage::{PackedWeights, apply};
 
 /// Activation cache capacity of one [`Engine`], in bytes. For LeNet on 2,000 images, the first
 /// layer takes 23 MB, and each distinct gene prefix takes at most 6.4 MB in the second layer and 4
 /// MB in the third, so a population of 32 fits easily.
 ///
 /// The first layer's activations use at most half of the capacity.
-pub const SHARED_BYTES: usize = 384 << 20;
+pub const CACHE_BYTES: usize = 384 << 20;
 
 /// Evaluates chromosomes for a fixed network, set of weights and data split.
 #[derive(Debug)]
@@ -43,17 +43,17 @@ pub struct Engine {
     input: Vec<Lanes>,
     /// Precomputed outputs of all first-stage filters, laid out as `[block][filter][value]`. Covers
     /// as many blocks as fit in half of the cache capacity.
-    first: Vec<Lanes>,
-    entries: Entries,
+    first_outputs: Vec<Lanes>,
+    cache: ActivationCache,
     /// Per-stage output buffers for one block, used when the outputs are not cached.
-    unshared: Vec<Vec<Lanes>>,
+    output_buffers: Vec<Vec<Lanes>>,
     scratch: Vec<Lanes>,
     multiplications: u64,
 }
 
 /// Work that one stage must do for one chromosome: the filters to compute and their packed weights.
 struct Step {
-    packed: Packed,
+    packed: PackedWeights,
     computed: Vec<u32>,
 }
 
@@ -67,7 +67,7 @@ impl Engine {
         images: &[f32],
         labels: &[u32],
     ) -> Self {
-        Self::with_limit(spec, tensor, images, labels, SHARED_BYTES)
+        Self::with_limit(spec, tensor, images, labels, CACHE_BYTES)
     }
 
     /// Creates an engine like [`Engine::new`], with a cache capacity of `limit_bytes`.
@@ -82,16 +82,16 @@ impl Engine {
         let unshared: Vec<Vec<Lanes>> = plan
             .stages
             .iter()
-            .map(|stage| vec![Lanes::ZERO; stage.filters * stage.output.values()])
+            .map(|stage| vec![Lanes::ZERO; stage.filters * stage.output.padded_len()])
             .collect();
         let mut engine = Self {
             spec: spec.clone(),
             input: interleave(spec, &plan, images),
             plan,
             labels: labels.to_vec(),
-            first: Vec::new(),
-            entries: Entries::new(0),
-            unshared,
+            first_outputs: Vec::new(),
+            cache: ActivationCache::new(0),
+            output_buffers: unshared,
             scratch: Vec::new(),
             multiplications: 0,
         };
@@ -110,7 +110,7 @@ impl Engine {
 
     /// Precomputes the first stage's outputs for as many blocks as fit in half of `limit_bytes`.
     fn compute_first(&mut self, limit_bytes: usize) {
-        let output_values = self.unshared[0].len();
+        let output_values = self.output_buffers[0].len();
         // A single-stage network outputs the logits directly, so there is nothing to cache.
         let room = if self.plan.stages.len() < 2 {
             0
@@ -121,31 +121,31 @@ impl Engine {
         if blocks > 0 {
             let packed = self.pack_first();
             let stage = &self.plan.stages[0];
-            let input_values = stage.channels * stage.input.values();
-            self.first = vec![Lanes::ZERO; blocks * output_values];
-            let outputs = self.first.chunks_exact_mut(output_values);
+            let input_values = stage.channels * stage.input.padded_len();
+            self.first_outputs = vec![Lanes::ZERO; blocks * output_values];
+            let outputs = self.first_outputs.chunks_exact_mut(output_values);
             for (input, output) in self.input.chunks_exact(input_values).zip(outputs) {
                 packed.run(stage, input, output, &mut self.scratch);
             }
         }
-        let rest = limit_bytes.saturating_sub(size_of_val(&self.first[..]));
-        self.entries = Entries::new(rest);
+        let rest = limit_bytes.saturating_sub(size_of_val(&self.first_outputs[..]));
+        self.cache = ActivationCache::new(rest);
     }
 
-    fn pack_first(&self) -> Packed {
+    fn pack_first(&self) -> PackedWeights {
         let stage = &self.plan.stages[0];
         let all = |count: usize| (0..count as u32).collect::<Vec<u32>>();
-        Packed::new(stage, &all(stage.filters), &all(stage.channels))
+        PackedWeights::new(stage, &all(stage.filters), &all(stage.channels))
     }
 
     /// Runs the first stage on one block and writes the result to that stage's output buffer.
-    fn run_first(&mut self, packed: &Packed, block: usize) {
+    fn run_first(&mut self, packed: &PackedWeights, block: usize) {
         let stage = &self.plan.stages[0];
-        let each = stage.channels * stage.input.values();
+        let each = stage.channels * stage.input.padded_len();
         packed.run(
             stage,
             &self.input[block * each..][..each],
-            &mut self.unshared[0],
+            &mut self.output_buffers[0],
             &mut self.scratch,
         );
     }
@@ -157,7 +157,7 @@ impl Engine {
             correct += labels
                 .iter()
                 .enumerate()
-                .filter(|(lane, label)| best(logits, *lane) == **label as usize)
+                .filter(|(lane, label)| argmax(logits, *lane) == **label as usize)
                 .count();
         });
         Score {
@@ -178,17 +178,17 @@ impl Engine {
     /// Runs the pruned network and calls `take` with each block's logits (one element per class)
     /// and labels.
     fn run(&mut self, chromosome: &Chromosome, mut take: impl FnMut(&[Lanes], &[u32])) {
-        let kept = self.spec.kept(chromosome);
+        let kept = self.spec.kept_filters(chromosome);
         let last = self.plan.stages.len() - 1;
         let mut entries: Vec<Option<Entry>> = (0..=last).map(|_| None).collect();
-        let steps = self.steps(chromosome, &kept, &mut entries);
+        let steps = self.plan_steps(chromosome, &kept, &mut entries);
         let blocks = self.blocks();
-        let is_partial = self.first.len() < blocks * self.unshared[0].len();
+        let is_partial = self.first_outputs.len() < blocks * self.output_buffers[0].len();
         let first = is_partial.then(|| self.pack_first());
         let begin = steps.iter().position(Option::is_some).unwrap_or(last);
         for block in 0..blocks {
-            let each = self.unshared[0].len();
-            let is_shared = self.first.len() >= (block + 1) * each;
+            let each = self.output_buffers[0].len();
+            let is_shared = self.first_outputs.len() >= (block + 1) * each;
             if begin <= 1
                 && !is_shared
                 && let Some(packed) = &first
@@ -200,7 +200,7 @@ impl Engine {
                 self.run_step(step, stage, block, &mut entries);
             }
             let labels = &self.labels[block * LANES..self.labels.len().min((block + 1) * LANES)];
-            take(&self.unshared[last], labels);
+            take(&self.output_buffers[last], labels);
         }
         for (stage, step) in self.plan.stages.iter().zip(&steps) {
             let each = step
@@ -211,14 +211,14 @@ impl Engine {
         for (entry, step) in entries.into_iter().zip(steps) {
             let Some(mut entry) = entry else { continue };
             if let Some(step) = step {
-                entry.mark(&step.computed);
+                entry.mark_computed(&step.computed);
             }
-            self.entries.put(entry);
+            self.cache.put(entry);
         }
     }
 
     /// Plans each stage's work, from the last stage back to the first fully cached one.
-    fn steps(
+    fn plan_steps(
         &mut self,
         chromosome: &Chromosome,
         kept: &[Vec<u32>],
@@ -237,8 +237,8 @@ impl Engine {
             let mut computed = filters.clone();
             if index < last {
                 let prefix = prefix(&self.spec, chromosome, index);
-                let values = self.blocks() * stage.filters * stage.output.values();
-                entries[index] = self.entries.take(index, &prefix, stage.filters, values);
+                let values = self.blocks() * stage.filters * stage.output.padded_len();
+                entries[index] = self.cache.take(index, &prefix, stage.filters, values);
                 if let Some(entry) = &entries[index] {
                     computed = entry.missing(filters);
                 }
@@ -252,7 +252,7 @@ impl Engine {
                 None => (0..stage.channels as u32).collect(),
             };
             steps[index] = Some(Step {
-                packed: Packed::new(stage, &computed, &channels),
+                packed: PackedWeights::new(stage, &computed, &channels),
                 computed,
             });
         }
@@ -263,15 +263,15 @@ impl Engine {
         let blocks = self.blocks();
         let stage = &self.plan.stages[index];
         let (before, from) = entries.split_at_mut(index);
-        let (unshared_before, unshared_from) = self.unshared.split_at_mut(index);
+        let (unshared_before, unshared_from) = self.output_buffers.split_at_mut(index);
         let each = unshared_before.first().map_or(0, Vec::len);
         let input: &[Lanes] = match index {
             0 => {
-                let each = stage.channels * stage.input.values();
+                let each = stage.channels * stage.input.padded_len();
                 &self.input[block * each..][..each]
             }
             1 => self
-                .first
+                .first_outputs
                 .get(block * each..(block + 1) * each)
                 .unwrap_or(&unshared_before[0]),
             _ => match &before[index - 1] {
@@ -297,13 +297,13 @@ impl Engine {
     }
 
     /// Returns the current size of the cached activations in bytes.
-    pub fn shared_bytes(&self) -> usize {
-        self.entries.bytes() + size_of_val(&self.first[..])
+    pub fn cached_bytes(&self) -> usize {
+        self.cache.bytes() + size_of_val(&self.first_outputs[..])
     }
 }
 
 /// Returns the class with the largest logit in `lane`. Ties go to the lowest index.
-fn best(logits: &[Lanes], lane: usize) -> usize {
+fn argmax(logits: &[Lanes], lane: usize) -> usize {
     let mut best = 0;
     for (class, values) in logits.iter().enumerate() {
         if values.0[lane] > logits[best].0[lane] {
@@ -329,7 +329,7 @@ fn prefix(spec: &NetworkSpec, chromosome: &Chromosome, stage: usize) -> Chromoso
 fn interleave(spec: &NetworkSpec, plan: &Plan, images: &[f32]) -> Vec<Lanes> {
     let [channels, height, width] = spec.input.map(|side| side as usize);
     let plane = height * width;
-    let each = plan.input.values();
+    let each = plan.input.padded_len();
     let blocks: Vec<&[f32]> = images.chunks(LANES * channels * plane).collect();
     let mut input = vec![Lanes::ZERO; blocks.len() * channels * each];
     let mut values = vec![Lanes::ZERO; plane];

@@ -42,7 +42,7 @@ impl Plane {
     }
 
     /// Returns the number of values, including padding.
-    pub fn values(self) -> usize {
+    pub fn padded_len(self) -> usize {
         self.stride() * (self.height + 2 * self.padding)
     }
 
@@ -103,7 +103,7 @@ impl Stage {
     }
 
     /// Returns the number of outputs per filter before any [`Op`].
-    pub fn sums(&self) -> usize {
+    pub fn outputs_per_filter(&self) -> usize {
         self.windows.height * self.windows.width
     }
 }
@@ -191,7 +191,7 @@ fn window(layer: &Layer, input: Shape, plane: Plane) -> (usize, Vec<u32>, Window
             )
         }
         (&Layer::Dense { units }, _) => {
-            let taps = (0..plane.values() as u32).collect();
+            let taps = (0..plane.padded_len() as u32).collect();
             (
                 units as usize,
                 taps,

@@ -5,7 +5,7 @@ use super::plan::{Op, Stage};
 
 /// Weights of a subset of a stage's filters and input channels, packed for the micro-kernel.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Packed {
+pub struct PackedWeights {
     /// Indices of the filters to compute, in ascending order.
     filters: Vec<u32>,
     /// Input offset for each pair of input channel and kernel tap.
@@ -16,11 +16,11 @@ pub struct Packed {
     biases: Vec<[f32; ROWS]>,
 }
 
-impl Packed {
+impl PackedWeights {
     /// Packs the weights of `filters` for the input channels `channels`. The input must use the
     /// channel layout of the unpruned network.
     pub fn new(stage: &Stage, filters: &[u32], channels: &[u32]) -> Self {
-        let plane = stage.input.values() as u32;
+        let plane = stage.input.padded_len() as u32;
         let offsets: Vec<u32> = channels
             .iter()
             .flat_map(|channel| stage.taps.iter().map(move |tap| channel * plane + tap))
@@ -49,7 +49,7 @@ impl Packed {
 
     /// Returns the number of multiplications per image.
     pub fn multiplications(&self, stage: &Stage) -> u64 {
-        (self.filters.len() * self.offsets.len() * stage.sums()) as u64
+        (self.filters.len() * self.offsets.len() * stage.outputs_per_filter()) as u64
     }
 
     /// Runs the stage and writes each computed filter's feature map to `output`, which uses the
@@ -61,7 +61,7 @@ impl Packed {
         output: &mut [Lanes],
         scratch: &mut Vec<Lanes>,
     ) {
-        let (sums, plane) = (stage.sums(), stage.output.values());
+        let (sums, plane) = (stage.outputs_per_filter(), stage.output.padded_len());
         scratch.resize(ROWS * sums, Lanes::ZERO);
         let factors = self.offsets.len();
         for (group, filters) in self.filters.chunks(ROWS).enumerate() {

@@ -99,7 +99,7 @@ impl Case {
 /// Returns a network that covers edge cases: batch norm on the input, after pooling and after
 /// flattening; padding next to pooling; sizes that pooling does not divide; and filter counts that
 /// are not a multiple of the group size.
-fn odd_net() -> NetworkSpec {
+fn edge_case_net() -> NetworkSpec {
     let conv = |filters, kernel, padding| Layer::Conv {
         filters,
         kernel_size: kernel,
@@ -148,14 +148,14 @@ fn cases() -> Vec<Case> {
     vec![
         Case::new(NetworkSpec::lenet(10), 40),
         Case::new(NetworkSpec::vgg_small(10), 17),
-        Case::new(odd_net(), 33),
+        Case::new(edge_case_net(), 33),
         Case::new(dense_net(), 16),
     ]
 }
 
 /// Returns the maximum absolute difference between two sets of logits. If the largest logit exceeds
 /// 1, the difference is relative to it, because `f32` has only 24 bits of precision.
-fn largest_difference(a: &[f32], b: &[f32]) -> f32 {
+fn max_difference(a: &[f32], b: &[f32]) -> f32 {
     assert_eq!(a.len(), b.len());
     let largest = |values: &mut dyn Iterator<Item = f32>| values.fold(0.0, f32::max);
     let unit = largest(&mut a.iter().map(|value| value.abs())).max(1.0);
@@ -168,7 +168,7 @@ fn largest_difference(a: &[f32], b: &[f32]) -> f32 {
 #[test]
 fn agrees_with_the_masked_and_the_rebuilt_net() {
     for case in cases() {
-        let mut engine = case.engine(SHARED_BYTES);
+        let mut engine = case.engine(CACHE_BYTES);
         for number in 0..4 {
             let chromosome = case.chromosome(number);
             let (fast, rebuilt, masked) = (
@@ -177,14 +177,14 @@ fn agrees_with_the_masked_and_the_rebuilt_net() {
                 case.masked(&chromosome),
             );
             for (name, other) in [("rebuilt", &rebuilt), ("masked", &masked)] {
-                let difference = largest_difference(&fast, other);
+                let difference = max_difference(&fast, other);
                 assert!(
                     difference <= 1e-5,
                     "{} {name} net: {difference}",
                     case.spec.name
                 );
             }
-            assert!(largest_difference(&rebuilt, &masked) <= 1e-5);
+            assert!(max_difference(&rebuilt, &masked) <= 1e-5);
             let classes = case.spec.classes() as usize;
             for (fast, masked) in fast.chunks_exact(classes).zip(masked.chunks_exact(classes)) {
                 let mut order: Vec<usize> = (0..classes).collect();
@@ -200,10 +200,10 @@ fn agrees_with_the_masked_and_the_rebuilt_net() {
 /// Logits are bitwise independent of evaluation history, cache capacity (none, small or large) and
 /// the other images in the block.
 #[test]
-fn sharing_does_not_change_a_bit() {
+fn caching_does_not_change_results() {
     for case in cases() {
-        let mut plenty = case.engine(SHARED_BYTES);
-        let each = little_memory(&case.spec);
+        let mut plenty = case.engine(CACHE_BYTES);
+        let each = small_cache_bytes(&case.spec);
         let mut little = case.engine(each);
         let numbers = [0, 1, 2, 0, 3, 1, 4, 5, 2];
         for number in numbers {
@@ -218,33 +218,33 @@ fn sharing_does_not_change_a_bit() {
             let alone = case.engine(0).logits(&chromosome);
             assert_eq!(plenty.logits(&chromosome), alone, "{}", case.spec.name);
             assert_eq!(little.logits(&chromosome), alone, "{}", case.spec.name);
-            assert!(plenty.shared_bytes() <= SHARED_BYTES && little.shared_bytes() <= each);
+            assert!(plenty.cached_bytes() <= CACHE_BYTES && little.cached_bytes() <= each);
         }
         let values = case.spec.input.iter().product::<u32>() as usize;
         let last = Case {
             images: case.images[case.images.len() - values..].to_vec(),
             labels: vec![0],
-            ..case.like()
+            ..case.with_one_image()
         };
         let chromosome = case.chromosome(7);
         let all = plenty.logits(&chromosome);
         let classes = case.spec.classes() as usize;
         assert_eq!(
-            last.engine(SHARED_BYTES).logits(&chromosome),
+            last.engine(CACHE_BYTES).logits(&chromosome),
             all[all.len() - classes..]
         );
     }
 }
 
 impl Case {
-    fn like(&self) -> Self {
+    fn with_one_image(&self) -> Self {
         Self::new(self.spec.clone(), 1)
     }
 }
 
 /// Returns a cache capacity that fits the largest layer output of eight blocks, so that only some
 /// blocks are cached and entries get evicted.
-fn little_memory(spec: &NetworkSpec) -> usize {
+fn small_cache_bytes(spec: &NetworkSpec) -> usize {
     let outputs = spec
         .shapes()
         .iter()

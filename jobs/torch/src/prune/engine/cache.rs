@@ -14,15 +14,15 @@ pub struct Entry {
     /// Genes of the preceding stages.
     prefix: Chromosome,
     /// Per-filter flag, set once computed.
-    has: Vec<bool>,
+    is_computed: Vec<bool>,
     /// Filter outputs, laid out as `[block][filter][value]`.
     values: Vec<Lanes>,
-    used: u64,
+    last_used: u64,
 }
 
 /// Size-bounded cache of stage outputs with LRU eviction.
 #[derive(Debug)]
-pub struct Entries {
+pub struct ActivationCache {
     limit_bytes: usize,
     bytes: usize,
     clock: u64,
@@ -30,9 +30,9 @@ pub struct Entries {
 }
 
 /// Minimum number of entries that must fit for a stage to be cached; fewer would thrash.
-const FEWEST_ENTRIES: usize = 8;
+const MIN_ENTRIES: usize = 8;
 
-impl Entries {
+impl ActivationCache {
     /// Creates an empty cache with a capacity of `limit_bytes`.
     pub fn new(limit_bytes: usize) -> Self {
         Self {
@@ -58,7 +58,7 @@ impl Entries {
         values: usize,
     ) -> Option<Entry> {
         let bytes = values.saturating_mul(size_of::<Lanes>());
-        if bytes > self.limit_bytes / FEWEST_ENTRIES {
+        if bytes > self.limit_bytes / MIN_ENTRIES {
             return None;
         }
         self.clock += 1;
@@ -68,12 +68,13 @@ impl Entries {
             .position(|entry| entry.stage == stage && entry.prefix == *prefix);
         if let Some(index) = known {
             let mut entry = self.entries.swap_remove(index);
-            entry.used = self.clock;
+            entry.last_used = self.clock;
             return Some(entry);
         }
         let mut recycled = None;
         while self.bytes + bytes > self.limit_bytes {
-            let oldest = (0..self.entries.len()).min_by_key(|index| self.entries[*index].used)?;
+            let oldest =
+                (0..self.entries.len()).min_by_key(|index| self.entries[*index].last_used)?;
             let entry = self.entries.swap_remove(oldest);
             self.bytes -= entry.bytes();
             // A buffer of the same stage can be reused, because its zero padding is still in place.
@@ -86,9 +87,9 @@ impl Entries {
         Some(Entry {
             stage,
             prefix: prefix.clone(),
-            has: vec![false; filters],
+            is_computed: vec![false; filters],
             values,
-            used: self.clock,
+            last_used: self.clock,
         })
     }
 
@@ -108,15 +109,15 @@ impl Entry {
         filters
             .iter()
             .copied()
-            .filter(|filter| !self.has[*filter as usize])
+            .filter(|filter| !self.is_computed[*filter as usize])
             .collect()
     }
 
     /// Marks `filters` as computed for all blocks.
-    pub fn mark(&mut self, filters: &[u32]) {
+    pub fn mark_computed(&mut self, filters: &[u32]) {
         filters
             .iter()
-            .for_each(|filter| self.has[*filter as usize] = true);
+            .for_each(|filter| self.is_computed[*filter as usize] = true);
     }
 
     /// Returns the outputs of block `block`, given the total number of `blocks`.

@@ -8,16 +8,16 @@ use std::io::Cursor;
 
 /// Heatmap color for the highest attribution (Okabe-Ito vermilion), and the brightness factor of
 /// the grayscale background.
-const HOT: [f32; 3] = [255.0, 120.0, 20.0];
-const DIMMED: f32 = 0.6;
+const HEAT_COLOR: [f32; 3] = [255.0, 120.0, 20.0];
+const BACKGROUND_BRIGHTNESS: f32 = 0.6;
 /// Fraction of top values clipped so that outliers do not dominate the color scale.
-const CLIPPED: f64 = 0.01;
+const CLIP_FRACTION: f64 = 0.01;
 /// Minimum side of a rendered image, in pixels.
 const MIN_SIDE: u32 = 192;
 /// Layout of the overview figure, in pixels: tile side, gap between tiles, and text line height.
 const TILE: u32 = 128;
 const GAP: u32 = 8;
-const LINE: u32 = 12;
+const LINE_HEIGHT: u32 = 12;
 
 /// A normalized input image with channels-first pixels and shape `[channels, height, width]`.
 pub struct InputImage<'a> {
@@ -26,7 +26,7 @@ pub struct InputImage<'a> {
 }
 
 impl InputImage<'_> {
-    fn picture(&self, colour: impl Fn(usize, [f32; 3]) -> [f32; 3]) -> RgbImage {
+    fn render(&self, colour: impl Fn(usize, [f32; 3]) -> [f32; 3]) -> RgbImage {
         let [channels, height, width] = self.shape;
         let plane = (height * width) as usize;
         RgbImage::from_fn(width, height, |x, y| {
@@ -42,13 +42,13 @@ impl InputImage<'_> {
     /// Renders the upscaled image, with `map` overlaid if given.
     pub fn overlay(&self, map: Option<&[f32]>) -> RgbImage {
         let picture = match map {
-            None => self.picture(|_, colour| colour),
+            None => self.render(|_, colour| colour),
             Some(map) => {
-                let highest = highest(map);
-                self.picture(|place, colour| {
-                    let grey = DIMMED * colour.iter().sum::<f32>() / 3.0;
+                let highest = color_scale_max(map);
+                self.render(|place, colour| {
+                    let grey = BACKGROUND_BRIGHTNESS * colour.iter().sum::<f32>() / 3.0;
                     let heat = (map[place] / highest).clamp(0.0, 1.0);
-                    HOT.map(|hot| grey + heat * (hot - grey))
+                    HEAT_COLOR.map(|hot| grey + heat * (hot - grey))
                 })
             }
         };
@@ -64,11 +64,11 @@ impl InputImage<'_> {
 }
 
 /// Returns the upper limit of the color scale.
-fn highest(map: &[f32]) -> f32 {
+fn color_scale_max(map: &[f32]) -> f32 {
     let mut sorted = map.to_vec();
     sorted.sort_by(f32::total_cmp);
     let last = sorted.len().saturating_sub(1);
-    let place = last - (CLIPPED * last as f64) as usize;
+    let place = last - (CLIP_FRACTION * last as f64) as usize;
     sorted
         .get(place)
         .copied()
@@ -77,28 +77,31 @@ fn highest(map: &[f32]) -> f32 {
 }
 
 /// Renders a grid of images as PNG, with column headings and a caption below each row.
-pub fn sheet(headings: &[&str], rows: &[(String, Vec<RgbImage>)]) -> Result<Vec<u8>, KernelError> {
-    let [column, row] = [TILE + GAP, TILE + LINE + GAP];
+pub fn render_grid(
+    headings: &[&str],
+    rows: &[(String, Vec<RgbImage>)],
+) -> Result<Vec<u8>, KernelError> {
+    let [column, row] = [TILE + GAP, TILE + LINE_HEIGHT + GAP];
     let size = [
         GAP + column * headings.len() as u32,
-        GAP + LINE + row * rows.len() as u32,
+        GAP + LINE_HEIGHT + row * rows.len() as u32,
     ];
     let mut sheet = RgbImage::from_pixel(size[0], size[1], Rgb([255; 3]));
     for (left, heading) in (GAP..).step_by(column as usize).zip(headings) {
-        write(&mut sheet, [left, GAP / 2], heading);
+        draw_text(&mut sheet, [left, GAP / 2], heading);
     }
-    for (top, (text, pictures)) in (GAP + LINE..).step_by(row as usize).zip(rows) {
+    for (top, (text, pictures)) in (GAP + LINE_HEIGHT..).step_by(row as usize).zip(rows) {
         for (left, picture) in (GAP..).step_by(column as usize).zip(pictures) {
             let tile = imageops::resize(picture, TILE, TILE, imageops::FilterType::Triangle);
             imageops::replace(&mut sheet, &tile, left.into(), top.into());
         }
-        write(&mut sheet, [GAP, top + TILE + 2], text);
+        draw_text(&mut sheet, [GAP, top + TILE + 2], text);
     }
     png(&sheet)
 }
 
 /// Draws black text in an 8 × 8 pixel font.
-fn write(sheet: &mut RgbImage, [left, top]: [u32; 2], text: &str) {
+fn draw_text(sheet: &mut RgbImage, [left, top]: [u32; 2], text: &str) {
     for (left, character) in (left..).step_by(8).zip(text.chars()) {
         let rows = font8x8::BASIC_FONTS.get(character).unwrap_or_default();
         for (y, row) in (top..).zip(rows) {
