@@ -28,6 +28,7 @@ COMMON = ["--workspace", "--locked", "--no-fail-fast"]
 JUNIT = ROOT / "target/nextest/default/junit.xml"  # See .config/nextest.toml.
 
 RESULT = re.compile(r"^test result: \w+\. (\d+) passed; (\d+) failed;")
+NAME = re.compile(r"^test (\S+) ")
 FAILED = re.compile(r"^test (.+) \.\.\. FAILED")
 NOT_RUN = re.compile(r"^not run: .+", re.MULTILINE)
 
@@ -38,6 +39,7 @@ class Tally:
 
     passed: int = 0
     failed: int = 0
+    names: list[str] = field(default_factory=list)
     failures: list[str] = field(default_factory=list)
     not_run: list[str] = field(default_factory=list)
 
@@ -57,6 +59,7 @@ def run_cargo_test(tally: Tally, arguments: list[str]) -> None:
                 if found := RESULT.match(line):
                     tally.passed += int(found[1])
                     tally.failed += int(found[2])
+                tally.names += NAME.findall(line)
                 tally.failures += FAILED.findall(line)
                 tally.not_run += NOT_RUN.findall(line)
         except KeyboardInterrupt:
@@ -72,6 +75,7 @@ def run_nextest(tally: Tally, arguments: list[str]) -> None:
         except KeyboardInterrupt:
             pass  # nextest received it too, and still writes its report.
     for case in ElementTree.parse(JUNIT).iter("testcase") if JUNIT.exists() else []:
+        tally.names.append(case.get("name"))
         if case.find("failure") is not None or case.find("error") is not None:
             tally.failed += 1
             tally.failures.append(f"{case.get('name')} ({case.get('classname')})")
@@ -87,9 +91,17 @@ def has_nextest() -> bool:
     return subprocess.run([CARGO, "nextest", "--version"], capture_output=True).returncode == 0
 
 
-def skip_slow_tests() -> list[str]:
+def slow_tests() -> list[str]:
     lines = (ROOT / "tests/slow.txt").read_text().splitlines()
-    return [word for line in lines if line and not line.startswith("#") for word in ("--skip", line)]
+    return [line for line in lines if line and not line.startswith("#")]
+
+
+def check_slow_tests(tally: Tally) -> None:
+    """Fails on stale entries: a renamed slow test would silently move into `make test`."""
+    for entry in slow_tests():
+        if not any(entry in name for name in tally.names):
+            tally.failed += 1
+            tally.failures.append(f"tests/slow.txt: {entry} matches no test")
 
 
 def print_summary(tally: Tally, seconds: float) -> int:
@@ -115,7 +127,7 @@ def print_summary(tally: Tally, seconds: float) -> int:
 def main(arguments: list[str]) -> int:
     if arguments[:1] == ["--fast"]:
         separator = [] if "--" in arguments else ["--"]
-        arguments = ["--tests", *arguments[1:], *separator, *skip_slow_tests()]
+        arguments = [*(arguments[1:] or ["--tests"]), *separator, *(word for entry in slow_tests() for word in ("--skip", entry))]
     tally = Tally()
     start = time.monotonic()
     print("== tests", flush=True)
@@ -125,6 +137,8 @@ def main(arguments: list[str]) -> int:
             run_cargo_test(tally, ["--doc"])  # nextest does not run doctests.
     else:
         run_cargo_test(tally, arguments)
+    if not arguments and tally.failed == 0:
+        check_slow_tests(tally)
     return print_summary(tally, time.monotonic() - start)
 
 

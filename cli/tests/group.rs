@@ -1,8 +1,6 @@
 //! Tests of `evoring local --coordinators` and `evoring cluster`, with the real binary, scripts as
 //! child processes, and in-process fake coordinators that only track membership.
 
-#![expect(clippy::unwrap_used, reason = "tests")]
-
 use crate::stage::{Stage, WELL_BEHAVED, signal, spawn, wait_for};
 use evoring_protocol::client::{
     ClientReply, ClientRequest, ClusterView, LeaderHint, MemberRole, MemberView,

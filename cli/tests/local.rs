@@ -2,8 +2,6 @@
 //! as coordinator and workers, which hold their lifeline (standard input) like real ones. Real
 //! workloads are tested in the workspace's `tests/`.
 
-#![expect(clippy::unwrap_used, reason = "tests")]
-
 use crate::stage::{
     DYING, IGNORES_SIGTERM, Local, REFUSED, Stage, WELL_BEHAVED, is_alive, wait_for,
 };

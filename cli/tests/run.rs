@@ -1,8 +1,6 @@
 //! Tests of how `evoring run` handles results and output streams, with the real binary, scripts as
 //! child processes, and an in-process fake coordinator with a single job.
 
-#![expect(clippy::unwrap_used, reason = "tests")]
-
 use crate::stage::{DYING, JOB, Stage, WELL_BEHAVED, signal, spawn, wait_for};
 use evoring_protocol::client::{ClientReply, ClientRequest, JobStatus, JobView, WorkerView};
 use evoring_protocol::transport::{Connection, Identity, Listener, TransportError};

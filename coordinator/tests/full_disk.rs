@@ -1,11 +1,5 @@
 //! Runs a real coordinator process on a small file system and fills it.
 
-#![expect(clippy::unwrap_used, reason = "tests")]
-#![expect(
-    clippy::disallowed_methods,
-    reason = "real processes need clocks and threads"
-)]
-
 use crate::support::{Client, Cluster, JOB, Plan, TIMEOUT, submission};
 use evoring_protocol::ErrorCode;
 use evoring_protocol::client::{ClientReply, ClientRequest, JobStatus};

@@ -1,11 +1,5 @@
 //! Tests of a Raft group of real coordinator processes.
 
-#![expect(clippy::unwrap_used, reason = "tests")]
-#![expect(
-    clippy::disallowed_methods,
-    reason = "real processes need clocks and threads"
-)]
-
 use crate::support::{Cluster, JOB, Plan, TIMEOUT};
 use evoring_coordinator::state::{NEWEST_RECORDS, TEST_NEXT_RECORDS};
 use evoring_protocol::client::{ClientReply, ClientRequest, ClusterView, MemberRole, MemberView};

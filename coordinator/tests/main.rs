@@ -1,5 +1,11 @@
 //! Integration tests of real coordinator processes, with fake agents.
 
+#![expect(clippy::unwrap_used, reason = "tests")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "real processes need clocks and threads"
+)]
+
 mod full_disk;
 mod group;
 mod process;

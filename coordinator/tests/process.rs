@@ -1,12 +1,6 @@
 //! Tests of a real coordinator process with fake workers: client-visible behavior and crash
 //! recovery.
 
-#![expect(clippy::unwrap_used, reason = "tests")]
-#![expect(
-    clippy::disallowed_methods,
-    reason = "real processes need clocks and threads"
-)]
-
 use crate::support::{Client, Cluster, JOB, Plan, submission};
 use evoring_jobs::history::is_chunk;
 use evoring_protocol::client::{ClientReply, ClientRequest, JobStatus, JobView};

@@ -98,7 +98,7 @@ pub enum ClientRequest {
         job: JobId,
         /// Label key, at most [`crate::limits::LABEL_KEY_BYTES`] bytes.
         key: String,
-        /// Label value, at most [`crate::limits::MAX_LABEL_BYTES`] bytes.
+        /// Label value, at most [`crate::limits::LABEL_BYTES`] bytes.
         value: String,
         /// Idempotency key, shared by all retries of this request.
         request: RequestKey,

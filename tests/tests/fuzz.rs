@@ -118,7 +118,8 @@ fn failure_message(name: &str, seed: u64, finding: &Finding, path: &Path) -> Str
     } = finding;
     let shown = &input[..input.len().min(256)];
     let cut = if shown.len() < input.len() { "…" } else { "" };
-    let test = format!("cargo test --locked -p evoring-tests --test fuzz -- --exact {name}");
+    let test =
+        format!("cargo test --locked -p evoring-tests --test fuzz -- --exact campaigns::{name}");
     let path = path.display();
     format!(
         "{name}: {origin} ({} bytes): {what:?}\ninput: {}{cut}\n  reproduce: EVORING_FUZZ_INPUT={path} {test}\n  repeat the full run: EVORING_FUZZ_SEED={seed} {test}\nAfter fixing it, add the input to the corpus: cp {path} fuzz/corpus/{name}/found-WORD",
@@ -129,14 +130,15 @@ fn failure_message(name: &str, seed: u64, finding: &Finding, path: &Path) -> Str
 
 macro_rules! targets {
     ($($name:ident)*) => {
-        $(
-            /// The fuzz target of this name passes on its corpus and on deterministic mutations of
-            /// it.
-            #[test]
-            fn $name() {
-                check(stringify!($name));
-            }
-        )*
+        mod campaigns {
+            $(
+                /// The fuzz target passes on its corpus and on deterministic mutations of it.
+                #[test]
+                fn $name() {
+                    super::check(stringify!($name));
+                }
+            )*
+        }
 
         /// Names of the targets that have a test.
         const TESTED: &[&str] = &[$(stringify!($name)),*];

@@ -1,4 +1,4 @@
-//! The I/O shell around the agent's core. [`session`] connects to the coordinator, [`executors`]
+//! The I/O shell around the agent's core. [`session`] connects to the coordinator, `executors`
 //! manages processes, [`blobs`] transfers files, [`metrics`] exports metrics, and [`mod@run`] ties
 //! them together in the event loop.
 
