@@ -253,7 +253,7 @@ pub struct ClusterArgs {
 }
 
 impl ClusterArgs {
-    /// Returns whether any option differs from its default.
+    /// Returns whether any local cluster option differs from its default.
     pub fn is_customized(&self) -> bool {
         let sizes = (self.workers, self.slots_per_worker);
         sizes != (DEFAULT_WORKERS, 1)
@@ -262,7 +262,7 @@ impl ClusterArgs {
             || self.dir.is_some()
     }
 
-    /// Returns the numbers of processes and slots to start.
+    /// Returns the numbers of processes and slots to start in the local cluster.
     pub fn size(&self) -> ClusterSize {
         ClusterSize {
             coordinators: self.coordinators,
@@ -307,7 +307,7 @@ pub struct MapArgs {
     /// Use a range of integers as items, e.g. 1-100
     #[arg(long, value_name = "FIRST-LAST")]
     pub array: Option<String>,
-    /// Start the program once per slot; it reads one item and writes one result per line
+    /// Start the program once per slot; it reads items and writes results, one per line
     #[arg(long)]
     pub once: bool,
     /// Time limit per item, in seconds
@@ -365,7 +365,7 @@ pub struct LocalArgs {
 pub struct ReplayArgs {
     /// Job ID, or `latest`
     pub job: JobRef,
-    /// Only check that each decision matches the recorded one
+    /// Only check that each replayed search decision matches the recorded one
     #[arg(long)]
     pub verify: bool,
 }
@@ -414,7 +414,7 @@ pub struct JobArgs {
 pub struct FollowJobArgs {
     /// Job ID, or `latest`
     pub job: JobRef,
-    /// Keep streaming until the job completes
+    /// Keep streaming output until the job completes
     #[arg(long, short)]
     pub follow: bool,
 }
@@ -467,10 +467,10 @@ pub struct AddMemberArgs {
     /// Name of the coordinator, as in its certificate
     #[arg(value_parser = member_name)]
     pub name: String,
-    /// Address at which the other coordinators can reach it
+    /// Address at which the other coordinators can reach the new one
     #[arg(value_name = "HOST:PORT", value_parser = host_and_port)]
     pub address: String,
-    /// Return as soon as the request is accepted
+    /// Return once the request is accepted, without waiting for the coordinator to become a voter
     #[arg(long)]
     pub no_wait: bool,
 }
@@ -481,7 +481,7 @@ pub struct RemoveMemberArgs {
     /// ID or name of the coordinator (see `evoring cluster status`)
     #[arg(value_name = "ID|NAME")]
     pub member: String,
-    /// Return as soon as the request is accepted
+    /// Return once the request is accepted, without waiting for the removal to commit
     #[arg(long)]
     pub no_wait: bool,
 }
@@ -489,9 +489,9 @@ pub struct RemoveMemberArgs {
 /// A `KEY=VALUE` argument.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Label {
-    /// Text before the first `=`.
+    /// Key of a `KEY=VALUE` argument: the text before the first `=`.
     pub key: String,
-    /// Text after the first `=`.
+    /// Value of a `KEY=VALUE` argument: the text after the first `=`.
     pub value: String,
 }
 
@@ -557,7 +557,7 @@ fn host_and_port(text: &str) -> Result<String, String> {
 /// A job argument on the command line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum JobRef {
-    /// The job with this ID.
+    /// A job given by its numeric ID.
     Number(u64),
     /// The most recently submitted job.
     Latest,
@@ -579,7 +579,7 @@ impl FromStr for JobRef {
 /// A command-line argument that selects one or more jobs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum JobRange {
-    /// A single job.
+    /// A single job, given by ID or as `latest`.
     One(JobRef),
     /// All existing jobs with an ID in this range.
     Range(RangeInclusive<u64>),

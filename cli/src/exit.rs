@@ -7,7 +7,7 @@ use std::fmt::Display;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {
-    /// Success.
+    /// The command succeeded.
     Ok = 0,
     /// The job failed or was cancelled by another client.
     JobFailed = 1,
@@ -26,7 +26,7 @@ pub enum Exit {
 }
 
 impl Exit {
-    /// Returns the stable name used in `--json` output.
+    /// Returns the exit code's stable name, used in `--json` output.
     pub fn name(self) -> &'static str {
         match self {
             Self::Ok => "ok",
@@ -41,7 +41,7 @@ impl Exit {
     }
 }
 
-/// Error of a command.
+/// Error of a CLI command: a message for the user and an exit code.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Failure {
@@ -60,7 +60,7 @@ impl Failure {
         }
     }
 
-    /// Creates a failure for a local error concerning `what`.
+    /// Creates a failure for an error on this machine, with the message `{what}: {source}`.
     pub fn local(what: impl Display, source: impl Display) -> Self {
         Self::new(Exit::Local, format!("{what}: {source}"))
     }

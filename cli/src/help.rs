@@ -4,10 +4,10 @@ use clap::Command;
 use clap::builder::StyledStr;
 use std::fmt::Write as _;
 
-/// Heading of the commands that job kinds register.
+/// `--help` heading for the subcommands that job kinds register.
 const METHODS: &str = "Built-in methods";
 
-/// Headings and their commands, in display order. A command that is not listed goes under [`METHODS`].
+/// `--help` headings and their subcommands, in order. Unlisted subcommands go under [`METHODS`].
 const GROUPS: [(&str, &[&str]); 7] = [
     ("Run jobs", &["run", "map", "submit", "cancel", "label"]),
     (METHODS, &[]),

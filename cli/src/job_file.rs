@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::Path;
 
-/// Size above which an upload is announced to the user.
+/// Size above which a file upload prints a notice to the user.
 const UPLOAD_NOTICE_BYTES: u64 = 50_000_000;
 
 /// A validated job file.
@@ -18,11 +18,11 @@ const UPLOAD_NOTICE_BYTES: u64 = 50_000_000;
 pub struct JobFile {
     /// File name for error messages.
     pub file: String,
-    /// Text to submit.
+    /// TOML text to submit, with local paths made absolute or replaced by blob references.
     pub text: String,
     /// Parsed job specification.
     pub spec: JobSpec,
-    /// Referenced files that must be uploaded before submission.
+    /// Files that the job file refers to, which must be uploaded before submission.
     pub uploads: Vec<Upload>,
 }
 
@@ -39,7 +39,8 @@ impl JobFile {
         Self::with_uploads(file, text, Path::new(&folder))
     }
 
-    /// Packs the referenced files and validates the resulting text.
+    /// Packs the files that a job file refers to, rewrites it to name their blobs, and validates
+    /// it.
     fn with_uploads(file: String, mut text: String, folder: &Path) -> Result<Self, Failure> {
         let mut uploads = Vec::new();
         let mut seen = BTreeSet::new();
@@ -90,9 +91,8 @@ impl JobFile {
         })
     }
 
-    /// Packs the referenced data files and directories for remote workers, and returns the
-    /// rewritten text and the uploads. Paths missing on this machine are assumed to exist on the
-    /// workers.
+    /// Packs the job's data files and directories for remote workers, and returns the rewritten job
+    /// file and the uploads. Paths missing on this machine are assumed to exist on the workers.
     pub fn with_files(&self) -> Result<(String, Vec<Upload>), Failure> {
         let (mut text, mut uploads) = (self.text.clone(), Vec::new());
         for mut place in job_file::inputs(&self.text) {
@@ -126,7 +126,7 @@ impl JobFile {
         Ok((text, uploads))
     }
 
-    /// Checks that all referenced paths exist, for clusters whose workers run on this machine.
+    /// Checks that all paths in the job file exist, for clusters whose workers run on this machine.
     pub fn check_paths(&self) -> Result<(), Failure> {
         let inputs = job_file::inputs(&self.text).into_iter();
         for named in inputs.filter(|input| input.kind == InputKind::Path) {

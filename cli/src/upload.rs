@@ -14,9 +14,9 @@ use tempfile::NamedTempFile;
 const MAX_WORKDIR_BYTES: u64 = 512_000_000;
 /// Overhead per file in a tar archive, in bytes.
 const TAR_HEADER_BYTES: u64 = 512;
-/// Number of largest files listed when a directory is too large.
+/// Number of largest files named in the error for a directory that is too large to upload.
 const LARGEST_FILES_LISTED: usize = 3;
-/// Directories that are always excluded, in addition to `.gitignore`.
+/// Directories that are never uploaded, in addition to those in `.gitignore`.
 const EXCLUDED_DIRS: [&str; 2] = ["__pycache__", "evoring-out"];
 
 /// A file to upload to the blob store.
@@ -24,7 +24,7 @@ const EXCLUDED_DIRS: [&str; 2] = ["__pycache__", "evoring-out"];
 pub struct Upload {
     /// Digest of the contents, which names the blob.
     pub digest: Digest,
-    /// Size in bytes.
+    /// Size of the file to upload, in bytes.
     pub bytes: u64,
     file: Source,
 }
@@ -54,7 +54,7 @@ impl Upload {
         })
     }
 
-    /// Opens the contents for reading.
+    /// Opens the file to upload for reading.
     ///
     /// # Errors
     /// Returns an error if the file cannot be opened.
@@ -119,7 +119,7 @@ pub fn pack_workdir(folder: &Path, more: &[(String, String)]) -> Result<Upload, 
     Upload::of(Source::Made(file)).map_err(error)
 }
 
-/// Packs a file or directory under its own name, following symlinks.
+/// Packs a file or directory into a tar archive under its own name, following symlinks.
 ///
 /// # Errors
 /// Returns an error if it cannot be read or is too large.
@@ -200,7 +200,8 @@ fn add(archive: &mut tar::Builder<impl Write>, path: &Path, name: &Path) -> std:
     }
 }
 
-/// Adds a file with the size in `metadata`, truncating or zero-padding it if it changes meanwhile.
+/// Adds a file to a tar archive at the size in `metadata`, truncating or zero-padding if it
+/// changed.
 fn add_file(
     archive: &mut tar::Builder<impl Write>,
     path: &Path,
@@ -308,8 +309,8 @@ mod tests {
     use super::*;
     use std::fs;
 
-    /// Ignored files and caches are excluded, equal directories have equal digests, and an
-    /// oversized one is rejected with its largest files.
+    /// Packing a working directory skips ignored files and caches, gives equal digests for equal
+    /// contents, and rejects an oversized one by naming its largest files.
     #[test]
     fn workdirs_are_packed_deterministically() {
         let make = |more: &[&str]| {
@@ -385,7 +386,8 @@ mod tests {
         assert!(failure.message.contains("upload would exceed"), "{failure}");
     }
 
-    /// Lines are counted with or without a trailing newline, and an invalid line is reported.
+    /// Items in a JSON Lines file are counted with or without a final newline; bad lines are
+    /// reported.
     #[test]
     fn items_are_lines_of_json() {
         let folder = tempfile::tempdir().unwrap();

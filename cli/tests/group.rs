@@ -12,11 +12,11 @@ use std::path::Path;
 use std::process::Child;
 use std::sync::{Arc, Mutex};
 
-/// Coordinator script that records its arguments and runs until its lifeline closes.
+/// Fake coordinator script that records its arguments and runs until standard input closes.
 const NOTED: &str = "echo \"$*\" >> coordinators.txt\nexec cat";
-/// Worker script that records its arguments and runs until its lifeline closes.
+/// Fake worker script that records its arguments and runs until standard input closes.
 const NOTED_WORKER: &str = "echo \"$*\" >> workers.txt\nexec cat";
-/// Coordinator script in which c3 exits as a removed member does.
+/// Fake coordinator script in which `c3` exits with the code for removal from the Raft group.
 const THIRD_IS_REMOVED: &str = "case \"$*\" in */c3.json*) exit 79 ;; esac\nexec cat";
 
 /// State shared by the fake coordinators.
@@ -24,12 +24,12 @@ const THIRD_IS_REMOVED: &str = "case \"$*\" in */c3.json*) exit 79 ;; esac\nexec
 struct Group {
     leader: u64,
     members: Vec<MemberView>,
-    /// Log of all changes, in order.
+    /// Log of the changes that the fake coordinators were asked to make, in order.
     changes: Vec<String>,
 }
 
 impl Group {
-    /// Handles a request as coordinator `name`.
+    /// Returns the reply of the fake coordinator `name` to a client request.
     fn answer(&mut self, name: &str, request: &ClientRequest) -> ClientReply {
         let leader = self.members.iter().find(|member| member.id == self.leader);
         let hint = leader.map(|leader| LeaderHint {
@@ -70,8 +70,8 @@ impl Group {
         }
     }
 
-    /// Returns `name`'s view of the group, empty for a non-member. Each call advances new members
-    /// by one role.
+    /// Returns the Raft status reported by coordinator `name`, empty for a non-member. Each call
+    /// promotes new members one step: joining, learner, voter.
     fn view(&mut self, name: &str) -> ClusterView {
         let is_member = self.members.iter().any(|member| member.name == name);
         for member in &mut self.members {
@@ -130,14 +130,14 @@ impl Group {
     }
 }
 
-/// Fake coordinators that respond in place of the scripts until dropped.
+/// In-process fake coordinators that serve requests, for the stub scripts, until dropped.
 struct Coordinators {
     _runtime: tokio::runtime::Runtime,
 }
 
 impl Coordinators {
-    /// Starts the coordinators `names` once the cluster directory is initialized. The first creates
-    /// the group if there is none.
+    /// Starts the fake coordinators `names` once the cluster directory is initialized. The first
+    /// creates the Raft group if there is none.
     fn of_cluster(folder: &Path, names: &[&str], group: &Arc<Mutex<Group>>) -> Self {
         wait_for("the cluster file", || {
             let text = fs::read(folder.join("cluster.json")).ok()?;
@@ -201,7 +201,7 @@ impl Local {
         Self(spawn(&mut command))
     }
 
-    /// Stops the process with SIGINT.
+    /// Stops `evoring local` with SIGINT and asserts that it exits with code 0.
     fn stop(mut self) {
         signal(&self.0, "-INT");
         assert_eq!(self.0.wait().unwrap().code(), Some(0));

@@ -24,7 +24,7 @@ const POOLED: [usize; 2] = [IMAGE[1] / POOL, IMAGE[2] / POOL];
 /// Number of input features of the dense layer.
 const FLAT: usize = FILTERS * POOLED[0] * POOLED[1];
 
-/// Returns the name and shape of each tensor.
+/// Returns the name and shape of each tensor of the test model.
 fn tensors() -> Vec<(&'static str, Vec<usize>)> {
     vec![
         ("0.weight", vec![FILTERS, IMAGE[0], KERNEL, KERNEL]),
@@ -45,7 +45,7 @@ fn number(tensor: usize, index: usize) -> f64 {
     (mixed + 1) as f64 / 16.0
 }
 
-/// Returns the elements of tensor `tensor`, including negative ones except for variances.
+/// Returns the test model's values for tensor `tensor`; only variances are all positive.
 fn numbers(tensor: usize) -> Vec<f64> {
     let (name, shape) = &tensors()[tensor];
     let shift = if name.ends_with("var") { 0.0 } else { 1.0 };
@@ -62,7 +62,7 @@ fn image() -> Vec<f64> {
         .collect()
 }
 
-/// Returns the contents of `model.json`.
+/// Returns the `model.json` of a test network with every layer type.
 fn model() -> Value {
     let [channels, height, width] = IMAGE;
     let wide = [FILTERS, height, width];
@@ -153,7 +153,7 @@ fn logits() -> Vec<f64> {
         .collect()
 }
 
-/// Interpreters that may have PyTorch: the user's, and the system's, for which setup installs it.
+/// Python interpreters that may have PyTorch: the one on `PATH` and the system's.
 const PYTHONS: [&str; 2] = ["python3", "/usr/bin/python3"];
 
 fn python(python: &str, arguments: &[&str]) -> Result<String, String> {

@@ -1,5 +1,5 @@
 //! Process supervision tests for the local cluster. They run the real `evoring` with shell scripts
-//! as coordinator and workers, which hold their lifeline (standard input) like real ones. Real
+//! as coordinator and workers, which exit when standard input closes, like real ones. Real
 //! workloads are tested in the workspace's `tests/`.
 
 use crate::stage::{

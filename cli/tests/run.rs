@@ -9,23 +9,23 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 
-/// Name of the job's only artifact.
+/// Name of the fake job's only artifact.
 const ARTIFACT: &str = "model.txt";
 
-/// Fake coordinator that responds in place of the script started by `evoring run`.
+/// In-process fake coordinator that serves `evoring run`, whose own coordinator is a stub script.
 struct Coordinator {
-    /// Serves requests until dropped.
+    /// Runtime on which the fake coordinator serves requests until dropped.
     _runtime: tokio::runtime::Runtime,
 }
 
 /// Behavior of the fake job.
 #[derive(Clone)]
 enum Scenario {
-    /// The job finishes with this artifact.
+    /// The fake job finishes with one artifact that has these contents.
     Made(Vec<u8>),
     /// The job finishes with an artifact whose download never completes.
     Withheld,
-    /// The job fails.
+    /// The fake job fails without artifacts.
     Failed,
     /// The job runs forever and cannot be cancelled.
     Running,
@@ -175,7 +175,7 @@ fn cluster_folder(stage: &Stage) -> PathBuf {
     })
 }
 
-/// Runs the job to completion with the artifact `bytes` and returns the exit code.
+/// Runs `evoring run` on a fake job that produces the artifact `bytes`; returns the exit code.
 fn run_to_the_end(stage: &Stage, stderr: Stdio, bytes: &[u8]) -> Option<i32> {
     fs::write(stage.path("job.toml"), JOB).unwrap();
     let mut command = stage.command(&["run", "job.toml", "--workers", "1", "--out", "out"]);

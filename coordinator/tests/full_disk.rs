@@ -102,7 +102,8 @@ async fn full_disk() {
     check_events(&cluster, &client).await;
 }
 
-/// Checks that both read-only transitions were recorded and that all events reached the file.
+/// Checks that the coordinator emitted one event on becoming read-only and one on becoming writable
+/// again, and that the last event reached the event file.
 async fn check_events(cluster: &Cluster, client: &Client) {
     let events = client.events().await;
     let count =

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// Latency above which a submission counts as stalled; well above an election plus leader
+/// Latency above which a job submission counts as stalled; well above a Raft election plus leader
 /// discovery.
 const LONGEST_WAIT: Duration = Duration::from_secs(5);
 
@@ -17,7 +17,7 @@ const LONGEST_WAIT: Duration = Duration::from_secs(5);
 struct Group(Vec<Cluster>);
 
 impl Group {
-    /// Starts `processes` coordinators. The first creates the group, and the others wait to be
+    /// Starts `processes` coordinators. The first creates a Raft group; the others wait to be
     /// added.
     fn of_one(processes: usize) -> Self {
         let mut clusters = vec![Cluster::start()];
@@ -28,7 +28,7 @@ impl Group {
         Self(clusters)
     }
 
-    /// Starts a group of `size` members, adding them one at a time.
+    /// Starts a Raft group of `size` coordinator processes, adding them one at a time.
     async fn start(size: usize) -> Self {
         let group = Self::of_one(size);
         for number in 2..=size {

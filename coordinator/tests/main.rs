@@ -1,4 +1,4 @@
-//! Integration tests of real coordinator processes, with fake agents.
+//! Integration tests of real coordinator processes, with fake workers.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 #![expect(

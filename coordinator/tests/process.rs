@@ -159,7 +159,7 @@ async fn wrong_roles() {
     ));
 }
 
-/// The coordinator enforces this itself, so a client that skips its own checks gains nothing.
+/// The coordinator itself rejects TorchScript models and worker-local paths from non-operators.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_operators_submit_torchscript_and_worker_paths() {
     let cluster = Cluster::start();
@@ -312,7 +312,7 @@ async fn killed_in_every_stage() {
     assert_eq!(made(undisturbed), made(disturbed));
 }
 
-/// A job finishes although a worker is killed during both training and search.
+/// A job finishes although a worker is killed in both its training and its search stage.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_worker() {
     let cluster = Cluster::start();
@@ -368,7 +368,7 @@ async fn killed_worker() {
     );
 }
 
-/// The coordinator exits when its lifeline pipe is closed.
+/// The coordinator exits when the pipe inherited from its parent (`--lifeline-fd`) is closed.
 #[tokio::test]
 async fn lifeline() {
     use rustix::io::{FdFlags, fcntl_setfd};

@@ -120,7 +120,7 @@ impl Classifier {
 pub struct TrainCall {
     /// Architecture of the unpruned network.
     pub network: Classifier,
-    /// Filters to keep in a sequential network; `None` keeps all.
+    /// Pruning mask of the filters to keep in a sequential network; `None` keeps all.
     pub chromosome: Option<Chromosome>,
     /// Dataset and splits.
     pub data: DataSpec,
@@ -195,7 +195,7 @@ fn check_batch(section: &str, batch: u32, images: u32) -> Result<(), String> {
     ))
 }
 
-/// Result of [`TRAIN_CLASSIFY`].
+/// Trained weights and metrics returned by the [`TRAIN_CLASSIFY`] kernel.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TrainResult {
     /// Blob with the trained weights: a safetensors file with the tensor names of
@@ -207,7 +207,7 @@ pub struct TrainResult {
     pub final_loss: f64,
     /// Digest of the training data; see [`DataSpec::digest`].
     pub data: Digest,
-    /// Dataset metadata, if the call had settings to infer.
+    /// Class count, size and digest of the dataset, if the job left settings to infer from it.
     pub metadata: Option<DatasetMetadata>,
     /// Validation and test results, if the call requested evaluation.
     pub evaluation: Option<ClassifierEvaluation>,
@@ -220,9 +220,9 @@ pub struct ClassifierEvaluation {
     pub validation: Score,
     /// Accuracy on the test set.
     pub test: Score,
-    /// Blob with the per-epoch loss and score, in the job kind's format.
+    /// Digest of `history.json`, which holds each epoch's loss and validation score.
     pub history: Digest,
-    /// Blob with the test predictions, in the job kind's format.
+    /// Digest of `test_predictions.json`, which holds the test set predictions.
     pub predictions: Digest,
 }
 
@@ -242,7 +242,7 @@ impl Score {
     }
 }
 
-/// Argument of [`EVALUATE_CLASSIFY`].
+/// Settings shared by all networks that the [`EVALUATE_CLASSIFY`] kernel tests.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct EvaluateCall {
     /// Architecture of the unpruned network.
@@ -253,7 +253,7 @@ pub struct EvaluateCall {
     pub batch_size: u32,
 }
 
-/// Item of [`EVALUATE_CLASSIFY`].
+/// One network for the [`EVALUATE_CLASSIFY`] kernel to test: its weights and pruning mask.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EvaluateItem {
     /// Index of the input blob that holds the weights.
@@ -264,7 +264,7 @@ pub struct EvaluateItem {
     pub is_pruned: bool,
 }
 
-/// Result of [`EVALUATE_CLASSIFY`].
+/// Test accuracy and latency of one network, measured by [`EVALUATE_CLASSIFY`].
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct EvaluateResult {
     /// Accuracy on the test set.

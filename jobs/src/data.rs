@@ -22,7 +22,7 @@ pub enum DataSource {
 }
 
 impl DataSource {
-    /// Returns whether this is a built-in dataset's name without any path.
+    /// Returns whether the data source is a built-in dataset's bare name, without a path.
     pub fn is_built_in(&self) -> bool {
         matches!(self, Self::Named(name) if self.builtin().is_some_and(|known| known.name == name))
     }
@@ -61,9 +61,9 @@ pub struct DataSpec {
     pub shape: [u32; 3],
     /// Number of classes.
     pub num_classes: u32,
-    /// Seed of the random split.
+    /// Seed that splits the non-test images into training, fitness and validation sets.
     pub split_seed: u64,
-    /// Size of the split used for fitness evaluation.
+    /// Number of held-out images on which a pruning search scores its candidates.
     pub fitness_images: u32,
     /// Size of the validation set, which selects the final individual and is disjoint from the
     /// fitness split.
@@ -82,8 +82,8 @@ pub const PIXEL_MEAN: f32 = 0.5;
 /// Standard deviation for pixel normalization; see [`PIXEL_MEAN`].
 pub const PIXEL_STD: f32 = 0.5;
 
-/// Returns the integer downsampling factor from `stored` to `wanted`, or `None` if no single factor
-/// fits both height and width.
+/// Returns the integer factor that downsamples images of shape `stored` to `wanted`, or `None` if
+/// no single factor fits both height and width.
 pub fn downsampling_factor(stored: [u32; 3], wanted: [u32; 3]) -> Option<u32> {
     let factor = stored[1] / wanted[1].max(1);
     let [_, height, width] = wanted.map(|side| u64::from(side) * u64::from(factor));
@@ -139,7 +139,7 @@ pub const BUILTIN_DATASETS: [BuiltinDataset; 3] = [
 
 /// Synthetic images with a shape and a striped patch, labeled by shape.
 pub const SHAPES: &str = "shapes";
-/// The images of [`SHAPES`], labeled by stripe direction.
+/// Name of the synthetic dataset with the images of [`SHAPES`], labeled by stripe direction.
 pub const STRIPES: &str = "stripes";
 
 /// Settings omitted from the job file, to be inferred once a worker has read the dataset.
@@ -186,7 +186,7 @@ pub fn default_split_sizes(train_side_images: u32) -> [u32; 2] {
 pub enum DataSubset {
     /// Training set.
     Train,
-    /// Split used for fitness evaluation.
+    /// Held-out images on which a pruning search scores its candidates.
     Fitness,
     /// Validation set, used to select the final individual.
     Validation,
@@ -238,7 +238,7 @@ impl DataSpec {
             .unwrap_or(train_side_images - others as u32))
     }
 
-    /// Returns the sorted indices of a split, or `None` for [`Part::Test`] or if the splits exceed
+    /// Returns the sorted indices of a split, or `None` for [`DataSubset::Test`] or if the splits exceed
     /// `train_side_images`.
     pub fn indices(&self, part: DataSubset, train_side_images: u32) -> Option<Vec<u32>> {
         let mut order: Vec<u32> = (0..train_side_images).collect();

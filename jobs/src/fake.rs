@@ -46,7 +46,7 @@ num_finalists = 8
 l1_allocations = 10
 "#;
 
-/// Kernels that [`compute`] and [`trained`] implement.
+/// Names of the kernels that [`compute`] and [`trained`] fake for tests.
 pub const KERNELS: [KernelName; 7] = [
     RANK,
     EVALUATE,
@@ -66,7 +66,7 @@ const TEST_IMAGES: u32 = 1_000;
 /// Number of non-test images.
 const NON_TEST_IMAGES: u32 = 10_000;
 
-/// Corrupts an item's result, as a faulty worker would.
+/// Corrupts a map item's serialized result, as a faulty worker would.
 pub fn corrupt_result(kernel: &KernelName, mut result: Vec<u8>) -> Vec<u8> {
     if *kernel == program::RUN
         && let Ok(mut answer) = decode::<ProgramResult>(&result)
@@ -142,7 +142,7 @@ pub fn compute(kernel: &KernelName, payload: &[u8], item: &[u8]) -> Result<Vec<u
     Ok(result)
 }
 
-/// Computes the fake result of a training gang.
+/// Returns a fake serialized result for a classifier training request, without training.
 pub fn trained(payload: &[u8]) -> Vec<u8> {
     let call: Option<TrainCall> = decode(payload).ok();
     let is_scored = call.as_ref().is_some_and(|call| call.is_scored);
@@ -179,7 +179,7 @@ fn malformed(what: impl std::fmt::Display) -> WorkError {
     }
 }
 
-/// Returns a filter's true importance, which the L1 rank only weakly predicts.
+/// Returns a filter's simulated effect on accuracy, which its L1 rank only weakly predicts.
 fn importance(gene: u32) -> f64 {
     0.2 + Stream::new(99, Purpose::Weights, gene.into(), 0).uniform()
 }

@@ -7,24 +7,24 @@ use evoring_protocol::Digest;
 use evoring_protocol::bounded::bytes;
 use serde::{Deserialize, Serialize};
 
-/// Artifact directory of the history chunks.
+/// Artifact directory for the chunks of a job's replay log (its driver's events).
 const HISTORY_DIR: &str = "history/";
-/// Minimum size in bytes of every history chunk but the last.
+/// Minimum size in bytes of each chunk of a job's replay log, except the last.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Returns whether the artifact is a history chunk.
+/// Returns whether an artifact name denotes a chunk of a job's replay log.
 pub fn is_chunk(name: &str) -> bool {
     name.starts_with(HISTORY_DIR)
 }
 
-/// Records the history of a running job. Part of the replicated state.
+/// Writer of a running job's replay log of driver events. Part of the replicated state.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Recorder {
-    /// Bytes not yet emitted as a chunk.
+    /// Tail of the replay log that has not been stored as an artifact yet.
     #[serde(serialize_with = "bytes::serialize")]
     #[serde(deserialize_with = "bytes::at_most::<_, { usize::MAX }>")]
     bytes: Vec<u8>,
-    /// Number of chunks emitted.
+    /// Number of replay log chunks stored as artifacts so far.
     chunks: u32,
 }
 
@@ -48,20 +48,20 @@ fn digest(actions: &[DriverAction]) -> Digest {
 }
 
 impl Recorder {
-    /// Starts a history with the driver's initial state.
+    /// Starts a job's replay log with its driver's initial state.
     pub fn new(driver: &JobDriver) -> Self {
         let mut bytes = Vec::new();
         append(&mut bytes, driver);
         Self { bytes, chunks: 0 }
     }
 
-    /// Records an event and the resulting actions.
+    /// Appends a driver event and the digest of the resulting actions to the replay log.
     pub fn add(&mut self, event: &DriverEvent, actions: &[DriverAction]) {
         append(&mut self.bytes, event);
         append(&mut self.bytes, &digest(actions));
     }
 
-    /// Returns the next chunk and its name, if it is full or the last.
+    /// Takes the buffered replay log and its artifact name, if it fills a chunk or `is_last`.
     pub fn take_chunk(&mut self, is_last: bool) -> Option<(String, Vec<u8>)> {
         let is_due = self.bytes.len() >= CHUNK_BYTES || is_last && !self.bytes.is_empty();
         is_due.then(|| {
@@ -72,31 +72,31 @@ impl Recorder {
     }
 }
 
-/// Error from replaying a history.
+/// Error from replaying a job's recorded driver events.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReplayError {
-    /// A chunk could not be decoded.
+    /// A chunk of the job's replay log could not be decoded.
     #[error("{0}: byte {1} of {2}: {3}")]
     Malformed(String, usize, usize, String),
     /// The driver's actions differ from the recording.
     #[error("step {step}, {event}: replayed actions differ from the recording")]
     Differs {
-        /// Step number, starting at 1.
+        /// 1-based number of the first replayed event whose actions differ from the recording.
         step: u64,
-        /// Description of the event.
+        /// Description of the replayed event whose actions differ from the recording.
         event: String,
     },
 }
 
-/// State of a history replay.
+/// Replayer that feeds a job's recorded events to its driver and checks the actions.
 #[derive(Debug, Default)]
 pub struct Replay {
     driver: Option<JobDriver>,
-    /// Number of steps replayed.
+    /// Number of driver events replayed.
     pub steps: u64,
-    /// Number of results replayed.
+    /// Number of map item results in the replayed events.
     pub results: u64,
-    /// Human-readable final outcome, once reached.
+    /// Outcome of the replayed job ("finished" or "failed: …"), once reached.
     pub outcome: Option<String>,
 }
 
@@ -150,7 +150,7 @@ impl Replay {
     }
 }
 
-/// Returns a human-readable description of an event.
+/// Returns a human-readable description of a job driver's input event.
 pub fn describe(event: &DriverEvent) -> String {
     match event {
         DriverEvent::Start => "job started".to_owned(),
@@ -173,7 +173,7 @@ mod tests {
 
     const JOB: &str = "name = \"x\"\nkind = \"evolve.function\"\n[function]\nname = \"sphere\"\n[search]\npopulation_size = 8\ngenerations = 5\n";
 
-    /// Runs a search to completion and returns its history chunks.
+    /// Runs a small search to completion and returns the named chunks of its replay log.
     fn recorded() -> Vec<(String, Vec<u8>)> {
         let mut driver = parse("x.toml", JOB).unwrap().driver;
         let mut recorder = Recorder::new(&driver);

@@ -1,4 +1,4 @@
-//! Registry entries, and the type-erased driver that is stored in the replicated state.
+//! Job kind registry entries, and the type-erased job driver kept in the replicated state.
 
 use crate::calls::{self, CallError};
 use crate::command::JobCommand;
@@ -47,7 +47,7 @@ impl KindEntry {
         }
     }
 
-    /// Returns the `name/version` ID that coordinators exchange.
+    /// Returns the job kind's `name/version` ID, which coordinators compare for compatibility.
     pub fn id(&self) -> String {
         format!("{}/{}", self.name, self.version)
     }
@@ -84,7 +84,7 @@ impl<K: Kind> ErasedKind for K {
 }
 
 impl JobDriver {
-    /// Wraps a concrete driver.
+    /// Wraps the driver of a specific job kind, erasing its type.
     pub fn new<K: Kind>(driver: K) -> Self {
         Self(Box::new(driver))
     }
@@ -94,7 +94,7 @@ impl JobDriver {
         self.0.id()
     }
 
-    /// Returns the kernels of the work that a job requests when it starts.
+    /// Returns the names of the worker kernels that a job requests first when it starts.
     ///
     /// # Errors
     /// Returns an error if the driver fails to start.
@@ -159,7 +159,7 @@ impl fmt::Debug for JobDriver {
     }
 }
 
-/// Serialized form of a driver.
+/// Serialized job driver: its job kind's `name/version` ID and opaque state.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SerializedDriver {
     kind: String,
@@ -169,7 +169,7 @@ pub(crate) struct SerializedDriver {
 }
 
 impl SerializedDriver {
-    /// Decodes the driver, whose kind must be in `kinds`.
+    /// Deserializes the job driver, whose job kind must be in `kinds`.
     pub(crate) fn driver<E: serde::de::Error>(&self, kinds: &[KindEntry]) -> Result<JobDriver, E> {
         let Some(entry) = kinds.iter().find(|entry| entry.id() == self.kind) else {
             let kind: String = self.kind.chars().take(80).collect();

@@ -46,7 +46,7 @@ pub fn newest() -> impl Iterator<Item = &'static KindEntry> {
         .map(|(_, kind)| kind)
 }
 
-/// Returns the `name/version` IDs of all kinds, which coordinators exchange.
+/// Returns the `name/version` IDs of all job kinds that this build supports.
 pub fn known_kinds() -> std::collections::BTreeSet<String> {
     KINDS.iter().map(KindEntry::id).collect()
 }

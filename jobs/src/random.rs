@@ -6,54 +6,54 @@ pub use evoring_jobs_api::random::Stream;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u64)]
 pub enum Purpose {
-    /// Splitting into training, fitness and validation sets.
+    /// RNG stream that splits a dataset into training, fitness and validation sets.
     Split = 1,
-    /// Weight initialization, keyed by (layer, 0).
+    /// RNG stream for weight initialization, keyed by (layer, 0).
     Weights = 2,
-    /// Training data order, keyed by (epoch, 0).
+    /// RNG stream for the training data order, keyed by (epoch, 0).
     Order = 3,
-    /// Data augmentation, keyed by (step, sample).
+    /// RNG stream for data augmentation, keyed by (step, sample).
     Augmentation = 4,
-    /// Dropout masks, keyed by (step, sample).
+    /// RNG stream for dropout masks, keyed by (step, sample).
     Dropout = 5,
-    /// Initial population, keyed by (0, individual) for genes and (1 + individual, attempt) for
-    /// layer widths.
+    /// RNG stream for a search's initial population, keyed by (0, individual) for genes and (1 +
+    /// individual, attempt) for layer widths.
     FirstGeneration = 6,
-    /// Selection, crossover and mutation, keyed by (generation, position in the population).
+    /// RNG stream for selection, crossover and mutation, keyed by (generation, individual).
     Breeding = 7,
-    /// Random-search baseline, keyed by (0, individual).
+    /// RNG stream for the random-search pruning baseline, keyed by (0, individual).
     RandomSearch = 8,
-    /// Layer widths of the L1-norm baseline, keyed by (1 + allocation, attempt).
+    /// RNG stream for the L1-norm baseline's layer widths, keyed by (1 + candidate, attempt).
     Allocation = 9,
-    /// Derivation of fine-tuning seeds from the job's seed, keyed by (0, data order).
+    /// RNG stream that derives fine-tuning seeds from the job's seed, keyed by (0, data order).
     FineTune = 10,
-    /// Synthetic re-ID identities, keyed by (domain, identity).
+    /// RNG stream for synthetic re-ID identities, keyed by (domain, identity).
     Identity = 11,
-    /// Synthetic re-ID cameras, keyed by (domain, camera), or (domain, `u64::MAX`) for shared
-    /// parameters.
+    /// RNG stream for synthetic re-ID cameras, keyed by (domain, camera), or (domain, `u64::MAX`)
+    /// for shared parameters.
     Camera = 12,
-    /// Synthetic re-ID images, keyed by (domain, image).
+    /// RNG stream for synthetic re-ID images, keyed by (domain, image).
     ReidImage = 13,
-    /// Sampling of identities and instances for a re-ID batch, keyed by (step, 0).
+    /// RNG stream that samples a re-ID batch's identities and images, keyed by (step, 0).
     Batch = 14,
-    /// Label noise, keyed by (epoch, 0).
+    /// RNG stream for label noise, keyed by (epoch, 0).
     LabelNoise = 15,
-    /// Synthetic scenes, keyed by (0, scene).
+    /// RNG stream for synthetic scene graphs, keyed by (0, scene).
     Scene = 16,
-    /// Masking of scene objects, keyed by (0, scene) and (1, scene) for testing and (2 + step,
-    /// sample) for training.
+    /// RNG stream that masks scene objects, keyed by (0, scene) and (1, scene) for testing and (2 +
+    /// step, sample) for training.
     Removal = 17,
-    /// Images of the synthetic shapes dataset, keyed by (split, image).
+    /// RNG stream for the synthetic shapes dataset, keyed by (split, image).
     Shape = 18,
-    /// Image noise, keyed by (image, sample).
+    /// RNG stream for noise added to images, keyed by (image, sample).
     Noise = 19,
-    /// Synthetic graphs and distillation, keyed by (sub-purpose, index).
+    /// RNG stream for synthetic graphs and distillation, keyed by (sub-purpose, index).
     Graph = 20,
-    /// Scene rendering, keyed by (0, class) for appearance, (1, 0) for training layouts and (2,
-    /// batch) for test layouts.
+    /// RNG stream for scene rendering, keyed by (0, class) for appearance, (1, 0) for training
+    /// layouts and (2, batch) for test layouts.
     Rendering = 21,
-    /// Choice of the results to verify on a second worker, keyed by (demand, item). The seed is
-    /// secret.
+    /// Secretly seeded RNG stream that picks the results to recompute on a second worker, keyed by
+    /// (work request, item).
     Verification = 22,
 }
 

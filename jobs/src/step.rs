@@ -1,4 +1,4 @@
-//! Helpers shared by drivers: step actions, pending demands and result decoding.
+//! Helpers for job drivers: emitting actions, tracking requested work and decoding results.
 
 use crate::calls;
 use crate::driver::{Call, Demand, DriverAction, DriverError, DriverEvent, ItemRule};
@@ -16,7 +16,7 @@ pub(crate) fn error(message: impl Into<String>) -> DriverError {
     DriverError(message.into())
 }
 
-/// Demands that a driver has submitted and that have not completed yet.
+/// Titles of the work requests (maps or gangs) that a job driver is still waiting for, by ID.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub(crate) struct Demands {
     last_id: u32,
@@ -24,13 +24,13 @@ pub(crate) struct Demands {
 }
 
 impl Demands {
-    /// Removes a completed demand and returns its title.
+    /// Stops tracking a completed work request and returns its title.
     pub(crate) fn close(&mut self, demand: DemandId) -> Result<String, DriverError> {
         let unknown = || error(format!("demand {demand} is unknown or already completed"));
         self.open.remove(&demand).ok_or_else(unknown)
     }
 
-    /// Returns the action that fails the job because of a failed demand.
+    /// Stops tracking a failed work request and returns the action that fails the whole job.
     pub(crate) fn fail(
         &mut self,
         demand: DemandId,
@@ -62,7 +62,7 @@ impl Step<'_> {
         demand
     }
 
-    /// Starts a stage that consists of a single gang.
+    /// Starts a job stage that runs one kernel on a gang (a group of co-scheduled ranks).
     pub(crate) fn gang<C: Serialize>(&mut self, gang: Gang<'_, C>, inputs: Vec<Digest>) {
         self.start_stage(gang.stage);
         let what = Demand::Gang {
@@ -107,7 +107,7 @@ impl Step<'_> {
     }
 }
 
-/// Description of a gang to submit as a stage.
+/// Stage name, kernel and world size of a multi-rank task that a job driver requests.
 pub(crate) struct Gang<'a, C> {
     pub(crate) stage: &'static str,
     /// Title shown in progress output.
@@ -118,7 +118,7 @@ pub(crate) struct Gang<'a, C> {
     pub(crate) call: &'a C,
 }
 
-/// State of a driver that runs one demand at a time.
+/// State of a job driver that has at most one work request outstanding at a time.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub(crate) struct Sequence {
     demands: Demands,
@@ -126,8 +126,8 @@ pub(crate) struct Sequence {
 }
 
 impl Sequence {
-    /// Handles an event for a single-gang job. `finish` emits the artifacts and returns the
-    /// metrics.
+    /// Handles a driver event for a job that consists of one multi-rank task. `finish` emits the
+    /// artifacts and returns the metrics.
     pub(crate) fn on_gang<C: Serialize, R: DeserializeOwned>(
         &mut self,
         event: &DriverEvent,
@@ -146,8 +146,8 @@ impl Sequence {
         })
     }
 
-    /// Handles an event. `next` receives the last demand's results (`None` at the start), and
-    /// either submits another demand or returns the final metrics.
+    /// Handles a driver event. `next` receives the finished work's results (`None` at the start),
+    /// and either requests more work or returns the job's final metrics.
     pub(crate) fn on(
         &mut self,
         event: &DriverEvent,
@@ -190,7 +190,7 @@ impl Sequence {
     }
 }
 
-/// Builds a map demand for a deterministic kernel, so that results of equal items can be reused.
+/// Builds a request to run a deterministic kernel on each item, reusing cached results.
 pub(crate) fn map<'a, P: Serialize, I: Serialize + 'a>(
     kernel: KernelName,
     payload: &P,
@@ -205,7 +205,7 @@ pub(crate) fn map<'a, P: Serialize, I: Serialize + 'a>(
     }
 }
 
-/// Builds a kernel call.
+/// Builds a worker kernel invocation from its name, argument and input blobs.
 pub(crate) fn call<P: Serialize>(kernel: KernelName, payload: &P, inputs: Vec<Digest>) -> Call {
     Call {
         kernel,
@@ -215,12 +215,12 @@ pub(crate) fn call<P: Serialize>(kernel: KernelName, payload: &P, inputs: Vec<Di
     }
 }
 
-/// Decodes one result.
+/// Deserializes one worker result; `what` prefixes the error message.
 pub(crate) fn result<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, DriverError> {
     calls::decode(bytes).map_err(|e| error(format!("{what}: {e}")))
 }
 
-/// Decodes the result of a gang.
+/// Deserializes the single result of a multi-rank task; fails unless there is exactly one.
 pub(crate) fn only_result<T: DeserializeOwned>(
     what: &str,
     bytes: &[Vec<u8>],
@@ -228,7 +228,7 @@ pub(crate) fn only_result<T: DeserializeOwned>(
     Ok(results(what, bytes, 1)?.remove(0))
 }
 
-/// Decodes the results of a map of `count` items.
+/// Deserializes one worker result per item; fails unless there are exactly `count`.
 pub(crate) fn results<T: DeserializeOwned>(
     what: &str,
     bytes: &[Vec<u8>],

@@ -41,7 +41,7 @@ where
     from.deserialize_seq(AtMost::<T, MOST>(PhantomData))
 }
 
-/// A sequence element that contains nested elements.
+/// A list element that holds its own list, whose length counts toward a decoding limit.
 pub(crate) trait Nested {
     /// Returns the number of nested elements.
     fn nested_len(&self) -> usize;

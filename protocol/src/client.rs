@@ -49,13 +49,12 @@ pub enum ClientRequest {
     Logs { job: JobId, follow: bool },
     /// Streams cluster events. Replies: [`ClientReply::Events`] until the stream closes.
     Events {
-        /// Number of the first event to send, as numbered by the coordinator named in `of`.
+        /// Number of the first event to send, in the numbering of the coordinator in `cursor`.
         from: u64,
         /// Whether to keep streaming new events.
         follow: bool,
-        /// Coordinator whose numbering `from` uses; `None` means the one that handles the request.
-        /// Any other coordinator numbers events differently, and resumes after log entry `after`
-        /// instead.
+        /// Position at which to resume an event stream. If it names another coordinator, whose
+        /// numbering differs, `from` is ignored and the stream resumes after its log entry.
         cursor: Option<EventCursor>,
     },
     /// Streams a job's state several times per second until the job completes. Replies:
@@ -68,10 +67,10 @@ pub enum ClientRequest {
     Blob { digest: Digest },
     /// Gets the coordinator's own status. Reply: [`ClientReply::Status`].
     Status,
-    /// Change the priority of a job. Reply: [`ClientReply::Done`].
+    /// Changes the scheduling priority of a job. Reply: [`ClientReply::Done`].
     SetPriority {
         job: JobId,
-        /// Within [`crate::job::PRIORITIES`].
+        /// New scheduling priority of the job, within [`crate::job::PRIORITIES`].
         priority: i32,
         /// Idempotency key: a delayed retry does not overwrite a later change.
         request: RequestKey,
@@ -82,9 +81,9 @@ pub enum ClientRequest {
     /// Adds the coordinator listening at `address` to the Raft group. Reply:
     /// [`ClientReply::MemberAdded`].
     AddMember {
-        /// Name in the new member's certificate.
+        /// Name in the TLS certificate of the coordinator to add.
         name: String,
-        /// Address of the new member, as `HOST:PORT`.
+        /// Address of the coordinator to add, as `HOST:PORT`.
         address: String,
     },
     /// Removes a coordinator from the Raft group. Reply: [`ClientReply::Done`].
@@ -92,8 +91,7 @@ pub enum ClientRequest {
     /// Transfers leadership to another coordinator, for example before maintenance. Reply:
     /// [`ClientReply::Done`].
     TransferLeadership,
-    /// Attach a label to a job, or replace its value; a copy that comes later changes nothing. Reply:
-    /// [`ClientReply::Done`].
+    /// Sets a key-value label on a job, idempotently. Reply: [`ClientReply::Done`].
     Label {
         job: JobId,
         /// Label key, at most [`crate::limits::LABEL_KEY_BYTES`] bytes.
@@ -103,19 +101,19 @@ pub enum ClientRequest {
         /// Idempotency key, shared by all retries of this request.
         request: RequestKey,
     },
-    /// Say something to a job that talks with its client. Reply: [`ClientReply::Done`].
+    /// Sends a message to a running interactive job. Reply: [`ClientReply::Done`].
     SendToJob {
         job: JobId,
-        /// Payload, decoded by the job's driver.
+        /// Message bytes, decoded by the job's driver (state machine).
         #[serde(serialize_with = "bytes::serialize")]
         #[serde(deserialize_with = "bytes::at_most::<_, CLIENT_REQUEST_BYTES>")]
         message: Vec<u8>,
     },
-    /// Hear what such a job says after the answer of this number. The job is cancelled soon after nobody
-    /// listens any more. Replies: [`ClientReply::JobResponses`], and [`ClientReply::Job`] at its end.
+    /// Streams an interactive job's responses numbered above `after`. A job without subscribers is
+    /// soon canceled. Replies: [`ClientReply::JobResponses`], finally [`ClientReply::Job`].
     Subscribe { job: JobId, after: u64 },
-    /// Put a blob of so many bytes into the blob store. Reply: [`ClientReply::Done`] if it is there, or
-    /// [`ClientReply::ContinueUpload`]: its [`ClientRequest::UploadChunk`]s follow on the same stream.
+    /// Starts a blob upload. Reply: [`ClientReply::Done`] if the blob is already stored, or else
+    /// [`ClientReply::ContinueUpload`], after which the client sends its chunks on this stream.
     Upload { digest: Digest, bytes: u64 },
     /// Next chunk of an upload, at most [`crate::limits::BLOB_CHUNK_BYTES`] bytes. Reply:
     /// [`ClientReply::ContinueUpload`], or [`ClientReply::Done`] after the last chunk.
@@ -124,13 +122,13 @@ pub enum ClientRequest {
         #[serde(deserialize_with = "bytes::at_most::<_, CLIENT_REQUEST_BYTES>")]
         Vec<u8>,
     ),
-    /// Open tokens and drained workers. Reply: [`ClientReply::Access`].
+    /// Lists valid join tokens and drained workers. Reply: [`ClientReply::Access`].
     Access,
     /// Creates a join token. Reply: [`ClientReply::Done`].
     CreateToken {
         /// Digest of the token's secret. The secret itself stays with the client.
         secret: Digest,
-        /// Role that the token grants.
+        /// Role (such as worker or submitter) granted to those who join with the token.
         role: Role,
         /// Maximum number of uses, or `None` for unlimited.
         uses: Option<u32>,
@@ -154,7 +152,7 @@ pub enum ClientRequest {
     },
     /// Gets the history of a job's progress values. Reply: [`ClientReply::Curves`].
     Curves { job: JobId },
-    /// Who uses how many slots. Reply: [`ClientReply::Owners`].
+    /// Lists each job owner's quota and slot usage. Reply: [`ClientReply::Owners`].
     Owners,
     /// Sets an owner's slot quota. `None` gives the owner an equal share of the remaining slots.
     /// Reply: [`ClientReply::Done`].
@@ -164,7 +162,7 @@ pub enum ClientRequest {
     AssignToken {
         /// Digest of the token's secret.
         secret: Digest,
-        /// Name of the owner.
+        /// User who will own the jobs of clients that join with the token.
         owner: String,
     },
 }
@@ -189,7 +187,7 @@ impl ClientRequest {
 pub struct EventCursor {
     /// Name of the coordinator that sent the events.
     pub coordinator: String,
-    /// Index of the last log entry whose events were received.
+    /// Index of the last Raft log entry whose events the client has received.
     pub after: u64,
 }
 
@@ -204,7 +202,7 @@ pub enum ClientReply {
     Submitted { job: JobId, already_known: bool },
     /// The newest jobs (at most [`LISTED_JOBS`]), ordered by ID.
     Jobs(#[serde(deserialize_with = "at_most::<_, _, LISTED_JOBS>")] Vec<JobView>),
-    /// State of one job.
+    /// Current state of the requested job.
     Job(Box<JobView>),
     /// Reasons why a job is pending, one sentence each (at most [`SENTENCES`]).
     Explanation(#[serde(deserialize_with = "at_most::<_, _, SENTENCES>")] Vec<String>),
@@ -212,7 +210,7 @@ pub enum ClientReply {
     Done,
     /// A batch of at most [`PAGE_ITEMS`] log lines.
     LogLines(#[serde(deserialize_with = "at_most::<_, _, PAGE_ITEMS>")] Vec<LogLine>),
-    /// A batch of events, in the sending coordinator's numbering.
+    /// A batch of cluster events, in the sending coordinator's numbering.
     Events {
         /// Name of the sending coordinator.
         coordinator: String,
@@ -239,7 +237,7 @@ pub enum ClientReply {
     NotLeader { leader: Option<LeaderHint> },
     /// State of the Raft group.
     Cluster(Box<ClusterView>),
-    /// ID of the new member, which becomes a voter once it has caught up.
+    /// A coordinator was added to the Raft group as `id`; it votes once it has caught up.
     MemberAdded { id: u64 },
     /// A batch of responses from an interactive job.
     JobResponses {
@@ -254,19 +252,19 @@ pub enum ClientReply {
     ContinueUpload,
     /// Valid join tokens and drained workers.
     Access {
-        /// Tokens that can still be used.
+        /// Join tokens that can still be used.
         #[serde(deserialize_with = "at_most::<_, _, TOKENS>")]
         tokens: Vec<TokenView>,
         /// Workers that are not assigned new work.
         #[serde(deserialize_with = "at_most::<_, _, LISTED_WORKERS>")]
         drained: Vec<WorkerId>,
     },
-    /// The renewed certificate.
+    /// The client's renewed TLS certificate.
     Certificate(Certificate),
     /// A job's progress curves, ordered by title and value name. Empty for jobs that completed long
     /// ago.
     Curves(#[serde(deserialize_with = "at_most::<_, _, CURVES>")] Vec<Curve>),
-    /// Owners with active jobs or a quota, at most [`LISTED_OWNERS`].
+    /// Slot usage of all users with active jobs or a quota, at most [`LISTED_OWNERS`].
     Owners(#[serde(deserialize_with = "at_most::<_, _, LISTED_OWNERS>")] Vec<OwnerView>),
 }
 
@@ -277,7 +275,7 @@ pub const OPERATORS: &str = "(operators)";
 /// Slot quota and usage of a job owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnerView {
-    /// Name of the owner, or `None` for jobs that operators submitted.
+    /// Name of the user who owns the jobs, or `None` for jobs that operators submitted.
     pub owner: Option<String>,
     /// Configured slot quota, if any.
     pub quota: Option<u32>,
@@ -285,17 +283,17 @@ pub struct OwnerView {
     pub fair_share: u32,
     /// Number of slots currently running the owner's work.
     pub slots: u32,
-    /// Number of active jobs.
+    /// Number of the owner's active jobs.
     pub jobs: u32,
 }
 
-/// History of one progress value. Long curves are downsampled evenly, always keeping the newest
-/// point.
+/// Time series of one job metric, such as loss. Long series are downsampled evenly, always keeping
+/// the newest point.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Curve {
-    /// Title of the progress entry that the value belongs to.
+    /// Title of the progress display that the metric belongs to, such as "generation".
     pub title: String,
-    /// Name of the value.
+    /// Name of the plotted metric, such as "loss".
     pub value: String,
     /// At most [`CURVE_POINTS`] `(step, value)` pairs.
     #[serde(deserialize_with = "at_most::<_, _, CURVE_POINTS>")]
@@ -314,11 +312,11 @@ pub struct LeaderHint {
 /// User-facing state of the coordinators' Raft group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterView {
-    /// Name of the coordinator that produced this view.
+    /// Name of the coordinator that reported this cluster state.
     pub reported_by: String,
     /// Random ID of the Raft group, as a string.
     pub group: String,
-    /// Active format version of the replicated records.
+    /// Format version in which Raft log entries are currently written.
     pub version: u16,
     /// Current Raft term.
     pub term: u64,
@@ -326,7 +324,7 @@ pub struct ClusterView {
     pub leader: Option<u64>,
     /// Raft commit index.
     pub commit: u64,
-    /// Members, ordered by ID. A follower leaves out the fields that only the leader tracks.
+    /// Coordinators in the Raft group, by ID. A follower omits fields that only the leader tracks.
     #[serde(deserialize_with = "at_most::<_, _, LISTED_MEMBERS>")]
     pub members: Vec<MemberView>,
 }
@@ -340,9 +338,9 @@ pub enum MemberRole {
     Voter,
     /// A non-voting member that is catching up.
     Learner,
-    /// Accepted, but not yet in the Raft configuration.
+    /// A coordinator whose addition was accepted but is not yet in the Raft configuration.
     Joining,
-    /// Removed, but still in the Raft configuration.
+    /// A coordinator whose removal was accepted but that is still in the Raft configuration.
     Leaving,
 }
 
@@ -362,17 +360,17 @@ impl MemberRole {
 /// User-facing state of one member of the Raft group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberView {
-    /// Member ID. IDs are never reused.
+    /// Raft member ID of the coordinator. IDs are never reused.
     pub id: u64,
-    /// Name in the member's certificate.
+    /// Name in the coordinator's TLS certificate.
     pub name: String,
-    /// Address that the member listens on.
+    /// Address that the coordinator listens on.
     pub address: String,
     /// Role of the member in the Raft group.
     pub role: MemberRole,
     /// Highest log index known to be replicated on the member.
     pub matched: Option<u64>,
-    /// Latest health report from the member.
+    /// Latest health report received from this coordinator.
     pub health: Option<PeerHealth>,
     /// Age of the latest health report, in milliseconds.
     pub last_contact_ms: Option<u64>,
@@ -383,20 +381,20 @@ pub struct MemberView {
 /// State of a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JobStatus {
-    /// Accepted, but no work is running.
+    /// The job is accepted, but none of its work is running.
     Queued,
     /// Some of the job's work is running.
     Running,
-    /// Completed successfully.
+    /// The job completed successfully.
     Finished,
-    /// Terminated by an error, without a result.
+    /// The job was terminated by an error, without a result.
     Failed,
-    /// Canceled by its owner.
+    /// The job was canceled by its owner.
     Cancelled,
 }
 
 impl JobStatus {
-    /// Returns whether this is a terminal state.
+    /// Returns whether the job has finished, failed or been canceled.
     pub fn is_final(self) -> bool {
         matches!(self, Self::Finished | Self::Failed | Self::Cancelled)
     }
@@ -411,7 +409,7 @@ pub struct JobView {
     pub name: String,
     /// Job kind from the job file, such as `evolve.prune`.
     pub kind: String,
-    /// Owner, or `None` if an operator submitted the job.
+    /// User who owns the job, or `None` if an operator submitted it.
     pub owner: Option<String>,
     /// Resources requested per task or rank.
     pub resources: Resources,
@@ -419,28 +417,28 @@ pub struct JobView {
     pub policy: Policy,
     /// Current status of the job.
     pub status: JobStatus,
-    /// Name of the current stage.
+    /// Name of the job's current stage, such as "train".
     pub stage: String,
-    /// All stages in order.
+    /// Names of all stages of the job, in order.
     #[serde(deserialize_with = "at_most::<_, _, STAGES>")]
     pub stages: Vec<String>,
     /// Submission time on the replicated clock, in milliseconds since the Unix epoch.
     pub submitted_ms: u64,
-    /// Time at which the job's first work started, on the same clock as `submitted_ms`.
+    /// Time at which the job's first work started, in milliseconds since the Unix epoch.
     pub started_ms: Option<u64>,
-    /// Time at which the job reached a terminal state, on the same clock as `submitted_ms`.
+    /// Time at which the job terminated, in milliseconds since the Unix epoch.
     pub ended_ms: Option<u64>,
     /// Error message, if the job failed.
     pub error: Option<String>,
     /// Number of slots currently running the job's work.
     pub slots: u32,
-    /// Item counts of the running maps, as `(completed, total)`.
+    /// Task counts of the job's running parallel maps, as `(completed, total)`.
     pub items: (u64, u64),
-    /// Number of evaluations computed.
+    /// Number of the job's tasks that were computed rather than served from the result cache.
     pub evaluated: u64,
-    /// Number of evaluations served from the cache.
+    /// Number of the job's tasks that were served from the result cache.
     pub cache_hits: u64,
-    /// Number of item and gang retries.
+    /// Number of times that the job's tasks were retried or its gangs restarted.
     pub retries: u64,
     /// Progress entries with their titles: first the job's own (such as "generation"), then those
     /// of its gangs. At most [`SHOWN_PROGRESS`].
@@ -484,23 +482,23 @@ impl LogLine {
 pub struct WorkerView {
     /// Name of the worker.
     pub worker: WorkerId,
-    /// Whether the worker has an active session.
+    /// Whether the worker is currently connected to the coordinator.
     pub connected: bool,
-    /// PID of the agent.
+    /// PID of the worker's agent (supervisor) process.
     pub process: u32,
-    /// PIDs of the executors, indexed by slot.
+    /// PIDs of the worker's executor (compute) processes, indexed by slot.
     pub executors: Vec<u32>,
     /// Host that the worker runs on.
     pub host: String,
-    /// Total number of slots.
+    /// Total number of slots on the worker, each of which runs one task at a time.
     pub slots: u32,
-    /// Number of slots running a lease or a rank.
+    /// Number of the worker's slots that are running work.
     pub busy: u32,
-    /// Numerics class of the worker's executors.
+    /// Hardware and library fingerprint; workers that share it compute bit-identical results.
     pub numerics: String,
     /// Address of the worker's metrics endpoint.
     pub metrics: Option<String>,
-    /// Kernels that its executors can run; empty if the list of all workers would not fit into a reply.
+    /// Kernels that the worker can run; omitted if the worker list would not fit in one reply.
     #[serde(deserialize_with = "at_most::<_, _, KERNELS>")]
     pub kernels: Vec<KernelName>,
 }

@@ -29,34 +29,34 @@ pub const WRITTEN_FRAME_VERSION: u8 = 4;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum FrameKind {
-    /// [`WorkerReport`]
+    /// Frame with a [`WorkerReport`], from a worker's agent to the coordinator.
     WorkerReport = 1,
-    /// [`WorkerCommand`]
+    /// Frame with a [`WorkerCommand`], from the coordinator to a worker's agent.
     WorkerCommand = 2,
-    /// [`ClientRequest`]
+    /// Frame with a [`ClientRequest`], from a client to the coordinator.
     ClientRequest = 3,
-    /// [`ClientReply`]
+    /// Frame with a [`ClientReply`], from the coordinator to a client.
     ClientReply = 4,
-    /// [`ExecutorCommand`]
+    /// Frame with an [`ExecutorCommand`], from an agent to its executor process.
     ExecutorCommand = 5,
-    /// [`ExecutorReport`]
+    /// Frame with an [`ExecutorReport`], from an executor process to its agent.
     ExecutorReport = 6,
-    /// [`PeerMessage`]
+    /// Frame with a [`PeerMessage`], from one coordinator to another.
     PeerMessage = 7,
-    /// [`PeerReply`]
+    /// Frame with a [`PeerReply`], a coordinator's reply to another coordinator.
     PeerReply = 8,
-    /// [`JoinRequest`]
+    /// Frame with a [`JoinRequest`], in which a new machine or user requests a certificate.
     JoinRequest = 9,
-    /// [`JoinReply`]
+    /// Frame with a [`JoinReply`], which grants or denies a certificate request.
     JoinReply = 10,
-    /// [`LinkRequest`]
+    /// Frame with a [`LinkRequest`], which opens a data stream between two hosts of a gang.
     LinkRequest = 11,
-    /// [`LinkReady`]
+    /// Frame with a [`LinkReady`], which accepts a data stream between two hosts of a gang.
     LinkReady = 12,
 }
 
 impl FrameKind {
-    /// Returns the maximum body size for this kind, in bytes.
+    /// Returns the maximum body size of a frame of this kind, in bytes.
     pub fn limit_bytes(self) -> usize {
         match self {
             Self::WorkerReport => limits::WORKER_REPORT_BYTES,
@@ -119,22 +119,22 @@ impl Message for LinkReady {
 /// An error from encoding or decoding a frame.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    /// The body would exceed the kind's limit.
+    /// A frame's body exceeds the size limit for its message type.
     #[error("frame of {got} bytes exceeds the {kind:?} limit of {limit} bytes")]
     TooLarge {
-        /// Kind of the frame.
+        /// Message type of the oversized frame.
         kind: FrameKind,
         /// Maximum body size, in bytes.
         limit: usize,
-        /// Actual or announced body size, in bytes.
+        /// Size of the frame body in bytes, actual or as declared in the header.
         got: usize,
     },
-    /// Another kind was expected on this stream.
+    /// A frame has a different message type than this stream carries.
     #[error("frame of kind {got}: expected {expected:?} ({})", *expected as u8)]
     WrongKind {
         /// Frame kind that this stream carries.
         expected: FrameKind,
-        /// Kind byte that was received.
+        /// Message type byte in the received frame header.
         got: u8,
     },
     /// The peer uses an unsupported frame version.
@@ -142,15 +142,15 @@ pub enum CodecError {
         "unsupported frame version {got}: this build reads {MIN_FRAME_VERSION} to {FRAME_VERSION}; use compatible builds of Evoring"
     )]
     WrongVersion {
-        /// Version byte that was received.
+        /// Version byte in the received frame header.
         got: u8,
     },
-    /// The body is not a message of this kind.
+    /// A frame's body cannot be decoded as its declared message type.
     #[error("malformed {kind:?} body ({bytes} bytes): {reason}")]
     Malformed {
-        /// Kind of the frame.
+        /// Message type of the malformed frame.
         kind: FrameKind,
-        /// Size of the body.
+        /// Size of the malformed frame body, in bytes.
         bytes: usize,
         /// Error message from the decoder.
         reason: String,
@@ -181,7 +181,7 @@ pub fn encode<M: Message>(message: &M) -> Result<Vec<u8>, CodecError> {
     Ok(frame)
 }
 
-/// Checks a header and returns the size of the body.
+/// Validates a frame header and returns the size of the frame body, in bytes.
 pub fn decode_header<M: Message>(header: [u8; HEADER_BYTES]) -> Result<usize, CodecError> {
     let [a, b, c, d, kind, version] = header;
     if kind != M::KIND as u8 {

@@ -20,7 +20,7 @@ pub enum ErrorCode {
     NotReady,
     /// A resource limit was reached; retry later.
     Busy,
-    /// A bug in Evoring.
+    /// The request failed because of a bug in Evoring.
     Internal,
 }
 

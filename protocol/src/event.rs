@@ -20,27 +20,27 @@ pub struct Event {
     pub kind: EventKind,
 }
 
-/// Reason why a gang's roster terminated without a result. `reason` fields are human-readable.
+/// Reason why a gang's current ranks stopped without a result. `reason` fields are for display.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RosterEnd {
     /// Planned resize, with no work lost: the gang takes more slots or moves off a drained worker.
     Resized {
-        /// World size of the old roster.
+        /// Number of ranks that the gang had before the resize.
         from: u32,
-        /// Step of the checkpoint that the next roster resumes from.
+        /// Step of the checkpoint from which the resized gang resumes.
         step: u64,
     },
-    /// A member's worker was lost, or reconnected without its rank.
+    /// A worker that ran one of the gang's ranks was lost, or reconnected without that rank.
     MemberLost {
-        /// Description of the worker and of how it was lost.
+        /// Description of the lost worker and of how it was lost.
         reason: String,
     },
-    /// A rank lost a peer, and its report arrived before any report of the root cause.
+    /// A rank lost its connection to another rank, and no root cause had been reported yet.
     PeerLost {
-        /// Rank that reported the loss.
+        /// Rank that reported losing its connection to another rank.
         rank: Rank,
-        /// Error message from that rank.
+        /// Error message from the rank that lost its connection.
         reason: String,
     },
     /// A rank failed or its executor exited.
@@ -52,7 +52,7 @@ pub enum RosterEnd {
     },
     /// The gang was preempted in favor of an owner who is below their fair share.
     Preempted {
-        /// Owner that receives the slots; empty for operators.
+        /// User who receives the preempted gang's slots; empty for operators.
         by: String,
         /// Step that the gang will resume from.
         step: u64,
@@ -155,9 +155,9 @@ pub enum EventKind {
     StageStarted { job: JobId, stage: String },
     /// A job stage finished.
     StageFinished { job: JobId, stage: String },
-    /// A lease was granted. After a coordinator restart, an unfinished item is granted again unless
-    /// a worker reports that it still holds it. `is_speculative` marks speculative execution of slow
-    /// items.
+    /// A batch of tasks was leased to a worker slot. After a coordinator restart, an unfinished
+    /// task is leased again unless a worker reports that it still runs it. `is_speculative` marks
+    /// speculative execution of slow tasks.
     LeaseGranted {
         job: JobId,
         demand: DemandId,
@@ -167,7 +167,7 @@ pub enum EventKind {
         items: Vec<(ItemIndex, Attempt)>,
         is_speculative: bool,
     },
-    /// Items were requeued for another attempt.
+    /// Failed or lost tasks were requeued for another attempt.
     ItemsRetried {
         job: JobId,
         demand: DemandId,
@@ -175,7 +175,7 @@ pub enum EventKind {
         items: Vec<(ItemIndex, Attempt)>,
         reason: String,
     },
-    /// A gang's roster was committed.
+    /// The assignment of a gang's ranks to worker slots was committed to the Raft log.
     RosterCommitted {
         job: JobId,
         demand: DemandId,
@@ -184,7 +184,7 @@ pub enum EventKind {
         members: Vec<(WorkerId, SlotIndex)>,
         resume_step: u64,
     },
-    /// A gang's roster terminated without a result. The gang restarts with a new roster.
+    /// A gang's ranks stopped without a result. The gang restarts with a new rank assignment.
     RosterBroken {
         job: JobId,
         demand: DemandId,
@@ -211,7 +211,7 @@ pub enum EventKind {
     JobFailed { job: JobId, error: String },
     /// A job was canceled.
     JobCancelled { job: JobId },
-    /// Item results were durably recorded. These items are never run again.
+    /// Task results were durably recorded. These tasks are never run again.
     ItemsRecorded {
         job: JobId,
         demand: DemandId,

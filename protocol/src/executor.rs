@@ -1,5 +1,5 @@
-//! Messages between an agent and its executors, over a socket that the executor inherits as file
-//! descriptor 3. File descriptor 4 is the lifeline pipe: EOF on it means that the agent has exited.
+//! Messages between a worker's agent and its executor (compute) processes, over a socket inherited
+//! as file descriptor 3. Descriptor 4 is a pipe whose EOF means that the agent has exited.
 
 use crate::bounded::at_most;
 use crate::limits::{GANG_RANKS, INPUTS, KERNELS, LEASE_ITEMS};
@@ -20,7 +20,7 @@ pub const EXECUTOR_TIMEOUT: Duration = Duration::from_secs(10);
 /// `task`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum ExecutorCommand {
-    /// Runs a batch of items sequentially.
+    /// Makes the executor run a batch of independent work items sequentially.
     RunItems {
         /// ID of the task.
         task: u64,
@@ -46,7 +46,7 @@ pub enum ExecutorCommand {
         rank: Rank,
         /// Number of ranks in the gang.
         world_size: u32,
-        /// Rendezvous secret, known only to the gang's members.
+        /// Secret with which the gang's ranks find and authenticate each other.
         secret: [u8; 32],
         /// Step and local path of the checkpoint to resume from.
         resume: Option<(Step, PathBuf)>,
@@ -66,15 +66,15 @@ pub enum ExecutorCommand {
 /// A report from an executor to its agent.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum ExecutorReport {
-    /// First message: libtorch is loaded.
+    /// First message from an executor: it has started and is ready for work.
     Ready {
-        /// Numerics class of this executor.
+        /// Hardware and library fingerprint; executors that share it compute bit-identical results.
         numerics: NumericsClass,
         /// Kernels that the executor supports, at most [`KERNELS`].
         #[serde(deserialize_with = "at_most::<_, _, KERNELS>")]
         kernels: Vec<KernelName>,
     },
-    /// Outcomes of some items.
+    /// Results or errors of some work items in the executor's current batch.
     Items {
         /// ID of the task.
         task: u64,
@@ -91,11 +91,11 @@ pub enum ExecutorReport {
         /// each.
         #[serde(deserialize_with = "at_most::<_, _, LEASE_ITEMS>")]
         results: Vec<(ItemIndex, Vec<u8>)>,
-        /// Files to store, at most [`INPUTS`].
+        /// Output files that the agent must upload to the blob store, at most [`INPUTS`].
         #[serde(deserialize_with = "at_most::<_, _, INPUTS>")]
         files: Vec<PathBuf>,
     },
-    /// All items of the task have been reported, or the task was stopped.
+    /// The executor has reported all work items of its batch, or the batch was stopped.
     ItemsDone {
         /// ID of the task.
         task: u64,
@@ -140,9 +140,9 @@ pub enum ExecutorReport {
         /// ID of the task.
         task: u64,
     },
-    /// Heartbeat, sent after [`EXECUTOR_HEARTBEAT_INTERVAL`] without any other report.
+    /// Executor heartbeat, sent after [`EXECUTOR_HEARTBEAT_INTERVAL`] without any other report.
     Alive,
-    /// A line for `evoring logs`.
+    /// A log line from the executor, shown by `evoring logs`.
     Log {
         /// ID of the task.
         task: u64,

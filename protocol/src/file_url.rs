@@ -50,7 +50,7 @@ mod tests {
             prop_assert_eq!(to_path(&url), Some(path));
         }
 
-        /// Parsing never panics.
+        /// Parsing arbitrary text as a `file:` URL never panics.
         #[test]
         fn reading_never_panics(text in "(file://)?/?[%0-9a-zé]{0,20}") {
             let _ = to_path(&text);

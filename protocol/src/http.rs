@@ -18,7 +18,7 @@ use tokio::task::JoinHandle;
 const UNKNOWN_HOST: &str =
     "unknown Host: use an IP address, localhost, or this machine's hostname\n";
 
-/// Source of a process's monitoring endpoints.
+/// Provider of the data behind a process's metrics, health and readiness endpoints.
 pub trait Monitoring: Send + Sync + 'static {
     /// Returns all metrics in the Prometheus text format.
     fn metrics(&self) -> String;

@@ -22,16 +22,16 @@ number_id!(
     JobId, u64
 );
 number_id!(
-    /// ID of a demand (gang or map) within a job, assigned from 1 by the job's driver.
+    /// ID of a unit of work (a gang or a parallel map) within a job, assigned from 1.
     DemandId, u32
 );
 number_id!(
-    /// Position of an item in its map, from 0.
+    /// Index of a task within its parallel map, from 0.
     ItemIndex, u32
 );
 number_id!(
-    /// Attempt number of an item or gang, from 1. It increases when the log records a failure or
-    /// loss, but not when a new leader merely grants the work again.
+    /// Attempt number of a task or gang, from 1. It increases when the Raft log records a failure
+    /// or loss, but not when a new leader merely reassigns the work.
     Attempt, u32
 );
 number_id!(
@@ -39,7 +39,7 @@ number_id!(
     SlotIndex, u32
 );
 number_id!(
-    /// Number of a gang's roster, from 1. It increases with every membership change.
+    /// Version of a gang's rank-to-slot assignment, from 1. Every membership change raises it.
     RosterNumber, u32
 );
 number_id!(

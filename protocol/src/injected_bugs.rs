@@ -10,14 +10,14 @@ static INJECTED: AtomicUsize = AtomicUsize::new(0);
 
 macro_rules! injected_bugs {
     ($($(#[doc = $what:literal])* $name:ident,)*) => {
-        /// An injected bug.
+        /// A deliberate bug that can be switched on to check that the simulator detects it.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum InjectedBug {
             $($(#[doc = $what])* $name,)*
         }
 
         impl InjectedBug {
-            /// All bugs, ordered by number.
+            /// All injectable bugs, ordered by number.
             pub const ALL: &'static [Self] = &[$(Self::$name,)*];
 
             /// Returns a one-line description of the bug.
@@ -31,78 +31,77 @@ macro_rules! injected_bugs {
 }
 
 injected_bugs! {
-    /// A vote is sent before it is durable.
+    /// Injected bug: a Raft vote is sent before it is durable.
     VotesBeforeDurable,
-    /// A follower acknowledges entries before they are durable.
+    /// Injected bug: a Raft follower acknowledges entries before they are durable.
     AppendsBeforeDurable,
-    /// The vote is not stored with its term.
+    /// Injected bug: the Raft vote is not stored with its term.
     VoteNotStored,
-    /// Of writes batched into one transaction, only the first one's term, vote and commit are
-    /// stored.
+    /// Injected bug: a batch of log writes stores only its first Raft term, vote and commit index.
     BatchedWriteDropsHardState,
-    /// A snapshot is stored without a commit index that covers it.
+    /// Injected bug: a Raft snapshot is stored without a commit index that covers it.
     SnapshotWithoutCommit,
-    /// A snapshot is stored with the previous snapshot's membership.
+    /// Injected bug: a Raft snapshot is stored with the previous snapshot's membership.
     SnapshotMembershipStale,
-    /// A snapshot is stored with the current term instead of its last entry's.
+    /// Injected bug: a Raft snapshot is stored with the current term, not its last entry's.
     SnapshotTermIsCurrent,
-    /// A snapshot omits the submission keys.
+    /// Injected bug: a Raft snapshot omits the idempotency keys of job submissions.
     SnapshotOmitsKeys,
-    /// A write that failed on a full disk is acknowledged.
+    /// Injected bug: a write that failed on a full disk is acknowledged.
     FailedWriteIgnored,
-    /// Writes are not synced to disk.
+    /// Injected bug: Raft log writes are not synced to disk.
     WritesNotSynced,
-    /// A corrupt log is treated as empty.
+    /// Injected bug: a corrupt Raft log is treated as empty.
     CorruptLogTruncated,
-    /// A label request is acknowledged when proposed instead of when committed.
+    /// Injected bug: a request to label a job is acknowledged before Raft commits it.
     RepliesBeforeCommit,
-    /// Clients waiting for the same entry get each other's replies.
+    /// Injected bug: clients waiting for the same Raft entry get each other's replies.
     RepliesSwapped,
-    /// Applying an entry reads the local clock.
+    /// Injected bug: applying a Raft entry reads the local clock, so replicas diverge.
     ClockInApply,
-    /// Replicated time goes backward when the leader's clock does.
+    /// Injected bug: replicated time goes backward when the leader's clock does.
     TimeNotMonotonic,
-    /// The records version is raised before all members support it.
+    /// Injected bug: the log format version is raised before all coordinators support it.
     VersionRaisedEarly,
-    /// A submission with a known idempotency key is accepted again.
+    /// Injected bug: a job submission with a known idempotency key is accepted again.
     IdempotencyKeyIgnored,
-    /// A duplicate result is recorded twice.
+    /// Injected bug: a duplicate task result is recorded twice.
     ResultRecordedTwice,
-    /// A report from a rank of an old roster is applied to the new roster.
+    /// Injected bug: a report sent by a rank before its gang restarted is applied afterward.
     StaleRosterAccepted,
-    /// A joint configuration is never left.
+    /// Injected bug: a Raft membership change never leaves joint consensus.
     JointConfigNeverLeft,
-    /// The ID of a removed member is reused.
+    /// Injected bug: the Raft ID of a removed coordinator is reused.
     MemberIdReused,
-    /// An agent starts new work on a slot before the old work has stopped.
+    /// Injected bug: a worker starts new work on a slot before the old work has stopped.
     StartsBeforeStopped,
-    /// Entries are added to append messages with a different index (as `raft` does when batching).
+    /// Injected bug: entries are batched into a Raft append message for a different log index.
     AppendsBatched,
-    /// A result is accepted although its lease belongs to another worker.
+    /// Injected bug: a result is accepted although its lease belongs to another worker.
     ForeignLeaseAccepted,
-    /// A result is accepted although the seal of its lease is invalid.
+    /// Injected bug: a result is accepted although the HMAC of its lease is invalid.
     ForgedLeaseAccepted,
-    /// A delayed duplicate of a label request is applied again.
+    /// Injected bug: a delayed duplicate of a request to label a job is applied again.
     DuplicateLabelApplied,
-    /// Items of a lost lease are never reassigned.
+    /// Injected bug: the tasks of a lost lease are never reassigned.
     LostItemsNotReassigned,
-    /// A gang waits for ranks that no longer exist.
+    /// Injected bug: a gang waits for ranks that no longer exist.
     GangWaitsForLostRanks,
-    /// An agent does not resend lost reports.
+    /// Injected bug: a worker does not resend reports that were lost.
     OutboxNotResent,
-    /// A leader serves reads without confirming its leadership.
+    /// Injected bug: a Raft leader serves reads without confirming its leadership.
     ReadsWithoutQuorum,
-    /// A gang with a new roster restarts from scratch although it has a checkpoint.
+    /// Injected bug: a restarted gang trains from scratch although it has a checkpoint.
     CheckpointIgnored,
-    /// A worker is distrusted although its result matches another worker's.
+    /// Injected bug: a worker is marked as faulty although its result matches another worker's.
     CorrectWorkerDistrusted,
-    /// A worker that returned a wrong result gets more work.
+    /// Injected bug: a worker that returned a wrong result gets more work.
     FaultyWorkerScheduled,
-    /// A preempted gang is never rescheduled.
+    /// Injected bug: a preempted gang is never rescheduled.
     PreemptedNotRescheduled,
-    /// A snapshot omits the owners' quotas.
+    /// Injected bug: a Raft snapshot omits the users' quotas.
     SnapshotOmitsQuotas,
-    /// A worker without a peer address gets a rank of a multi-host gang.
+    /// Injected bug: a worker that peers cannot connect to gets a rank of a multi-host gang.
     RankWithoutPeerAddress,
 }
 

@@ -17,10 +17,10 @@ pub struct Resources {
 /// Scheduling policy of a job.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct Policy {
-    /// Order among the jobs of one owner, higher first; within [`PRIORITIES`].
+    /// Scheduling priority among one user's jobs, higher first; within [`PRIORITIES`].
     pub priority: i32,
     /// Fraction of the evaluations, in `[0, 1]`, that are repeated on a second worker and compared.
     pub verify: f64,
-    /// Enables speculative execution of slow items of a user program.
+    /// Whether slow tasks that run a user's program are speculatively duplicated.
     pub speculate: bool,
 }

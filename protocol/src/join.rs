@@ -118,7 +118,7 @@ pub struct JoinRequest {
     pub secret: Secret,
     /// Role that the joining process requests.
     pub role: Role,
-    /// Requested name: 1 to 63 characters of `a-z`, `0-9` and `-`.
+    /// Name requested for the certificate: 1 to 63 characters of `a-z`, `0-9` and `-`.
     pub name: String,
     /// Public key to certify, as an uncompressed P-256 point.
     #[serde(serialize_with = "bytes::serialize")]
@@ -140,7 +140,7 @@ pub enum JoinReply {
         /// certificates.
         authority_key: Option<String>,
     },
-    /// The request was rejected.
+    /// The request to join the cluster was rejected.
     Refused(RemoteError),
     /// This coordinator is not the leader. Retry at `leader`, or at another coordinator if it is
     /// `None`.
@@ -164,9 +164,9 @@ pub struct Certificate {
 pub struct TokenView {
     /// Digest of the secret. Its leading digits serve as the token's ID.
     pub secret: Digest,
-    /// Role that the token grants.
+    /// Role (such as worker or submitter) granted to those who join with the token.
     pub role: Role,
-    /// Remaining uses, or `None` for unlimited.
+    /// Remaining uses of the join token, or `None` for unlimited.
     pub uses: Option<u32>,
     /// Expiry time, in milliseconds since the Unix epoch.
     pub expires_ms: u64,

@@ -20,13 +20,13 @@ pub const PEER_REPLY_BYTES: usize = 64 << 10;
 pub const JOIN_REQUEST_BYTES: usize = 1 << 10;
 /// Maximum size of a join reply frame, which holds certificates and addresses.
 pub const JOIN_REPLY_BYTES: usize = 64 << 10;
-/// Maximum size of a link handshake frame between agents.
+/// Maximum size of a handshake frame on a data stream between two hosts of a gang.
 pub const LINK_BYTES: usize = 64;
 /// Size of a public key: an uncompressed P-256 point.
 pub const PUBLIC_KEY_BYTES: usize = 65;
 /// Maximum number of join tokens.
 pub const TOKENS: usize = 1_000;
-/// Maximum number of owners with a quota.
+/// Maximum number of users with a slot quota.
 pub const QUOTAS: usize = 10_000;
 /// Maximum size of a Raft snapshot received from another coordinator.
 pub const SNAPSHOT_BYTES: u64 = 2 << 30;
@@ -53,23 +53,23 @@ pub const JOB_FILES_DIR: &str = "evoring-files";
 pub const RESULT_BYTES: usize = 256;
 /// Maximum length of the name of a progress value or result metric.
 pub const VALUE_NAME_BYTES: usize = 64;
-/// Maximum size of a map item, such as a chromosome or a task description.
+/// Maximum size of one task's input in a parallel map, such as a chromosome.
 pub const ITEM_BYTES: usize = 64 << 10;
-/// Maximum number of items per map.
+/// Maximum number of tasks in one parallel map.
 pub const MAP_ITEMS: usize = 1 << 20;
-/// Maximum size of a demand's payload.
+/// Maximum size of the serialized kernel arguments of a gang or parallel map.
 pub const PAYLOAD_BYTES: usize = 1 << 20;
-/// Maximum size of a blob written by a driver, such as a generation or a report.
+/// Maximum size of a blob that a job's state machine writes, such as a population or a report.
 pub const DRIVER_BLOB_BYTES: usize = 16 << 20;
-/// Maximum number of input blobs per demand.
+/// Maximum number of input blobs of a gang or parallel map.
 pub const INPUTS: usize = 64;
 /// Maximum length of a kernel name, including its version.
 pub const KERNEL_NAME_BYTES: usize = 63;
 /// Maximum number of job kinds, counting each version, that a Raft group can record.
 pub const KINDS: usize = 1_024;
-/// Maximum number of kernels per executor.
+/// Maximum number of kernels (named computations) that an executor can advertise.
 pub const KERNELS: usize = 1_024;
-/// Maximum number of named values per progress entry.
+/// Maximum number of named metrics, such as loss, in one progress report.
 pub const PROGRESS_VALUES: usize = 16;
 /// Maximum number of result metrics per job.
 pub const METRICS: usize = 64;
@@ -96,18 +96,18 @@ pub const FAILURES: u32 = 4;
 /// connection before the job fails. Losses are not the work's fault, so this only stops endless
 /// loops: it is far more than a day of restarts causes.
 pub const LOSSES: u32 = 1_000;
-/// Maximum number of items per lease, and of outcomes per report.
+/// Maximum number of tasks in one lease, and of task results in one worker report.
 pub const LEASE_ITEMS: usize = 4_096;
-/// Maximum number of log lines per report.
+/// Maximum number of log lines in one message from a worker.
 pub const REPORT_LINES: usize = 1_000;
-/// Maximum number of leases in a hello. Leases may fill half of a report, and each counts as at
-/// least 256 bytes.
+/// Maximum number of leases that a worker lists in its handshake. They may fill half of the frame,
+/// and each counts as at least 256 bytes.
 pub const HELLO_LEASES: usize = WORKER_REPORT_BYTES / 2 / 256;
-/// Maximum total number of leased items in a hello. Each counts as at least 10 bytes against the
-/// same half of a report.
+/// Maximum total number of leased tasks that a worker lists in its handshake. They may fill half of
+/// the frame, and each counts as at least 10 bytes.
 pub const HELLO_ITEMS: usize = WORKER_REPORT_BYTES / 2 / 10;
-/// Maximum number of ranks in a hello: running and queued ranks on all slots, plus unacknowledged
-/// results.
+/// Maximum number of ranks that a worker lists in its handshake: those running or queued on its
+/// slots, plus those with unacknowledged results.
 pub const HELLO_RANKS: usize = 16 * WORKER_SLOTS as usize;
 /// Maximum number of jobs in a listing.
 pub const LISTED_JOBS: usize = 4_000;
@@ -115,15 +115,15 @@ pub const LISTED_JOBS: usize = 4_000;
 pub const STAGES: usize = 64;
 /// Maximum number of artifacts per job.
 pub const ARTIFACTS: usize = 1_024;
-/// Maximum number of open demands per job.
+/// Maximum number of unfinished gangs and parallel maps per job.
 pub const DEMANDS: usize = 4_096;
-/// Maximum number of sentences explaining why a job is pending: one per demand, plus some about the
-/// cluster.
+/// Maximum number of sentences explaining why a job is waiting: one per gang or parallel map, plus
+/// some about the cluster.
 pub const SENTENCES: usize = DEMANDS + 64;
 /// Maximum number of workers in a listing. Each takes about 80 bytes, so no more would fit in a
 /// reply.
 pub const LISTED_WORKERS: usize = CLIENT_REPLY_BYTES / 64;
-/// Maximum number of owners in a listing.
+/// Maximum number of job owners (users) in a slot usage listing.
 pub const LISTED_OWNERS: usize = 2 * QUOTAS;
 /// Maximum number of events or log lines per reply.
 pub const PAGE_ITEMS: usize = 10_000;

@@ -16,13 +16,12 @@ impl fmt::Display for NumericsClass {
 }
 
 impl NumericsClass {
-    /// Returns the GPU that each slot of this class has, or `None` for a CPU class.
+    /// Returns the GPU that each slot of such a worker has, or `None` for CPU workers.
     pub fn gpu(&self) -> Option<Gpu> {
         self.0.split('/').find_map(|part| part.parse().ok())
     }
 
-    /// Returns whether this class meets a job's GPU requirement. GPU workers never run CPU-only
-    /// jobs.
+    /// Returns whether such a worker meets a job's GPU requirement. GPU workers never run CPU jobs.
     pub fn satisfies(&self, need: Option<GpuRequirement>) -> bool {
         match (self.gpu(), need) {
             (None, None) => true,
@@ -96,8 +95,8 @@ pub const MEMORY_ENVIRONMENT: [(&str, &str); 2] = [
 mod tests {
     use super::*;
 
-    /// A numerics class exposes its GPU, and matches only jobs whose GPU requirement it meets. CPU
-    /// jobs never match a GPU class.
+    /// A worker's hardware fingerprint names its GPU and matches only jobs whose GPU requirement it
+    /// meets. CPU jobs never match a GPU worker.
     #[test]
     fn classes_with_and_without_gpus() {
         let plain = NumericsClass("evoring-1/libtorch-2/cpu-GenuineIntel/X=1".to_owned());

@@ -30,7 +30,7 @@ impl std::fmt::Display for GroupId {
 pub struct PeerHello {
     /// ID of the sender's Raft group.
     pub group: GroupId,
-    /// Member ID of the sender.
+    /// Raft member ID of the sending coordinator.
     pub from: u64,
     /// Member ID of the intended receiver. A process that lost its disk no longer has its old ID.
     pub to: u64,
@@ -43,14 +43,14 @@ pub struct PeerHello {
 pub struct PeerHealth {
     /// Build identifier, from [`crate::version::build_id`].
     pub build: String,
-    /// Newest version of the replicated records that the coordinator can apply.
+    /// Newest format version of Raft log entries that the coordinator can apply.
     pub version: u16,
     /// Job kinds that the coordinator supports, as `NAME/VERSION`; at most [`KINDS`].
     #[serde(deserialize_with = "at_most::<_, _, KINDS>")]
     pub kinds: Vec<String>,
     /// PID of the coordinator.
     pub process: u32,
-    /// Index of the last applied entry.
+    /// Index of the last Raft log entry that the coordinator has applied.
     pub applied: u64,
     /// Size of the Raft log file, in bytes.
     pub log_bytes: u64,
@@ -63,9 +63,9 @@ pub struct PeerHealth {
 /// A message from the coordinator that opened the connection.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum PeerMessage {
-    /// First message of a connection to a member.
+    /// Handshake that opens a connection to another coordinator of the Raft group.
     Hello(PeerHello),
-    /// First message of a connection to a process that is being added as member `hello.to`.
+    /// Handshake that opens a connection to a coordinator being added as Raft member `hello.to`.
     Join(PeerHello),
     /// A batch of at most [`RAFT_MESSAGES`] protobuf-encoded Raft messages.
     Raft(
@@ -73,17 +73,17 @@ pub enum PeerMessage {
         #[serde(deserialize_with = "pieces::at_most::<_, RAFT_MESSAGES, PEER_MESSAGE_BYTES>")]
         Vec<Vec<u8>>,
     ),
-    /// The sender's health report.
+    /// Periodic health report of the sending coordinator.
     Health(PeerHealth),
-    /// First message of a snapshot's stream.
+    /// Header that starts the transfer of a Raft snapshot, on its own stream.
     SnapshotStart {
-        /// The encoded Raft snapshot message, without the state.
+        /// Encoded Raft snapshot message without the snapshot data, which follows in chunks.
         #[serde(serialize_with = "bytes::serialize")]
         #[serde(deserialize_with = "bytes::at_most::<_, PEER_MESSAGE_BYTES>")]
         message: Vec<u8>,
-        /// Size of the state, in bytes.
+        /// Size of the Raft snapshot's data, in bytes.
         bytes: u64,
-        /// SHA-256 of the state.
+        /// SHA-256 of the Raft snapshot's data.
         digest: Digest,
     },
     /// Next chunk of the snapshot, at most [`BLOB_CHUNK_BYTES`] bytes.
@@ -103,7 +103,7 @@ pub enum PeerReply {
     Refused {
         /// Reason for the rejection.
         refusal: PeerRefusal,
-        /// Human-readable explanation.
+        /// Human-readable explanation of why the handshake was rejected.
         message: String,
     },
     /// A snapshot was received completely.
@@ -113,13 +113,13 @@ pub enum PeerReply {
 /// Reason why a coordinator rejects a peer's connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PeerRefusal {
-    /// The sender was removed from the group; it must stop.
+    /// The connecting coordinator was removed from the Raft group and must stop.
     Removed,
-    /// The receiver has a different member ID or none, because the member's disk was lost.
+    /// The receiving coordinator does not have the expected Raft ID, because its disk was lost.
     WrongId,
     /// The receiver belongs to another Raft group.
     OtherGroup,
-    /// The name in the certificate does not match the member with this ID.
+    /// The name in the sender's certificate is not the one registered for its Raft member ID.
     WrongName,
     /// The receiver is shutting down or not ready yet.
     NotReady,

@@ -6,9 +6,9 @@ use std::fmt;
 /// Role of a process or user, stored in its certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Role {
-    /// Holds the Raft log, schedules work, and accepts connections from all other roles.
+    /// Role of a process that replicates the Raft log, schedules work and serves all other roles.
     Coordinator,
-    /// Runs work.
+    /// Role of a machine that runs the tasks that the coordinator assigns.
     Worker,
     /// A user or program that can submit and cancel jobs.
     Submitter,

@@ -33,7 +33,7 @@ pub enum BuildError {
     /// The other build's protocol is too old.
     #[error("build {build} is too old: it speaks protocol {got}, build {own} speaks {MIN_PROTOCOL_VERSION} to {PROTOCOL_VERSION}", own = build_id())]
     TooOld {
-        /// ID of the other build.
+        /// Build ID (crate and protocol version) of the incompatible peer.
         build: String,
         /// Protocol version of the other build.
         got: u16,
@@ -41,7 +41,7 @@ pub enum BuildError {
     /// The other build's protocol is too new.
     #[error("build {build} is too new: it speaks protocol {got}, build {own} speaks {MIN_PROTOCOL_VERSION} to {PROTOCOL_VERSION}", own = build_id())]
     TooNew {
-        /// ID of the other build.
+        /// Build ID (crate and protocol version) of the incompatible peer.
         build: String,
         /// Protocol version of the other build.
         got: u16,

@@ -84,12 +84,12 @@ impl fmt::Display for KernelName {
     }
 }
 
-/// The part of a work description that all items of a map, or all ranks of a gang, share.
+/// Kernel, arguments and inputs shared by all tasks of a parallel map or all ranks of a gang.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Assignment {
     /// ID of the job that the work belongs to.
     pub job: JobId,
-    /// ID of the demand within the job.
+    /// ID of the gang or parallel map within the job.
     pub demand: DemandId,
     /// Display name of the job's stage, such as "train" or "search".
     pub stage: String,
@@ -104,12 +104,12 @@ pub struct Assignment {
     pub inputs: Vec<Digest>,
 }
 
-/// One item inside a lease.
+/// Index and attempt number of one task in a leased batch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeasedItem {
-    /// Index of the item in its map.
+    /// Index of the task in its parallel map.
     pub index: ItemIndex,
-    /// Attempt number of the item.
+    /// Attempt number of the task, from 1.
     pub attempt: Attempt,
 }
 
@@ -119,23 +119,23 @@ pub struct LeasedItem {
 pub struct Lease {
     /// ID of the job that the lease belongs to.
     pub job: JobId,
-    /// ID of the map that the items belong to.
+    /// ID of the parallel map that the leased tasks belong to.
     pub demand: DemandId,
     /// Leased items, at most [`LEASE_ITEMS`].
     #[serde(deserialize_with = "at_most::<_, _, LEASE_ITEMS>")]
     pub items: Vec<LeasedItem>,
     /// Worker that holds the lease.
     pub worker: WorkerId,
-    /// Slot on that worker that runs the items.
+    /// Worker slot that runs the leased tasks.
     pub slot: SlotIndex,
     /// Raft term in which the lease was granted.
     pub term: Term,
-    /// Sequence number within the term. `(term, number)` identifies the lease.
+    /// Sequence number of the lease within its Raft term. `(term, number)` identifies the lease.
     pub number: u64,
     /// Time after which the items may be reassigned, in milliseconds since the Unix epoch on the
     /// granting leader's clock. That leader extends it in memory with each report.
     pub expiry_ms: u64,
-    /// HMAC-SHA-256 over the fields above.
+    /// HMAC-SHA-256 over the lease's other fields, which prevents forgery.
     pub mac: [u8; 32],
 }
 
@@ -145,10 +145,10 @@ impl Nested for Lease {
     }
 }
 
-/// The result or error of one item.
+/// The result or error of one task of a parallel map.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ItemOutcome {
-    /// Index of the item in its map.
+    /// Index of the task in its parallel map.
     pub index: ItemIndex,
     /// Encoded result of at most [`crate::limits::RESULT_BYTES`] bytes, or the error. An oversized
     /// result fails only its item, not the whole message.
@@ -186,21 +186,21 @@ impl FailureCause {
     }
 }
 
-/// One member of a roster.
+/// Placement of one rank of a gang: its worker and slot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     /// Worker that runs the rank.
     pub worker: WorkerId,
-    /// Slot on that worker.
+    /// Worker slot that runs the rank.
     pub slot: SlotIndex,
 }
 
-/// The committed membership of a gang.
+/// A gang's committed assignment of ranks to worker slots, and the checkpoint to resume from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Roster {
-    /// Roster number. It supersedes all lower ones.
+    /// Version of the gang's rank assignment. It supersedes all lower versions.
     pub number: RosterNumber,
-    /// Members by rank, at most [`GANG_RANKS`].
+    /// Worker and slot of each rank, in rank order; at most [`GANG_RANKS`].
     #[serde(deserialize_with = "at_most::<_, _, { GANG_RANKS as usize }>")]
     pub members: Vec<Member>,
     /// Secret that identifies the gang's rendezvous point and authenticates its members.
@@ -214,7 +214,7 @@ pub struct Roster {
 pub struct GangHost {
     /// Number of ranks on this host.
     pub ranks: u32,
-    /// Address at which the agent of the host's first rank accepts gang links.
+    /// Address at which this host accepts data streams from the gang's other hosts.
     pub address: SocketAddr,
 }
 
@@ -234,7 +234,7 @@ pub struct HeldRank {
     pub job: JobId,
     /// ID of the gang within the job.
     pub demand: DemandId,
-    /// Number of the roster that the rank belongs to.
+    /// Version of the gang's rank assignment under which this rank was started.
     pub roster: RosterNumber,
     /// Index of the rank within the gang.
     pub rank: Rank,

@@ -29,10 +29,10 @@ pub const CONNECT_ROUND_MS: u64 = CONNECT_TIMEOUT_MS + 4 * CONNECT_STAGGER_MS;
 /// Maximum backoff between an agent's rounds of connection attempts.
 pub const RECONNECT_MS: u64 = 1_000;
 
-/// Grace period for root-cause reports after a roster breaks. A rank that lost a peer may report
-/// before that peer, which knows the real cause (a corrupt file, a signal). A worker only gets the
-/// gang's next ranks once a message from it arrives this long after the roster broke, so that a
-/// permanent failure does not cost a second attempt.
+/// Time to wait for the root cause after a gang fails. A rank that lost a peer may report before
+/// that peer, which knows the real cause (a corrupt file, a signal). A worker only gets the
+/// restarted gang's ranks once a message from it arrives this long after the failure, so that a
+/// permanent error does not cost a second attempt.
 pub const ROOT_CAUSE_GRACE_MS: u64 = 100;
 
 /// Placeholder for the blob store URL, meaning that agents transfer blobs through the leader.
@@ -51,9 +51,9 @@ pub struct Hello {
     pub process: u32,
     /// Host ID. Agents with the same value can share memory.
     pub host: String,
-    /// Number of slots.
+    /// Number of slots on the worker, each of which runs one task at a time.
     pub slots: u32,
-    /// Numerics class of the executors.
+    /// Hardware and library fingerprint; workers that share it compute bit-identical results.
     pub numerics: NumericsClass,
     /// Kernels that the executors support, at most [`KERNELS`].
     #[serde(deserialize_with = "at_most::<_, _, KERNELS>")]
@@ -64,7 +64,7 @@ pub struct Hello {
     /// [`HELLO_ITEMS`] items in total.
     #[serde(deserialize_with = "at_most_held::<_, _, HELLO_LEASES, HELLO_ITEMS>")]
     pub leases: Vec<Lease>,
-    /// Ranks that are still running, at most [`HELLO_RANKS`].
+    /// Gang ranks still running on the worker when it connects, at most [`HELLO_RANKS`].
     #[serde(deserialize_with = "at_most::<_, _, HELLO_RANKS>")]
     pub ranks: Vec<HeldRank>,
 }
@@ -72,7 +72,7 @@ pub struct Hello {
 /// A message from an agent to the coordinator.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum WorkerReport {
-    /// First message of a connection.
+    /// Handshake that a worker sends first on every connection.
     Hello(Hello),
     /// Heartbeat, sent at the interval set in [`WorkerCommand::Welcome`].
     Heartbeat {
@@ -81,11 +81,11 @@ pub enum WorkerReport {
         #[serde(deserialize_with = "at_most::<_, _, { WORKER_SLOTS as usize }>")]
         executors: Vec<u32>,
     },
-    /// Outcomes of some or all items of a lease.
+    /// Results or errors of some or all tasks in a leased batch.
     Results {
         /// Sequence number that the coordinator acknowledges.
         sequence: u64,
-        /// Lease that the items belong to.
+        /// Lease under which the reported tasks ran.
         lease: Lease,
         /// One outcome per reported item, at most [`LEASE_ITEMS`].
         #[serde(deserialize_with = "at_most::<_, _, LEASE_ITEMS>")]
@@ -97,7 +97,7 @@ pub enum WorkerReport {
         sequence: u64,
         /// Rank that the event concerns.
         held: HeldRank,
-        /// Event that occurred.
+        /// Change in the rank's state: started, checkpointed, finished or failed.
         event: RankEvent,
     },
     /// Training progress of a rank. Delivery is best-effort.
@@ -109,7 +109,7 @@ pub enum WorkerReport {
     },
     /// An executor exited. The agent restarts it.
     ExecutorExited {
-        /// Slot of the executor.
+        /// Worker slot whose executor process exited.
         slot: SlotIndex,
         /// PID of the executor.
         process: u32,
@@ -128,14 +128,14 @@ pub enum WorkerReport {
         #[serde(deserialize_with = "at_most::<_, _, REPORT_LINES>")]
         lines: Vec<String>,
     },
-    /// Where other agents reach this one, so that its ranks can train with theirs.
+    /// Advertises the address at which other workers reach this one for multi-host training.
     LinkAddress {
-        /// Address that this agent accepts links on.
+        /// Address at which this worker accepts data streams from other hosts of a gang.
         address: SocketAddr,
     },
-    /// The agent that listens at this address is not reached by this one. May be lost.
+    /// This worker cannot connect to another worker of a multi-host gang. Delivery is best-effort.
     PeerUnreachable {
-        /// Link address of the unreachable agent.
+        /// Advertised address of the unreachable worker.
         address: SocketAddr,
     },
 }
@@ -143,7 +143,7 @@ pub enum WorkerReport {
 /// Identifies the work that an executor was running.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RunningWork {
-    /// Items of a lease.
+    /// A leased batch of tasks.
     Lease {
         /// Raft term of the lease.
         term: Term,
@@ -173,7 +173,7 @@ pub enum RankEvent {
 /// A message from the coordinator to an agent.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum WorkerCommand {
-    /// Accepts the agent's hello.
+    /// Accepts a worker's handshake.
     Welcome {
         /// Term of the leader.
         term: Term,
@@ -181,22 +181,23 @@ pub enum WorkerCommand {
         heartbeat_ms: u64,
         /// URL of the blob store (`file:///…`), or [`COORDINATOR_BLOB_STORE`].
         blobs: String,
-        /// Leases from the hello whose results are still needed. The agent may drop all others.
+        /// Leases listed in the worker's handshake that are still needed. It may drop all others.
         #[serde(deserialize_with = "at_most::<_, _, HELLO_LEASES>")]
         leases_to_keep: Vec<(Term, u64)>,
-        /// Ranks from the hello that should keep running. The agent must stop all others.
+        /// Ranks listed in the worker's handshake that should keep running. It must stop all
+        /// others.
         #[serde(deserialize_with = "at_most::<_, _, HELLO_RANKS>")]
         ranks_to_keep: Vec<HeldRank>,
     },
-    /// Rejects the agent's hello.
+    /// Rejects a worker's handshake.
     Refuse(RemoteError),
-    /// Runs a batch of items on the lease's slot.
+    /// Leases a batch of tasks to one of the worker's slots, which runs them.
     Grant {
-        /// Lease that covers the items.
+        /// Lease that authorizes the worker to run the tasks.
         lease: Lease,
         /// Kernel, parameters and inputs to run.
         assignment: Assignment,
-        /// Item payloads in lease order, at most [`LEASE_ITEMS`].
+        /// Serialized input of each leased task, in order; at most [`LEASE_ITEMS`].
         #[serde(deserialize_with = "at_most::<_, _, LEASE_ITEMS>")]
         items: Vec<Vec<u8>>,
     },
@@ -204,24 +205,24 @@ pub enum WorkerCommand {
     StartRank {
         /// Rank to start, and its slot.
         held: HeldRank,
-        /// Roster of the gang.
+        /// Placement of all the gang's ranks, with its rendezvous secret and resume checkpoint.
         roster: Roster,
         /// Kernel, parameters and inputs to run.
         assignment: Assignment,
     },
-    /// Stops a rank because its roster was superseded or its job terminated.
+    /// Stops a rank because its gang is being restarted or its job terminated.
     StopRank {
         /// Rank to stop.
         held: HeldRank,
     },
-    /// Stops a lease because its job terminated or other workers finished its items.
+    /// Stops a leased batch of tasks because its job terminated or other workers finished them.
     StopLease {
         /// Term of the lease.
         term: Term,
         /// Number of the lease within its term.
         number: u64,
     },
-    /// Confirms that a report is durable.
+    /// Confirms that a worker's report is durably stored and need not be resent.
     Acknowledge {
         /// Sequence number of the report.
         sequence: u64,
@@ -232,11 +233,11 @@ pub enum WorkerCommand {
         /// Current leader, if known.
         leader: Option<LeaderHint>,
     },
-    /// Run a rank of a gang that spans hosts.
+    /// Starts a rank of a multi-host gang.
     StartRankAcrossHosts {
         /// Rank to start, and its slot.
         held: HeldRank,
-        /// Roster of the gang.
+        /// Placement of all the gang's ranks, with its rendezvous secret and resume checkpoint.
         roster: Roster,
         /// Kernel, parameters and inputs to run.
         assignment: Assignment,
@@ -246,11 +247,11 @@ pub enum WorkerCommand {
     },
 }
 
-/// First message on a link between two agents of a multi-host gang. After the reply, the stream
-/// carries raw data between the ranks.
+/// First message on a data stream between two hosts of a gang. After the reply, the stream carries
+/// raw data between their ranks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LinkRequest {
-    /// Identifier of the gang's roster, derived from its secret.
+    /// Identifier of the gang's current run, derived from its rendezvous secret.
     pub gang: Digest,
     /// Index of the requesting host within the gang.
     pub from: u32,
@@ -258,6 +259,6 @@ pub struct LinkRequest {
     pub to: u32,
 }
 
-/// Reply to a [`LinkRequest`]: a rank is attached to the other end.
+/// Reply to a [`LinkRequest`]: a rank on the target host is ready to exchange data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkReady;

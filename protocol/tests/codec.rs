@@ -24,7 +24,7 @@ use evoring_protocol::{
 use proptest::prelude::*;
 use std::io::{self, Cursor, ErrorKind};
 
-/// Creates a lease for `items`.
+/// Creates a test lease that covers the given tasks.
 fn lease(items: Vec<LeasedItem>) -> Lease {
     Lease {
         job: JobId(1),
@@ -235,7 +235,7 @@ fn assert_rejected_or_round_trips<M: Message>(body: &[u8]) {
 }
 
 proptest! {
-    /// A header is accepted if and only if its kind, version and size are valid.
+    /// A frame header is accepted if and only if its kind, version and size are valid.
     #[test]
     fn headers(
         bytes in any::<u32>(),
@@ -557,8 +557,8 @@ fn lists_of_the_coordinator_are_bounded() {
     bound("ranks", limits::HELLO_RANKS, |count| hello(0, count));
 }
 
-/// Executor and leased-item lists decode up to their limits and no further, both per lease and
-/// summed over a hello.
+/// A worker's lists of executors and leased tasks decode up to their limits and no further, both
+/// per lease and summed over its handshake.
 #[test]
 fn worker_lists_are_bounded() {
     fn fits<M: Message>(message: &M) -> bool {
@@ -644,7 +644,7 @@ fn versions_of_frames() {
     }
 }
 
-/// Error messages name the actual and the expected value.
+/// Frame decoding errors name the actual and the expected value.
 #[test]
 fn errors_are_descriptive() {
     let wrong = |kind, version| {

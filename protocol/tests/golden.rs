@@ -22,7 +22,7 @@ use evoring_protocol::*;
 use std::fmt::Debug;
 use std::io::Cursor;
 
-/// Pins the versions that the golden bytes belong to.
+/// Pins the frame and protocol versions for which the expected encodings were recorded.
 #[test]
 fn versions() {
     assert_eq!((FRAME_VERSION, PROTOCOL_VERSION), (4, 10));

@@ -16,7 +16,7 @@ use proptest::{collection::vec, option, prelude::*};
 use std::net::{IpAddr, SocketAddr};
 use std::{fmt::Debug, io::Cursor, path::PathBuf};
 
-/// Builds a strategy for a struct or variant from strategies for its fields.
+/// Builds a proptest strategy for a struct or variant from strategies for its fields.
 macro_rules! build {
     ($($path:ident)::+ { $($field:ident: $strategy:expr),* $(,)? }) => {
         ($($strategy,)*).prop_map(|($($field,)*)| $($path)::+ { $($field),* }).boxed()
@@ -45,7 +45,7 @@ fn number() -> impl Strategy<Value = f64> {
         Just(f64::INFINITY)
     ]
 }
-/// Defines a strategy for each integer newtype.
+/// Defines a proptest strategy for each integer ID type.
 macro_rules! id_strategies {
     ($($name:ident: $id:ident($int:ty)),*) => {
         $(fn $name() -> impl Strategy<Value = $id> {
@@ -519,8 +519,7 @@ fn event() -> BoxedStrategy<Event> {
     })
 }
 
-/// Generates job views. The fields are split in two because proptest tuples have at most twelve
-/// elements.
+/// Generates random `JobView`s, in two halves because proptest tuples have at most 12 elements.
 fn job_view() -> impl Strategy<Value = JobView> {
     let status = prop_oneof![
         Just(JobStatus::Queued),

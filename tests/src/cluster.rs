@@ -23,8 +23,8 @@ const LOCAL_LOG: &str = "local.log";
 /// Polling interval for observable state.
 const POLL: Duration = Duration::from_millis(50);
 
-/// Acquires the lock that serializes cluster tests. The test machine has two cores, and a
-/// CPU-starved worker would be declared lost.
+/// Serializes cluster tests under `cargo test`, because a CPU-starved worker is declared lost. Under
+/// nextest each test has its own process, and `.config/nextest.toml` limits the concurrency.
 pub fn exclusive() -> MutexGuard<'static, ()> {
     static ALONE: Mutex<()> = Mutex::new(());
     ALONE.lock().unwrap_or_else(PoisonError::into_inner)

@@ -180,7 +180,7 @@ fn open_lifeline(descriptor: u32) -> anyhow::Result<File> {
     File::open(&path).with_context(|| format!("--lifeline-fd {descriptor}: {path}"))
 }
 
-/// Completes when the parent process exits, or never if there is no lifeline.
+/// Completes when the pipe inherited from the parent process closes, or never if there is none.
 async fn lifeline_closed(lifeline: Option<File>) {
     let Some(lifeline) = lifeline else {
         return std::future::pending().await;

@@ -22,10 +22,10 @@ use tokio::sync::mpsc;
 
 /// Timeout for every wait; generous because test machines are slow and shared.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Polling interval.
+/// Interval at which tests poll for a condition.
 const POLL: Duration = Duration::from_millis(10);
 
-/// An agent process, with the coordinator identity of its cluster.
+/// A worker agent process under test, with a TLS identity for its fake coordinator.
 struct Agent {
     child: Child,
     folder: TempDir,
@@ -37,7 +37,7 @@ impl Agent {
         Self::start_program(Path::new(env!("CARGO_BIN_EXE_evoring-worker")))
     }
 
-    /// Starts `program` as agent `w1`, which finds its coordinator through an announcement file.
+    /// Starts `program` as agent `w1`, which reads its coordinator's address from a file.
     fn start_program(program: &Path) -> Self {
         let folder = TempDir::new().unwrap();
         let now = SystemTime::now();
@@ -79,7 +79,7 @@ impl Agent {
         }
     }
 
-    /// Binds a new port and announces it, like a restarted coordinator.
+    /// Binds a new port and writes it to the agent's address file, like a restarted coordinator.
     fn announce(&self) -> Listener {
         let listener = Listener::bind(
             SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
@@ -117,7 +117,7 @@ impl Drop for Agent {
     }
 }
 
-/// The coordinator's side of one session.
+/// The fake coordinator's end of one connection with the agent under test.
 struct Session {
     commands: mpsc::Sender<WorkerCommand>,
     reports: mpsc::Receiver<Result<WorkerReport, evoring_protocol::transport::TransportError>>,
@@ -125,7 +125,7 @@ struct Session {
 }
 
 impl Session {
-    /// Accepts the agent's connection and receives its hello, which must be the first report.
+    /// Accepts the agent's connection and receives its handshake, which must be the first message.
     async fn accept(listener: &mut Listener) -> (Self, Hello) {
         let connection = in_time("a connection", listener.accept())
             .await
@@ -168,7 +168,7 @@ impl Session {
             .unwrap()
     }
 
-    /// Skips reports until `look` returns `Some`.
+    /// Reads the agent's reports until `look` returns `Some` for one.
     async fn until<T>(&mut self, mut look: impl FnMut(&WorkerReport) -> Option<T>) -> T {
         loop {
             if let Some(found) = look(&self.next().await) {
@@ -221,7 +221,7 @@ fn kill(process: u32) {
     rustix::process::kill_process(process, rustix::process::Signal::KILL).unwrap();
 }
 
-/// Creates a grant of one item with an invalid payload, which fails immediately.
+/// Creates a command that leases one map item with an invalid payload, which fails immediately.
 fn grant() -> WorkerCommand {
     let lease = Lease {
         job: JobId(1),
@@ -296,8 +296,7 @@ async fn executor_restarts_and_exits_with_agent() {
 }
 
 /// AGENT-1: an unacknowledged report is resent with the same sequence number to the next
-/// coordinator, and its lease is listed in the hello. It is not sent again after the
-/// acknowledgment.
+/// coordinator, and the handshake lists its lease. It is not resent once acknowledged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn results_outlive_a_coordinator() {
     let agent = Agent::start();
@@ -354,8 +353,8 @@ async fn results_outlive_a_coordinator() {
     assert_eq!(hello.leases, []);
 }
 
-/// The HTTP server is read-only and only accepts local `Host` headers. `/readyz` reflects whether
-/// there is a session.
+/// The agent's HTTP server is read-only and only accepts local `Host` headers. `/readyz` reflects
+/// whether it is connected to a coordinator.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn http_is_read_only_and_local() {
     let agent = Agent::start();
@@ -410,7 +409,7 @@ async fn refused_agent_exits() {
     assert_eq!(status.code(), Some(EXIT_CONFIG.into()));
 }
 
-/// An agent and its executor exit when the parent closes the lifeline pipe.
+/// An agent and its executor exit when the pipe inherited from the agent's parent closes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn agent_exits_with_parent() {
     let mut agent = Agent::start();

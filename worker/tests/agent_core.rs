@@ -241,7 +241,7 @@ fn results_wait_for_their_acknowledgement() {
     assert_eq!(core.outbox_len(), 0);
 }
 
-/// AGENT-1: the hello lists running work and leases with unacknowledged results.
+/// AGENT-1: on reconnecting, an agent declares running work and leases with unacknowledged results.
 #[test]
 fn the_hello_lists_what_is_held() {
     let mut core = connected_core();
@@ -264,7 +264,7 @@ fn the_hello_lists_what_is_held() {
     assert_eq!(hello.ranks, [held()]);
 }
 
-/// AGENT-2: a second lease waits until the first is done.
+/// AGENT-2: a slot starts a second batch of items only after the first is done.
 #[test]
 fn a_slot_runs_one_piece_at_a_time() {
     let mut core = connected_core();
@@ -385,8 +385,8 @@ fn a_dead_executors_rank_is_named() {
     }
 }
 
-/// AGENT-5: every report, including a stale hello, is tagged with the session in which it was
-/// created, so each session starts with its own hello.
+/// AGENT-5: every report is tagged with the coordinator connection that it was created for, so a
+/// stale handshake is never sent on a new connection.
 #[test]
 fn reports_carry_their_session() {
     let mut core = ready_core();
@@ -411,9 +411,9 @@ fn reports_carry_their_session() {
     assert!(sessions(&welcomed).iter().all(|session| *session == 2));
 }
 
-/// AGENT-3: five deaths within a minute without becoming ready terminate the agent with the
-/// executor's last output, but five in five minutes do not. A missing library terminates it
-/// immediately, with a suggested fix.
+/// AGENT-3: five executor startup crashes within a minute terminate the agent with the executor's
+/// last output, but five in five minutes do not. A missing library terminates it immediately, with
+/// a suggested fix.
 #[test]
 fn crash_looping_executor_stops_the_agent() {
     let die = |core: &mut Core, at: u64, last_lines: &str| {
@@ -565,8 +565,8 @@ fn files_of_an_item_are_stored_before_its_result() {
     }
 }
 
-/// Work that a welcome does not list is stopped. An executor that does not stop is killed, and its
-/// reports about the stopped work are dropped.
+/// After a reconnect, the agent stops work that the coordinator no longer lists. An executor that
+/// does not stop is killed, and its reports about the stopped work are dropped.
 #[test]
 fn unwanted_work_is_stopped() {
     let mut core = connected_core();
@@ -617,8 +617,8 @@ fn refused_agent_reports_the_reason() {
     assert!(!actions.iter().any(|a| matches!(a, Action::Exit { .. })));
 }
 
-/// AGENT-6: the hello stays within the decoder's limits however many leases the worker holds, and
-/// truncation is logged.
+/// AGENT-6: the agent's handshake stays within the decoder's limits however many leases the worker
+/// holds, and truncation is logged.
 #[test]
 fn hello_respects_decoder_limits() {
     let mut core = connected_core();

@@ -179,8 +179,8 @@ fn outcomes(actions: &[Action]) -> Vec<ItemOutcome> {
     actions.iter().flat_map(outcomes).collect()
 }
 
-/// A panic fails only its own item. Later items in the lease are lost, not failed, and the dying
-/// executor gets no more work.
+/// A kernel panic fails only the current item. The batch's later items are released for retry, and
+/// the exiting executor gets no more work.
 #[test]
 fn panic_fails_only_its_item() {
     let mut core = core();
@@ -404,8 +404,8 @@ fn duplicates_are_ignored() {
     assert_eq!(outcomes(&done), [], "nothing was left out");
 }
 
-/// A rank of a newer roster stops the older rank even if its stop command was lost. The older
-/// rank's result is dropped, and the newer rank starts.
+/// When a gang restarts, its new rank stops the old one even if the stop command was lost. The old
+/// rank's result is dropped, and the new rank starts.
 #[test]
 fn a_newer_roster_voids_the_older() {
     let mut core = core();
@@ -458,7 +458,7 @@ fn stopped_rank_reports_its_failure() {
     }
 }
 
-/// A lease that the coordinator keeps after a reconnect continues to run.
+/// Leased items keep running after a reconnect if the coordinator confirms their lease.
 #[test]
 fn a_kept_lease_runs_on() {
     let mut core = core();
@@ -579,8 +579,8 @@ fn every_report_fits_into_a_frame() {
     assert_eq!(assert_fits(&core.handle(report(failed), START)), 1);
 }
 
-/// A hello fits in a frame however many results are pending, and lists running leases before those
-/// that only await delivery.
+/// The agent's handshake fits in a frame however many results are undelivered, and lists running
+/// leases before finished ones.
 #[test]
 fn a_hello_of_many_leases_fits() {
     let mut core = core();

@@ -20,7 +20,7 @@ use tokio::task::JoinHandle;
 /// Timeout for every wait; generous because test machines are slow and shared.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A running session task, with the CA of its cluster.
+/// The agent's reconnect loop under test, with the certificate authority of its cluster.
 struct Agent {
     authority: Authority,
     events: mpsc::Receiver<Event>,
@@ -63,7 +63,7 @@ impl Agent {
         in_time("an event", self.events.recv()).await.unwrap()
     }
 
-    /// Waits for the next session and sends a report on it, as the core would.
+    /// Waits for the agent's next coordinator connection and sends a heartbeat on it.
     async fn greet(&mut self) -> u64 {
         let event = self.next().await;
         let Event::Connected { session } = event else {
@@ -89,7 +89,7 @@ fn coordinator(authority: &Authority, address: &str) -> Listener {
     Listener::bind(address.parse().unwrap(), &identity).unwrap()
 }
 
-/// Accepts a session and its first report. Returns the connection and the command sender.
+/// Accepts an agent's connection and first report. Returns the connection and command sender.
 async fn take(listener: &mut Listener) -> (Connection, Sender) {
     let connection = in_time("a connection", listener.accept())
         .await
@@ -136,8 +136,8 @@ fn announce(path: &Path, listen: SocketAddr, process: u32) {
     announcement.write(path).unwrap();
 }
 
-/// The agent skips a dead coordinator and follows a follower's hint to an unlisted leader. The
-/// redirect is not forwarded to the core.
+/// The agent skips a dead coordinator and follows a follower's redirect to an unlisted leader,
+/// without involving the agent's state machine.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_is_found_by_its_hint() {
     let authority = authority();
@@ -156,7 +156,7 @@ async fn the_leader_is_found_by_its_hint() {
     take(&mut leader).await;
 }
 
-/// Without a hint, the agent keeps trying all coordinators until one becomes leader.
+/// While no leader is known, the agent keeps trying all coordinators until one is elected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_agent_never_gives_up() {
     let (authority, folder) = (authority(), TempDir::new().unwrap());
@@ -188,7 +188,7 @@ async fn an_agent_never_gives_up() {
     }
 }
 
-/// A coordinator that restarts at the same address is detected by the new PID in its announcement.
+/// A coordinator that restarts at the same address is detected by the new PID in its address file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_process_at_the_same_address_is_noticed() {
     let (authority, folder) = (authority(), TempDir::new().unwrap());
@@ -204,8 +204,8 @@ async fn another_process_at_the_same_address_is_noticed() {
     take(&mut listener).await;
 }
 
-/// A starting coordinator may accept a connection before updating its announcement. The agent keeps
-/// that session once a command arrives, and drops it on a later announcement.
+/// A starting coordinator may accept a connection before updating its address file. The agent keeps
+/// that connection once a command arrives, and drops it if the file changes again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_coordinator_that_just_started_is_kept() {
     let (authority, folder) = (authority(), TempDir::new().unwrap());

@@ -67,7 +67,7 @@ pub struct InitArgs {
 /// A join token, given directly or as a file path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TokenSource {
-    /// A literal token.
+    /// A join token given directly on the command line.
     Token(Token),
     /// Path of a token file, which may not exist yet.
     File(PathBuf),

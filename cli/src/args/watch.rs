@@ -36,9 +36,9 @@ pub struct PlotArgs {
 /// Data source of `plot`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PlotSource {
-    /// A job on a cluster.
+    /// A job on a cluster, whose artifacts are downloaded for plotting.
     Job(JobRef),
-    /// A results directory.
+    /// A local results directory written by `run` or `fetch`.
     Directory(PathBuf),
 }
 

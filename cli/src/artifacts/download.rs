@@ -11,9 +11,9 @@ use std::time::Instant;
 
 /// Destination of a blob download, which restarts if the connection is lost.
 pub trait Sink {
-    /// Discards the bytes received so far.
+    /// Discards the bytes received so far, before the download starts over.
     fn restart(&mut self) -> std::io::Result<()>;
-    /// Appends the next chunk.
+    /// Appends the next downloaded chunk of the blob.
     fn write_chunk(&mut self, bytes: &[u8]) -> std::io::Result<()>;
 }
 

@@ -28,12 +28,12 @@ const NAME_BYTES: usize = 128;
 /// Artifacts that are embedded in `report.json`.
 const IN_REPORT: [&str; 2] = ["result.json", "measured.json"];
 
-/// Output of [`fetch`].
+/// Files written and tables produced by downloading a job's results with [`fetch`].
 #[derive(Debug)]
 pub struct FetchOutput {
     /// Names of the files written, in display order.
     pub files: Vec<String>,
-    /// Tables to print.
+    /// Tables that summarize the job's results, to print after the download.
     pub tables: Vec<Table>,
 }
 
@@ -215,7 +215,7 @@ fn others(view: &JobView) -> impl Iterator<Item = (&str, Digest)> {
         .map(|(name, digest)| (name.as_str(), *digest))
 }
 
-/// Returns the generation files in order, or an error if one is missing.
+/// Returns a search's per-generation artifacts in order, or an error if one is missing.
 fn generations(view: &JobView) -> Result<Vec<(&str, Digest)>, Failure> {
     let numbered = view
         .artifacts
@@ -237,8 +237,8 @@ fn generations(view: &JobView) -> Result<Vec<(&str, Digest)>, Failure> {
     Ok(numbered.into_iter().map(|(_, artifact)| artifact).collect())
 }
 
-/// Returns the number of generations that a job has written, and how many of them [`plots`]
-/// reads given the limit `most`.
+/// Returns how many generations a search has stored, and how many of them [`plots`] samples given
+/// the limit `most`.
 pub fn generations_read(view: &JobView, most: usize) -> (usize, usize) {
     let names = view.artifacts.iter().map(|(name, _)| name);
     let count = names.filter(|name| generation_number(name).is_some());
@@ -253,7 +253,7 @@ fn is_read(number: usize, count: usize, most: usize) -> bool {
     (count - 1 - number).is_multiple_of(count.div_ceil(most).max(1))
 }
 
-/// Writes at most `most` generations; skipped generations are written as empty lists.
+/// Writes `population.json` from a sample of at most `most` generations; the rest are empty lists.
 async fn fetch_population<W: std::io::Write>(
     client: &mut Client,
     view: &JobView,
@@ -273,7 +273,7 @@ async fn fetch_population<W: std::io::Write>(
     writer.finish().map_err(error)
 }
 
-/// Downloads a driver-written artifact into memory, if the job has it.
+/// Downloads a job's small artifact `name` into memory; `None` if the job has no such artifact.
 async fn fetch_small(
     client: &mut Client,
     view: &JobView,

@@ -79,12 +79,12 @@ impl OutputDir {
         Ok(folder)
     }
 
-    /// Returns the staging directory that files are written to.
+    /// Returns the staging directory, which holds result files until all are complete.
     pub fn staging(&self) -> &Path {
         &self.staging
     }
 
-    /// Returns the final output directory.
+    /// Returns the output directory that staged results are moved to on commit.
     pub fn destination(&self) -> &Path {
         &self.destination
     }
@@ -140,7 +140,7 @@ impl OutputDir {
         Ok(!earlier.is_empty())
     }
 
-    /// Replaces the previous files with the new ones, rolling back on failure.
+    /// Replaces an earlier run's result files with the staged ones, rolling back on failure.
     fn replace(&self, earlier: &[String], files: &[String]) -> std::io::Result<()> {
         let is_there = |name: &&String| found(&self.destination, name) == PathKind::File;
         let mut outgoing: Vec<&String> = earlier.iter().filter(is_there).collect();
@@ -281,7 +281,7 @@ fn earlier_files(place: &Path) -> Result<Vec<String>, Failure> {
 mod tests {
     use super::*;
 
-    /// Returns a report that lists `files`.
+    /// Returns the text of a `report.json` that lists `files` as a run's output.
     fn report(files: &[&str]) -> String {
         serde_json::json!({ "format": report::FORMAT, "result": null, "run": { "files": files } })
             .to_string()

@@ -4,10 +4,10 @@
 use crate::exit::{Exit, Failure};
 use std::io::Write;
 
-/// Format identifier.
+/// Value of the `format` field in `population.json`.
 const FORMAT: &str = "evoring-population/1";
 
-/// Returns the generation number in an artifact name, or `None` for other artifacts.
+/// Parses the generation number from `population/NNN.json`; `None` for other artifact names.
 pub fn generation_number(artifact: &str) -> Option<u32> {
     artifact
         .strip_prefix("population/")?
@@ -24,7 +24,7 @@ pub struct PopulationWriter<W: Write> {
 }
 
 impl<W: Write> PopulationWriter<W> {
-    /// Writes the file header.
+    /// Creates a writer and writes the opening JSON of `population.json`.
     pub fn new(mut writer: W) -> std::io::Result<Self> {
         write!(writer, "{{\n\"format\": \"{FORMAT}\",\n\"generations\": [")?;
         Ok(Self {
@@ -33,7 +33,7 @@ impl<W: Write> PopulationWriter<W> {
         })
     }
 
-    /// Appends the next generation, given as JSON text.
+    /// Appends the search's next generation, given as a JSON list, to `population.json`.
     pub fn add(&mut self, text: &[u8]) -> Result<(), Failure> {
         let number = self.generations;
         serde_json::from_slice::<Vec<serde::de::IgnoredAny>>(text)
@@ -47,7 +47,7 @@ impl<W: Write> PopulationWriter<W> {
         Ok(())
     }
 
-    /// Writes the closing brackets and flushes.
+    /// Writes the closing brackets of `population.json` and flushes it.
     pub fn finish(mut self) -> std::io::Result<W> {
         self.writer.write_all(b"\n]\n}\n")?;
         self.writer.flush()?;

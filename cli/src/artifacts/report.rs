@@ -12,9 +12,9 @@ use std::fs::File;
 use std::io::{BufReader, Read};
 use std::path::Path;
 
-/// Format identifier.
+/// Value of the `format` field in `report.json`.
 pub const FORMAT: &str = "evoring-report/1";
-/// Maximum size of `report.json`: two driver blobs plus the run metadata.
+/// Maximum size of `report.json`: the two JSON artifacts that it embeds, plus run metadata.
 const REPORT_BYTES: u64 = 3 * DRIVER_BLOB_BYTES as u64;
 
 /// Run metadata: everything that may differ between two runs of the same job.

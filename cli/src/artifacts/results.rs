@@ -1,4 +1,4 @@
-//! Merges the chunked results of a program job into one file, in item order.
+//! Merges the result chunks of a job that runs a program per item into one file, in item order.
 
 use super::{download, fetch_memory};
 use crate::client::Client;
@@ -13,13 +13,13 @@ use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::Path;
 
-/// Name of the merged results file.
+/// Name of the file that holds the results of all of a job's items, one per line.
 pub const RESULTS: &str = "results.jsonl";
 /// Name prefix of the artifacts that hold result chunks.
 const PIECES: &str = "results/";
 /// Directory for output files of programs, with one subdirectory per item.
 const FILES: &str = "files";
-/// Maximum number of large-result blobs cached in memory.
+/// Maximum number of downloaded blobs, holding results too large to inline, cached in memory.
 const MAX_CACHED_BLOBS: usize = 8;
 
 /// Returns whether the artifact is a chunk of [`RESULTS`].
@@ -42,7 +42,7 @@ struct Line {
     retracted: bool,
 }
 
-/// Writes the results and their output files, and returns the names of the files written.
+/// Writes a job's per-item results and output files to `to`, and returns the file names.
 pub async fn write(client: &mut Client, view: &JobView, to: &Path) -> Result<Vec<String>, Failure> {
     let mut lines: BTreeMap<i64, String> = BTreeMap::new();
     let wrong = |name: &str, error: &dyn std::fmt::Display| {
@@ -133,7 +133,7 @@ impl ResultBlobCache {
     }
 }
 
-/// Unpacks an item's output files into the item's own directory.
+/// Downloads an item's tar archive of output files and unpacks it into `files/ITEM`.
 async fn unpack(
     client: &mut Client,
     digest: &str,

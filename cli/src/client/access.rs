@@ -1,5 +1,5 @@
-//! Cluster addresses and client identity, from the cluster file and the coordinators' announcement
-//! files.
+//! Coordinator addresses and client credentials, read from the cluster file (`cluster.json`) and
+//! from the files in which local coordinators publish their addresses.
 
 use crate::exit::Failure;
 use crate::output::print_stderr;
@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Maximum size of a cluster file.
+/// Maximum size of a cluster file, which lists coordinator addresses and credentials.
 const FILE_BYTES: u64 = 64 << 10;
 /// Age at which the saved list of coordinators is refreshed.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
@@ -30,8 +30,8 @@ const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of coordinators in a cluster file.
 const MAX_COORDINATORS: usize = 16;
 
-/// The cluster file, written by `evoring local` or by an operator. Relative paths are resolved
-/// against the file's directory.
+/// Connection settings for a cluster (`cluster.json`), written by `evoring local` or by an
+/// operator. Relative paths are resolved against the file's directory.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClusterFile {
@@ -86,13 +86,13 @@ impl ClusterFile {
 /// Addresses and credentials for connecting to a cluster.
 #[derive(Debug, Clone)]
 pub struct Access {
-    /// Address source of each coordinator.
+    /// Source of each coordinator's address: a static entry, or a file that the coordinator writes.
     places: Vec<CoordinatorSource>,
     connector: Connector,
     identity: Identity,
-    /// Directory containing the identity.
+    /// Directory containing the client's certificate and private key.
     folder: PathBuf,
-    /// Path of the cluster file, if `evoring` generated it and it lists addresses.
+    /// Cluster file to keep updated; set only if `evoring` wrote it with a list of addresses.
     listed_in: Option<PathBuf>,
 }
 
@@ -111,11 +111,11 @@ impl CoordinatorSource {
     }
 }
 
-/// Snapshot of the announcements, one entry per coordinator.
+/// Address that each coordinator has published in its announcement file, if any.
 pub type Announcements = Vec<Option<Announcement>>;
 
 impl Access {
-    /// Loads a cluster file and the identity that it refers to.
+    /// Loads coordinator addresses and client credentials from the cluster file at `path`.
     pub fn from_file(path: &Path) -> Result<Self, Failure> {
         let wrong =
             |reason: String| Failure::usage(format!("cluster file {}: {reason}", path.display()));
@@ -175,12 +175,12 @@ impl Access {
         })
     }
 
-    /// Returns the connector that authenticates with this identity.
+    /// Returns the connector that dials coordinators with the client's certificate.
     pub fn connector(&self) -> &Connector {
         &self.connector
     }
 
-    /// Returns the client's identity.
+    /// Returns the client's TLS identity: its certificate and private key.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
@@ -234,7 +234,7 @@ impl Access {
         self.places.len() > 1
     }
 
-    /// Reads the current announcements; an entry is `None` if its file is missing or its address is
+    /// Reads the address file of each coordinator; `None` where it is missing or the address is
     /// static.
     pub fn announced(&self) -> Announcements {
         self.places
@@ -243,18 +243,18 @@ impl Access {
             .collect()
     }
 
-    /// Reads the current announcement of one coordinator.
+    /// Reads the address that coordinator `index` has published in its announcement file.
     pub fn announced_at(&self, index: usize) -> Option<Announcement> {
         self.places.get(index)?.announcement()
     }
 
-    /// Returns whether addresses come from announcement files, so that a stale one may soon be
-    /// updated.
+    /// Returns whether coordinators publish their addresses in files, so that a stale address may
+    /// soon be updated.
     pub fn is_announced(&self) -> bool {
         matches!(self.places[..], [CoordinatorSource::Announced(_), ..])
     }
 
-    /// Returns the addresses to try, in order, or the reason that there are none.
+    /// Returns the coordinator addresses to try, in order, or the reason that there are none.
     pub async fn addresses(&self, announced: &Announcements) -> Result<Vec<SocketAddr>, String> {
         let mut addresses = Vec::new();
         let mut problems = Vec::new();

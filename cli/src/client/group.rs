@@ -1,4 +1,4 @@
-//! Requests about the coordinator group.
+//! Client requests for the status and membership of the coordinators' Raft group.
 
 use super::{Client, RequestError, unexpected};
 use crate::exit::Failure;
@@ -11,14 +11,15 @@ pub fn leader(view: &ClusterView) -> Option<&MemberView> {
     view.members.iter().find(|member| member.id == leader)
 }
 
-/// Returns whether the view came from the leader, which alone knows the replication progress.
+/// Returns whether a Raft group status came from the leader, which alone knows replication
+/// progress.
 pub fn is_from_leader(view: &ClusterView) -> bool {
     leader(view).is_some_and(|leader| leader.name == view.reported_by)
 }
 
 impl Client {
-    /// Returns the leader's view of the group, or else the most up-to-date view of another
-    /// coordinator.
+    /// Returns the Raft group's status from its leader, or else the most up-to-date status from
+    /// another coordinator.
     pub async fn cluster(&mut self) -> Result<ClusterView, Failure> {
         let began = Instant::now();
         loop {
@@ -29,7 +30,7 @@ impl Client {
         }
     }
 
-    /// Like [`Client::cluster`], but makes only one pass over the coordinators.
+    /// Fetches the Raft group's status like [`Client::cluster`], in one pass over the coordinators.
     pub async fn try_cluster(&mut self) -> Result<ClusterView, RequestError> {
         let mut best: Option<ClusterView> = None;
         // One attempt per coordinator, one for the last hint, and one for a stale hint.

@@ -15,13 +15,14 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// Delay before hedging: longer than a durable write in a healthy group, shorter than an election.
+/// Wait for a response before also trying other coordinators: longer than a durable write, shorter
+/// than a Raft election.
 pub(super) const HEDGE_DELAY: Duration = Duration::from_millis(150);
 /// Initial interval between leader probes; an election takes less than half a second.
 const MIN_PROBE_INTERVAL: Duration = Duration::from_millis(40);
-/// Maximum probe interval, and the delay after a hedged request fails.
+/// Maximum interval between polls for a new leader, and the delay after a hedged request fails.
 const MAX_PROBE_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum number of addresses to probe, from the cluster file and from leader hints.
+/// Maximum number of coordinator addresses polled in search of a new leader.
 const MAX_PROBED_ADDRESSES: usize = 32;
 
 /// Waits for [`HEDGE_DELAY`], then sends `request` to another coordinator that is leader and returns
@@ -97,17 +98,17 @@ struct Probe {
     /// Name of the unresponsive coordinator.
     asked: String,
     address: SocketAddr,
-    /// Connection reused between probes.
+    /// Connection to the polled coordinator, reused between polls.
     connection: Option<Connection>,
-    /// Delay before the next probe.
+    /// Delay before the coordinator is next asked which node is leader.
     pause: Duration,
 }
 
-/// Result of a leader probe.
+/// Result of asking a coordinator which node is the Raft leader.
 enum ProbeOutcome {
     /// The probed coordinator is the leader.
     IsLeader(Connection),
-    /// Addresses of the leader; empty if it is unknown or is the unresponsive coordinator.
+    /// Leader addresses reported by a follower; empty if the leader is unknown or unresponsive.
     Hint(Vec<SocketAddr>),
 }
 

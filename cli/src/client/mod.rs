@@ -7,7 +7,7 @@
 //! CLIENT-3: leader discovery is transparent: the client follows a follower's hint, or else tries
 //! the next coordinator.
 //! CLIENT-4: a request to an unresponsive coordinator stays open and is hedged to another leader
-//! (`beside.rs`).
+//! (`hedge.rs`).
 
 mod access;
 mod group;
@@ -40,12 +40,12 @@ pub const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 const GROUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Connect timeout per coordinator when there are others to try.
 const GROUP_CONNECT: Duration = Duration::from_secs(2);
-/// Delay between retries.
+/// Delay between retries of a failed request to the cluster.
 const RETRY: Duration = Duration::from_millis(150);
-/// Shorter delay for the first retries, since an election takes about half a second.
+/// Shorter delay for a request's first retries, since a Raft election takes about half a second.
 const FIRST_RETRY: Duration = Duration::from_millis(40);
 const FIRST_RETRIES: u32 = 15;
-/// Interval for polling announcements while a request is pending.
+/// Interval for checking whether a coordinator has published a new address during a request.
 const ANNOUNCEMENT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A client of one cluster.
@@ -57,9 +57,9 @@ pub struct Client {
     /// Time of the last refresh of the coordinator list.
     refreshed_at: Instant,
     search: LeaderDiscovery,
-    /// Whether to skip the delay before the next attempt.
+    /// Whether to retry a failed request at once, because another coordinator can be tried.
     retry_immediately: bool,
-    /// Number of consecutive errors.
+    /// Number of consecutive failed request attempts.
     errors: u32,
 }
 
@@ -69,7 +69,7 @@ struct ActiveConnection {
     seen: SourceAnnouncement,
 }
 
-/// Index and contents of the announcement that a connection was made from, if any.
+/// Index and published address of the connected coordinator; `None` if its address is static.
 type SourceAnnouncement = Option<(usize, Announcement)>;
 
 impl Client {
@@ -91,12 +91,13 @@ impl Client {
         &self.access
     }
 
-    /// Returns the client's identity.
+    /// Returns the client's TLS identity: its certificate and private key.
     pub fn identity(&self) -> &Identity {
         self.access.identity()
     }
 
-    /// Returns whether the coordinators use announcement files, as those of `evoring local` do.
+    /// Returns whether the cluster is local, meaning that its coordinators publish addresses in
+    /// files.
     pub fn is_on_this_machine(&self) -> bool {
         self.access.is_announced()
     }
@@ -184,7 +185,7 @@ impl Client {
         Ok(())
     }
 
-    /// Updates the leader search after an error and returns the delay before the next attempt.
+    /// Picks the next coordinator to try after a failed request, and returns the retry delay.
     pub async fn handle_error(&mut self, error: &RequestError) -> Duration {
         if let RequestError::NotLeader { asked, leader } = error {
             let hinted = match leader {
@@ -231,7 +232,7 @@ impl Client {
         }
     }
 
-    /// Returns the current connection, or connects to the most likely leader that responds.
+    /// Returns the open coordinator connection, or connects to the likeliest leader that responds.
     async fn connection(&mut self) -> Result<ActiveConnection, RequestError> {
         self.leave_lost();
         if let Some(current) = self.current.clone() {
@@ -276,7 +277,7 @@ impl Client {
         }
     }
 
-    /// Returns the address of the current connection.
+    /// Returns the address of the currently connected coordinator.
     fn address(&self) -> Option<SocketAddr> {
         let current = self.current.as_ref()?;
         Some(current.connection.remote_address())
@@ -289,7 +290,7 @@ impl Client {
         RequestError::from_transport(error, self.access.is_announced())
     }
 
-    /// Drops the current connection if it is closed or its coordinator has moved.
+    /// Drops the connection if it is closed or its coordinator has restarted or changed address.
     fn leave_lost(&mut self) {
         let is_lost = self.current.as_ref().is_some_and(|current| {
             current.connection.is_closed() || is_moved(&self.access, &current.seen)
@@ -299,7 +300,7 @@ impl Client {
         }
     }
 
-    /// Stops using the coordinator at `left` and continues the leader search.
+    /// Stops using the coordinator at `left`, and tries the `hinted` leader addresses next.
     fn leave(&mut self, left: SocketAddr, hinted: Vec<SocketAddr>) {
         if self.address() == Some(left) {
             self.current = None;
@@ -333,7 +334,7 @@ impl Replies {
         })
     }
 
-    /// Receives the first reply, which every request must have.
+    /// Receives the first reply to a request; a stream that closes without one is an error.
     async fn first(&mut self) -> Result<ClientReply, RequestError> {
         self.next().await?.ok_or_else(|| {
             RequestError::unreachable("the coordinator closed the stream without a response")
@@ -369,7 +370,7 @@ fn has_moved() -> RequestError {
     RequestError::Temporary(Failure::new(Exit::Unreachable, "the coordinator has moved"))
 }
 
-/// Finds the announcement for `address`.
+/// Finds which coordinator has published `address` in its announcement file.
 fn seen(announced: Announcements, address: SocketAddr) -> SourceAnnouncement {
     let mut numbered = announced.into_iter().enumerate();
     numbered.find_map(|(index, announcement)| {
@@ -384,14 +385,14 @@ fn is_moved(access: &Access, seen: &SourceAnnouncement) -> bool {
         .is_some_and(|(index, seen)| access.announced_at(*index).is_some_and(|now| now != *seen))
 }
 
-/// Waits until the coordinator moves; never completes if its address is static.
+/// Waits until the connected coordinator restarts or changes address; forever if that is static.
 async fn moved(access: &Access, seen: &SourceAnnouncement) {
     while !is_moved(access, seen) {
         tokio::time::sleep(ANNOUNCEMENT_POLL_INTERVAL).await;
     }
 }
 
-/// Waits until any coordinator's announcement changes.
+/// Waits until any coordinator publishes a new address or process ID in its announcement file.
 async fn changed(access: &Access, announced: &Announcements) {
     loop {
         tokio::time::sleep(ANNOUNCEMENT_POLL_INTERVAL).await;

@@ -22,12 +22,12 @@ pub enum RequestError {
         /// Current leader, if that coordinator knows it.
         leader: Option<LeaderHint>,
     },
-    /// Retrying cannot succeed.
+    /// The request failed in a way that retrying cannot fix.
     Permanent(Failure),
 }
 
 impl RequestError {
-    /// Converts the error into the failure to report once the timeout has expired.
+    /// Converts a request error into the failure shown to the user when retries stop.
     pub fn into_failure(self) -> Failure {
         match self {
             Self::Temporary(failure) | Self::Unavailable(failure) | Self::Permanent(failure) => {
@@ -60,8 +60,8 @@ impl RequestError {
         Self::Temporary(Failure::new(Exit::Unreachable, reason))
     }
 
-    /// Classifies an error reply. A read-only leader in a group steps down, so that error is
-    /// retryable; a single coordinator needs an operator.
+    /// Classifies a coordinator's error reply as retryable or permanent. A read-only error is
+    /// retryable only with several coordinators, where that leader steps down.
     pub(super) fn refused(error: &RemoteError, is_group: bool) -> Self {
         let failure = Failure::refused(error);
         match error.code {
@@ -71,8 +71,8 @@ impl RequestError {
         }
     }
 
-    /// Classifies a transport error. An announced port may briefly belong to another process, so a
-    /// wrong peer there is retryable.
+    /// Classifies a transport error as retryable or permanent. A wrong peer is retryable if the
+    /// address came from a file, since the port may briefly belong to another process.
     pub(super) fn from_transport(error: &TransportError, is_announced: bool) -> Self {
         let failure = |exit| Failure::new(exit, error.to_string());
         match error {

@@ -39,7 +39,7 @@ impl Group {
         }
     }
 
-    /// Starts and announces coordinator `index`.
+    /// Starts fake coordinator `index` and writes its address to the file that clients read.
     fn start(&self, index: usize, answer: Handler) -> SocketAddr {
         let name = format!("c{index}");
         let identity = self
@@ -128,7 +128,7 @@ fn member(id: u64, address: String) -> MemberView {
     }
 }
 
-/// Returns the view from `c{reported_by}` of a group whose leader `c{leader}` listens at `address`.
+/// Builds `c{reported_by}`'s Raft status reply, naming `c{leader}` at `address` as leader.
 fn led_by(reported_by: u64, leader: u64, address: SocketAddr) -> ClientReply {
     let members = [reported_by, leader].map(|id| match id == leader {
         true => member(id, address.to_string()),

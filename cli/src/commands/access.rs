@@ -18,9 +18,9 @@ use std::time::{Duration, Instant};
 
 /// Timeout for joining a cluster.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// Delay between attempts.
+/// Delay between attempts to join a cluster, and between polls of a draining worker.
 const RETRY: Duration = Duration::from_millis(250);
-/// Time after which the reason for the wait is printed.
+/// Time after which a slow attempt to join a cluster prints why it is still waiting.
 const NOTICE_DELAY: Duration = Duration::from_secs(2);
 /// Length of a token ID, in hex digits of the secret's digest.
 const TOKEN_ID_DIGITS: usize = 8;
@@ -33,14 +33,14 @@ pub(super) struct JoinParams<'a> {
     pub name: String,
 }
 
-/// Credentials and addresses received on joining.
+/// Credentials and coordinator addresses received on joining a cluster.
 pub(super) struct JoinOutcome {
     pub identity: Identity,
     pub coordinators: Vec<String>,
     pub authority_key: Option<String>,
 }
 
-/// Presents the token to the leader and returns the issued credentials.
+/// Sends a join token to the leading coordinator and returns the credentials that it issues.
 pub(super) async fn redeem_token(invitation: &JoinParams<'_>) -> Result<JoinOutcome, Failure> {
     let JoinParams {
         coordinator,
@@ -104,8 +104,8 @@ pub(super) async fn redeem_token(invitation: &JoinParams<'_>) -> Result<JoinOutc
     }
 }
 
-/// Creates a token that is valid for `hours`. If `owner` is set, users of the token submit jobs as
-/// that owner.
+/// Creates a join token that is valid for `hours`. If `owner` is set, users of the token submit
+/// jobs as that owner.
 pub(super) async fn make_token(
     client: &mut Client,
     role: Role,
@@ -406,8 +406,7 @@ pub(super) async fn until_idle(client: &mut Client, name: &WorkerId) -> Result<(
     Ok(())
 }
 
-/// Returns the busy slots of a worker and its machine's GPU worker, or `None` if the worker is
-/// unknown.
+/// Counts the busy slots of a worker and of the GPU worker on its machine; `None` if unknown.
 async fn busy_slots(client: &mut Client, name: &WorkerId) -> Result<Option<u32>, Failure> {
     match client.request(&ClientRequest::Workers).await? {
         ClientReply::Workers(workers) => {

@@ -33,7 +33,7 @@ pub(super) async fn fetch(context: &Context, arguments: FetchArgs) -> Result<Exi
     Ok(Exit::Ok)
 }
 
-/// Downloads the results into the staging directory.
+/// Downloads a job's results into the staging directory of `out`.
 async fn transfer(
     context: &Context,
     job: JobRef,
@@ -71,7 +71,7 @@ async fn transfer(
     Ok((view, written))
 }
 
-/// Lists the workers, for `report.json`.
+/// Fetches the cluster's list of workers, to record in `report.json`.
 pub(super) async fn workers(client: &mut Client) -> Result<Vec<WorkerView>, Failure> {
     match client.request(&ClientRequest::Workers).await? {
         ClientReply::Workers(workers) => Ok(workers),

@@ -1,4 +1,4 @@
-//! `evoring cluster`: managing the coordinator group.
+//! `evoring cluster`: managing the coordinators' Raft group.
 
 use super::Context;
 use super::signals::Signals;
@@ -14,12 +14,12 @@ use crate::output::{print, print_json, print_stderr};
 use evoring_protocol::client::{ClientReply, ClientRequest, ClusterView, MemberRole, MemberView};
 use std::time::{Duration, Instant};
 
-/// Interval for polling the group's status.
+/// Interval for polling the Raft group's status while waiting for a change to take effect.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout for a leadership transfer, long enough for several elections.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs a `cluster` subcommand. A signal stops the waiting but does not undo the change.
+/// Runs an `evoring cluster` subcommand. Ctrl-C stops waiting but does not undo a requested change.
 pub(super) async fn group(context: &Context, command: GroupCommand) -> Result<Exit, Failure> {
     let mut signals = Signals::new()?;
     let mut client = match command {
@@ -210,7 +210,7 @@ async fn add(
     print(&format!("member {id} ({name} at {address}) {what}\n"))
 }
 
-/// Describes what a new member is waiting for, or returns `None` once it is a voter.
+/// Describes why a newly added coordinator is not a Raft voter yet; `None` once it is.
 fn awaited_vote(view: &ClusterView, id: u64, name: &str) -> Result<Option<String>, Failure> {
     let Some(member) = view.members.iter().find(|member| member.id == id) else {
         return Err(Failure::new(
@@ -253,7 +253,7 @@ async fn remove(
     print(&format!("member {id} ({name}) {what}\n"))
 }
 
-/// Removes a member from the group and, if `waits`, waits for the change to take effect.
+/// Removes a coordinator from the Raft group and, if `waits`, waits for that to take effect.
 pub(super) async fn remove_member(
     client: &mut Client,
     id: u64,
@@ -273,7 +273,7 @@ pub(super) async fn remove_member(
     }
 }
 
-/// Finds a member by ID or name.
+/// Finds a coordinator in the Raft group by ID or name.
 fn find<'a>(view: &'a ClusterView, wanted: &str) -> Result<&'a MemberView, Failure> {
     let by_name = |member: &&MemberView| member.name == wanted;
     let named: Vec<&MemberView> = view.members.iter().filter(by_name).collect();
@@ -346,7 +346,7 @@ async fn transfer(context: &Context, client: &mut Client) -> Result<(), Failure>
     ))
 }
 
-/// Polls the leader's view until `awaited` returns `None`, printing each new status.
+/// Polls the Raft leader's status until `awaited` returns `None`, printing each new wait reason.
 async fn until(
     client: &mut Client,
     mut awaited: impl FnMut(&ClusterView) -> Result<Option<String>, Failure>,

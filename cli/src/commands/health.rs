@@ -15,10 +15,10 @@ use std::time::Duration;
 
 /// Time after which an unresponsive process counts as unhealthy.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum size of a response.
+/// Maximum size of an HTTP response to a readiness check.
 const MAX_RESPONSE_BYTES: u64 = 64 << 10;
 
-/// Queries each process and prints its readiness.
+/// Queries each coordinator and worker process on this machine and prints its readiness.
 pub(super) async fn health(context: &Context, arguments: HealthArgs) -> Result<Exit, Failure> {
     let folder = machine_folder(arguments.dir.as_ref())?;
     let Some(machine) = Machine::read(&folder)? else {

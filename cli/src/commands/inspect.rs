@@ -1,4 +1,4 @@
-//! Simple request-response commands.
+//! Short commands on jobs and workers: `jobs`, `show`, `explain`, `cancel`, `label` and `workers`.
 
 use super::{Context, resolve};
 use crate::args::{JobRange, JobRef, JobsArgs, Label, LabelArgs};
@@ -202,7 +202,7 @@ pub(super) async fn explain(context: &Context, job: JobRef) -> Result<Exit, Fail
     Ok(Exit::Ok)
 }
 
-/// Runs `evoring cancel`. A range selects only active jobs.
+/// Runs `evoring cancel`. A range of job IDs selects only the jobs that are still active.
 pub(super) async fn cancel(context: &Context, wanted: Vec<JobRange>) -> Result<Exit, Failure> {
     let mut client = context.client_for_changes()?;
     let mut jobs = Vec::new();
@@ -339,7 +339,7 @@ pub(super) fn workers_table(views: &[WorkerView]) -> Table {
     table
 }
 
-/// Summarizes the kernels of a worker; `--json` lists them all.
+/// Summarizes what a worker can run (programs, built-in methods) for the `workers` table.
 fn capabilities(view: &WorkerView) -> String {
     let groups = [
         (program::RUN, "programs"),

@@ -20,10 +20,10 @@ use std::time::{Duration, Instant};
 /// Timeout for the machine's processes to exit. Executors are killed at once; a coordinator first
 /// transfers leadership.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// Interval for polling whether the processes have exited.
+/// Interval for polling whether this machine's coordinator and workers have exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Drains the worker, removes the coordinator from the group, stops both and deletes their state.
+/// Runs `evoring leave`: drains and removes this machine, stops its processes, deletes its state.
 pub(super) async fn leave(context: &Context, arguments: LeaveArgs) -> Result<Exit, Failure> {
     let folder = machine_folder(arguments.dir.as_ref())?;
     let Some(machine) = Machine::read(&folder)? else {
@@ -141,7 +141,7 @@ async fn revoke(client: &mut Client, machine: &Machine) {
     let _ = client.try_request(&request(own)).await;
 }
 
-/// Stops the command that supervises the machine's processes.
+/// Stops the `evoring init` or `evoring join` process that runs this machine, and waits for it.
 async fn stop(folder: &Path) -> Result<(), Failure> {
     let began = Instant::now();
     if let Some(holder) = StateDir::holder(folder) {

@@ -111,7 +111,7 @@ fn announce(
     print(&text)
 }
 
-/// Stops all processes gracefully; a second signal kills them.
+/// Stops a local cluster's processes gracefully; a second signal kills them.
 pub(super) async fn stop(cluster: &mut LocalCluster, signals: &mut Signals) {
     cluster.request_stop(Stop::Graceful);
     tokio::select! {

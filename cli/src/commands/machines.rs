@@ -18,7 +18,7 @@ use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// Lifetime of the token printed by `init`, in hours.
+/// Lifetime of the join token printed by `evoring init`, in hours.
 const HOURS: u64 = 24;
 
 /// Creates a cluster, or resumes the one in the state directory.
@@ -109,7 +109,7 @@ pub(super) async fn join(context: &Context, arguments: JoinArgs) -> Result<Exit,
     run_node(context, machine, folder, options).await
 }
 
-/// Redeems the token and saves the credentials.
+/// Exchanges a join token for this machine's credentials, and saves them with its configuration.
 async fn enter(
     arguments: &JoinArgs,
     invitation: JoinParams<'_>,
@@ -156,7 +156,7 @@ async fn enter(
 struct NodeOptions {
     /// Whether to print the logs of the child processes.
     logs: bool,
-    /// Directory in which to maintain token files.
+    /// Directory in which to keep a join token file for each role.
     tokens: Option<PathBuf>,
 }
 
@@ -285,7 +285,7 @@ fn name(arguments: &MachineArgs) -> Result<String, Failure> {
     arguments.name.clone().map_or_else(Machine::new_name, Ok)
 }
 
-/// Applies the command-line options to an existing machine.
+/// Updates a machine's saved slot counts and metrics address from the command-line options.
 fn resized(
     mut machine: Machine,
     arguments: &MachineArgs,

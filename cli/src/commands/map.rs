@@ -13,7 +13,7 @@ use crate::exit::{Exit, Failure};
 use crate::job_file::JobFile;
 use evoring_protocol::client::JobStatus;
 
-/// Runs the map on a temporary cluster, or on the one given by `--cluster`.
+/// Runs `evoring map` on a temporary cluster, or on the one given by `--cluster`.
 pub(super) async fn map(context: &Context, arguments: MapArgs) -> Result<Exit, Failure> {
     let file = JobFile::from_command("map", job_file(&arguments))?;
     match context.cluster {
@@ -55,7 +55,7 @@ async fn on_cluster(
     job_exit_code(&view)
 }
 
-/// Generates the job file from the arguments.
+/// Generates the TOML job file for the arguments of `evoring map`.
 fn job_file(arguments: &MapArgs) -> String {
     let program = arguments.program.first().map_or("map", String::as_str);
     let name = program.rsplit('/').next().unwrap_or_default();
@@ -97,7 +97,7 @@ fn job_file(arguments: &MapArgs) -> String {
     text
 }
 
-/// Lines at the top of a job file, without those that have their default.
+/// Formats a job file's `gpus`, `speculate` and `verify` lines, omitting default values.
 pub(super) fn top_fields(gpus: u32, speculates: bool, verify: Option<f64>) -> String {
     let lines = [
         (gpus > 0).then(|| format!("gpus = {gpus}\n")),

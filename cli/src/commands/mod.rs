@@ -140,8 +140,8 @@ impl Context {
         })
     }
 
-    /// Returns access to the specified cluster, or else to the newest `evoring local` cluster on
-    /// this machine, if any.
+    /// Returns connection settings for the `--cluster` argument, or else for the newest
+    /// `evoring local` cluster on this machine, if any.
     fn running(&self) -> Result<Option<Access>, Failure> {
         let path = match &self.cluster {
             Some(named) => Some(named_cluster(named)?),

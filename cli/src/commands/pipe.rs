@@ -1,5 +1,5 @@
-//! `evoring pipe`: a client program (the Python package) sends calls on standard input and reads
-//! their results on standard output.
+//! `evoring pipe`: a client program (the Python package) sends remote function calls on standard
+//! input and reads their results on standard output.
 //!
 //! Input: one JSON line with [`Settings`]; then, once the cluster is ready, one line per call,
 //! starting with `[`. `-3` cancels call 3, and `.` marks the end of the calls. Calls are numbered
@@ -35,52 +35,53 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
-/// Target size of a message of calls, below the request size limit.
+/// Target size of one message that batches Python function calls, below the request size limit.
 const MESSAGE_BYTES: usize = 512 << 10;
-/// Maximum size of an inline call, below the item size limit. A batch with a larger call is
-/// uploaded as a file.
+/// Maximum size of a Python function call sent inline, below the item size limit. A batch with a
+/// larger call is uploaded as a file.
 const CALL_BYTES: usize = 32 << 10;
-/// Approximate maximum size of an uploaded file of calls.
+/// Approximate maximum size of a batch of Python function calls that is uploaded as a file.
 const FILE_BYTES: usize = 64 << 20;
-/// Idle time after which a file of calls is sent even if it is not full.
+/// Time to wait for more large Python function calls before uploading a partial batch.
 const LARGE_PAUSE: Duration = Duration::from_millis(20);
-/// Maximum calls per message or file, leaving room for one more input chunk within the map's item
-/// limit.
+/// Maximum Python function calls per batch: half a job's item limit per map, since one more read of
+/// standard input can overshoot it.
 const MAX_CALLS: usize = MAP_ITEMS / 2;
-/// Size of the input read buffer, in bytes.
+/// Size of the buffer for reading standard input, in bytes.
 const CHUNK: usize = 256 << 10;
-/// Number of input batches queued before the client is blocked.
+/// Number of batches read from standard input that may queue before the Python client blocks.
 const INPUT_QUEUE_DEPTH: usize = 16;
-/// Maximum delay before written results are acknowledged, so that the job can drop them.
+/// Maximum delay before acknowledging results delivered to Python, so that the job can free them.
 const ACK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Settings on the first line of the input.
+/// Job settings that the Python client sends as the first line of standard input.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Settings {
     /// Name of the job.
     name: String,
-    /// Command that serves the calls, using the protocol of the Python package's server.
+    /// Command that workers run to execute function calls, using the Python package's server
+    /// protocol.
     command: Vec<String>,
-    /// Working directory of the command.
+    /// Project directory to upload as the working directory of the program on the workers.
     project: Option<PathBuf>,
-    /// Extra files to add to the working directory.
+    /// Extra files to add to the uploaded working directory, as (name, contents).
     #[serde(default)]
     files: Vec<(String, String)>,
     /// Additional keys for the job file's `[program]` section.
     #[serde(default)]
     program: serde_json::Map<String, Value>,
-    /// Number of GPUs per call.
+    /// Number of GPUs that each Python function call needs.
     #[serde(default)]
     gpus: u32,
-    /// Whether to speculatively rerun slow calls.
+    /// Whether to speculatively rerun slow Python function calls on idle slots.
     #[serde(default)]
     speculate: bool,
     /// Number of worker slots to start if no cluster is running.
     workers: u32,
 }
 
-/// A batch of input from the client program.
+/// Function calls and cancellations read together from the Python client on standard input.
 #[derive(Debug, Default)]
 struct InputBatch {
     calls: Vec<Vec<u8>>,
@@ -90,7 +91,7 @@ struct InputBatch {
     is_eof: bool,
 }
 
-/// Serves calls until the client program has no more.
+/// Runs `evoring pipe`: executes the Python client's function calls on a cluster until it is done.
 pub(super) async fn pipe(context: &Context) -> Result<Exit, Failure> {
     match serve(context).await {
         Err(failure) => {
@@ -146,7 +147,7 @@ async fn next_event(own: &mut Option<(LocalCluster, PathBuf)>) -> ClusterEvent {
     }
 }
 
-/// Starts a temporary cluster for this client.
+/// Starts a temporary local cluster for a Python client that has none to connect to.
 async fn start(settings: &Settings) -> Result<((LocalCluster, PathBuf), Access), Failure> {
     let binaries = Binaries::beside_this_program(1, settings.workers)?;
     let folder = new_cluster_dir(&state_dir()?, StartedBy::Run);
@@ -168,7 +169,7 @@ async fn start(settings: &Settings) -> Result<((LocalCluster, PathBuf), Access),
     Ok(((cluster, folder), access))
 }
 
-/// Builds the job that executes the calls.
+/// Builds the job file of the job that executes the Python client's function calls.
 fn job_file(settings: &Settings) -> Result<JobFile, Failure> {
     let mut text = format!(
         "name = {}\nkind = \"map.calls\"\n{}[program]\ncommand = {}\n",
@@ -201,7 +202,7 @@ fn job_file(settings: &Settings) -> Result<JobFile, Failure> {
     Ok(file)
 }
 
-/// Forwards calls and results until both streams are complete.
+/// Submits a job, then relays function calls from standard input to it and its results back.
 async fn work(settings: &Settings, access: Access) -> Result<Exit, Failure> {
     let mut client = Client::new(access.clone(), LONG_TIMEOUT);
     let job = send(&mut client, &job_file(settings)?, false).await?;
@@ -301,14 +302,14 @@ impl InputBatch {
         self.calls.iter().map(Vec::len).sum()
     }
 
-    /// Returns whether any call is too large to send inline.
+    /// Returns whether any function call in the batch is too large to send inline in a message.
     fn is_large(&self) -> bool {
         self.calls.iter().any(|call| call.len() > CALL_BYTES)
     }
 }
 
-/// Adds pending input to the batch. Waits briefly for more large calls, since an upload costs more
-/// than a message.
+/// Adds queued standard input to a batch of function calls. Waits briefly for more if the batch
+/// needs a file upload, which costs more than a message.
 async fn gather(asked: &mut InputBatch, input: &mut mpsc::Receiver<InputBatch>) {
     let mut bytes = asked.bytes();
     loop {
@@ -329,20 +330,20 @@ async fn gather(asked: &mut InputBatch, input: &mut mpsc::Receiver<InputBatch>) 
     }
 }
 
-/// Sends calls, cancellations and acknowledgments to the job.
+/// Sender of the Python client's function calls, cancellations and result acknowledgments.
 struct CallSender {
     client: Client,
     job: JobId,
-    /// Number of messages sent.
+    /// Number of messages sent to the job so far, used as their sequence number.
     number: u64,
-    /// Number of results acknowledged to the job.
+    /// Number of result messages that the job has been notified were delivered to Python.
     read: u64,
     /// Number of results written to standard output.
     progress: tokio::sync::watch::Receiver<u64>,
 }
 
 impl CallSender {
-    /// Forwards calls and acknowledgments until the client program exits.
+    /// Sends function calls and result acknowledgments to the job until the Python client exits.
     async fn run(&mut self, input: &mut mpsc::Receiver<InputBatch>) -> Result<(), Failure> {
         let mut is_last = false;
         loop {
@@ -369,8 +370,8 @@ impl CallSender {
         }
     }
 
-    /// Sends the calls in size-limited messages or as a file, followed by any cancellations and
-    /// acknowledgments.
+    /// Sends a batch of function calls to the job, in size-limited messages or as a file, followed
+    /// by any cancellations and result acknowledgments.
     async fn send_batch(&mut self, asked: InputBatch) -> Result<(), Failure> {
         if asked.is_large() {
             let count = asked.calls.len() as u32;
@@ -430,7 +431,7 @@ impl CallSender {
     }
 }
 
-/// Receives results from the job and writes them to standard output.
+/// Receiver that streams function call results from the job to standard output, for Python.
 struct ResultReceiver {
     client: Client,
     job: JobId,
@@ -440,7 +441,7 @@ struct ResultReceiver {
 }
 
 impl ResultReceiver {
-    /// Writes results until the job completes, and returns its final state.
+    /// Writes a job's results to standard output until it completes, and returns its final state.
     async fn run(mut self) -> Result<JobView, Failure> {
         let mut silence_began = None;
         loop {
@@ -547,7 +548,7 @@ fn end_answer(out: &mut Vec<u8>, start: usize) {
 
 #[cfg(test)]
 mod tests {
-    /// A result need not be strict JSON (`NaN`), but cannot span lines.
+    /// A result sent to the Python client may be non-strict JSON (`NaN`), but cannot span lines.
     #[test]
     fn answers_stay_on_their_line() {
         for (line, expected) in [("0=NaN", "0=NaN\n"), ("0=1\n7=2", "0?\"the worker")] {

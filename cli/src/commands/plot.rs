@@ -39,7 +39,7 @@ pub(super) async fn plot(context: &Context, arguments: PlotArgs) -> Result<Exit,
     Ok(Exit::Ok)
 }
 
-/// Selects the plot named by `name`, else the one named in the file name, else the first.
+/// Selects the plot called `name`, else one whose name occurs in the output file's, else the first.
 fn choose<'a>(
     figures: &'a [Figure],
     name: Option<&str>,

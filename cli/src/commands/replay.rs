@@ -71,7 +71,7 @@ pub(super) async fn replay(context: &Context, arguments: ReplayArgs) -> Result<E
     Ok(Exit::Ok)
 }
 
-/// Formats one replay step as a line.
+/// Formats one step of a replayed search as a line: the event and the actions that it caused.
 fn line(step: u64, event: &DriverEvent, actions: &[DriverAction]) -> String {
     let action = |action: &DriverAction| {
         Some(match action {

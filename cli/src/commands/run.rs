@@ -117,24 +117,24 @@ struct Run {
     file: JobFile,
     size: ClusterSize,
     coordinators: Vec<LocalCoordinator>,
-    /// Output directory.
+    /// Directory that the job's results are saved to.
     place: PathBuf,
     screen: Screen,
     progress: Progress,
 }
 
-/// Progress of the run, kept so that an interruption can be reported accurately.
+/// Progress of `evoring run`, kept so that an interruption can be reported accurately.
 #[derive(Debug, Default)]
 struct Progress {
-    /// ID of the job, once it is accepted.
+    /// ID of the submitted job, once the coordinator has accepted it.
     job: Cell<Option<JobId>>,
     /// Whether the job finished successfully.
     is_finished: Cell<bool>,
-    /// Whether the coordinator confirmed the cancellation.
+    /// Whether the coordinator confirmed that the job was cancelled.
     is_cancelled: Cell<bool>,
     /// Whether the job failed before it could be cancelled.
     has_failed: Cell<bool>,
-    /// Number of process restarts.
+    /// Number of times that the local cluster's processes crashed and were restarted.
     restarts: Cell<u64>,
 }
 
@@ -160,7 +160,7 @@ impl Run {
         ))
     }
 
-    /// Reports the outcome and returns the exit code.
+    /// Prints how `evoring run` ended (results, interruption or error) and returns the exit code.
     fn report(
         &self,
         context: &Context,
@@ -221,7 +221,7 @@ struct CompletedJob {
     results: Option<(FetchOutput, bool)>,
 }
 
-/// Reason that the run stopped.
+/// Reason that `evoring run` stopped: job completion, a signal or an error.
 enum Outcome {
     Ended(Box<CompletedJob>),
     Stopped(Exit),

@@ -5,7 +5,7 @@ use crate::output::print;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// File name of the unit.
+/// File name of the systemd unit that runs this machine's node.
 const UNIT: &str = "evoring.service";
 
 /// Returns the unit directory, `systemctl` command and install target: system-wide for root,
@@ -20,7 +20,7 @@ fn systemd_scope() -> Result<(PathBuf, &'static str, &'static str), Failure> {
     Ok((units, "systemctl --user", "default.target"))
 }
 
-/// Writes a unit that runs `evoring COMMAND --dir DIR`.
+/// Writes a systemd unit that runs `evoring COMMAND --dir DIR`.
 pub(super) fn write(folder: &Path, command: &str) -> Result<Exit, Failure> {
     let program = std::env::current_exe()
         .map_err(|error| Failure::local("path of the current executable", error))?;
@@ -41,7 +41,7 @@ pub(super) fn write(folder: &Path, command: &str) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-/// Stops and removes the unit for this state directory, if there is one.
+/// Stops and removes the systemd unit that uses the state directory `folder`, if there is one.
 pub(super) fn remove(folder: &Path) -> Result<(), Failure> {
     let Ok((units, systemctl, _)) = systemd_scope() else {
         return Ok(());
@@ -86,7 +86,7 @@ fn quoted(path: &Path) -> String {
 mod tests {
     use super::*;
 
-    /// The unit runs the command with its state directory, escaping special characters.
+    /// The systemd unit runs `evoring` with its state directory, escaping special characters.
     #[test]
     fn units_run_the_same_machine() {
         let text = unit(

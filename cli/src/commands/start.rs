@@ -14,9 +14,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeouts for cluster startup.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct StartTimeouts {
-    /// Time after which the reason for the delay is printed.
+    /// Time after which a slow cluster startup prints what it is waiting for.
     pub warn_after: Duration,
-    /// Time after which startup fails.
+    /// Time after which cluster startup fails.
     pub fail_after: Duration,
 }
 
@@ -77,7 +77,7 @@ pub(super) async fn wait_for_workers(
     within(timeout, &missing, note, work).await
 }
 
-/// Runs `work` with a timeout, printing the status in `missing` once if it is slow.
+/// Runs a startup step with a timeout; if it is slow, prints the wait reason in `missing` once.
 async fn within(
     timeout: StartTimeouts,
     missing: &RefCell<String>,

@@ -90,7 +90,7 @@ struct LogCursor {
 }
 
 impl LogCursor {
-    /// Returns whether the line is new, and records it if so.
+    /// Returns whether a log line has not been printed before, and records it if so.
     fn is_new(&mut self, line: &LogLine) -> bool {
         if line.time_ms < self.time_ms || self.at_that_time.contains(line) {
             return false;
@@ -151,14 +151,14 @@ pub(super) async fn logs(context: &Context, arguments: FollowJobArgs) -> Result<
     until_signal(work).await
 }
 
-/// Meaning of the end of a stream, which a stopping coordinator also causes.
+/// Policy for when the coordinator closes a log or event stream: finish or reconnect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum End {
-    /// The output is complete.
+    /// Finish when the stream first closes (no `--follow`).
     First,
-    /// The output is complete if the job has reached a final state.
+    /// Finish when the stream closes if this job has completed; otherwise reconnect.
     OfJob(JobId),
-    /// The stream is endless, so reconnect.
+    /// Reconnect whenever the stream closes.
     Never,
 }
 

@@ -13,7 +13,7 @@ use crate::output::{print, print_json, print_stderr};
 use evoring_protocol::client::{ClientReply, ClientRequest, JobStatus, JobView};
 use evoring_protocol::{JobId, Role, SubmissionKey};
 
-/// Submits the job and optionally follows it.
+/// Runs `evoring submit`: submits a job file and, with `--follow`, shows the job's progress.
 pub(super) async fn submit(context: &Context, arguments: SubmitArgs) -> Result<Exit, Failure> {
     let file = JobFile::read(&arguments.job)?;
     let mut client = context.client_for_changes()?;

@@ -18,20 +18,20 @@ use std::io::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
-/// Polling interval.
+/// Interval for polling the cluster for new metric values.
 const PAUSE: Duration = Duration::from_secs(5);
 /// File name prefix that TensorBoard looks for. Each invocation writes new files, since the
 /// coordinators may have dropped points that an earlier one exported.
 const FILE: &str = "events.out.tfevents";
 
-/// Event file of one job.
+/// Open TensorBoard event file of one job.
 struct Run {
     file: File,
-    /// Last step written for each tag.
+    /// Last step written for each TensorBoard tag (metric name).
     written: BTreeMap<String, u64>,
 }
 
-/// Exports new points until a signal arrives.
+/// Exports all jobs' new metric values to TensorBoard event files until a signal arrives.
 pub(super) async fn tensorboard(
     context: &Context,
     arguments: TensorboardArgs,
@@ -97,7 +97,7 @@ async fn export_jobs(
     Ok(())
 }
 
-/// Appends the points that have not been written yet.
+/// Appends a job's not yet exported metric values to its TensorBoard event file.
 fn write(
     folder: &Path,
     view: &JobView,
@@ -148,17 +148,17 @@ struct Summary {
     values: Vec<SummaryValue>,
 }
 
-/// `Summary.Value`, for scalars.
+/// TensorBoard's protobuf message `Summary.Value`, limited to scalars.
 #[derive(Message)]
 struct SummaryValue {
     #[prost(string, tag = "1")]
     tag: String,
-    /// Part of a `oneof`, so zero must be encoded too.
+    /// Value of the scalar. It is part of a protobuf `oneof`, so zero must be encoded too.
     #[prost(float, optional, tag = "2")]
     simple_value: Option<f32>,
 }
 
-/// Encodes the event that starts a file and declares its format version.
+/// Encodes the first event of a TensorBoard file, which declares its format version.
 fn first_event(wall_time: f64) -> Vec<u8> {
     let event = Event {
         wall_time,
@@ -168,7 +168,7 @@ fn first_event(wall_time: f64) -> Vec<u8> {
     event.encode_to_vec()
 }
 
-/// Encodes a scalar summary event.
+/// Encodes one scalar metric value as a TensorBoard event.
 fn scalar(wall_time: f64, step: u64, tag: &str, value: f32) -> Vec<u8> {
     let values = vec![SummaryValue {
         tag: tag.to_owned(),
@@ -198,7 +198,7 @@ fn record(event: &[u8]) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    /// The encoding matches the RFC 3720 test vector and events written by `tensorboard` 2.22.
+    /// TFRecord encoding matches the RFC 3720 CRC-32C vector and events from `tensorboard` 2.22.
     #[test]
     fn known_bytes() {
         assert_eq!(crc32c(&[0; 32]), 0x8a91_36aa);

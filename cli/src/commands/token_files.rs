@@ -20,7 +20,7 @@ const ROLES: [Role; 4] = [
     Role::Submitter,
     Role::Viewer,
 ];
-/// Token lifetime in hours: ten years, like coordinator certificates.
+/// Lifetime of join tokens written to files, in hours: ten years, like coordinator certificates.
 const HOURS: u64 = 10 * 365 * 24;
 /// Maximum size of a token file.
 const FILE_BYTES: u64 = 4 << 10;
@@ -54,7 +54,7 @@ impl TokenSource {
     }
 }
 
-/// Owner shared by all users who log in with these tokens, so that they see each other's results.
+/// Job owner shared by all users who log in with a token file, so they see each other's results.
 const TEAM: &str = "team";
 
 /// Reads a token file, or returns `None` if it does not exist.
@@ -70,7 +70,7 @@ fn read(path: &Path) -> Result<Option<Token>, Failure> {
         .map_err(|error| Failure::usage(format!("{}: {error}", path.display())))
 }
 
-/// Ensures that `folder` has a token of this cluster for each role, keeping existing ones.
+/// Ensures that `folder` has a join token file for each role, keeping this cluster's existing ones.
 pub(super) async fn ensure_tokens(client: &mut Client, folder: &Path) -> Result<(), Failure> {
     for role in ROLES {
         let folder = folder.join(role.name());

@@ -13,12 +13,12 @@ use crate::output::{one_line, print, print_screen};
 use evoring_protocol::client::{ClientReply, ClientRequest, JobView};
 use std::time::Duration;
 
-/// Refresh interval.
+/// Interval between redraws of `evoring top`.
 const PAUSE: Duration = Duration::from_secs(1);
 /// Maximum number of jobs shown: active ones first, then the most recent others.
 const JOBS: usize = 15;
 
-/// Refreshes the view until a signal arrives, or prints it once if there is no terminal.
+/// Redraws the job and worker tables until a signal arrives; prints once without a terminal.
 pub(super) async fn top(context: &Context) -> Result<Exit, Failure> {
     let mut signals = Signals::new()?;
     let mut client = context.client()?;

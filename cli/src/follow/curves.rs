@@ -8,7 +8,7 @@ const COLUMNS: usize = 12;
 /// Maximum points kept per metric; beyond that, every second point is dropped and the sampling rate
 /// is halved.
 const POINTS: usize = 8 * COLUMNS;
-/// Block characters from lowest to highest.
+/// Unicode block characters for drawing sparklines, from lowest to highest.
 const LEVELS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
 /// Downsampled history of one metric.
@@ -26,7 +26,7 @@ struct History {
 pub struct Curves(BTreeMap<(String, String), History>);
 
 impl Curves {
-    /// Records the job's current metrics.
+    /// Adds the job's current metric values to their sparkline histories.
     pub fn note(&mut self, view: &JobView) {
         for (title, progress) in &view.progress {
             for (name, value) in &progress.values {

@@ -71,7 +71,7 @@ pub fn progress(title: &str, progress: &Progress) -> String {
     }
 }
 
-/// Formats a progress entry with its estimated remaining time.
+/// Formats one of a job's progress counters, such as epochs, with its estimated remaining time.
 pub fn progress_with_pace(title: &str, shown: &Progress, pace: &RateEstimator) -> String {
     match left(pace.left(title)) {
         Some(left) => format!("{}, {left}", progress(title, shown)),
@@ -79,7 +79,7 @@ pub fn progress_with_pace(title: &str, shown: &Progress, pace: &RateEstimator) -
     }
 }
 
-/// Formats the progress of the running items, if there are any.
+/// Formats the current stage's done and total work items, rate and slots; `None` without items.
 pub fn items(view: &JobView, pace: &RateEstimator) -> Option<String> {
     let (done, all) = view.items;
     (all > 0).then(|| {

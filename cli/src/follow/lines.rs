@@ -1,4 +1,4 @@
-//! Plain-text progress: one line per stage change or new progress entry, plus periodic updates.
+//! Plain-text job progress: a line per stage change or new progress counter, plus periodic updates.
 
 use super::View;
 use super::describe;
@@ -10,7 +10,7 @@ use evoring_protocol::work::Progress;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Interval between periodic updates.
+/// Interval between progress lines while a job stays in the same stage.
 const EVERY: Duration = Duration::from_secs(5);
 
 /// Rate limiter that selects the progress lines to print.
@@ -18,13 +18,13 @@ const EVERY: Duration = Duration::from_secs(5);
 pub struct Lines {
     pace: RateEstimator,
     status: Option<String>,
-    /// Last printed `done` count for each progress title.
+    /// Last printed `done` count of each progress counter (such as epochs), keyed by its title.
     printed: BTreeMap<String, u64>,
     last_line: Duration,
 }
 
 impl Lines {
-    /// Returns the lines to print for the job's state at `now`.
+    /// Returns the progress lines that are due for the job's state at `now`.
     pub fn on(&mut self, now: Duration, view: &JobView) -> Vec<String> {
         self.pace.note(now, view);
         let mut lines = Vec::new();
@@ -63,8 +63,8 @@ impl Lines {
         lines
     }
 
-    /// Returns whether an entry is new, has just completed, or has advanced and is due for an
-    /// update.
+    /// Returns whether to print a progress counter: it is new, has just completed, or has advanced
+    /// and is due for an update.
     fn should_print(&self, title: &str, progress: &Progress, is_due: bool) -> bool {
         match self.printed.get(title) {
             None => true,

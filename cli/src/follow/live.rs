@@ -12,14 +12,14 @@ use evoring_protocol::client::{JobStatus, JobView};
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::time::Duration;
 
-/// Redraw rate, kept low to leave CPU time for the workers.
+/// Redraw rate of the progress bars, kept low to leave CPU time for the workers.
 const FRAMES_PER_SECOND: u8 = 5;
-/// Template of a text line, truncated to the terminal width.
+/// `indicatif` template of a text line, truncated to the terminal width.
 const WORDS: &str = "{prefix}{wide_msg}";
-/// Template of a full-width bar with a text line below it.
+/// `indicatif` template of a full-width progress bar with a text line below it.
 const BAR: &str = "{wide_bar} {pos}/{len}\n  {prefix}: {wide_msg}";
 
-/// A progress bar, shown while its entry exists.
+/// Terminal progress bar for one of a job's progress counters, such as epochs.
 struct Row {
     name: String,
     bar: ProgressBar,
@@ -58,13 +58,13 @@ impl Row {
     }
 }
 
-/// Terminal view with a job header, one bar per progress entry, and a status line.
+/// Terminal view of a job: a header, one bar per progress counter, and a status line.
 pub struct LiveView {
     pace: RateEstimator,
     curves: Curves,
     bars: MultiProgress,
     head: ProgressBar,
-    /// One bar per progress title.
+    /// One bar for each of the job's progress counters.
     progress: Vec<Row>,
     foot: ProgressBar,
     stage: String,
@@ -72,7 +72,7 @@ pub struct LiveView {
 }
 
 impl LiveView {
-    /// Creates an empty view.
+    /// Creates a terminal progress display with no bars yet.
     pub fn new() -> Self {
         let bars =
             MultiProgress::with_draw_target(ProgressDrawTarget::stderr_with_hz(FRAMES_PER_SECOND));

@@ -16,9 +16,9 @@ use evoring_protocol::client::{ClientReply, ClientRequest, JobView};
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
-/// Interval for updating the clock, so that the display does not look frozen.
+/// Interval for redrawing a job's elapsed time, so that the display does not look frozen.
 const TICK: Duration = Duration::from_secs(1);
-/// Time without updates after which the coordinator's health is queried.
+/// Time without job updates after which the client checks whether the coordinator is read-only.
 const QUIET: Duration = Duration::from_secs(5);
 
 /// Notice shown when the connection to the coordinator is lost.
@@ -30,20 +30,20 @@ pub trait View {
     fn update(&mut self, now: Duration, view: &JobView);
     /// Displays a one-line notice.
     fn note(&mut self, now: Duration, text: &str);
-    /// Refreshes the display when there has been no update.
+    /// Redraws the elapsed time when no job update has arrived.
     fn tick(&mut self, _now: Duration) {}
-    /// Cleans up after the last update.
+    /// Cleans up the progress display after the last job update.
     fn finish(&mut self) {}
 }
 
-/// A progress view and its clock, shared throughout a run.
+/// A job's progress display together with the clock for its elapsed time.
 pub struct Screen {
     began: Instant,
     view: RefCell<Box<dyn View>>,
 }
 
 impl Screen {
-    /// Creates the view that suits the output style.
+    /// Creates a progress display in the given style: JSON lines, progress bars or plain text.
     pub fn new(style: Style) -> Self {
         let view: Box<dyn View> = if style.json {
             Box::new(JsonView::default())
@@ -68,7 +68,7 @@ impl Screen {
         self.view.borrow_mut().note(self.began.elapsed(), text);
     }
 
-    /// Refreshes the display when there has been no update.
+    /// Redraws the elapsed time when no job update has arrived.
     pub fn tick(&self) {
         self.view.borrow_mut().tick(self.began.elapsed());
     }
@@ -78,7 +78,7 @@ impl Screen {
         self.view.borrow_mut().finish();
     }
 
-    /// Returns the time since the screen was created.
+    /// Returns the time since the progress display was created.
     pub fn elapsed(&self) -> Duration {
         self.began.elapsed()
     }
@@ -188,7 +188,7 @@ pub(crate) mod tests {
     use evoring_protocol::JobId;
     use evoring_protocol::client::{JobStatus, JobView};
 
-    /// Returns a running job without progress.
+    /// Returns a test fixture: a running job that has reported no progress.
     pub fn view() -> JobView {
         JobView {
             job: JobId(1),

@@ -4,15 +4,15 @@ use evoring_protocol::client::JobView;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// Length of the sliding window for rates.
+/// Length of the sliding window over which progress rates are estimated.
 const WINDOW: Duration = Duration::from_secs(10);
-/// Minimum spacing between retained samples.
+/// Minimum time between the retained samples of a progress counter.
 const SPACING: Duration = Duration::from_millis(200);
 
-/// Recent history of one counter.
+/// Recent samples of one progress counter, for estimating its rate.
 #[derive(Debug, Default)]
 struct Counter {
-    /// Name of the quantity counted; a change resets the history.
+    /// Name of what is being counted (the job's stage); a change discards the samples.
     subject: String,
     /// Time and count at each change, including the last one before the window, so that a counter
     /// that changes less than once per window still has a rate.
@@ -50,7 +50,7 @@ impl Counter {
         }
     }
 
-    /// Returns the rate per second, if known. The rate decays while the next change is overdue.
+    /// Returns the counter's growth per second, if known; it decays while an increment is overdue.
     fn per_second(&self) -> Option<f64> {
         let (&(first, low), &(last, high)) = (self.past.front()?, self.past.back()?);
         let moved = last.saturating_sub(first).as_secs_f64();
@@ -63,16 +63,16 @@ impl Counter {
     }
 }
 
-/// Rate estimates for one job.
+/// Estimator of one job's throughput and remaining time.
 #[derive(Debug, Default)]
 pub struct RateEstimator {
     evaluations: Counter,
-    /// Counter, done count and total for each progress title.
+    /// Rate samples, done count and total of each of the job's progress counters, keyed by title.
     progress: BTreeMap<String, (Counter, u64, u64)>,
 }
 
 impl RateEstimator {
-    /// Records the job's state at `now`, measured from any fixed instant.
+    /// Samples the job's progress counters at `now`, measured from any fixed instant.
     pub fn note(&mut self, now: Duration, view: &JobView) {
         self.evaluations.note(now, &view.stage, view.evaluated);
         self.progress
@@ -89,7 +89,7 @@ impl RateEstimator {
         self.evaluations.per_second()
     }
 
-    /// Returns the estimated remaining time of the progress entry `title`.
+    /// Returns the estimated time until the progress counter `title` reaches its total.
     pub fn left(&self, title: &str) -> Option<Duration> {
         let (counter, done, total) = self.progress.get(title)?;
         left((*done, *total), counter.per_second()?).filter(|_| done < total)

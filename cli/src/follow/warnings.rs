@@ -8,7 +8,7 @@ use evoring_protocol::JobId;
 use evoring_protocol::client::{ClientReply, ClientRequest};
 use std::time::Duration;
 
-/// Timeout for reading a log, which is at most 4 MiB.
+/// Timeout for downloading a job's log, which is at most 4 MiB.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Shows a job's warnings. A failure to read them is reported but not fatal.

@@ -22,7 +22,7 @@ impl Binaries {
         Self::in_folder(folder, coordinators, workers)
     }
 
-    /// Finds the binaries in `folder`. The error lists all missing ones and how to build them.
+    /// Finds the Evoring binaries in `folder`. The error lists missing ones and how to build them.
     fn in_folder(folder: &Path, coordinators: u32, workers: u32) -> Result<Self, Failure> {
         let names = ["evoring-coordinator", "evoring-worker", "evoring-executor"];
         let missing: Vec<&str> = names

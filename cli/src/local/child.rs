@@ -26,10 +26,10 @@ const GRACE: Duration = Duration::from_secs(3);
 /// Time to wait for an exited child's remaining output; grandchildren may hold the pipe open.
 const DRAIN: Duration = Duration::from_millis(200);
 
-/// Requested shutdown level.
+/// Shutdown request for a local cluster's child processes, in order of urgency.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stop {
-    /// Keep running.
+    /// No shutdown is requested; child processes keep running.
     No,
     /// SIGTERM first, SIGKILL after a grace period.
     Graceful,
@@ -40,13 +40,13 @@ pub enum Stop {
 /// Description of a child process to start.
 #[derive(Debug, Clone)]
 pub struct ChildSpec {
-    /// Name used in messages and logs.
+    /// Name of the child process in messages and logs.
     pub name: String,
-    /// Path of the program.
+    /// Path of the child process's executable.
     pub program: PathBuf,
-    /// Command-line arguments.
+    /// Command-line arguments of the child process.
     pub arguments: Vec<OsString>,
-    /// Path of the log file.
+    /// Path of the file that receives the child process's output.
     pub log: PathBuf,
     /// Whether to also print the child's output, prefixed with its name.
     pub prints_log: bool,
@@ -55,28 +55,28 @@ pub struct ChildSpec {
 /// Lifecycle event of a child process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ChildEvent {
-    /// The child was started.
+    /// The child process was started.
     Started {
-        /// Name of the child.
+        /// Name of the child process.
         name: String,
         /// Process ID.
         process: u32,
     },
     /// The child exited unexpectedly and will be restarted.
     Died {
-        /// Name of the child.
+        /// Name of the child process.
         name: String,
         /// Exit status or signal.
         status: String,
     },
-    /// The coordinator exited because it was removed from the group.
+    /// A coordinator process exited because it was removed from the Raft group.
     Removed {
-        /// Name of the child.
+        /// Name of the child process.
         name: String,
     },
     /// The child will not be restarted: it crashed too often or reported a configuration error.
     GaveUp {
-        /// Name of the child.
+        /// Name of the child process.
         name: String,
         /// Error message, including the child's last log lines.
         message: String,
@@ -249,7 +249,7 @@ fn failure_message(
     format!("{name} {what}; its last lines ({log}):{lines}")
 }
 
-/// Locks the log, ignoring poisoning, which at worst means a truncated line.
+/// Locks a child's log, ignoring mutex poisoning, which at worst means a truncated line.
 fn lock(log: &Mutex<BoundedLog>) -> MutexGuard<'_, BoundedLog> {
     log.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 /// Name of the first coordinator in a cluster that started with only one.
 const SINGLE_COORDINATOR_NAME: &str = "coordinator";
-/// Interval for polling the group's status.
+/// Interval for polling the Raft group's status while it forms.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Maximum wait for a coordinator that is already a voter.
+/// Maximum wait at startup for an existing Raft voter to publish its address before it is skipped.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A coordinator of a local cluster.
@@ -24,11 +24,11 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(4);
 pub struct LocalCoordinator {
     /// Name of the coordinator's process, directory and certificate.
     pub name: String,
-    /// Path of the coordinator's announcement file.
+    /// Path of the file in which the coordinator publishes its address.
     pub announce: PathBuf,
     /// Whether the coordinator had a Raft log before this start.
     pub had_log: bool,
-    /// Whether the coordinator creates a new group if it has no state.
+    /// Whether the coordinator bootstraps a new Raft group if it has no state.
     pub creates: bool,
 }
 
@@ -71,14 +71,14 @@ pub fn coordinators(
     Ok(coordinators)
 }
 
-/// Membership change needed for a coordinator, given the leader's view.
+/// Raft membership change that a local coordinator needs at startup.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
-    /// No change: it is a member at its current address, or was removed deliberately.
+    /// No change: the coordinator is a member at its current address, or was removed deliberately.
     None,
-    /// Add it, or update its address.
+    /// Add the coordinator to the Raft group, or update its address.
     Add,
-    /// Remove the member whose log was lost, so that it can rejoin with a new ID.
+    /// Remove the coordinator, which lost its Raft log, so that it can rejoin with a new ID.
     Remove(u64),
 }
 
@@ -96,8 +96,8 @@ fn step(view: &ClusterView, coordinator: &LocalCoordinator, address: &str) -> St
     }
 }
 
-/// Adds all `coordinators` to the group and returns once each is a voter, keeping the current
-/// status in `missing`. Idempotent. Never times out, so the caller must.
+/// Adds all `coordinators` to the Raft group and waits until each is a voter, keeping the wait
+/// reason in `missing`. Idempotent. Has no timeout; the caller must apply one.
 pub async fn form(
     client: &mut Client,
     coordinators: &[LocalCoordinator],
@@ -132,7 +132,7 @@ pub async fn form(
     Ok(())
 }
 
-/// Adds the coordinator to the group and waits until it is a voter.
+/// Adds a coordinator to the Raft group and waits until it is a voter.
 pub async fn add(
     client: &mut Client,
     coordinator: &LocalCoordinator,
@@ -166,12 +166,12 @@ pub async fn add(
     }
 }
 
-/// Returns whether a member takes part in elections.
+/// Returns whether a coordinator votes in Raft elections.
 pub fn is_voter(member: &MemberView) -> bool {
     matches!(member.role, MemberRole::Leader | MemberRole::Voter)
 }
 
-/// Waits for the leader's view of the group.
+/// Polls until the Raft leader itself reports the group's status.
 async fn leaders_view(
     client: &mut Client,
     missing: &RefCell<String>,
@@ -200,7 +200,7 @@ async fn address_of(coordinator: &LocalCoordinator, missing: &RefCell<String>) -
     }
 }
 
-/// Returns the coordinator's announced address, if any.
+/// Returns the address that the coordinator has published in its announcement file, if any.
 pub fn announced(coordinator: &LocalCoordinator) -> Option<String> {
     let announcement = Announcement::read(&coordinator.announce).ok()?;
     Some(announcement.listen.to_string())

@@ -1,6 +1,6 @@
 //! Splits a child's output into lines of bounded length.
 
-/// Maximum line length in bytes; longer lines are split.
+/// Maximum length of a line of child process output, in bytes; longer lines are split.
 pub const LINE_BYTES: usize = 8 << 10;
 
 /// Buffer that splits a byte stream into lines.

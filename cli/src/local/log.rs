@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 /// Size at which the log is rotated to `NAME.1`, replacing the previous one, so that a log takes at
 /// most twice this.
 const LOG_BYTES: u64 = 4 << 20;
-/// Number of lines kept in memory.
+/// Number of a child's most recent log lines kept in memory for error messages.
 const LAST_LINES: usize = 20;
-/// Maximum length of a line kept in memory, in characters.
+/// Maximum length of a log line kept in memory, in characters.
 const LINE_CHARS: usize = 400;
 
 /// Rotating log file and recent lines of one child.
@@ -21,12 +21,12 @@ pub struct BoundedLog {
     file: Option<File>,
     bytes: u64,
     last: VecDeque<String>,
-    /// Prefix with which lines are also printed, if any.
+    /// Prefix for echoing log lines to standard error; `None` disables echoing.
     printed_as: Option<String>,
 }
 
 impl BoundedLog {
-    /// Opens `path` for appending. If `printed_as` is set, lines are also printed with that prefix.
+    /// Opens a log for appending. If `printed_as` is set, lines also go to stderr with that prefix.
     pub fn open(path: &Path, printed_as: Option<String>) -> std::io::Result<Self> {
         let file = OpenOptions::new().create(true).append(true).open(path)?;
         let bytes = file.metadata()?.len();
@@ -39,8 +39,8 @@ impl BoundedLog {
         })
     }
 
-    /// Appends a line, given without its newline. A write error must not stop the child, so it only
-    /// disables the file.
+    /// Appends a log line, given without its newline. A write error only disables the log file,
+    /// since it must not stop the child process.
     pub fn line(&mut self, text: &str) {
         if let Some(name) = &self.printed_as {
             print_stderr(format_args!("{name}: {text}"));
@@ -60,7 +60,7 @@ impl BoundedLog {
         }
     }
 
-    /// Returns the most recent lines, oldest first.
+    /// Returns the child's most recent log lines, oldest first.
     pub fn last_lines(&self) -> impl Iterator<Item = &str> {
         self.last.iter().map(String::as_str)
     }

@@ -21,9 +21,9 @@ use std::time::SystemTime;
 
 /// Name of the configuration file in the machine's state directory.
 const FILE: &str = "machine.json";
-/// Maximum size of the configuration file.
+/// Maximum size of `machine.json`, in bytes.
 const FILE_BYTES: u64 = 64 << 10;
-/// Name of the coordinator process and of its files.
+/// Name of a machine's coordinator process, also used for its directory and log file.
 const COORDINATOR: &str = "coordinator";
 const WORKER: &str = "worker";
 /// Maximum number of host name characters in a machine name.
@@ -43,18 +43,18 @@ pub struct Machine {
     pub slots: u32,
     /// Number of GPU slots, served by a separate worker.
     pub gpus: u32,
-    /// Addresses of the coordinators at the time of joining.
+    /// Addresses of the cluster's coordinators at the time this machine joined.
     pub others: Vec<String>,
     /// URL of the shared blob store; `None` if each coordinator has its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blobs: Option<String>,
-    /// Metrics and health address of the first process; `None` for free loopback ports.
+    /// Metrics and health address of the machine's first process; `None` for free loopback ports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<SocketAddr>,
 }
 
 impl Machine {
-    /// Reads the configuration in `folder`, or returns `None` if there is none.
+    /// Reads the machine's configuration from `folder`, or returns `None` if there is none.
     pub fn read(folder: &Path) -> Result<Option<Self>, Failure> {
         let path = folder.join(FILE);
         match read_small_file(&path, FILE_BYTES) {
@@ -66,7 +66,7 @@ impl Machine {
         }
     }
 
-    /// Saves the configuration to the state directory.
+    /// Saves the machine's configuration to `machine.json` in its state directory.
     pub fn write(&self, folder: &StateDir) -> Result<(), Failure> {
         let path = folder.root().join(FILE);
         let text = serde_json::to_vec_pretty(self).map_err(std::io::Error::other);
@@ -90,8 +90,8 @@ impl Machine {
         Ok(format!("{host}-{a:02x}{b:02x}"))
     }
 
-    /// Issues the identities of a machine with a coordinator, creating the certificate authority if
-    /// needed. The CLI gets the operator role.
+    /// Issues the coordinator, worker and CLI (operator) certificates of a machine, creating the
+    /// certificate authority if needed.
     fn certify(&self, folder: &StateDir, cluster: ClusterId) -> Result<(), Failure> {
         let now = SystemTime::now();
         let failed = |error| Failure::local("identity", error);
@@ -110,7 +110,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Returns the directory of the worker's identity.
+    /// Returns the directory that holds the worker's certificate and private key.
     pub fn worker_identity(folder: &StateDir) -> PathBuf {
         folder.identity(WORKER)
     }
@@ -124,7 +124,8 @@ impl Machine {
             .collect()
     }
 
-    /// Writes the cluster file that other commands on this machine use.
+    /// Writes `cluster.json`, from which other commands on this machine get addresses and
+    /// credentials.
     pub fn write_cluster_file(&self, folder: &StateDir, cluster: ClusterId) -> Result<(), Failure> {
         let file = ClusterFile {
             cluster: Some(cluster.to_string()),
@@ -136,7 +137,8 @@ impl Machine {
         file.write(&path)
     }
 
-    /// Returns access to the cluster as this machine, without locking the state directory.
+    /// Returns cluster connection settings with this machine's credentials, without locking its
+    /// state.
     pub fn access(&self, root: &Path) -> Result<Access, Failure> {
         // Include the coordinators that the worker has discovered since joining.
         let heard = std::fs::read_to_string(root.join(WORKER).join("coordinators"));
@@ -148,7 +150,7 @@ impl Machine {
         self.access_by(root, all)
     }
 
-    /// Like [`Machine::access`], but connects only to `coordinators`.
+    /// Returns connection settings like [`Machine::access`], limited to `coordinators`.
     pub fn access_by(&self, root: &Path, coordinators: Vec<String>) -> Result<Access, Failure> {
         let role = match self.coordinator {
             Some(_) => CLIENT,
@@ -253,7 +255,7 @@ impl Machine {
         })
     }
 
-    /// Describes a worker process. All workers of a machine share its certificate.
+    /// Builds a worker process's command line. All workers of a machine share its certificate.
     fn worker_spec(
         &self,
         folder: &StateDir,
@@ -300,7 +302,7 @@ impl Machine {
     }
 }
 
-/// Returns the arguments common to coordinators and workers.
+/// Returns the command-line arguments common to coordinator and worker processes.
 fn common(folder: &StateDir, process: &str, identity: &str) -> Vec<OsString> {
     let (state, identity) = (folder.state(process), folder.identity(identity));
     let arguments: [(&str, &OsStr); 3] = [
@@ -368,8 +370,8 @@ pub fn own_address(towards: Option<SocketAddr>) -> Result<IpAddr, Failure> {
 mod tests {
     use super::*;
 
-    /// The configuration round-trips, a generated name is a valid worker ID, and an empty directory
-    /// has no configuration.
+    /// A machine's configuration round-trips through its file, a generated name is a valid worker
+    /// ID, and an empty directory has no configuration.
     #[test]
     fn configuration_round_trips() {
         let base = tempfile::tempdir().unwrap();

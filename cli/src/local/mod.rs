@@ -59,7 +59,7 @@ impl ClusterSize {
         self.workers + u32::from(self.has_gpu_worker())
     }
 
-    /// Returns whether there is a GPU worker, which needs the first CPU worker's certificate.
+    /// Returns whether a GPU worker is started. It needs a CPU worker, whose certificate it shares.
     fn has_gpu_worker(self) -> bool {
         self.gpus > 0 && self.workers > 0
     }
@@ -77,7 +77,7 @@ pub fn gpu_count() -> u32 {
         .count() as u32
 }
 
-/// Returns the arguments of a machine's GPU worker.
+/// Returns the command-line arguments of a machine's GPU worker process.
 fn gpu_worker(machine: &str, slots: u32) -> [OsString; 5] {
     let name = format!("{machine}{}", WorkerId::GPU_SUFFIX);
     let slots = slots.to_string();
@@ -88,12 +88,12 @@ fn gpu_worker(machine: &str, slots: u32) -> [OsString; 5] {
 struct HttpAddresses(SocketAddr);
 
 impl HttpAddresses {
-    /// Starts at `first`, or uses free loopback ports.
+    /// Allocates metrics ports upward from `first`, or free loopback ports if it is `None`.
     fn new(first: Option<SocketAddr>) -> Self {
         Self(first.unwrap_or(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))))
     }
 
-    /// Returns the `--http` argument for the next process.
+    /// Returns the `--http` (metrics address) argument for the next child process to start.
     fn argument(&mut self) -> [OsString; 2] {
         let address = self.0.to_string();
         if self.0.port() > 0 {
@@ -112,14 +112,14 @@ pub struct LocalCluster {
     tasks: JoinSet<()>,
     stop: watch::Sender<Stop>,
     events: mpsc::UnboundedReceiver<ChildEvent>,
-    /// CHILD-1: the only write end of the lifeline pipe. Children read end of file when it closes.
+    /// CHILD-1: the only write end of the children's stdin pipe. They exit when it closes.
     _lifeline: PipeWriter,
     deaths: u64,
-    /// Whether the permanent failure of a worker is fatal.
+    /// Whether a worker that fails permanently stops the whole local cluster.
     needs_workers: bool,
-    /// Coordinators that failed permanently but are still members.
+    /// Coordinators that failed permanently but are still members of the Raft group.
     lost: BTreeSet<String>,
-    /// Coordinators that were removed from the group and have exited.
+    /// Coordinators that were removed from the Raft group and have exited.
     removed: BTreeSet<String>,
 }
 
@@ -155,7 +155,7 @@ impl LocalCluster {
         Self::launch(folder, coordinators, specs)
     }
 
-    /// Starts the processes in an already prepared state directory.
+    /// Starts and supervises a local cluster's processes in an already prepared state directory.
     fn launch(
         folder: StateDir,
         coordinators: Vec<LocalCoordinator>,
@@ -196,7 +196,7 @@ impl LocalCluster {
         &self.folder
     }
 
-    /// Returns the coordinators. If there are several, they must still [form a group](group::form).
+    /// Returns the local coordinators. Several must still [form a Raft group](group::form).
     pub fn coordinators(&self) -> &[LocalCoordinator] {
         &self.coordinators
     }
@@ -211,7 +211,7 @@ impl LocalCluster {
         self.deaths
     }
 
-    /// Waits for the next event. Cancel-safe.
+    /// Waits for the next start, exit or failure of a child process. Cancel-safe.
     pub async fn next_event(&mut self) -> ClusterEvent {
         match self.events.recv().await {
             Some(ChildEvent::GaveUp { name, message }) => self.gave_up(name, message),
@@ -270,8 +270,8 @@ impl LocalCluster {
     }
 }
 
-/// Writes the identities and the cluster file. A restart issues new certificates from the same
-/// authority, so existing clients still trust the cluster.
+/// Writes a local cluster's certificates and `cluster.json`. A restart issues new certificates from
+/// the same authority, so existing clients still trust the cluster.
 fn prepare(
     folder: &StateDir,
     coordinators: &[LocalCoordinator],
@@ -330,7 +330,7 @@ fn worker_name(number: u32) -> String {
     format!("w{number}")
 }
 
-/// Describes all child processes. Each reads its lifeline from standard input.
+/// Builds the command lines of a local cluster's processes. Each exits when its stdin closes.
 fn specs(
     folder: &StateDir,
     binaries: &Binaries,

@@ -14,7 +14,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StartedBy {
-    /// `evoring login`: a remote cluster.
+    /// A remote cluster, registered by `evoring login`.
     Login,
     /// `evoring run`: a cluster that stops with its job.
     Run,
@@ -22,10 +22,10 @@ pub enum StartedBy {
     Local,
 }
 
-/// A registered cluster.
+/// Entry in the per-user registry of running clusters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// Path of the cluster file.
+    /// Path of the `cluster.json` file with the cluster's addresses and credentials.
     pub cluster: PathBuf,
     /// Command that registered the cluster.
     pub started_by: StartedBy,
@@ -72,7 +72,7 @@ pub fn new_cluster_dir(state: &Path, started_by: StartedBy) -> PathBuf {
     ))
 }
 
-/// Guard that removes its registry entry when dropped.
+/// Guard that removes a cluster from the registry of running clusters when dropped.
 #[derive(Debug)]
 pub struct Registration(PathBuf);
 
@@ -95,7 +95,7 @@ pub fn register(
     Ok(Registration(path))
 }
 
-/// Registers a remote cluster permanently.
+/// Adds a remote cluster to the registry permanently, so commands find it without `--cluster`.
 pub fn log_in(state: &Path, cluster: &Path, name: &str) -> Result<(), Failure> {
     let path = state.join("running").join(format!("login-{name}.json"));
     write(&path, cluster, StartedBy::Login)
@@ -113,7 +113,7 @@ fn write(path: &Path, cluster: &Path, started_by: StartedBy) -> Result<(), Failu
         .map_err(|error| Failure::local(path.display(), error))
 }
 
-/// Like [`register`], but on failure only warns that other commands will need `--cluster`.
+/// Registers a running cluster; on failure, only warns that other commands will need `--cluster`.
 pub fn register_if_possible(
     state: Result<PathBuf, Failure>,
     cluster: &Path,

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Number of crashes within [`WINDOW`] at which restarts stop.
+/// Number of crashes within [`WINDOW`] at which a child process is no longer restarted.
 pub const MAX_CRASHES: usize = 5;
 /// Sliding window over which crashes are counted.
 pub const WINDOW: Duration = Duration::from_secs(60);
@@ -15,7 +15,7 @@ const DELAYS: [Duration; MAX_CRASHES - 1] = [
     Duration::from_secs(2),
 ];
 
-/// Decision after a crash.
+/// Decision on whether to restart a crashed child process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     /// Restart the child after this delay.

@@ -8,7 +8,7 @@ use std::io::Write as _;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-/// Name of the cluster file in a state directory.
+/// Name of the file in a state directory that gives clients the addresses and credentials.
 pub const CLUSTER_FILE: &str = "cluster.json";
 
 /// A cluster's state directory, locked by one process at a time.
@@ -20,7 +20,7 @@ pub struct StateDir {
 }
 
 impl StateDir {
-    /// Locks the directory, creating it with mode 0700 if needed, since it holds private keys.
+    /// Locks a state directory, creating it if needed with mode 0700, since it holds private keys.
     pub fn open(root: &Path) -> Result<Self, Failure> {
         let what = || format!("cluster directory {}", root.display());
         DirBuilder::new()
@@ -64,14 +64,14 @@ impl StateDir {
         })
     }
 
-    /// Returns the process that holds the lock on `root`, if any.
+    /// Returns the ID of the process that has locked the state directory `root`, if any.
     pub fn holder(root: &Path) -> Option<Pid> {
         let text = std::fs::read_to_string(root.join("lock")).ok()?;
         let holder = text.parse().ok().and_then(Pid::from_raw);
         holder.filter(|_| Self::is_in_use(root))
     }
 
-    /// Returns the absolute path of the directory.
+    /// Returns the absolute path of the state directory.
     pub fn root(&self) -> &Path {
         &self.root
     }
@@ -86,7 +86,7 @@ impl StateDir {
         self.root.join(format!("{name}.json"))
     }
 
-    /// Returns whether the coordinator `name` has a Raft log here.
+    /// Returns whether the coordinator `name` has a Raft log in this state directory.
     pub fn has_log(&self, name: &str) -> bool {
         self.state(name).join("log.redb").exists()
     }

@@ -7,7 +7,7 @@ use evoring_protocol::job::{Policy, Resources};
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// Returns the name of a status in JSON and in tables.
+/// Returns the name of a job status, as shown in JSON and in tables.
 pub fn status_name(status: JobStatus) -> &'static str {
     match status {
         JobStatus::Queued => "queued",
@@ -140,7 +140,7 @@ impl<'a> From<&'a WorkerView> for WorkerJson<'a> {
     }
 }
 
-/// JSON representation of the coordinator group.
+/// JSON representation of the status of the coordinators' Raft group.
 #[derive(Debug, Serialize)]
 pub struct ClusterJson<'a> {
     group: &'a str,
@@ -170,7 +170,7 @@ struct MemberJson<'a> {
     problem: Option<&'a str>,
 }
 
-/// Returns the number of committed entries that a member lacks, if known.
+/// Returns the number of committed Raft log entries that a coordinator lacks, if known.
 pub fn lag(view: &ClusterView, member: &MemberView) -> Option<u64> {
     member
         .matched
@@ -293,7 +293,8 @@ pub(crate) mod tests {
         assert_eq!(value, expected);
     }
 
-    /// Returns a leader's view of two members: one fully populated and one unreachable.
+    /// Returns a test Raft status with two coordinators: a leader with all fields set, one
+    /// unreachable.
     pub fn cluster_view() -> ClusterView {
         let health = PeerHealth {
             build: "b".to_owned(),

@@ -10,7 +10,7 @@ use std::borrow::Cow;
 use std::fmt::Display;
 use std::io::{IsTerminal, Write};
 
-/// Output settings.
+/// Terminal output settings: JSON, color and progress bars.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Style {
     /// Whether to print JSON (`--json`).
@@ -35,8 +35,8 @@ impl Style {
     }
 }
 
-/// Escape sequence for bold text. Any sequence other than this and its reset comes from untrusted
-/// input.
+/// ANSI escape sequence for bold text. Besides its reset, it is the only one that output sanitizing
+/// lets through.
 pub const BOLD: &str = "\x1b[1m";
 /// Escape sequence that resets [`BOLD`].
 pub const PLAIN: &str = "\x1b[0m";

@@ -14,7 +14,7 @@ pub enum Align {
     Right,
 }
 
-/// A table with a header.
+/// A plain-text table with a header row, for terminal output.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Table {
     columns: Vec<(&'static str, Align)>,

@@ -18,7 +18,8 @@ const MIN_FONT_SIZE: i32 = 8;
 /// Maximum number of boxes per plot.
 const MAX_BOXES: usize = 10_000;
 
-/// Draws the plot as SVG. `marked` and `unmarked` are the legend labels.
+/// Draws panels of labeled boxes as SVG. `marked` and `unmarked` label the two colors in the
+/// legend.
 pub(super) fn draw(
     picture: &Figure,
     panels: &[Panel],

@@ -1,4 +1,4 @@
-//! Grids of marked and unmarked cells, such as one cell per filter of a layer.
+//! Plots of grids of filled and empty cells, such as the kept and pruned filters of a layer.
 
 use super::style::{BLUE, DrawError, FAINT, GRID, HEAD, INK, LegendKey, WIDTH, head, text_style};
 use evoring_jobs::report::{Cells, Figure};
@@ -6,13 +6,13 @@ use plotters::coord::Shift;
 use plotters::prelude::*;
 use std::collections::BTreeSet;
 
-/// Left margin, in pixels.
+/// Left margin of a cell grid plot, in pixels.
 const LEFT: i32 = 24;
-/// Height of a group's heading, in pixels.
+/// Height of the heading above each grid of cells, in pixels.
 const HEADING: i32 = 40;
-/// Gap below a group, in pixels.
+/// Gap below each grid of cells, in pixels.
 const GAP: i32 = 18;
-/// Cell count above which a group uses smaller cells.
+/// Cell count above which a grid is drawn with smaller cells.
 const MANY: u32 = 1_000;
 /// Maximum number of cells per plot.
 const MAX_CELLS: u64 = 200_000;
@@ -65,7 +65,7 @@ impl<'a> Grid<'a> {
     }
 }
 
-/// Draws the plot as SVG. `marked` and `unmarked` are the legend labels.
+/// Draws grids of cells as SVG. `marked` and `unmarked` are the legend for filled and empty cells.
 pub(super) fn draw(
     picture: &Figure,
     groups: &[Cells],

@@ -218,7 +218,8 @@ impl ValueFormatter<f64> for ScaledAxis {
     }
 }
 
-/// Returns about `most` ticks, spaced by 1, 2 or 5 times a power of ten and at least `least` apart.
+/// Returns about `most` axis ticks, spaced by 1, 2 or 5 times a power of ten, at least `least`
+/// apart.
 fn labels(from: f64, to: f64, most: usize, least: f64) -> Vec<f64> {
     let rough = ((to - from) / most.max(2) as f64).max(least).max(1e-12);
     let decade = 10f64.powf(rough.log10().floor());
@@ -229,7 +230,7 @@ fn labels(from: f64, to: f64, most: usize, least: f64) -> Vec<f64> {
     (first..=last).map(|number| number as f64 * step).collect()
 }
 
-/// Returns ticks at round numbers between two base-10 logarithms.
+/// Returns ticks at round numbers for a log axis; bounds and ticks are base-10 logarithms.
 fn logarithmic_labels(from: f64, to: f64) -> Vec<f64> {
     let decades = (from.floor() as i32)..=(to.ceil() as i32);
     let factors: &[f64] = match to - from {

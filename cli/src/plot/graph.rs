@@ -1,4 +1,4 @@
-//! Plots of a graph with nodes colored by a fraction, one panel per set of values.
+//! Node-link graph plots with nodes colored by a value in `[0, 1]`, one panel per set of values.
 
 use super::style::{
     BLUE, DrawError, FAINT, GRID, HEAD, INK, LegendKey, ORANGE, WIDTH, head, text_style,

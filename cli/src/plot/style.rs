@@ -50,17 +50,17 @@ pub fn axis_style(size: u32) -> TextStyle<'static> {
 /// Marker of a series in the legend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LegendKey {
-    /// A solid line.
+    /// A solid line as the legend marker.
     Line(RGBColor),
-    /// A dashed line.
+    /// A dashed line as the legend marker.
     Dashes(RGBColor),
-    /// A small dot.
+    /// A small dot as the legend marker.
     Dot(RGBColor),
-    /// A filled square.
+    /// A filled square as the legend marker.
     Square(RGBColor),
-    /// A triangle.
+    /// A triangle as the legend marker.
     Triangle(RGBColor),
-    /// An outlined square.
+    /// An outlined square as the legend marker.
     Hollow(RGBColor),
 }
 
@@ -150,7 +150,7 @@ pub fn shorten(text: &str, most: usize) -> String {
         .collect()
 }
 
-/// Returns a non-empty range that covers the values with a small margin.
+/// Returns a non-empty axis range that covers `values` with a small margin.
 pub fn padded(values: impl Iterator<Item = f64>) -> (f64, f64) {
     let (low, high) = values
         .filter(|value| value.is_finite())

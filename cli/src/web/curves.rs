@@ -8,7 +8,7 @@ use evoring_protocol::client::Curve;
 const WIDTH: f64 = 320.0;
 const HEIGHT: f64 = 120.0;
 
-/// Draws a curve with its range and latest value.
+/// Draws a metric's history as an inline SVG line chart, with its range and latest value.
 pub fn draw(body: &mut Html, curve: &Curve) {
     let is_drawn = |(_, value): &&(u64, f64)| value.is_finite();
     let points: Vec<(f64, f64)> = curve

@@ -36,7 +36,7 @@ impl Html {
         self.raw("</tr>")
     }
 
-    /// Returns the markup.
+    /// Returns the HTML built so far.
     pub fn as_str(&self) -> &str {
         &self.0
     }

@@ -33,7 +33,7 @@ use tokio::sync::Mutex;
 
 const STYLE: &str = include_str!("page.css");
 const SCRIPT: &str = include_str!("page.js");
-/// Number of most recent log lines shown.
+/// Number of a job's most recent log lines shown in the dashboard.
 const LOG_LINES: usize = 500;
 /// Maximum number of generations plotted; longer searches are sampled.
 const GENERATIONS: usize = 32;
@@ -43,9 +43,9 @@ const PIECE_BYTES: usize = 256 << 10;
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src 'self'; \
     base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// State shared by all handlers.
+/// State shared by the dashboard's HTTP handlers.
 struct Site {
-    /// Client for short requests.
+    /// Cluster client shared by the HTTP handlers for short requests.
     client: Mutex<Client>,
     /// Lock that serializes result downloads, which could otherwise fill the disk.
     packing: Mutex<()>,
@@ -125,8 +125,7 @@ impl Site {
         }
     }
 
-    /// Returns a separate client for a slow request, with the shared client's current coordinator
-    /// list.
+    /// Returns a dedicated cluster client, so that a slow request does not block the shared one.
     async fn client(&self) -> Client {
         let access = self.client.lock().await.access().clone();
         Client::new(access, LONG_TIMEOUT)

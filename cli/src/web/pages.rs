@@ -16,12 +16,13 @@ use std::collections::BTreeMap;
 /// Number of jobs per page of the job list.
 const PAGE_JOBS: usize = 50;
 
-/// Page content, without the surrounding layout.
+/// Content of one dashboard page, without the surrounding layout.
 pub struct Page {
     title: String,
     pub status: StatusCode,
     body: Html,
-    /// URL of a page whose plots are embedded below, and whether to reload them.
+    /// URL from which the browser loads plots to show below the page, and whether it refreshes
+    /// them.
     more: Option<(String, bool)>,
 }
 
@@ -35,7 +36,8 @@ impl Page {
         }
     }
 
-    /// Embeds the plots of the page at `from`, reloading them if `is_live`.
+    /// Makes the browser load plots from the URL `from` into this page, refreshing them if
+    /// `is_live`.
     pub fn with_more(mut self, from: String, is_live: bool) -> Self {
         self.more = Some((from, is_live));
         self
@@ -72,7 +74,7 @@ fn clock(ms: u64) -> String {
     rfc3339(ms)[11..19].to_owned()
 }
 
-/// Renders a single paragraph.
+/// Renders a message as a single HTML paragraph.
 pub fn message(text: &str) -> Html {
     let mut body = Html::default();
     body.element("p", text);

@@ -7,9 +7,9 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Timeout for every wait.
+/// Maximum time that a test waits for any condition.
 pub const TIMEOUT: Duration = Duration::from_secs(20);
-/// Script that runs until its lifeline closes.
+/// Stub process script that runs until its standard input closes.
 pub const WELL_BEHAVED: &str = "exec cat";
 /// Script that ignores SIGTERM.
 pub const IGNORES_SIGTERM: &str = "trap '' TERM\ncat\nsleep 60";
@@ -19,8 +19,8 @@ pub const DYING: &str = "echo 'no libtorch, run make setup' >&2\nexit 7";
 /// Script that exits with status 78, meaning that a restart would not help.
 pub const REFUSED: &str = "echo 'the coordinator refused this worker' >&2\nexit 78";
 
-/// Held while writing an executable or spawning a process: a child forked in between would inherit
-/// the open file, and a file open for writing cannot be executed.
+/// Lock held while writing an executable or spawning a process: a child forked in between would
+/// inherit the open file, and a file open for writing cannot be executed.
 static FORK: Mutex<()> = Mutex::new(());
 
 pub fn no_fork() -> MutexGuard<'static, ()> {
@@ -30,7 +30,7 @@ pub fn no_fork() -> MutexGuard<'static, ()> {
 /// A valid job file.
 pub const JOB: &str = "name = \"x\"\nkind = \"evolve.prune\"\n[data]\nset = \"fashion-mnist\"\n[network]\nname = \"lenet\"\n[train]\nranks = \"1..2\"\n";
 
-/// A temporary directory containing `evoring` and the scripts.
+/// A temporary directory with `evoring` and stub scripts in place of the other binaries.
 pub struct Stage {
     pub folder: tempfile::TempDir,
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 /// An input to the consensus state machine.
 #[derive(Debug)]
 pub enum Event {
-    /// Advances the logical clock; sent every [`super::TICK_MS`] milliseconds.
+    /// Advances Raft's logical clock; sent every [`super::TICK_MS`] milliseconds.
     Tick,
     /// Starts an election immediately if possible. Used when a single-node group starts.
     Campaign,
@@ -18,12 +18,12 @@ pub enum Event {
     Propose {
         /// Identifies the proposal in [`Action::Refused`] and [`CommittedEntry::proposal`].
         token: u64,
-        /// Encoded command.
+        /// Encoded command to append to the Raft log.
         data: Vec<u8>,
     },
-    /// The write with this token and all earlier writes are durable.
+    /// Reports that the log write with this token, and every earlier one, is durable.
     Persisted {
-        /// Token of [`Action::Persist`].
+        /// ID of the completed log write, from [`Action::Persist`].
         token: u64,
     },
     /// The state machine has applied all entries up to `index`.
@@ -35,7 +35,7 @@ pub enum Event {
     Snapshot {
         /// Last log index included in the snapshot.
         index: u64,
-        /// The encoded state.
+        /// Serialized state machine contents to store as the snapshot.
         data: Vec<u8>,
     },
     /// A Raft message arrived from a peer. Snapshots are already reassembled.
@@ -47,28 +47,28 @@ pub enum Event {
     },
     /// Requests a linearizable read (ReadIndex).
     Read {
-        /// Identifies the read in the resulting action.
+        /// Caller-chosen ID of the read, echoed when it is confirmed or fails.
         token: u64,
     },
-    /// Sets the desired membership, taken from the applied state.
+    /// Sets the target Raft membership, by node ID, that the leader works toward.
     Members(BTreeMap<u64, DesiredMember>),
     /// Reports the outcome of a snapshot transfer.
     SnapshotSent {
-        /// Node ID of the recipient.
+        /// ID of the node that the snapshot was sent to.
         to: u64,
         /// Whether the snapshot was delivered.
         arrived: bool,
     },
     /// Reports that a peer is unreachable.
     Unreachable {
-        /// Node ID of the peer.
+        /// ID of the unreachable Raft node.
         id: u64,
     },
     /// Transfers leadership to the most up-to-date active voter, if this node is the leader.
     TransferLeader,
     /// Transfers leadership to a specific voter.
     TransferLeaderTo {
-        /// Node ID of the transferee.
+        /// ID of the Raft node that should become the leader.
         id: u64,
     },
     /// The process was suspended long enough that worker sessions may have timed out. A leader
@@ -76,14 +76,14 @@ pub enum Event {
     Paused,
 }
 
-/// A committed entry.
+/// A Raft log entry that is committed and ready to apply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommittedEntry {
     /// Log index of the entry.
     pub index: u64,
-    /// Term of the entry.
+    /// Raft term in which the log entry was appended.
     pub term: u64,
-    /// Proposal token, if this process proposed the entry.
+    /// Caller-chosen proposal ID, if this process proposed the log entry.
     pub proposal: Option<u64>,
     /// Encoded command; empty for no-op and configuration change entries.
     pub data: Vec<u8>,
@@ -92,9 +92,9 @@ pub struct CommittedEntry {
 /// An output of the consensus state machine, for the caller to execute.
 #[derive(Debug, PartialEq)]
 pub enum Action {
-    /// Write and sync, then report [`Event::Persisted`].
+    /// Write to the Raft log store and sync, then report [`Event::Persisted`].
     Persist {
-        /// Identifies the write. Tokens increase monotonically.
+        /// Monotonically increasing ID of the log write.
         token: u64,
         /// Entries, hard state and snapshot to write.
         write: LogWrite,
@@ -115,26 +115,26 @@ pub enum Action {
     Install {
         /// Last log index included in the snapshot.
         index: u64,
-        /// Term of the entry at `index`.
+        /// Raft term of the last log entry included in the snapshot.
         term: u64,
-        /// The encoded state.
+        /// Serialized state machine contents to restore.
         data: Vec<u8>,
     },
-    /// The read may be served once all entries up to `index` are applied.
+    /// A linearizable read may be served once the log is applied up to `index`.
     ReadReady {
-        /// Token of the read request.
+        /// Caller-chosen ID of the linearizable read that was confirmed.
         token: u64,
         /// Read index: the commit index that the read must observe.
         index: u64,
     },
     /// The read cannot be served because this node is not the leader.
     ReadFailed {
-        /// Token of the read request.
+        /// Caller-chosen ID of the linearizable read that failed.
         token: u64,
     },
     /// The active membership configuration changed.
     Membership(ConfState),
-    /// The leader changed; `None` if no leader is known.
+    /// The Raft leader changed to the node with this ID; `None` if no leader is known.
     Leader(Option<u64>),
     /// A peer's message failed validation and was dropped.
     Rejected(Rejection),
@@ -143,21 +143,21 @@ pub enum Action {
     /// This node became the leader. Its state machine is up to date once an entry of the new term
     /// has been applied.
     Elected {
-        /// Term in which this node was elected.
+        /// Raft term in which this coordinator was elected leader.
         term: u64,
     },
     /// This node is no longer the leader.
     SteppedDown,
     /// The proposal was dropped and will never be in the log.
     Refused {
-        /// Token of the proposal.
+        /// Caller-chosen ID of the dropped log proposal.
         token: u64,
-        /// Reason for dropping the proposal.
+        /// Reason why Raft dropped the proposed log entry.
         reason: ProposeError,
     },
 }
 
-/// Reason for dropping a proposal.
+/// Reason why a command proposed for the Raft log was dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// This node is not the leader.
@@ -170,7 +170,7 @@ pub enum ProposeError {
     Busy,
 }
 
-/// Reason for a permanent shutdown of the node.
+/// Reason why a Raft node must shut down permanently.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StopReason {
     /// The node was removed from the group.
@@ -186,9 +186,9 @@ pub enum StopReason {
     /// An invalid configuration change was committed (`RAFT-4`).
     #[error("entry {index} {what}; no coordinator can apply it: restore the group from a backup")]
     Membership {
-        /// Index of the entry.
+        /// Log index of the invalid membership change.
         index: u64,
-        /// Description of the problem.
+        /// Description of why the membership change cannot be applied.
         what: String,
     },
 }

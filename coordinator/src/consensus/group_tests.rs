@@ -122,7 +122,7 @@ impl Group {
         }
     }
 
-    /// Delivers messages until none are in flight.
+    /// Delivers Raft messages between the test nodes until none are in flight.
     fn settle(&mut self) {
         while let Some(message) = self.network.pop_front() {
             let (from, to) = (message.from, message.to);

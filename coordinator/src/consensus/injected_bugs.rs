@@ -1,4 +1,4 @@
-//! Injected consensus bugs that are too long to write inline.
+//! Deliberate Raft bugs, compiled in only to check that the tests detect them.
 
 use super::{Action, Consensus};
 use crate::storage::SnapshotRecord;
@@ -6,7 +6,7 @@ use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
 use raft::eraftpb::{Message, MessageType};
 
 impl Consensus {
-    /// Sends vote and append responses before the corresponding write is durable.
+    /// Injected bug: sends vote and append responses before their write is durable.
     pub(super) fn send_early(&mut self, waiting: &mut Vec<Message>, actions: &mut Vec<Action>) {
         let is_early = |message: &mut Message| match message.msg_type() {
             MessageType::MsgRequestVoteResponse => is_injected(InjectedBug::VotesBeforeDurable),
@@ -18,7 +18,7 @@ impl Consensus {
         }
     }
 
-    /// Serves reads immediately, without confirming leadership with a quorum.
+    /// Injected bug: serves reads without confirming leadership with a quorum.
     pub(super) fn serve_reads_without_quorum(&mut self, actions: &mut Vec<Action>) {
         let leads = self.is_leader() && self.node.raft.commit_to_current_term();
         if leads && is_injected(InjectedBug::ReadsWithoutQuorum) {
@@ -27,7 +27,7 @@ impl Consensus {
         }
     }
 
-    /// Gives a snapshot a stale membership or a wrong term.
+    /// Injected bug: gives a Raft snapshot a stale membership or a wrong term.
     pub(super) fn corrupt_snapshot(&self, mut snapshot: SnapshotRecord) -> SnapshotRecord {
         let log = self.node.store();
         if is_injected(InjectedBug::SnapshotMembershipStale) {

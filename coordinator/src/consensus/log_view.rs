@@ -17,7 +17,7 @@ const RETAINED_BYTES: usize = 16 << 20;
 pub(super) struct LogView {
     hard_state: HardState,
     snapshot: SnapshotMetadata,
-    /// Index and term of the entry preceding the first retained one.
+    /// Index and term of the log entry just before the first one kept in memory.
     base: (u64, u64),
     entries: VecDeque<Entry>,
     /// Configuration changes applied since the snapshot, with their log indices.
@@ -41,13 +41,12 @@ impl LogView {
         }
     }
 
-    /// Sets the number of entries retained before a snapshot.
+    /// Sets how many log entries covered by a snapshot are kept for lagging followers.
     pub(super) fn set_retained_entries(&mut self, entries: u64) {
         self.kept_entries = entries;
     }
 
-    /// Returns the latest hard state, which is either already issued for writing or part of the
-    /// next write.
+    /// Returns the latest Raft hard state (term, vote, commit), which may not be durable yet.
     pub(super) fn hard_state(&self) -> &HardState {
         &self.hard_state
     }
@@ -90,7 +89,7 @@ impl LogView {
             .map_or(self.snapshot.index, |(index, _)| *index)
     }
 
-    /// Returns the membership that was active at an applied index.
+    /// Returns the Raft membership that was in effect at an already applied log index.
     pub(super) fn membership(&self, index: u64) -> ConfState {
         let newest = self.changes.iter().rev().find(|(at, _)| *at <= index);
         match newest {

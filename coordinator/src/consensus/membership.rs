@@ -18,15 +18,14 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Desired role of a member according to the replicated state. Nodes without one are removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DesiredMember {
-    /// Whether the node has durably claimed its ID and may be promoted to voter once it has caught
-    /// up.
+    /// Whether the node has persisted its ID, so it may become a Raft voter once caught up.
     pub may_vote: bool,
 }
 
-/// The leader's next membership action.
+/// The Raft leader's next step toward the desired cluster membership.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum MembershipAction {
-    /// No change is needed or currently possible.
+    /// No Raft membership change is needed or currently possible.
     Settled,
     /// Propose this configuration change.
     Change(ConfChangeV2),
@@ -41,7 +40,7 @@ pub(super) enum ReplicaStatus {
     Unresponsive,
     /// The member responds but lags behind the leader's log.
     Behind,
-    /// The member has all or nearly all entries.
+    /// The Raft member has replicated all or nearly all committed log entries.
     CaughtUp,
 }
 

@@ -73,8 +73,8 @@ const CAUGHT_UP_ENTRIES: u64 = 256;
 /// Time without a message after which a member is unresponsive (5 s). Membership changes do not
 /// wait for such members.
 const UNRESPONSIVE_TICKS: u64 = 250;
-/// Grace period in which a removed voter keeps responding (10 s), unless it is notified that it is
-/// no longer needed (`RAFT-7`).
+/// Time for which a removed voter keeps responding (10 s), in case a peer still needs the old
+/// quorum (`RAFT-7`).
 const REMOVED_TICKS: u64 = 500;
 /// Maximum bytes of entries per append message.
 const MESSAGE_BYTES: u64 = 1 << 20;
@@ -86,7 +86,7 @@ const UNCOMMITTED_BYTES: u64 = 64 << 20;
 /// resent. The limit is needed because the leader sends more on every heartbeat response, which
 /// does not wait for the disk.
 const UNWRITTEN_BYTES: usize = 64 << 20;
-/// Maximum bytes of committed entries per `Ready`.
+/// Maximum bytes of committed log entries that raft-rs returns in one `Ready` batch.
 const COMMITTED_BYTES: u64 = 8 << 20;
 
 /// Returns the write that bootstraps the store of a single-node group.
@@ -119,15 +119,15 @@ pub struct Consensus {
     config: NodeConfig,
     was_leader: bool,
     known_leader: u64,
-    /// Hard state that needs no sync of its own and is included in the next write.
+    /// Raft hard state whose persistence is deferred to the next log write.
     lazy_hard_state: Option<HardState>,
     /// Writes that are not yet durable, with the work deferred until they are.
     pending: std::collections::VecDeque<PendingWrite>,
-    /// Total bytes of entries in the pending writes.
+    /// Total bytes of log entries whose writes are not yet durable.
     unwritten_bytes: usize,
     next_token: u64,
     reads: ReadIndexQueue,
-    /// Tick of the last message from each member, or at which tracking of it began.
+    /// Tick at which each Raft member last sent a message, or at which its timer was reset.
     last_contact: BTreeMap<u64, u64>,
     /// Peers whose snapshot was not sent because its configuration does not include them.
     unsent_snapshots: Vec<u64>,
@@ -136,7 +136,7 @@ pub struct Consensus {
     applied_membership: ConfState,
     /// Membership as of the last configuration change whose commit is durable.
     membership: ConfState,
-    /// Tick at which this node was removed. Node IDs are never reused.
+    /// Tick at which this node was removed from the Raft group, if it was.
     removed_at: Option<u64>,
     /// Index of a snapshot received from the leader and not yet applied.
     installing_index: Option<u64>,
@@ -147,11 +147,11 @@ pub struct Consensus {
 
 struct PendingWrite {
     token: u64,
-    /// Tick at which the write was issued.
+    /// Raft tick at which the log write was issued, used to detect a stalled disk.
     since: u64,
-    /// Total bytes of the write's entries.
+    /// Total bytes of the log entries in this write.
     bytes: usize,
-    /// Number of the `Ready` that produced the write, if any.
+    /// Sequence number of the raft-rs `Ready` batch that produced this log write, if any.
     ready: Option<u64>,
     /// Snapshot index at which to compact the log once the write is durable.
     compact_to: Option<u64>,
@@ -159,7 +159,7 @@ struct PendingWrite {
     has_vote: bool,
     /// Index, term and data of a leader snapshot to install once the write is durable.
     install: Option<(u64, u64, Vec<u8>)>,
-    /// Membership whose commit becomes durable with this write.
+    /// Raft membership to publish once this log write is durable.
     membership: Option<ConfState>,
     messages: Vec<Message>,
 }
@@ -231,7 +231,7 @@ impl Consensus {
         self.node.raft.state == StateRole::Leader
     }
 
-    /// The current term.
+    /// Returns this node's current Raft term.
     pub fn term(&self) -> u64 {
         self.node.raft.term
     }
@@ -246,7 +246,7 @@ impl Consensus {
         self.node.raft.raft_log.committed
     }
 
-    /// Index of the last entry.
+    /// Returns the index of the last entry in this node's Raft log.
     pub fn last_index(&self) -> u64 {
         self.node.raft.raft_log.last_index()
     }
@@ -256,7 +256,7 @@ impl Consensus {
         &self.membership
     }
 
-    /// Returns the membership as of the last entry emitted for applying.
+    /// Returns the Raft membership as of the last log entry passed to the state machine.
     pub fn applied_membership(&self) -> &ConfState {
         &self.applied_membership
     }
@@ -275,7 +275,7 @@ impl Consensus {
             .collect()
     }
 
-    /// Handles one event and returns the resulting actions.
+    /// Feeds one event to the Raft node and returns the actions for the caller to execute.
     pub fn handle(&mut self, event: Event) -> Vec<Action> {
         self.handle_all([event])
     }
@@ -452,7 +452,8 @@ impl Consensus {
         }
     }
 
-    /// Takes one step toward the desired membership (`MEMBER-3`).
+    /// Takes one step toward the desired Raft membership, unless a change is in progress
+    /// (`MEMBER-3`).
     fn change_membership(&mut self) {
         let raft = &self.node.raft;
         // Require a commit in the current term and no pending configuration change, whether

@@ -15,7 +15,7 @@ const TIMEOUT_TICKS: u64 = 5;
 #[derive(Debug)]
 pub(super) struct ReadIndexQueue {
     config: NodeConfig,
-    /// Tokens of reads not covered by an in-flight request.
+    /// IDs of linearizable reads that wait for the next ReadIndex request.
     waiting: Vec<u64>,
     in_flight: BTreeMap<u64, Request>,
     next_number: u64,
@@ -59,8 +59,7 @@ impl ReadIndexQueue {
         }
     }
 
-    /// Starts a request for the waiting reads, if one is due, and returns its globally unique
-    /// context.
+    /// Starts a ReadIndex request for the waiting reads, if one is due, and returns its unique ID.
     pub(super) fn begin(&mut self) -> Option<Vec<u8>> {
         if self.waiting.is_empty() || self.in_flight.len() >= MAX_IN_FLIGHT {
             return None;
@@ -78,7 +77,7 @@ impl ReadIndexQueue {
         parts.iter().flat_map(|part| part.to_le_bytes()).collect()
     }
 
-    /// Completes the request with this context and returns the tokens of its reads.
+    /// Completes the ReadIndex request identified by `context` and returns the IDs of its reads.
     pub(super) fn complete(&mut self, context: &[u8]) -> impl Iterator<Item = u64> + use<> {
         let number = context.get(16..).and_then(|bytes| bytes.first_chunk::<8>());
         let number = number.map(|bytes| u64::from_le_bytes(*bytes));
@@ -87,7 +86,7 @@ impl ReadIndexQueue {
         request.into_iter().flat_map(|request| request.tokens)
     }
 
-    /// Removes all pending reads and returns their tokens.
+    /// Drops all unconfirmed linearizable reads and returns their IDs.
     pub(super) fn abandon(&mut self) -> impl Iterator<Item = u64> + use<> {
         let in_flight = std::mem::take(&mut self.in_flight).into_values();
         let waiting = std::mem::take(&mut self.waiting).into_iter();

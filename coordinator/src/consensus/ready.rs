@@ -144,7 +144,7 @@ impl Consensus {
         }
     }
 
-    /// Issues a write that includes the latest hard state.
+    /// Adds any unwritten Raft hard state to a log write and emits the write for persisting.
     fn persist_all(
         &mut self,
         mut write: LogWrite,

@@ -7,34 +7,34 @@ use prost::Message as _;
 use raft::eraftpb::Message;
 use sha2::{Digest as _, Sha256};
 
-/// Size limit of the Raft message that precedes the chunks. It holds only snapshot metadata.
+/// Size limit of a snapshot transfer's header, a Raft message with metadata only.
 const MAX_HEADER_BYTES: usize = 16 << 10;
 
 /// Error from reassembling a chunked snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AssemblyError {
-    /// The announced snapshot size exceeds the limit.
+    /// The snapshot size declared by the sender exceeds the limit.
     #[error("snapshot of {bytes} bytes exceeds the limit of {SNAPSHOT_BYTES} bytes")]
     SnapshotTooLarge {
         /// Announced snapshot size in bytes.
         bytes: u64,
     },
-    /// The Raft message that precedes the chunks exceeds its size limit.
+    /// The header of a chunked snapshot transfer exceeds its size limit.
     #[error("snapshot header of {bytes} bytes exceeds the limit of {MAX_HEADER_BYTES} bytes")]
     HeaderTooLarge {
         /// Size of the Raft message in bytes.
         bytes: usize,
     },
-    /// The Raft message that precedes the chunks cannot be decoded.
+    /// The header of a chunked snapshot transfer cannot be decoded.
     #[error(transparent)]
     Message(#[from] DecodeMessageError),
-    /// The Raft message that precedes the chunks has no snapshot, or has inline snapshot data.
+    /// The header of a chunked snapshot transfer lacks a snapshot or carries inline data.
     #[error("snapshot header must be a Raft snapshot message with empty data")]
     InvalidHeader,
     /// The chunks exceed the announced snapshot size.
     #[error("snapshot is too long: received {got} bytes, expected {expected}")]
     TooLong {
-        /// Bytes received, including the chunk that exceeded the announced size.
+        /// Snapshot bytes received, including the chunk that exceeded the declared size.
         got: u64,
         /// Announced snapshot size in bytes.
         expected: u64,
@@ -42,19 +42,19 @@ pub enum AssemblyError {
     /// The chunks ended before the announced snapshot size was reached.
     #[error("snapshot is truncated: received {got} bytes, expected {expected}")]
     TooShort {
-        /// Total bytes received.
+        /// Snapshot bytes received before the transfer ended.
         got: u64,
         /// Announced snapshot size in bytes.
         expected: u64,
     },
-    /// The digest of the received data differs from the announced one.
+    /// The received snapshot's SHA-256 digest differs from the one that the sender declared.
     #[error("snapshot of {bytes} bytes has digest {got}, expected {expected}")]
     DigestMismatch {
-        /// Total bytes received.
+        /// Size of the received snapshot in bytes.
         bytes: u64,
         /// Digest of the received data.
         got: Digest,
-        /// Announced digest.
+        /// SHA-256 digest of the snapshot, as declared by the sender.
         expected: Digest,
     },
 }
@@ -125,10 +125,10 @@ impl SnapshotAssembler {
         })
     }
 
-    /// Appends the next chunk.
+    /// Appends the next chunk of a snapshot being received.
     ///
     /// # Errors
-    /// Returns an error if the data exceeds the announced size.
+    /// Returns an error if the data exceeds the size that the sender declared.
     pub fn add(&mut self, piece: &[u8]) -> Result<(), AssemblyError> {
         let got = (self.state.len() + piece.len()) as u64;
         if got > self.expected_bytes {
@@ -237,8 +237,8 @@ mod tests {
         assert_eq!(empty, Ok(announced()));
     }
 
-    /// Invalid headers are rejected up front, and memory is allocated for received data rather than
-    /// for the announced size.
+    /// Invalid snapshot headers are rejected, and a valid one allocates no buffer before data
+    /// arrives.
     #[test]
     fn header_does_not_allocate() {
         let digest = Digest([0; 32]);

@@ -319,8 +319,7 @@ fn append(index: u64, log_term: u64, new: std::ops::RangeInclusive<u64>, commit:
     })
 }
 
-/// Executes actions as the shell would, checking after each write that a node can restart from the
-/// store.
+/// Executes a Raft node's actions, checking after each log write that it could restart.
 fn carry_out(
     consensus: &mut Consensus,
     stored: &mut StoredLog,

@@ -10,7 +10,7 @@ const ENTRIES_BYTES: usize = evoring_protocol::peer::RAFT_MESSAGE_BYTES;
 /// Maximum accepted term increase. Terms grow by one per election, so a larger jump indicates a
 /// faulty peer.
 const MAX_TERM_JUMP: u64 = 1 << 32;
-/// Maximum size of a message's context in bytes.
+/// Maximum size of a Raft message's opaque `context` field in bytes.
 const CONTEXT_BYTES: usize = 64;
 /// Maximum accepted log index: unreachable in practice, and far from overflow.
 const MAX_INDEX: u64 = 1 << 62;
@@ -18,7 +18,7 @@ const MAX_INDEX: u64 = 1 << 62;
 /// Reason for rejecting a peer's Raft message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Rejection {
-    /// Another rejection, annotated with the message's sender and type.
+    /// Wraps the reason for rejecting a Raft message with the message's sender and type.
     #[error("{kind:?} from coordinator {from}: {problem}")]
     Message {
         /// Node ID of the sender, as authenticated by its connection.
@@ -33,13 +33,13 @@ pub enum Rejection {
     Sender {
         /// Node ID of the sender, as authenticated by its connection.
         from: u64,
-        /// Sender ID in the message.
+        /// Node ID that the Raft message claims as its sender.
         claimed: u64,
     },
     /// The message is addressed to another node.
     #[error("addressed to node {to}, but this is node {id}")]
     Receiver {
-        /// Recipient ID in the message.
+        /// Node ID that the Raft message is addressed to.
         to: u64,
         /// ID of this node.
         id: u64,
@@ -50,7 +50,7 @@ pub enum Rejection {
     /// The message's term is zero or implausibly far ahead.
     #[error("invalid term {got} (local term is {own})")]
     Term {
-        /// Term in the message.
+        /// Term carried by the rejected Raft message.
         got: u64,
         /// Current term of this node.
         own: u64,
@@ -58,11 +58,11 @@ pub enum Rejection {
     /// A part of the message exceeds its size limit.
     #[error("{what} of {got} bytes, at most {limit} are allowed")]
     Size {
-        /// Name of the oversized part.
+        /// Name of the oversized part of the Raft message: its entries or its context.
         what: &'static str,
-        /// Size of the part in bytes.
+        /// Size in bytes of the oversized part of the Raft message.
         got: usize,
-        /// Size limit in bytes.
+        /// Maximum size in bytes allowed for that part of a Raft message.
         limit: usize,
     },
     /// The message's indices or terms contradict each other or the local committed log.
@@ -81,7 +81,7 @@ pub enum Rejection {
 }
 
 impl Rejection {
-    /// Returns the sender's authenticated node ID, or `None` for [`Rejection::LogTooShort`].
+    /// Returns the node that sent the rejected message, or `None` for [`Rejection::LogTooShort`].
     pub fn sender(&self) -> Option<u64> {
         match self {
             Self::Message { from, .. } => Some(*from),
@@ -346,7 +346,7 @@ mod tests {
         }
     }
 
-    /// A rejection names the message's sender and type.
+    /// The error for a rejected Raft message names its sender and message type.
     #[test]
     fn rejections_name_the_sender() {
         let known_term = |_| None;

@@ -19,72 +19,72 @@ pub struct Ticket(pub u64);
 /// An input to the coordinator core.
 #[derive(Debug)]
 pub enum Event {
-    /// Entries were committed and must be applied.
+    /// Raft log entries were committed and must be applied to the replicated state.
     Committed(Vec<CommittedEntry>),
     /// This node was elected leader.
     Elected {
-        /// Term in which this node was elected.
+        /// Raft term in which this coordinator was elected leader.
         term: u64,
     },
     /// This node is no longer the leader.
     SteppedDown,
-    /// Consensus dropped a proposal.
+    /// Raft dropped a log entry that this coordinator proposed.
     Refused {
-        /// Token of the proposal.
+        /// ID that was given to the dropped Raft proposal when it was made.
         token: u64,
-        /// Reason for dropping the proposal.
+        /// Reason why Raft dropped the proposed log entry.
         reason: ProposeError,
     },
-    /// A snapshot from the leader replaces the state.
+    /// A snapshot from the Raft leader replaces this coordinator's replicated state.
     Installed {
         /// Last log index included in the snapshot.
         index: u64,
-        /// Term of the entry at `index`.
+        /// Raft term of the last log entry included in the snapshot.
         term: u64,
-        /// The encoded state.
+        /// Serialized replicated state contained in the snapshot.
         data: Vec<u8>,
     },
-    /// The leader changed; `None` if no leader is known.
+    /// The Raft leader changed to the node with this ID; `None` if no leader is known.
     Leader(Option<u64>),
     /// A linearizable read may be served once `index` is applied.
     ReadReady {
-        /// Token of the read request.
+        /// ID of the linearizable read that Raft has confirmed.
         token: u64,
         /// Read index: the commit index that the read must observe.
         index: u64,
     },
     /// A linearizable read failed because this node is not the leader.
     ReadFailed {
-        /// Token of the read request.
+        /// ID of the linearizable read that failed.
         token: u64,
     },
-    /// A new member needs a snapshot at `index` or later.
+    /// A coordinator that joins the Raft group needs a snapshot at log index `index` or later.
     SnapshotRequested {
-        /// Minimum index of the snapshot.
+        /// Log index that the requested snapshot must at least include.
         index: u64,
     },
     /// Consensus reported the status of the Raft group.
     Group(Box<GroupReport>),
-    /// A member sent a health report.
+    /// Another coordinator sent a report of its health.
     Health {
-        /// Node ID of the member.
+        /// Raft node ID of the coordinator that sent the health report.
         id: u64,
-        /// Health as reported by the member.
+        /// Health that the other coordinator reported, such as its disk state and version.
         health: PeerHealth,
     },
-    /// Connectivity to a member changed.
+    /// Another coordinator became reachable or unreachable.
     Contact {
-        /// Node ID of the member.
+        /// Raft node ID of the coordinator whose reachability changed.
         id: u64,
-        /// Connection error, or `None` if the member is reachable.
+        /// Connection error, or `None` if the other coordinator is reachable.
         problem: Option<String>,
     },
-    /// A member has durably claimed its node ID.
+    /// A joining coordinator has stored its assigned Raft node ID on its disk.
     Joined {
-        /// Node ID of the member.
+        /// Raft node ID of the coordinator that joined.
         id: u64,
     },
-    /// The log became unwritable (`Err`, with the reason) or writable again (`Ok`).
+    /// The Raft log became unwritable (`Err`, with the reason) or writable again (`Ok`).
     Store(Result<(), String>),
     /// Disk space became too low for new jobs (`Some`, with the reason) or recovered (`None`).
     Space(Option<String>),
@@ -92,7 +92,7 @@ pub enum Event {
     Hello {
         /// Connection of the worker.
         connection: ConnectionId,
-        /// Handshake message.
+        /// First message on the worker's connection, listing its capabilities and running work.
         hello: Hello,
     },
     /// A worker sent a report.
@@ -111,57 +111,57 @@ pub enum Event {
     },
     /// A client submits a job.
     Submit {
-        /// Identifies the request in the reply.
+        /// ID that routes the reply back to the submitting client.
         ticket: Ticket,
         /// Job to submit.
         submission: Box<Submission>,
         /// Whether to reject the job if its gangs need more slots than the cluster has.
         refuse_unless_fits: bool,
     },
-    /// A client requests a state change.
+    /// A client requests a change to the replicated state, such as canceling a job.
     Write {
-        /// Identifies the request in the reply.
+        /// ID that routes the reply back to the requesting client.
         ticket: Ticket,
-        /// Command to propose.
+        /// State change that the client wants appended to the Raft log.
         command: Command,
     },
     /// A client sends a read-only query.
     Query {
-        /// Identifies the query in the response.
+        /// ID that routes the query's response back to the client.
         ticket: Ticket,
-        /// Query to serve.
+        /// Read-only query that the client sent.
         question: Query,
     },
-    /// A driver's pending blob was written to the blob store.
+    /// A blob that a job produced in the replicated state has been copied to the blob store.
     BlobStored(Digest),
-    /// The periodic timer fired.
+    /// The coordinator's periodic timer fired, which drives timeouts and scheduling.
     Tick,
 }
 
-/// An output of the coordinator core, for the shell to execute.
+/// A side effect that the sans-IO coordinator core asks its caller to perform.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Action {
-    /// Propose an entry.
+    /// Propose an entry to the Raft log.
     Propose {
-        /// Identifies the proposal in later events.
+        /// ID by which later commit or refusal events refer to this Raft proposal.
         token: u64,
         /// Encoded log entry.
         data: Vec<u8>,
     },
-    /// Report to consensus that all entries up to this index are applied.
+    /// Report to Raft that all log entries up to this index are applied.
     Applied(u64),
-    /// Store a snapshot of the state.
+    /// Store a snapshot of the replicated state.
     Snapshot {
         /// Last log index included in the snapshot.
         index: u64,
-        /// Encoded state.
+        /// Serialized replicated state to store as the snapshot.
         data: Vec<u8>,
     },
     /// Send a command to a worker.
     Send {
         /// Connection of the worker.
         connection: ConnectionId,
-        /// Command to send.
+        /// Command to send to the worker.
         command: WorkerCommand,
     },
     /// Close a worker's connection.
@@ -173,42 +173,42 @@ pub enum Action {
     },
     /// Reply to a client's write request.
     Reply {
-        /// Ticket of the request.
+        /// ID of the client request that this reply belongs to.
         ticket: Ticket,
-        /// Outcome of the command, or the reason it was not served.
+        /// Outcome of the client's write request, or the reason it was denied.
         outcome: Result<Outcome, Denial>,
     },
     /// Respond to a client's query.
     QueryResponse {
-        /// Ticket of the query.
+        /// ID of the client query that this response belongs to.
         ticket: Ticket,
         /// Query result, or the reason it was not served.
         answer: Result<QueryResult, Denial>,
     },
     /// Start a linearizable read (ReadIndex).
     Read {
-        /// Identifies the read in the resulting event.
+        /// ID by which the later success or failure event refers to this linearizable read.
         token: u64,
     },
-    /// Transfer leadership to another member.
+    /// Transfer Raft leadership to another coordinator.
     TransferLeader {
-        /// Node ID of the transferee.
+        /// Raft node ID of the coordinator that should become the leader.
         to: u64,
     },
-    /// Set the desired membership of the group.
+    /// Set the coordinators that the Raft group should consist of, by node ID.
     Members(BTreeMap<u64, Member>),
-    /// Append to the event log, unless it already holds the events of this log entry.
+    /// Append to the cluster's event log, skipping events that a Raft log replay repeats.
     Event {
-        /// Index of the log entry that produced the event, if replaying the log reproduces it.
+        /// Index of the Raft entry that produced the event; `None` if a replay does not repeat it.
         index: Option<u64>,
-        /// Event to append.
+        /// Event to append to the cluster's event log.
         kind: EventKind,
     },
     /// Append to a job's log.
     Log {
-        /// ID of the job.
+        /// ID of the job whose log receives the lines.
         job: JobId,
-        /// Worker that wrote the lines, or `None` for the coordinator.
+        /// Worker that wrote the log lines, or `None` for the coordinator.
         worker: Option<WorkerId>,
         /// Log lines to append.
         lines: Vec<String>,
@@ -225,7 +225,7 @@ pub enum Action {
 /// Reason why a client request was not served.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Denial {
-    /// The request failed with this error.
+    /// The client's request failed with this error.
     Error(RemoteError),
     /// This coordinator is not the leader; includes the leader's address if known.
     NotLeader(Option<LeaderHint>),
@@ -243,17 +243,17 @@ pub enum ApplyError {
     /// A log entry cannot be decoded.
     #[error("cannot apply log entry {index}: {source}")]
     Entry {
-        /// Index of the entry.
+        /// Index of the Raft log entry that cannot be decoded.
         index: u64,
-        /// Underlying decoding error.
+        /// Error from decoding the Raft log entry.
         source: BatchError,
     },
     /// A snapshot from the leader cannot be decoded.
     #[error("cannot install the leader's snapshot at index {index}: {source}")]
     Snapshot {
-        /// Index of the snapshot.
+        /// Last log index included in the snapshot that cannot be decoded.
         index: u64,
-        /// Underlying decoding error.
+        /// Error from decoding the leader's snapshot.
         source: StateError,
     },
 }
@@ -278,7 +278,7 @@ pub struct LeaderConfig {
 
 #[cfg(test)]
 impl LeaderConfig {
-    /// Returns a test configuration for node 1.
+    /// Returns a test configuration for a coordinator with Raft node ID 1.
     pub(crate) fn for_test(name: &str, address: &str) -> Self {
         Self {
             process: 1,

@@ -1,4 +1,4 @@
-//! A coordinator's view of its group: the current leader, member health and supported versions.
+//! A coordinator's view of its Raft group: the leader, member health and supported versions.
 
 use super::proposals::Waiter;
 use super::{Action, CoordinatorCore, LeaderConfig};
@@ -15,7 +15,7 @@ use raft::eraftpb::ConfState;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-/// Age in milliseconds after which a member's health report is stale.
+/// Age in milliseconds after which another coordinator's health report is ignored as stale.
 const HEALTH_TTL_MS: u64 = 5_000;
 /// Minimum interval between leadership transfers by a read-only leader, in milliseconds.
 const TRANSFER_INTERVAL_MS: u64 = 2_000;
@@ -23,23 +23,23 @@ const TRANSFER_INTERVAL_MS: u64 = 2_000;
 /// Status of the Raft group, as reported by consensus.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct GroupReport {
-    /// The current term.
+    /// Current Raft term of this coordinator.
     pub term: u64,
-    /// The committed index.
+    /// Index of the last committed Raft log entry.
     pub commit: u64,
-    /// Index of this node's last entry.
+    /// Index of the last entry in this coordinator's Raft log.
     pub last: u64,
-    /// Latest membership whose commit is durable locally.
+    /// Latest Raft membership configuration whose commit is durable on this node's disk.
     pub membership: ConfState,
-    /// Membership as of the last applied entry.
+    /// Raft membership configuration as of the last applied log entry.
     pub applied: ConfState,
     /// Replication progress of each member; empty unless this node is the leader.
     pub progress: BTreeMap<u64, PeerProgress>,
 }
 
 impl GroupReport {
-    /// Returns the IDs of all current nodes; empty before the first report. An added node counts
-    /// once the change is applied, and a removed node until the change is durable.
+    /// Returns the IDs of all Raft nodes; empty before Raft first reports them. An added node
+    /// counts once the change is applied, and a removed node until the change is durable.
     pub fn nodes(&self) -> BTreeSet<u64> {
         let mut nodes = Self::nodes_of(&self.membership);
         nodes.extend(Self::nodes_of(&self.applied));
@@ -58,26 +58,26 @@ impl GroupReport {
     }
 }
 
-/// Non-replicated state about the group.
+/// This coordinator's local, non-replicated knowledge of its Raft group.
 #[derive(Debug, Default)]
 pub(super) struct Group {
     pub report: GroupReport,
     leader: Option<u64>,
     health: BTreeMap<u64, (u64, PeerHealth)>,
     problems: BTreeMap<u64, String>,
-    /// Members that have claimed their node IDs but are not yet recorded as joined, with the term
-    /// of the last proposal to record that.
+    /// Coordinators that have stored their node IDs but are not yet recorded as joined in the Raft
+    /// log, with the term in which that was last proposed.
     joining: BTreeMap<u64, Option<u64>>,
     /// Earliest monotonic time of the next leadership transfer, in milliseconds.
     next_transfer_ms: u64,
-    /// Term and version of the last proposed version upgrade.
+    /// Raft term and version of the last proposal to upgrade the log format.
     version_proposed: (u64, u16),
-    /// Term and job kinds of the last `AcceptKinds` proposal.
+    /// Raft term and job kinds of the last proposal to enable new kinds of jobs.
     kinds_proposed: (u64, Vec<String>),
 }
 
 impl Group {
-    /// Stores a new group report and drops the data of removed members.
+    /// Stores the latest Raft status and drops the health data of removed coordinators.
     pub(super) fn update_report(&mut self, report: GroupReport, members: &BTreeMap<u64, Member>) {
         let nodes = report.nodes();
         // A member that Raft has not added yet may already have a connection problem.
@@ -121,8 +121,8 @@ impl Group {
     }
 }
 
-/// Returns whether a node is a voter and its promotion is complete. During the joint configuration
-/// the old quorum is still required, so the node adds no fault tolerance yet.
+/// Returns whether a node is a Raft voter whose promotion is complete. During joint consensus the
+/// old quorum is still required, so the node adds no fault tolerance yet.
 fn has_vote(membership: &ConfState, id: u64) -> bool {
     let outgoing = &membership.voters_outgoing;
     let was_voter = outgoing.is_empty() || outgoing.contains(&id);
@@ -142,7 +142,7 @@ impl LeaderConfig {
 }
 
 impl CoordinatorCore {
-    /// Transfers leadership to a healthy member if this leader is read-only, as with a full disk.
+    /// Transfers Raft leadership to a healthy coordinator if this one is read-only (full disk).
     pub(super) fn transfer_if_read_only(&mut self, now: Now) {
         let is_due = now.mono_ms >= self.group.next_transfer_ms;
         if self.scheduler.is_none() || self.read_only().is_none() || !is_due {
@@ -163,7 +163,7 @@ impl CoordinatorCore {
         self.leader_term.is_none() && (self.knows_leader() || !is_alone)
     }
 
-    /// Returns the IDs of all current nodes as of the last group report; empty before the first.
+    /// Returns the IDs of all nodes in the Raft group; empty until Raft first reports them.
     pub fn nodes(&self) -> BTreeSet<u64> {
         self.group.report.nodes()
     }
@@ -204,8 +204,8 @@ impl CoordinatorCore {
         });
     }
 
-    /// Notes that a member has durably claimed its node ID; it may vote once that is replicated.
-    /// The connection reports this only once, so it is remembered until then.
+    /// Notes that a joining coordinator has stored its Raft node ID; it may vote once that is in
+    /// the log. It reports this only once, so the note is kept until then.
     pub(super) fn joined(&mut self, id: u64, now: Now) {
         if self.state.members().contains_key(&id) {
             self.group.joining.entry(id).or_default();
@@ -213,8 +213,8 @@ impl CoordinatorCore {
         }
     }
 
-    /// Proposes `MemberJoined` for each joining member, once per term, because proposals of earlier
-    /// terms may be lost.
+    /// Proposes `MemberJoined` for each joining coordinator, once per Raft term, because proposals
+    /// of earlier terms may be lost.
     fn record_joined(&mut self, now: Now) {
         let members = self.state.members();
         let waits = |id: &u64| members.get(id).is_some_and(|member| !member.has_joined);
@@ -230,8 +230,8 @@ impl CoordinatorCore {
         }
     }
 
-    /// Proposes pending member joins and, if it changed, this node's address. Called on becoming
-    /// the leader.
+    /// Proposes, on becoming the leader, unrecorded joins of other coordinators and any change of
+    /// this coordinator's address.
     pub(super) fn record_own_address(&mut self, now: Now) {
         self.record_joined(now);
         let Some(member) = self.state.members().get(&self.config.id) else {
@@ -244,8 +244,8 @@ impl CoordinatorCore {
         }
     }
 
-    /// Returns a recent health report from every other member, or `None` if one is missing. Removed
-    /// members count until they leave the configuration, since they still apply entries.
+    /// Returns a recent health report from every other coordinator, or `None` if one is missing.
+    /// Removed ones count until they leave the Raft configuration, since they still apply entries.
     fn peer_health(&self, now: Now) -> Option<Vec<&PeerHealth>> {
         let mut ids = self.nodes();
         ids.extend(self.state.members().keys());
@@ -370,7 +370,7 @@ mod tests {
     use evoring_protocol::worker::{Hello, WorkerCommand};
     use raft::eraftpb::ConfState;
 
-    /// Test coordinator whose entries are committed manually.
+    /// Test coordinator whose Raft log entries are committed by the test itself.
     struct TestCoordinator {
         leader: CoordinatorCore,
         index: u64,
@@ -441,7 +441,7 @@ mod tests {
         }
     }
 
-    /// Returns a group report with these voters as the applied membership.
+    /// Builds a Raft status event in which the group consists of these voters.
     fn report(voters: &[u64]) -> Event {
         let membership = ConfState {
             voters: voters.to_vec(),
@@ -456,7 +456,7 @@ mod tests {
 
     const KEY: Command = Command::SetLeaseKey { key: [2; 32] };
 
-    /// A version upgrade that was lost with the leadership is proposed again in the next term.
+    /// A log format upgrade lost in a leader change is proposed again in the next Raft term.
     #[test]
     fn a_lost_version_is_proposed_again() {
         let mut coordinator = coordinator();
@@ -476,8 +476,8 @@ mod tests {
         }
     }
 
-    /// A command of the next record version is rejected until the version has been raised, and is
-    /// invalid in an entry of the current version.
+    /// A command of the next log format version is rejected until the cluster has upgraded to it,
+    /// and is invalid in a log entry of the current version.
     #[test]
     fn a_new_command_needs_the_new_version() {
         let mut coordinator = coordinator();
@@ -504,8 +504,8 @@ mod tests {
         assert!(Batch::decode(&batch.encode(NEWEST_RECORDS), TEST_NEXT_RECORDS).is_err());
     }
 
-    /// The version is not raised while a removed member is still in the configuration, because it
-    /// applies entries and its vote may be needed (found by simulation seed 5816).
+    /// The log format is not upgraded while a removed coordinator is still in the Raft
+    /// configuration, because it applies entries and may need to vote (simulation seed 5816).
     #[test]
     fn a_leaving_member_holds_the_version() {
         let mut coordinator = coordinator();
@@ -582,8 +582,8 @@ mod tests {
         assert!(is_sent_away(&mut joiner, *now));
     }
 
-    /// Connection problems are kept for members that Raft has not added yet, and dropped for
-    /// removed members.
+    /// Connection errors are kept for coordinators that Raft has not added yet, and dropped for
+    /// removed ones.
     #[test]
     fn problems_of_members_alone_are_kept() {
         let mut coordinator = coordinator();
@@ -608,8 +608,8 @@ mod tests {
         assert_eq!(after, [2]);
     }
 
-    /// `MemberJoined` is proposed once per term until it is committed, although the connection
-    /// reports the join only once. It is never proposed for non-members.
+    /// A coordinator's join is proposed once per Raft term until committed, although it is reported
+    /// only once. It is never proposed for non-members.
     #[test]
     fn lost_join_is_proposed_again() {
         let mut coordinator = coordinator();
@@ -636,7 +636,7 @@ mod tests {
         assert_eq!(coordinator.feed(Event::Joined { id: 2 }), []);
     }
 
-    /// A promoted node counts as a voter only after the joint configuration is left.
+    /// A coordinator promoted to voter counts as one only after Raft's joint consensus ends.
     #[test]
     fn votes_count_after_the_change() {
         let membership = |voters: &[u64], outgoing: &[u64]| ConfState {

@@ -34,13 +34,13 @@ use proposals::{Proposals, Waiter};
 use queries::PendingQueries;
 use std::collections::BTreeMap;
 
-/// Number of entries after which a snapshot is taken, provided that they total an eighth of the
-/// last snapshot's size. This avoids rewriting a large state for few changes.
+/// Number of Raft log entries after which a snapshot is taken, provided that they total an eighth
+/// of the last snapshot's size. This avoids rewriting a large state for few changes.
 const SNAPSHOT_ENTRIES: u64 = 4_096;
-/// Number of entries after which a snapshot is always taken. A restart replays this many in about a
-/// second.
+/// Number of Raft log entries after which a snapshot is always taken. A restart replays this many
+/// in about a second.
 const MAX_SNAPSHOT_ENTRIES: u64 = 32_768;
-/// Total bytes of entries after which a snapshot is always taken.
+/// Total bytes of Raft log entries after which a snapshot is always taken.
 const SNAPSHOT_BYTES: usize = 32 << 20;
 /// Maximum number of worker handshakes queued while this node is becoming the leader.
 const MAX_PENDING_HELLOS: usize = 16_384;
@@ -55,35 +55,36 @@ pub struct CoordinatorCore {
     secrets: SecretGenerator,
     reads: PendingQueries,
     group: Group,
-    /// Monotonic time in milliseconds at which each interactive job's client last polled.
+    /// Monotonic time in milliseconds at which each job's client last polled for results.
     last_client_poll_ms: BTreeMap<JobId, u64>,
     last_client_check_ms: u64,
     /// Current term if this node is the leader.
     leader_term: Option<u64>,
-    /// Term of the last applied entry.
+    /// Raft term of the last applied log entry.
     applied_term: u64,
-    /// Whether the lease key has been proposed in this term.
+    /// Whether the HMAC key that signs leases has been proposed in this Raft term.
     key_proposed: bool,
     /// Storage error that currently makes the log unwritable.
     store_failure: Option<String>,
     /// Low-disk-space warning, during which new jobs are rejected although the log is writable.
     low_space: Option<String>,
-    /// Whether the last writability event announced read-only mode.
+    /// Whether the event log last showed this coordinator as read-only rather than writable.
     announced_read_only: bool,
     pending_hellos: BTreeMap<ConnectionId, Hello>,
-    /// Monotonic time of the next tick, in milliseconds.
+    /// Monotonic time of the coordinator's next periodic timer event, in milliseconds.
     next_tick_ms: u64,
     snapshot_entries: u64,
     snapshot_index: u64,
     snapshot_bytes: usize,
-    /// Minimum snapshot index that a new member needs.
+    /// Log index that a snapshot must reach for a coordinator that is joining the Raft group.
     requested_snapshot_index: u64,
     bytes_since_snapshot: usize,
     out: Vec<Action>,
 }
 
 impl CoordinatorCore {
-    /// Creates a core from a restored state. Later entries arrive as [`Event::Committed`].
+    /// Creates a coordinator core from restored state; later entries arrive as
+    /// [`Event::Committed`].
     pub fn new(config: LeaderConfig, state: State, secrets: SecretGenerator) -> Self {
         Self {
             config,
@@ -112,12 +113,12 @@ impl CoordinatorCore {
         }
     }
 
-    /// Sets the snapshot threshold in entries, for simulations, which rarely reach the default.
+    /// Sets the number of log entries between snapshots, so that short simulations take some.
     pub fn snapshot_every(&mut self, entries: u64) {
         self.snapshot_entries = entries.max(1);
     }
 
-    /// The replicated state.
+    /// Returns the cluster state that is replicated through Raft, as applied on this node.
     pub fn state(&self) -> &State {
         &self.state
     }
@@ -310,7 +311,7 @@ impl CoordinatorCore {
             || self.bytes_since_snapshot >= SNAPSHOT_BYTES
     }
 
-    /// Replaces the state with a snapshot from the leader.
+    /// Replaces this coordinator's replicated state with a snapshot from the Raft leader.
     fn installed(&mut self, index: u64, term: u64, data: &[u8]) -> Result<(), ApplyError> {
         let reads = self.state.reads();
         let mut state =
@@ -327,7 +328,7 @@ impl CoordinatorCore {
         Ok(())
     }
 
-    /// Replies to the clients and workers waiting for an applied proposal (`LEAD-1`).
+    /// Replies to the clients and workers whose commands were in an applied log entry (`LEAD-1`).
     fn resolve(&mut self, proposal: Option<u64>, applied: &ApplyResult) {
         let waiters = proposal
             .and_then(|token| self.proposals.applied(token))
@@ -616,7 +617,7 @@ impl CoordinatorCore {
         }
     }
 
-    /// Handles a storage failure or recovery (`LEAD-3`).
+    /// Enters or leaves read-only mode when Raft log writes fail or recover (`LEAD-3`).
     fn store(&mut self, outcome: Result<(), String>, now: Now) {
         let had_failed = self.store_failure.is_some();
         self.store_failure = outcome.err();

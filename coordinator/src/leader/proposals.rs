@@ -1,29 +1,28 @@
-//! Batching of commands into log proposals.
+//! Batches state-machine commands into Raft log entries.
 
 use super::Ticket;
 use crate::scheduler::{ConnectionId, Now};
 use crate::state::{BatchEncoder, Command, ItemReport};
 use std::collections::BTreeMap;
 
-/// Batching window in milliseconds. While an entry is in flight, results that arrive within it
-/// share the next entry and its sync. With none in flight, they are proposed immediately.
+/// Milliseconds for which item results are collected to share one Raft log entry and its fsync. If
+/// no entry is in flight, they are proposed immediately.
 pub const BATCH_MS: u64 = 5;
-/// Maximum number of entries proposed but not yet applied. Further commands are queued for the next
-/// entry.
+/// Maximum number of Raft log entries proposed but not yet applied. Further commands are queued for
+/// the next entry.
 pub const MAX_IN_FLIGHT: usize = 6;
-/// Maximum number of commands per entry.
+/// Maximum number of commands batched into one Raft log entry.
 const BATCH_COMMANDS: usize = 4_096;
 /// Maximum bytes of commands per entry, so that it fits in one Raft message. A single command may
 /// exceed it.
 const BATCH_BYTES: usize = 1 << 20;
-/// Maximum bytes of item outcomes per command, which keeps it no larger than a job file or result
-/// may be.
+/// Maximum bytes of item results in one log command; larger reports are split.
 const PART_BYTES: usize = 512 << 10;
 
-/// The party to notify when a command is applied.
+/// The worker or client to notify once a command in the Raft log is applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Waiter {
-    /// No notification is needed.
+    /// No client or worker is waiting for the command to be applied.
     None,
     /// A worker, waiting for the acknowledgment of the report with this sequence number.
     Worker(ConnectionId, u64),
@@ -31,33 +30,33 @@ pub(super) enum Waiter {
     Client(Ticket),
 }
 
-/// A command and the party waiting for it.
+/// A command for the Raft log, and the worker or client waiting for it to be applied.
 #[derive(Debug)]
 struct Proposal {
-    /// Sequence number that preserves the order of submission.
+    /// Sequence number that keeps commands in order when Raft refuses and they are requeued.
     number: u64,
     command: Command,
     waiter: Waiter,
 }
 
-/// Queued and in-flight commands that are not yet applied.
+/// Commands that are queued for the Raft log, or proposed to it but not yet applied.
 #[derive(Debug, Default)]
 pub(super) struct Proposals {
-    /// Commands not yet proposed, ordered by sequence number.
+    /// Commands not yet proposed to the Raft log, in order of arrival.
     waiting: Vec<Proposal>,
     last_number: u64,
     /// Monotonic time in milliseconds at which the oldest queued command arrived.
     since_ms: u64,
     is_urgent: bool,
-    /// Whether the last entry was refused. The retry then waits for the batching window, to avoid
-    /// another immediate refusal.
+    /// Whether Raft refused the last proposed entry. The retry then waits for the batching window,
+    /// to avoid another immediate refusal.
     was_refused: bool,
     in_flight: BTreeMap<u64, Vec<Proposal>>,
     last_token: u64,
 }
 
-/// Returns whether a command skips the batching window, because a user, driver or gang is waiting
-/// for it.
+/// Returns whether a command is proposed to Raft without waiting to be batched, because a user,
+/// driver or gang is waiting for it.
 fn is_urgent(command: &Command) -> bool {
     !matches!(
         command,
@@ -65,7 +64,7 @@ fn is_urgent(command: &Command) -> bool {
     )
 }
 
-/// Splits a command with many item outcomes into commands that each fit in one entry. Error
+/// Splits a command with many item results into commands that each fit in one Raft log entry. Error
 /// messages count toward the size.
 fn split_command(command: Command) -> Vec<Command> {
     let Command::RecordItems {
@@ -126,7 +125,7 @@ impl Proposals {
         can_go.then_some(self.since_ms + BATCH_MS)
     }
 
-    /// Returns the token and encoding of the next entry, if one is due.
+    /// Batches queued commands into a Raft log entry, if one is due; returns its ID and bytes.
     pub(super) fn take_batch(
         &mut self,
         now: Now,
@@ -154,13 +153,13 @@ impl Proposals {
         Some((self.last_token, data))
     }
 
-    /// Completes a proposal and returns its waiters in command order.
+    /// Marks a proposed log entry as applied; returns the party to notify for each command.
     pub(super) fn applied(&mut self, token: u64) -> Option<Vec<Waiter>> {
         let applied = self.in_flight.remove(&token)?;
         Some(applied.into_iter().map(|one| one.waiter).collect())
     }
 
-    /// Requeues the commands of a refused entry in their original order.
+    /// Requeues the commands of a log entry that Raft refused, in their original order.
     pub(super) fn requeue(&mut self, token: u64, now: Now) {
         let Some(refused) = self.in_flight.remove(&token) else {
             return;
@@ -177,8 +176,8 @@ impl Proposals {
         self.waiting.splice(at..at, refused);
     }
 
-    /// Detaches and returns all waiting clients. Their commands stay queued but no longer trigger a
-    /// reply.
+    /// Detaches and returns the clients that wait for uncommitted commands. The commands stay
+    /// queued but no longer trigger a reply.
     pub(super) fn take_clients(&mut self) -> Vec<Ticket> {
         let mut tickets = Vec::new();
         let in_flight = self.in_flight.values_mut().flatten();
@@ -191,7 +190,7 @@ impl Proposals {
         tickets
     }
 
-    /// Drops all commands and returns the clients that were waiting.
+    /// Drops all unapplied commands when leadership is lost; returns the clients waiting for them.
     pub(super) fn abandon(&mut self) -> Vec<Ticket> {
         let tickets = self.take_clients();
         self.waiting.clear();

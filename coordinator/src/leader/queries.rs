@@ -12,7 +12,7 @@ use evoring_protocol::version::build_id;
 use evoring_protocol::{Digest, ErrorCode, JobId, RemoteError, WorkerId};
 use std::collections::BTreeMap;
 
-/// Maximum bytes of job responses returned by one query.
+/// Maximum bytes of results that a client receives in one poll of an interactive job.
 const MAX_RESPONSE_BYTES: usize = CLIENT_REPLY_BYTES / 2;
 /// Time in milliseconds without a client poll after which an interactive job is canceled.
 const CLIENT_TIMEOUT_MS: u64 = 10_000;
@@ -21,9 +21,9 @@ const CLIENT_TIMEOUT_MS: u64 = 10_000;
 #[derive(Debug, Default)]
 pub(super) struct PendingQueries {
     last_token: u64,
-    /// Queries waiting for their read index, by token.
+    /// Client queries waiting for Raft to return their read index, by read ID.
     awaiting_index: BTreeMap<u64, (Ticket, Query)>,
-    /// Queries waiting for their read index to be applied.
+    /// Client queries waiting until the Raft log is applied up to their read index.
     ready: Vec<(u64, (Ticket, Query))>,
 }
 
@@ -40,11 +40,11 @@ pub enum Query {
     Workers,
     /// Gets the status of this coordinator.
     Status,
-    /// Gets the status of the group, as known to this coordinator.
+    /// Gets the status of the coordinators' Raft group, as known to this coordinator.
     Cluster,
     /// Checks that this coordinator is the active leader.
     Leadership,
-    /// Gets a blob that may not be in the blob store yet.
+    /// Gets a job's output blob from the replicated state, before it reaches the blob store.
     PendingBlob(Digest),
     /// Lists usable join tokens and drained workers.
     Access,
@@ -52,9 +52,9 @@ pub enum Query {
     Owners,
     /// Gets the owner of a job.
     Owner(JobId),
-    /// Polls an interactive job for responses to its client.
+    /// Polls an interactive job, to which a client submits function calls, for new responses.
     JobResponses {
-        /// ID of the job.
+        /// ID of the interactive job to poll for responses.
         job: JobId,
         /// Sequence number of the last response that the client has received.
         after: u64,
@@ -78,9 +78,9 @@ pub enum QueryResult {
     Cluster(Box<ClusterView>),
     /// Usable join tokens and drained workers.
     Access {
-        /// Tokens that can still be used.
+        /// Tokens with which a machine or user can still join the cluster.
         tokens: Vec<TokenView>,
-        /// Workers that are drained.
+        /// Workers that are drained, and so get no new work.
         drained: Vec<WorkerId>,
     },
     /// Slot usage by owner.
@@ -89,10 +89,10 @@ pub enum QueryResult {
     Owner(Option<String>),
     /// This coordinator is the active leader.
     IsLeader,
-    /// Contents of the blob, if it is still pending.
+    /// Contents of the requested blob, if it is still waiting to be copied to the blob store.
     PendingBlob(Option<Vec<u8>>),
-    /// Sequence number of the first returned response, and the responses; `None` if the job has
-    /// ended.
+    /// Responses of an interactive job to its client, with the sequence number of the first; `None`
+    /// if the job has ended.
     JobResponses(Option<(u64, Vec<Vec<u8>>)>),
 }
 
@@ -248,7 +248,7 @@ impl CoordinatorCore {
         }
     }
 
-    /// Fails all queries that are waiting for their read index to be applied.
+    /// Fails the client queries that wait for the log to be applied, because leadership was lost.
     pub(super) fn abandon_reads(&mut self) {
         for (_, (ticket, _)) in std::mem::take(&mut self.reads.ready) {
             let answer = Err(Denial::NotLeader(self.leader_hint()));
@@ -256,7 +256,7 @@ impl CoordinatorCore {
         }
     }
 
-    /// Serves the queries whose read index has been applied.
+    /// Responds to the client queries for which the Raft log is applied up to their read index.
     pub(super) fn serve_reads(&mut self, now: Now) {
         let applied = self.state().applied();
         let ready = std::mem::take(&mut self.reads.ready);

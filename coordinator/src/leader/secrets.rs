@@ -19,8 +19,8 @@ impl fmt::Debug for SecretGenerator {
 }
 
 impl SecretGenerator {
-    /// Creates a generator. Outside of tests, `seed` must come from the system's random number
-    /// generator.
+    /// Creates a generator of secrets. Outside of tests, `seed` must come from the system's random
+    /// number generator.
     pub fn new(seed: [u8; 32]) -> Self {
         Self { seed, given: 0 }
     }

@@ -24,11 +24,11 @@ use workers::{Done, STEPS, SimSlot, SimWorker, Task};
 pub(crate) struct Sim {
     pub leader: CoordinatorCore,
     pub now: Now,
-    /// Latency from proposal to commit in milliseconds.
+    /// Simulated milliseconds from proposing a Raft log entry to its commit.
     pub commit_ms: u64,
     pub log: Vec<(u64, Vec<u8>)>,
     commits: VecDeque<(u64, CommittedEntry)>,
-    /// Whether the disk is full, which holds back commits.
+    /// Whether the simulated coordinator's disk is full, which holds back log commits.
     pub is_full: bool,
     term: u64,
     next_index: u64,
@@ -186,7 +186,7 @@ impl Sim {
         }
     }
 
-    /// Starts a worker, or restarts it as a new process.
+    /// Starts a simulated worker, or restarts it as a new process.
     pub fn worker(&mut self, text: &str, spec: Spec) {
         let incarnation = self
             .workers
@@ -235,7 +235,7 @@ impl Sim {
         }
     }
 
-    /// Kills an executor and its running task. Queued tasks pass to its replacement.
+    /// Kills a simulated executor and its running task; queued tasks pass to its replacement.
     pub fn executor_dies(&mut self, text: &str, slot: u32) {
         let worker = self.workers.get_mut(&name(text)).unwrap();
         let dying = &mut worker.slots[slot as usize];
@@ -279,7 +279,7 @@ impl Sim {
         worker.slots[slot as usize].start(now_ms, &worker.spec);
     }
 
-    /// Sends a best-effort report, which is dropped if the worker is disconnected.
+    /// Sends a simulated worker's report to the coordinator, or drops it if disconnected.
     pub fn send_report(&mut self, text: &str, report: WorkerReport) {
         let worker = self.workers.get_mut(&name(text)).unwrap();
         match worker.connection {
@@ -312,7 +312,7 @@ impl Sim {
         slot.queue.front().map(Task::ran)
     }
 
-    /// Fails the rank in a worker's first slot.
+    /// Makes the gang rank in a simulated worker's first slot fail with `error`.
     pub fn rank_fails(&mut self, text: &str, error: WorkError) {
         let slot = &mut self.workers.get_mut(&name(text)).unwrap().slots[0];
         let Some(Task::Rank { held, .. }) = slot.queue.pop_front() else {
@@ -394,7 +394,7 @@ impl Sim {
         }
     }
 
-    /// Mutes or unmutes a worker. Reports held back while it is muted are delivered on unmuting.
+    /// Sets whether a simulated worker's messages are held back; unmuting delivers them.
     pub fn mute(&mut self, text: &str, is_mute: bool) {
         let worker = self.workers.get_mut(&name(text)).unwrap();
         worker.is_mute = is_mute;

@@ -42,8 +42,8 @@ fn run_without_faults(workers: u32) -> (Sim, JobId) {
     (sim, job)
 }
 
-/// STATE-1: checks that replaying the log, from the start or from a snapshot at `cut`, reproduces
-/// the state.
+/// Checks that replaying the Raft log, from the start or from a snapshot at `cut`, reproduces the
+/// replicated state (`STATE-1`).
 fn check_replay(sim: &Sim, cut: usize) {
     let state = sim.leader.state();
     let mut replayed = State::default();
@@ -515,7 +515,7 @@ enum Fault {
     KillWorker(u8, bool),
     KillExecutor(u8),
     Mute(u8, u64),
-    /// Kills a worker's executor while the worker is muted.
+    /// Kills a worker's executor while the worker's messages to the coordinator are held back.
     MuteAndKillExecutor(u8, u64),
     Restart,
     SlowDisk(u64),

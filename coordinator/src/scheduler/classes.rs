@@ -1,4 +1,4 @@
-//! Pins each job to one numerics class, so that its results are reproducible.
+//! Pins each job to one numerics class: a set of workers that compute bit-identical results.
 
 use super::context::Context;
 use super::table::WorkerTable;
@@ -8,14 +8,14 @@ use evoring_protocol::numerics::NumericsClass;
 use evoring_protocol::work::KernelName;
 use std::collections::BTreeSet;
 
-/// Proposes a numerics class at most once per job.
+/// Proposes, once per job, the numerics class (bit-identical workers) that the job runs on.
 #[derive(Debug, Default)]
 pub struct ClassAssigner {
     proposed: BTreeSet<JobId>,
 }
 
 impl ClassAssigner {
-    /// Returns whether this leader has proposed a class for the job; it may be committed already.
+    /// Returns whether this leader has already proposed a job's numerics class to the Raft log.
     pub fn is_proposed(&self, job: JobId) -> bool {
         self.proposed.contains(&job)
     }
@@ -25,8 +25,8 @@ impl ClassAssigner {
         cx.propose(Command::AssignClass { job, class });
     }
 
-    /// Returns the committed class of a map's job. If there is none, proposes the class with the
-    /// most idle slots that can run `kernel`, and returns `None`.
+    /// Returns a job's committed numerics class. If there is none, proposes the class with the most
+    /// idle slots that can run `kernel`, and returns `None`.
     pub fn class_for_map<'a>(
         &mut self,
         cx: &mut Context<'a>,

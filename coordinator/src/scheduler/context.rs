@@ -11,14 +11,14 @@ use evoring_protocol::{DemandId, JobId, SlotIndex, Term, WorkerId, limits};
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 
-/// Identifies a map or a gang.
+/// Key of a unit of a job's work: a map (independent items) or a gang (co-scheduled ranks).
 pub type DemandKey = (JobId, DemandId);
-/// Identifies a lease by the term in which it was granted and its number within that term.
+/// Key of a lease: the Raft term in which it was granted and its number within that term.
 pub type LeaseId = (Term, u64);
-/// Identifies a slot.
+/// Worker name and slot index, which identify a slot across the cluster.
 pub type SlotId = (WorkerId, SlotIndex);
 
-/// Returns the key range that covers all demands of a job.
+/// Returns the key range that covers all maps and gangs of a job.
 pub fn demands_of(job: JobId) -> RangeInclusive<DemandKey> {
     (job, DemandId(0))..=(job, DemandId(u32::MAX))
 }
@@ -41,7 +41,7 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Returns the emitted actions, in order.
+    /// Returns the actions that the scheduler emitted while handling one event, in order.
     pub fn into_actions(self) -> Vec<Action> {
         self.actions
     }
@@ -63,13 +63,13 @@ impl<'a> Context<'a> {
         self.state.jobs().get(&job)?.numerics.as_ref()
     }
 
-    /// Returns the GPU that each slot of a job requires.
+    /// Returns a job's GPU requirement per slot; `None` if it needs no GPU.
     pub fn gpu_need(&self, job: JobId) -> Option<GpuRequirement> {
         self.state.jobs().get(&job)?.resources.gpu
     }
 
-    /// Returns whether workers of `class` may run a job: it is the job's class or, if the job has
-    /// none yet, meets its GPU requirement.
+    /// Returns whether workers of a numerics class may run a job: the job is pinned to `class` or,
+    /// if not pinned yet, `class` meets its GPU requirement.
     pub fn suits(&self, job: JobId, class: &NumericsClass) -> bool {
         match self.class(job) {
             Some(own) => own == class,
@@ -100,8 +100,8 @@ impl<'a> Context<'a> {
         });
     }
 
-    /// Acknowledges a report once the command `after` is applied, or immediately if the report needs no log
-    /// entry (`SCHED-4`).
+    /// Acknowledges a worker's report once the log command `after` is applied, or immediately if
+    /// there is none (`SCHED-4`).
     pub fn acknowledge(&mut self, connection: ConnectionId, sequence: u64, after: Option<Command>) {
         match after {
             Some(command) => self.emit(Action::Propose {

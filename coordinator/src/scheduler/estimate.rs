@@ -7,11 +7,11 @@ use super::maps::MapQueue;
 use super::shares::Queue;
 use super::table::{SlotState, WorkerTable};
 
-/// Maximum number of queued demands examined per queue.
+/// Maximum number of queued gangs, and of queued maps, examined for a start-time estimate.
 const MAX_DEMANDS: usize = 1_000;
 
-/// Returns the earliest time, in milliseconds from now, at which a waiting demand can have `needed`
-/// slots; `None` if that depends on work of unknown duration.
+/// Estimates the milliseconds until a queued map or gang can have `needed` slots; `None` if that
+/// depends on work of unknown duration.
 pub fn starts_in_ms(
     cx: &Context<'_>,
     workers: &WorkerTable,
@@ -78,8 +78,8 @@ fn spread(free_in: &mut [f64], work_ms: f64) {
 mod tests {
     use super::*;
 
-    /// Claim: work goes to the slots that become free first, and they finish together; a slot that
-    /// never becomes free is unaffected.
+    /// Start-time estimates spread work over the slots that become free first, so that they finish
+    /// together; a slot that never becomes free gets none.
     #[test]
     fn work_is_spread() {
         let mut free_in = [0.0, 10.0, 50.0, f64::INFINITY];

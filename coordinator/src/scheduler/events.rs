@@ -24,30 +24,30 @@ pub struct Now {
 pub enum Event<'a> {
     /// A worker opened a connection and sent its handshake.
     Hello {
-        /// The new connection.
+        /// ID of the connection that the worker has just opened.
         connection: ConnectionId,
-        /// The handshake, whose worker name has been checked against the certificate.
+        /// Handshake message, whose worker name has been checked against the TLS certificate.
         hello: Hello,
     },
     /// A worker sent a message after its handshake.
     Report {
-        /// The connection on which the message arrived.
+        /// Connection on which the worker's message arrived.
         connection: ConnectionId,
-        /// The message.
+        /// Message that the worker sent to the scheduler.
         report: WorkerReport,
     },
     /// A worker connection closed.
     Disconnected {
-        /// The closed connection.
+        /// ID of the worker connection that closed.
         connection: ConnectionId,
-        /// Human-readable cause.
+        /// Human-readable reason why the worker's connection closed.
         reason: String,
     },
     /// A log entry was applied to the replicated state, with these effects.
     Applied(&'a [Effect]),
-    /// The log became writable or read-only. No work is assigned while it is read-only.
+    /// The Raft log became writable (`true`) or read-only, which pauses scheduling.
     Writable(bool),
-    /// Periodic timer.
+    /// Periodic timer event that drives the scheduler's timeouts and placement.
     Tick,
 }
 
@@ -56,45 +56,45 @@ pub enum Event<'a> {
 pub enum Action {
     /// Send a command to a worker.
     Send {
-        /// The worker's connection.
+        /// Connection of the worker that receives the command.
         connection: ConnectionId,
-        /// The command to send.
+        /// Command to send to the worker.
         command: WorkerCommand,
     },
     /// Close a worker connection.
     Close {
-        /// The connection to close.
+        /// ID of the worker connection to close.
         connection: ConnectionId,
-        /// Human-readable cause.
+        /// Human-readable reason for closing the worker's connection.
         reason: String,
     },
     /// Propose a command to the Raft log.
     Propose {
-        /// The command to propose.
+        /// State-machine command to append to the Raft log.
         command: Command,
-        /// Connection and sequence number of a report to acknowledge once the command is applied.
+        /// Connection and sequence number of a worker report to acknowledge once this is applied.
         acknowledge: Option<(ConnectionId, u64)>,
     },
-    /// Propose [`Command::CommitRoster`]; the caller adds a cryptographically random secret.
+    /// Propose a gang's list of ranks as [`Command::CommitRoster`]; the caller adds a secret.
     ProposeRoster {
-        /// The gang's job.
+        /// ID of the job that the gang belongs to.
         job: JobId,
-        /// The gang.
+        /// ID of the gang within its job.
         demand: DemandId,
-        /// Number of the new roster.
+        /// Sequence number of the proposed roster (list of ranks) within its gang.
         number: RosterNumber,
-        /// Members, in rank order.
+        /// Worker and slot of each rank of the gang, in rank order.
         members: Vec<Member>,
     },
-    /// Append an event to the event file.
+    /// Append an entry to the cluster's event log, which `evoring events` shows.
     Event(EventKind),
     /// Append lines to a job's log.
     Log {
-        /// ID of the job.
+        /// ID of the job whose log receives the lines.
         job: JobId,
-        /// The worker that wrote the lines; `None` for the coordinator.
+        /// Worker that wrote the log lines; `None` for the coordinator.
         worker: Option<WorkerId>,
-        /// The lines to append.
+        /// Text lines to append to the job's log.
         lines: Vec<String>,
     },
 }

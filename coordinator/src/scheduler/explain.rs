@@ -23,7 +23,7 @@ pub struct Explainer<'a> {
 }
 
 impl Explainer<'_> {
-    /// Reports the usage and share of the job's owner, if other owners are waiting.
+    /// Explains the slot usage and fair share of the job's owner, if other owners are waiting.
     pub fn share(&self) -> Option<Reason> {
         let shares = self.workers.shares();
         let (owner, slots, fair_share) = shares.share_of(self.job)?;
@@ -34,7 +34,7 @@ impl Explainer<'_> {
         })
     }
 
-    /// Reports how many of the known workers have reconnected.
+    /// Reports how many of the known workers have reconnected since the leader changed.
     pub fn awaited_workers(&self) -> Reason {
         let known = self.cx.state.workers();
         let back = known.keys().filter(|it| self.workers.is_connected(it));
@@ -96,7 +96,7 @@ impl Explainer<'_> {
         reasons.into_iter().flatten()
     }
 
-    /// Applies `select` to all connected workers; `None` if it selects none.
+    /// Collects the `Some` results of `select` over all connected workers; `None` if empty.
     fn select_workers<T>(
         &self,
         select: impl Fn(&WorkerId, &Worker) -> Option<T>,
@@ -114,7 +114,7 @@ impl Explainer<'_> {
         Some(Reason::NumericsMismatch { class, workers })
     }
 
-    /// Reports a demand's kernel if suitable workers are connected but none provides it.
+    /// Reports the compute kernel that a map or gang needs, if no suitable worker provides it.
     fn missing_kernel(&self, name: &DemandName, state: &DemandState) -> Option<Reason> {
         let kernel = &state.call().kernel;
         let has_kernel = self.select_workers(|_, worker| {

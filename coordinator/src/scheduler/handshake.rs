@@ -9,14 +9,14 @@ use evoring_protocol::work::{HeldRank, Lease};
 use evoring_protocol::worker::Hello;
 use evoring_protocol::{ErrorCode, RemoteError, limits};
 
-/// Checks whether a worker may join.
+/// Checks a worker's handshake: compatible version, valid fields and no duplicate name.
 pub fn validate(hello: &Hello, workers: &WorkerTable) -> Result<(), RemoteError> {
     check(hello)?;
     check_duplicate(hello, workers)
 }
 
-/// Returns the listed leases that are authentic and have unfinished items (`SCHED-3`), and the
-/// listed ranks that belong to a current roster.
+/// Returns the work that a reconnecting worker may continue: authentic leases with unfinished items
+/// (`SCHED-3`), and ranks of a gang's current attempt.
 pub fn work_to_keep(cx: &Context<'_>, hello: &Hello) -> (Vec<Lease>, Vec<HeldRank>) {
     let is_needed = |lease: &&Lease| {
         is_authentic(cx, &hello.worker, lease)

@@ -8,14 +8,14 @@ use postcard::ser_flavors::Size;
 use std::collections::BTreeMap;
 
 const MB: u64 = 1_000_000;
-/// Memory budget for the active jobs of all owners.
+/// Coordinator memory that the active jobs of all owners may use together.
 const BUDGET_BYTES: u64 = 1_000 * MB;
-/// An owner that uses no more than this is always admitted.
+/// Coordinator memory up to which an owner may always add work, regardless of other owners.
 const GUARANTEED_BYTES: u64 = 16 * MB;
-/// Bookkeeping per item, excluding its payload: entries in the replicated state and in the queue.
+/// Estimated coordinator memory per map item, excluding the item's payload.
 const ITEM_OVERHEAD_BYTES: u64 = 80;
 
-/// Estimated memory use of each active map.
+/// Estimated coordinator memory used by the items of each active map.
 #[derive(Debug, Default)]
 pub struct MapSizes {
     maps: BTreeMap<DemandKey, MapSize>,
@@ -33,13 +33,13 @@ impl MapSizes {
         self.maps.insert(key, MapSize::default());
     }
 
-    /// Removes a map and returns its size in bytes.
+    /// Stops accounting for a map's memory and returns the bytes that it used.
     pub fn remove(&mut self, key: DemandKey) -> Option<u64> {
         self.maps.remove(&key).map(|size| size.bytes)
     }
 
-    /// Adds a map's new items and subtracts the payloads of those that are `done`. Returns the
-    /// map's size in bytes before and after.
+    /// Adds a map's new items to its memory estimate and subtracts the payloads of `done` ones.
+    /// Returns the estimate in bytes before and after.
     pub fn update(
         &mut self,
         key: DemandKey,
@@ -61,13 +61,13 @@ impl MapSizes {
     }
 }
 
-/// Returns the serialized size of a job's driver.
+/// Returns the serialized size in bytes of a job's driver (its state machine).
 pub fn driver_bytes(job: &Job) -> u64 {
     let driver = job.work().map(|work| &work.driver);
     postcard::serialize_with_flavor(&driver, Size::default()).map_or(0, |bytes| bytes as u64)
 }
 
-/// Checks whether an owner that uses `own_bytes` of `total_bytes` may add work.
+/// Checks whether an owner using `own_bytes` of the coordinator's `total_bytes` may add work.
 pub fn admit(owner: Option<&str>, own_bytes: u64, total_bytes: u64) -> Result<(), String> {
     let free_bytes = BUDGET_BYTES.saturating_sub(total_bytes);
     if own_bytes <= free_bytes.max(GUARANTEED_BYTES) {

@@ -74,7 +74,7 @@ use std::collections::BTreeSet;
 use table::WorkerTable;
 use timers::Timers;
 
-/// The scheduler of one leader term.
+/// Assigns gangs and map items to worker slots during one Raft leader's term.
 #[derive(Debug)]
 pub struct Scheduler {
     term: Term,
@@ -91,8 +91,8 @@ pub struct Scheduler {
 }
 
 impl Scheduler {
-    /// Creates the scheduler for `term`. All items count as unassigned until workers reconnect and
-    /// list their leases.
+    /// Creates the scheduler for a new Raft term. All items count as unassigned until workers
+    /// reconnect and list their leases.
     pub fn new(term: Term, blobs: String, state: &State, now: Now) -> Self {
         let mut scheduler = Self {
             term,
@@ -145,7 +145,7 @@ impl Scheduler {
         self.is_writable && !self.timers.is_in_grace()
     }
 
-    /// Fills idle slots, gangs first.
+    /// Assigns waiting work to idle slots: gangs first, then map items.
     fn place(&mut self, cx: &mut Context<'_>) {
         if !self.may_assign() {
             return;
@@ -192,7 +192,7 @@ impl Scheduler {
             .run(cx, &mut self.workers, &mut self.gangs, &mut self.maps);
     }
 
-    /// Ends the grace period when it is over, and declares absent workers lost (`SCHED-1`).
+    /// Ends a new leader's wait for workers when due, declaring absent ones lost (`SCHED-1`).
     fn end_grace(&mut self, cx: &mut Context<'_>) {
         let known = cx.state.workers().keys();
         let absent = known.filter(|worker| !self.workers.is_connected(worker));
@@ -213,7 +213,7 @@ impl Scheduler {
         }
     }
 
-    /// Ends a gang's roster if the gang can grow or must leave a drained worker.
+    /// Stops a gang's ranks so that it restarts with more of them or off a drained worker.
     fn resize(&mut self, cx: &mut Context<'_>, key: DemandKey, at_checkpoint: bool) {
         let Some(gang) = self.gangs.get(key) else {
             return;
@@ -277,7 +277,7 @@ impl Scheduler {
         }
     }
 
-    /// Closes a worker's previous connection, if any, and fails the work that it no longer lists.
+    /// Closes a reconnecting worker's old connection and fails the work that it no longer runs.
     fn replace_connection(
         &mut self,
         cx: &mut Context<'_>,
@@ -417,8 +417,8 @@ impl Scheduler {
         }
     }
 
-    /// Fails the work that an executor `ran` when it exited. Other work assigned to the slot is not
-    /// affected: the agent keeps it for the next executor.
+    /// Fails the lease or rank that an executor process was running when it exited. The slot's
+    /// other work is unaffected: the agent keeps it for the next executor.
     fn executor_exited(
         &mut self,
         cx: &mut Context<'_>,
@@ -466,7 +466,7 @@ impl Scheduler {
         workers.restart(name, slot, cx.now.mono_ms, rank);
     }
 
-    /// Routes one effect of an applied log entry to the components that it concerns.
+    /// Updates the scheduler's components for one effect of an applied Raft log entry.
     fn applied(&mut self, cx: &mut Context<'_>, effect: &Effect) {
         if !matches!(
             effect,
@@ -534,7 +534,7 @@ impl Scheduler {
         }
     }
 
-    /// Registers an active job with the fair shares, or updates its priority.
+    /// Registers an active job for fair-share accounting, or updates its priority.
     fn update_job(&mut self, cx: &Context<'_>, id: JobId) {
         if let Some(job) = cx.state.jobs().get(&id).filter(|job| job.work().is_some()) {
             self.workers.shares_mut().update_job(id, job);

@@ -17,17 +17,17 @@ use std::collections::BTreeMap;
 
 /// Interval between preemption checks.
 const CHECK_INTERVAL_MS: u64 = 1_000;
-/// Time that an owner waits below its share before others are preempted. Most leases finish sooner.
+/// Time that an owner waits below its fair share of slots before others are preempted.
 const WAIT_MS: u64 = 10_000;
 /// Time that a preempted gang has to reach a checkpoint; otherwise it resumes from the previous one.
 const NOTICE_MS: u64 = 60_000;
 /// Time for which a gang that had to restart from a checkpoint is exempt from preemption.
 const EXEMPT_MS: u64 = 600_000;
 
-/// A pending preemption of a gang.
+/// Notice that a gang will be preempted, which gives it time to write a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Notice {
-    /// The owner that reclaims the slots; empty for operators.
+    /// User who gets the preempted gang's slots; empty for cluster operators.
     pub by: String,
     /// Monotonic time at which the gang is stopped if it has not reached a checkpoint.
     pub until_ms: u64,
@@ -47,7 +47,7 @@ impl Preemptor {
         self.notices.get(&key)
     }
 
-    /// Withdraws a gang's notice because its roster has changed.
+    /// Cancels a gang's upcoming preemption because its ranks have stopped or been replaced.
     pub fn cancel_notice(&mut self, key: DemandKey) {
         self.notices.remove(&key);
     }
@@ -57,7 +57,7 @@ impl Preemptor {
         self.exempt_until_ms.remove(&key);
     }
 
-    /// Stops gangs whose notice has expired, then reclaims slots for the most starved owner.
+    /// Stops gangs whose preemption deadline has passed, then frees slots for a starved owner.
     pub fn run(
         &mut self,
         cx: &mut Context<'_>,
@@ -100,7 +100,7 @@ impl Preemptor {
         }
     }
 
-    /// Ends the roster of a gang that has been given notice.
+    /// Stops the ranks of a gang that was selected for preemption.
     pub fn preempt(&mut self, cx: &mut Context<'_>, gangs: &mut GangTable, key: DemandKey) {
         if let Some(gang) = cx.gang(key)
             && let Some(roster) = &gang.roster
@@ -154,7 +154,7 @@ impl Preemptor {
     }
 }
 
-/// Returns the next runnable demand of the owner that is furthest below its share.
+/// Returns the next runnable map or gang of the owner furthest below its fair share.
 fn most_starved(
     cx: &Context<'_>,
     workers: &mut WorkerTable,
@@ -180,7 +180,7 @@ fn most_starved(
         .most_starved(now_ms, WAIT_MS, is_runnable)
 }
 
-/// Selects long-running leases of owners above their share, newest first, to make room for `starved`.
+/// Selects long leases of owners above their fair share to preempt for `starved`, newest first.
 fn victim_leases(
     cx: &Context<'_>,
     workers: &WorkerTable,

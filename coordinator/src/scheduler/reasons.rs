@@ -17,20 +17,20 @@ pub enum Reason {
     Finished(JobId),
     /// The job has failed.
     Failed {
-        /// The failed job.
+        /// ID of the job that failed.
         job: JobId,
         /// The job's error message.
         error: String,
     },
     /// The job was cancelled.
     Cancelled(JobId),
-    /// Scheduling is paused because results could not be recorded.
+    /// Scheduling is paused because the Raft log is not writable, so results cannot be recorded.
     LogNotWritable,
     /// A new leader is waiting for the known workers to reconnect.
     WaitingForWorkers {
-        /// Number of workers that have reconnected.
+        /// Number of workers that have reconnected to the new leader.
         back: usize,
-        /// Number of known workers.
+        /// Number of registered workers that the new leader expects to reconnect.
         known: usize,
     },
     /// No worker is connected.
@@ -41,39 +41,39 @@ pub enum Reason {
     Stragglers(Vec<(WorkerId, f64, u64)>),
     /// Workers that failed result verification.
     Distrusted(Vec<WorkerId>),
-    /// Workers excluded from this job only.
+    /// Workers that this job avoids, with the cause; other jobs may still use them.
     Excluded(Vec<(WorkerId, Exclusion)>),
     /// Workers left out of multi-host gangs because a peer could not reach them, with their address
     /// and the remaining milliseconds.
     Unreachable(Vec<(WorkerId, SocketAddr, u64)>),
     /// Workers that are not used because their numerics class differs from the job's.
     NumericsMismatch {
-        /// The job's class.
+        /// Numerics class (workers with bit-identical results) to which the job is pinned.
         class: NumericsClass,
-        /// The unused workers and their classes.
+        /// Workers that the job cannot use, each with its own numerics class.
         workers: Vec<(WorkerId, NumericsClass)>,
     },
-    /// No suitable worker provides the required kernel.
+    /// No suitable worker provides the compute kernel that the job needs.
     NoKernel {
-        /// The gang or map.
+        /// Name of the gang or map that needs the missing kernel.
         name: DemandName,
-        /// The missing kernel.
+        /// Name of the compute kernel that no suitable worker provides.
         kernel: KernelName,
-        /// Whether only workers with GPUs are suitable.
+        /// Whether the job needs a GPU, so that only GPU workers were checked for the kernel.
         is_for_gpus: bool,
     },
     /// A gang or map needs more slots than the cluster has.
     InsufficientSlots {
-        /// The gang or map.
+        /// Name of the gang or map that needs more slots than the cluster has.
         name: DemandName,
-        /// The required and the available slots.
+        /// Numbers of slots that the work requires and that the cluster has.
         shortage: Shortage,
     },
     /// A gang is waiting for slots that are in use.
     GangPending {
-        /// The gang.
+        /// Name of the gang that is waiting for slots.
         gang: DemandName,
-        /// Minimum and maximum number of slots.
+        /// Minimum and maximum number of slots that the gang requests.
         slots: (u32, u32),
         /// Number of idle slots that the gang could use together.
         idle: usize,
@@ -81,62 +81,62 @@ pub enum Reason {
         held: usize,
         /// Estimated time until the gang can start, if known.
         starts_in_ms: Option<f64>,
-        /// Time spent waiting so far.
+        /// Time in milliseconds that the gang has waited for slots so far.
         waited_ms: u64,
     },
-    /// A gang is running.
+    /// A gang has its slots and is running on them.
     GangRunning {
-        /// The gang.
+        /// Name of the running gang.
         gang: DemandName,
-        /// Number of the current roster.
+        /// Sequence number of the gang's current roster (list of ranks); grows with each restart.
         roster: RosterNumber,
-        /// Members, in rank order.
+        /// Worker and slot of each rank of the gang, in rank order.
         members: Vec<Member>,
-        /// Whether the end of the roster has been proposed.
+        /// Whether the gang's current ranks are about to be stopped for a restart.
         is_ending: bool,
     },
     /// One rank of a gang is a straggler and slows down the others.
     StragglerRank {
-        /// The gang.
+        /// Name of the gang that a slow rank is holding back.
         gang: DemandName,
-        /// The straggling rank.
+        /// Index of the rank that is slower than the rest of its gang.
         rank: Rank,
-        /// The straggler's worker and slot.
+        /// Worker and slot on which the slow rank runs.
         member: Member,
-        /// Ratio of the straggler's time per shard to the median of the other ranks.
+        /// Slow rank's compute time per batch shard divided by the median of the other ranks.
         times: f64,
     },
-    /// Progress of a map.
+    /// Progress of a map, which is a set of independent items.
     Map {
-        /// The map.
+        /// Name of the map (set of independent items) whose progress is reported.
         map: DemandName,
-        /// Number of items with a result.
+        /// Number of the map's items that have a result.
         done: usize,
-        /// Total number of items.
+        /// Total number of items in the map, finished or not.
         total: usize,
         /// Number of items waiting for a slot.
         waiting: usize,
         /// Number of slots running the map's items.
         slots: usize,
-        /// The competing work, if items are waiting and none is running.
+        /// Other work that occupies the slots, if this map has items waiting and none running.
         others: Option<BlockedMap>,
     },
-    /// Usage and share of the job's owner; reported while other owners are waiting.
+    /// Slot usage and fair share of the job's owner; reported while other owners are waiting.
     FairShare {
-        /// The owner; `None` for operators.
+        /// User who owns the job; `None` for cluster operators.
         owner: Option<String>,
         /// Number of slots that the owner uses.
         slots: u32,
-        /// The owner's share, in slots.
+        /// Number of slots to which the job's owner is entitled under contention.
         fair_share: u32,
     },
-    /// A gang is being preempted in favor of an owner below its share.
+    /// A gang is being preempted in favor of an owner below its fair share of slots.
     GangPreempting {
-        /// The gang.
+        /// Name of the gang that is being preempted.
         gang: DemandName,
-        /// The owner that reclaims the slots; empty for operators.
+        /// User who gets the preempted gang's slots; empty for cluster operators.
         by: String,
-        /// Time left to write a checkpoint.
+        /// Milliseconds left for the gang to write a checkpoint before it is stopped.
         left_ms: u64,
     },
 }
@@ -148,7 +148,7 @@ pub enum Exclusion {
     Fails,
     /// The worker is a straggler, slower than usual by this factor.
     Straggler(f64),
-    /// Two other workers agreed on a different result.
+    /// The worker's result for an item differed from one on which two other workers agreed.
     Wrong,
 }
 
@@ -170,13 +170,13 @@ impl Display for Exclusion {
 pub struct BlockedMap {
     /// Number of slots occupied by gangs.
     pub held: usize,
-    /// Number of leases of other maps.
+    /// Number of leases (running batches of items) of other maps, each occupying a slot.
     pub leases: usize,
-    /// Estimated time until the first item can start, if known.
+    /// Estimated milliseconds until the waiting map's first item can start, if known.
     pub starts_in_ms: Option<f64>,
 }
 
-/// All values of [`Reason::waits_for`]; used as metric labels.
+/// Metric labels for the reasons why a job waits; see [`Reason::waits_for`].
 pub const WAITS_FOR: [&str; 6] = [
     "log_not_writable",
     "workers_reconnecting",
@@ -187,7 +187,7 @@ pub const WAITS_FOR: [&str; 6] = [
 ];
 
 impl Reason {
-    /// Returns the entry of [`WAITS_FOR`] that describes this reason, if it keeps a job from
+    /// Returns this reason's metric label from [`WAITS_FOR`], if the reason keeps a job from
     /// starting.
     pub fn waits_for(&self) -> Option<&'static str> {
         let [not_writable, known, no_worker, no_kernel, too_few, in_use] = WAITS_FOR;
@@ -206,11 +206,11 @@ impl Reason {
 /// Display name of a gang or map.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DemandName {
-    /// The demand's id within its job.
+    /// ID of the gang or map within its job.
     pub demand: DemandId,
-    /// The job stage that the demand belongs to.
+    /// Job stage, such as `train` or `search`, that the gang or map belongs to.
     pub stage: String,
-    /// Short description of the work.
+    /// Short description of the gang's or map's work, shown to users.
     pub title: String,
 }
 
@@ -228,13 +228,13 @@ impl DemandName {
 /// A request for more slots than the connected workers have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shortage {
-    /// Number of slots required at once.
+    /// Number of slots that the work requires at the same time.
     pub needed: u32,
     /// GPU required for each slot.
     pub gpu: Option<GpuRequirement>,
-    /// Number of slots on the largest host, or on all linked hosts if that is more.
+    /// Most slots that one gang could use: on one host, or across mutually reachable hosts.
     pub together: u32,
-    /// Number of suitable slots on all hosts.
+    /// Number of slots in the whole cluster that suit the work, whether busy or idle.
     pub present: u32,
 }
 

@@ -4,7 +4,7 @@ use super::shares::{FairShares, QueuePosition};
 use evoring_protocol::JobId;
 use std::collections::BTreeMap;
 
-/// Reserved slot counts by host, rebuilt in every gang scheduling pass.
+/// Numbers of slots reserved for waiting gangs, by host; rebuilt in every scheduling pass.
 #[derive(Debug, Default)]
 pub struct Reservations {
     by_host: BTreeMap<String, Vec<Reservation>>,
@@ -12,7 +12,7 @@ pub struct Reservations {
 
 #[derive(Debug, Clone, Copy)]
 struct Reservation {
-    /// Queue position of the gang that holds the reservation.
+    /// Queue position of the waiting gang for which the slots are reserved.
     position: QueuePosition,
     slots: u32,
 }
@@ -27,18 +27,18 @@ impl Reservations {
         reservations.push(Reservation { position, slots });
     }
 
-    /// Returns the hosts that have reservations.
+    /// Returns the hosts on which slots are reserved for waiting gangs.
     pub fn hosts(&self) -> impl Iterator<Item = &String> {
         self.by_host.keys()
     }
 
-    /// Returns the number of reserved slots on a host.
+    /// Returns the number of slots on a host that are reserved for waiting gangs.
     pub fn total_on(&self, host: &str) -> u32 {
         let reservations = self.by_host.get(host).into_iter().flatten();
         reservations.map(|reservation| reservation.slots).sum()
     }
 
-    /// Returns the number of slots on a host that the maps of `job` must leave idle.
+    /// Returns how many slots on a host the items of `job` must leave idle for waiting gangs.
     pub fn withheld_from(&self, host: &str, job: JobId, shares: &FairShares) -> usize {
         let Some(reservations) = self.by_host.get(host) else {
             return 0;
@@ -48,7 +48,7 @@ impl Reservations {
         ahead.map(|it| it.slots as usize).sum()
     }
 
-    /// Returns whether any reservation takes precedence over work at `position`.
+    /// Returns whether slots are reserved for a gang that takes precedence over work at `position`.
     pub fn any_blocks(&self, position: &QueuePosition) -> bool {
         let mut reservations = self.by_host.values().flatten();
         reservations.any(|reservation| reservation.position.blocks(position))

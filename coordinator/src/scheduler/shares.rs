@@ -18,11 +18,11 @@ use std::ops::Bound;
 /// Backfill depth: unschedulable gangs examined per owner in one scheduling pass.
 const BACKFILL_DEPTH: usize = 24;
 
-/// Slot usage, memory usage and queued demands of all owners and jobs.
+/// Fair-share accounting: slot usage, memory usage and queued work of all owners and jobs.
 #[derive(Debug, Default)]
 pub(super) struct FairShares {
     accounts: Vec<Account>,
-    /// Indices into `accounts`.
+    /// Index into `accounts` for each job owner; the key `None` stands for operators.
     by_owner: BTreeMap<Option<String>, usize>,
     jobs: BTreeMap<JobId, JobShare>,
 }
@@ -31,21 +31,21 @@ pub(super) struct FairShares {
 struct Account {
     owner: Option<String>,
     active_jobs: u32,
-    /// Coordinator memory used by the active jobs.
+    /// Coordinator memory, in bytes, used by this owner's active jobs.
     bytes: u64,
-    /// Number of slots in use.
+    /// Number of worker slots that this owner's jobs occupy.
     slots: u32,
     fair_share: u32,
     /// Queued gangs and maps, with the number of slots that each needs at once.
     gangs: BTreeMap<QueueKey, u32>,
     maps: BTreeMap<QueueKey, u32>,
-    /// Time since which the owner has been waiting below its share.
+    /// Time since which the owner has had work waiting while below its fair share of slots.
     below_share_since_ms: Option<u64>,
-    /// Time since which the owner has been waiting below half its share.
+    /// Time since which the owner has had work waiting while below half its fair share.
     below_half_since_ms: Option<u64>,
 }
 
-/// Sort key of a demand within one owner's queue; smaller keys go first.
+/// Sort key of a map or gang within one owner's queue; smaller keys go first.
 type QueueKey = (Reverse<i32>, JobId, DemandId);
 
 #[derive(Debug)]
@@ -61,7 +61,7 @@ struct JobShare {
 /// A job's place in the scheduling order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct QueuePosition {
-    /// Fraction of its share that the owner would use if the job got the slots it needs.
+    /// Fraction of its fair share that the job's owner would use if the job got its slots.
     usage: u64,
     account: usize,
     priority: Reverse<i32>,
@@ -69,7 +69,7 @@ pub(super) struct QueuePosition {
 }
 
 impl QueuePosition {
-    /// Returns the position of a starved gang, which is ahead of other owners' work.
+    /// Returns this queue position moved ahead of other owners, for a gang that waited too long.
     pub(super) fn starved(self) -> Self {
         Self { usage: 0, ..self }
     }
@@ -82,8 +82,8 @@ impl QueuePosition {
         }
     }
 
-    /// Returns whether slots held for this position are withheld from `other`. Unlike
-    /// [`Self::is_before`], this includes ties, such as other demands of the same job.
+    /// Returns whether slots reserved for this queue position are withheld from `other`. Unlike
+    /// [`Self::is_before`], this includes ties, such as other work of the same job.
     pub(super) fn blocks(&self, other: &Self) -> bool {
         match self.has_owner_of(other) {
             true => !other.is_before(self),
@@ -91,35 +91,35 @@ impl QueuePosition {
         }
     }
 
-    /// Returns whether this is the position of `job`.
+    /// Returns whether this queue position belongs to `job`.
     pub(super) fn is_of(&self, job: JobId) -> bool {
         self.job == job
     }
 
-    /// Returns whether both jobs have the same owner.
+    /// Returns whether two queue positions belong to jobs of the same owner.
     pub(super) fn has_owner_of(&self, other: &Self) -> bool {
         self.account == other.account
     }
 }
 
-/// The two queues that each owner has.
+/// Selects one of an owner's two scheduling queues: maps or gangs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Queue {
-    /// Maps that may have pending items.
+    /// Queue of maps that may have items waiting for a slot.
     Maps,
     /// Gangs that wait for slots.
     Gangs,
 }
 
-/// Progress of one pass over a queue: the last demand skipped for each owner.
+/// Progress of one scheduling pass: the last map or gang skipped in each owner's queue.
 #[derive(Debug, Default)]
 pub(super) struct Cursor {
     last: BTreeMap<usize, QueueKey>,
-    /// Number of unschedulable demands seen for each owner.
+    /// Per owner, the number of gangs that this scheduling pass could not place.
     unschedulable: BTreeMap<usize, usize>,
 }
 
-/// Removes a job's demands from a queue and returns them.
+/// Removes a job's maps or gangs from its owner's queue and returns them.
 fn remove_job(
     waiting: &mut BTreeMap<QueueKey, u32>,
     priority: i32,
@@ -138,8 +138,8 @@ fn remove_job(
 }
 
 impl Account {
-    /// Returns the fraction of its share, in fixed point, that the owner would use with `needed`
-    /// more slots.
+    /// Returns the fraction of its fair share, in fixed point, that the owner would use with
+    /// `needed` more slots.
     fn usage(&self, needed: u32) -> u64 {
         // 20 fractional bits are enough to distinguish the shares in any cluster.
         let slots = u64::from(self.slots) + u64::from(needed);
@@ -163,7 +163,7 @@ impl Account {
 }
 
 impl FairShares {
-    /// Registers an active job, or updates its priority.
+    /// Registers an active job for fair-share accounting, or updates its priority.
     pub(super) fn update_job(&mut self, id: JobId, job: &Job) {
         let priority = job.policy.priority;
         if let Some(known) = self.jobs.get_mut(&id) {
@@ -201,7 +201,7 @@ impl FairShares {
         self.jobs.insert(id, share);
     }
 
-    /// Marks a job as ended. It remains registered until its last slot is released.
+    /// Marks a job as ended; it stays in the fair-share accounts until its last slot is released.
     pub(super) fn job_ended(&mut self, id: JobId) {
         if let Some(job) = self.jobs.get_mut(&id).filter(|job| job.is_active) {
             job.is_active = false;
@@ -238,7 +238,7 @@ impl FairShares {
         (own, self.accounts.iter().map(|account| account.bytes).sum())
     }
 
-    /// Charges one slot to a job.
+    /// Counts one more slot toward the fair-share usage of a job and its owner.
     pub(super) fn charge_slot(&mut self, id: JobId) {
         if let Some(job) = self.jobs.get_mut(&id) {
             job.slots += 1;
@@ -246,7 +246,7 @@ impl FairShares {
         }
     }
 
-    /// Releases one slot charged to a job.
+    /// Subtracts one slot from the fair-share usage of a job and its owner.
     pub(super) fn release_slot(&mut self, id: JobId) {
         if let Some(job) = self.jobs.get_mut(&id) {
             job.slots -= 1;
@@ -255,12 +255,12 @@ impl FairShares {
         }
     }
 
-    /// Returns the number of slots charged to a job.
+    /// Returns the number of slots that count toward a job's fair-share usage.
     pub(super) fn slots_of(&self, id: JobId) -> u32 {
         self.jobs.get(&id).map_or(0, |job| job.slots)
     }
 
-    /// Returns the position of a job that needs `needed` more slots. Unknown jobs come last.
+    /// Returns the queue position of a job that needs `needed` more slots; unknown jobs are last.
     pub(super) fn position(&self, id: JobId, needed: u32) -> QueuePosition {
         let known = self.jobs.get(&id);
         let account = known.map_or(usize::MAX, |job| job.account);
@@ -273,7 +273,7 @@ impl FairShares {
         }
     }
 
-    /// Queues a demand that needs at least `needed` slots.
+    /// Adds a map or gang that needs at least `needed` slots to its owner's queue.
     pub(super) fn enqueue(&mut self, queue: Queue, (job, demand): DemandKey, needed: u32) {
         if let Some(share) = self.jobs.get(&job).filter(|share| share.is_active) {
             let queued = (Reverse(share.priority), job, demand);
@@ -282,7 +282,7 @@ impl FairShares {
         }
     }
 
-    /// Removes a demand from a queue.
+    /// Removes a map or gang from its owner's scheduling queue.
     pub(super) fn dequeue(&mut self, queue: Queue, (job, demand): DemandKey) {
         if let Some(share) = self.jobs.get(&job) {
             let queued = (Reverse(share.priority), job, demand);
@@ -291,7 +291,7 @@ impl FairShares {
         }
     }
 
-    /// Returns the first demand of a queue that the cursor has not skipped.
+    /// Returns the next map or gang in fair-share order that `cursor` has not skipped.
     pub(super) fn next(&self, queue: Queue, cursor: &Cursor) -> Option<DemandKey> {
         let first = |(number, account): (usize, &Account)| {
             let waiting = account.waiting(queue);
@@ -308,7 +308,7 @@ impl FairShares {
         next.map(|(_, _, (_, job, demand))| (job, demand))
     }
 
-    /// Returns the demands of a queue in scheduling order.
+    /// Returns the queued maps or gangs of all owners in fair-share order.
     pub(super) fn in_order(&self, queue: Queue) -> impl Iterator<Item = DemandKey> {
         let mut cursor = Cursor::default();
         let mut last = None;
@@ -322,7 +322,7 @@ impl FairShares {
         })
     }
 
-    /// Advances the cursor past a demand.
+    /// Advances a scheduling pass's cursor past a queued map or gang.
     pub(super) fn skip(&self, cursor: &mut Cursor, (job, demand): DemandKey) {
         if let Some(share) = self.jobs.get(&job) {
             let queued = (Reverse(share.priority), job, demand);
@@ -330,8 +330,8 @@ impl FairShares {
         }
     }
 
-    /// Counts an unschedulable demand of a job. At the backfill depth, skips the rest of its
-    /// owner's queue, so that the pass reaches other owners.
+    /// Counts a gang that a scheduling pass could not place. At the backfill depth, skips the rest
+    /// of its owner's queue, so that the pass reaches other owners.
     pub(super) fn count_unschedulable(&self, cursor: &mut Cursor, job: JobId) {
         if let Some(share) = self.jobs.get(&job) {
             let count = cursor.unschedulable.entry(share.account).or_default();
@@ -343,7 +343,7 @@ impl FairShares {
         }
     }
 
-    /// Returns the number of a job's queued gangs, starting at `first`.
+    /// Returns the number of a job's queued gangs whose ID is `first` or higher.
     pub(super) fn waiting_gangs(&self, (job, first): DemandKey) -> u32 {
         let count = |share: &JobShare| {
             let priority = Reverse(share.priority);
@@ -353,7 +353,7 @@ impl FairShares {
         self.jobs.get(&job).map_or(0, count) as u32
     }
 
-    /// Recomputes every owner's share from the cluster size and the quotas.
+    /// Recomputes every owner's fair share of slots from the cluster size and the quotas.
     pub(super) fn update_entitlements(&mut self, slots: u32, quotas: &BTreeMap<String, u32>) {
         let quota = |account: &Account| quotas.get(account.owner.as_ref()?).copied();
         let (mut with_quota, mut without) = (0u32, 0u32);
@@ -422,8 +422,8 @@ impl FairShares {
         views.into_values().collect()
     }
 
-    /// Updates which owners are waiting below their share. Among those that have done so for
-    /// `wait_ms`, selects the one with the lowest usage and returns its first runnable demand.
+    /// Updates which owners have work waiting while below their fair share. Returns the first
+    /// runnable map or gang of the least served owner that has waited `wait_ms`.
     pub(super) fn most_starved(
         &mut self,
         now_ms: u64,
@@ -464,14 +464,14 @@ impl FairShares {
         most_starved.map(|(_, found)| found)
     }
 
-    /// Returns whether a job's owner has been waiting below half its share for `wait_ms`.
+    /// Returns whether a job's owner has waited `wait_ms` with under half its fair share of slots.
     pub(super) fn is_below_half_share(&self, id: JobId, now_ms: u64, wait_ms: u64) -> bool {
         let account = self.jobs.get(&id).map(|job| &self.accounts[job.account]);
         let since_ms = account.and_then(|account| account.below_half_since_ms);
         since_ms.is_some_and(|since_ms| now_ms >= since_ms + wait_ms)
     }
 
-    /// Returns the number of slots that a job's owner uses beyond its share.
+    /// Returns the number of slots that a job's owner uses beyond its fair share.
     pub(super) fn excess_of(&self, id: JobId) -> u32 {
         let share = self.share_of(id);
         share.map_or(0, |(_, slots, fair_share)| slots.saturating_sub(fair_share))

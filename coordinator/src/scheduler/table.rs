@@ -20,39 +20,39 @@ use std::net::SocketAddr;
 /// Time after which a slot is used again even if its restarted executor has not been reported.
 const RESTART_MS: u64 = 10_000;
 
-/// Number of replaced incarnations remembered per worker name.
+/// Number of earlier agent processes remembered per worker name, to detect duplicate agents.
 const REPLACED_HISTORY: usize = 8;
 /// Time for which a slot that a job has just used is withheld from the gangs of later jobs. A
 /// search has brief gaps between its steps, whereas a gang may occupy the slot for hours.
 const HOLD_MS: u64 = 5_000;
 
-/// State of a slot.
+/// Current use of a worker's slot, which is the capacity for one executor process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SlotState {
-    /// Free.
+    /// The slot has no work assigned.
     Idle,
-    /// Running a job's lease, identified by term and number.
+    /// The slot runs a batch of a job's items, under the lease with this Raft term and number.
     Lease(JobId, Term, u64),
-    /// Part of a roster that is proposed but not yet applied.
+    /// The slot is set aside for a gang whose placement is not yet committed.
     Promised(JobId, DemandId),
-    /// Running a rank.
+    /// The slot runs one rank of a gang.
     Rank(HeldRank),
-    /// The executor has exited and is being restarted.
+    /// The slot's executor process has exited and is being restarted.
     Restarting {
         /// Monotonic time at which the slot becomes idle at the latest.
         until_ms: u64,
-        /// The rank that the executor was running, until the end of its roster is applied.
+        /// Gang rank that the exited executor was running, kept until the gang's stop is committed.
         ran: Option<HeldRank>,
     },
 }
 
 impl SlotState {
-    /// Returns whether the slot runs a rank or is promised to a gang.
+    /// Returns whether the slot runs a gang's rank or is set aside for one.
     pub(super) fn is_gang(&self) -> bool {
         matches!(self, Self::Rank(_) | Self::Promised(..))
     }
 
-    /// Returns the job to which the slot is charged.
+    /// Returns the job toward whose fair-share usage the slot counts.
     pub(super) fn job(&self) -> Option<JobId> {
         match self {
             Self::Lease(job, ..) | Self::Promised(job, _) => Some(*job),
@@ -68,7 +68,7 @@ impl SlotState {
 pub struct Slot {
     /// Process id of the executor; 0 if unknown or starting.
     pub executor: u32,
-    /// Current assignment.
+    /// Current use of the slot: idle, assigned to a lease or gang, or restarting.
     pub state: SlotState,
     /// Jobs that recently used the slot, with the time until which it is withheld from later gangs.
     held_until_ms: BTreeMap<JobId, u64>,
@@ -83,7 +83,7 @@ impl Slot {
         }
     }
 
-    /// Returns the jobs for which the slot is currently held.
+    /// Returns the jobs that used the slot so recently that gangs of later jobs may not take it.
     pub(super) fn held_for(&self, now_ms: u64) -> impl Iterator<Item = JobId> {
         let held_until_ms = self.held_until_ms.iter();
         held_until_ms
@@ -95,7 +95,7 @@ impl Slot {
 /// A worker known to this leader.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Worker {
-    /// Current connection; `None` while disconnected.
+    /// The worker's connection to this leader; `None` while disconnected.
     pub connection: Option<ConnectionId>,
     /// Random identifier of the agent process, which changes when the agent restarts.
     pub incarnation: u64,
@@ -105,20 +105,20 @@ pub struct Worker {
     pub host: String,
     /// Numerics class: workers of one class compute bit-identical results.
     pub numerics: NumericsClass,
-    /// Kernels that the worker's executors provide.
+    /// Compute kernels (named, versioned computations) that the worker can run.
     pub kernels: BTreeSet<KernelName>,
     /// Address of the worker's metrics endpoint.
     pub metrics: Option<SocketAddr>,
-    /// Slots, by index.
+    /// State of each of the worker's slots, by slot index.
     pub slots: Vec<Slot>,
-    /// Index into `WorkerTable::profiles`.
+    /// Index of the worker's numerics class and kernel set in `WorkerTable::profiles`.
     profile: usize,
     host_number: usize,
-    /// Monotonic time of the last message.
+    /// Monotonic time in milliseconds of the last message received from the worker.
     pub last_seen_ms: u64,
-    /// Consecutive failures and quarantine state.
+    /// The worker's count of consecutive failures, and its resulting quarantine, if any.
     pub failures: Failures,
-    /// Speed relative to other workers.
+    /// This worker's speed relative to other workers, used to detect stragglers.
     pub slowdown: Slowdown,
     /// Whether the worker is drained, and so gets no new work.
     pub is_drained: bool,
@@ -126,7 +126,7 @@ pub struct Worker {
     pub peer_address: Option<SocketAddr>,
     /// Failed attempts of other agents to connect to `peer_address`.
     pub unreachable: Unreachable,
-    /// Earlier incarnations of this worker name, newest first.
+    /// IDs of earlier agent processes that ran under this worker name, newest first.
     pub replaced: VecDeque<u64>,
 }
 
@@ -148,35 +148,35 @@ impl Worker {
 struct Profile {
     class: usize,
     kernels: BTreeSet<KernelName>,
-    /// Number of connected workers.
+    /// Number of connected workers with this numerics class and kernel set.
     workers: usize,
-    /// Number of idle slots.
+    /// Number of idle slots on workers with this numerics class and kernel set.
     idle: usize,
 }
 
-/// All workers that this leader has seen. Every change of a slot's state is charged to the fair
-/// shares.
+/// All workers that this leader has seen. Every change of a slot's state also updates the
+/// fair-share accounting.
 #[derive(Debug, Default)]
 pub(super) struct WorkerTable {
-    /// Sorted by name.
+    /// Connected and disconnected workers, sorted by name.
     workers: IndexMap<WorkerId, Worker>,
     connections: IndexMap<ConnectionId, WorkerId>,
-    /// Distinct worker profiles. Profiles, classes and hosts are referred to by index.
+    /// Distinct combinations of numerics class and kernel set, which workers refer to by index.
     profiles: Vec<Profile>,
     classes: Vec<NumericsClass>,
     /// Host names with their number of connected workers; entries without workers are reused.
     hosts: Vec<(String, usize)>,
-    /// Indices into `hosts`.
+    /// Index into `hosts` for each host name.
     host_numbers: BTreeMap<String, usize>,
-    /// Idle slots of connected workers, by class and host; no set is empty.
+    /// Idle slots of connected workers, by numerics class and host; no set is empty.
     idle: BTreeMap<(usize, usize), BTreeSet<SlotId>>,
-    /// Slot usage and queues of owners and jobs.
+    /// Fair-share accounting: slot usage and queued work of each owner and job.
     shares: FairShares,
     /// Total number of slots of connected workers.
     slots: u32,
-    /// Earliest time at which a quarantine, pause or executor restart expires.
+    /// Earliest time at which a worker's quarantine, straggler pause or executor restart expires.
     next_timer_ms: Option<u64>,
-    /// Monotonic time of the current event.
+    /// Monotonic time of the event that the scheduler is handling.
     now_ms: u64,
 }
 
@@ -327,8 +327,8 @@ impl WorkerTable {
         }
     }
 
-    /// Returns the index of a profile, adding it if needed. There are few: one per build and
-    /// machine type.
+    /// Returns the index of the worker profile with this numerics class and kernel set, adding it
+    /// if needed. There are few: one per build and machine type.
     fn profile(&mut self, class: &NumericsClass, kernels: &BTreeSet<KernelName>) -> usize {
         let is_used = |number: usize| {
             let mut profiles = self.profiles.iter();
@@ -370,7 +370,7 @@ impl WorkerTable {
         number
     }
 
-    /// Updates the index of idle slots for one slot.
+    /// Adds a slot to the index of idle slots, or removes it.
     fn index_slot(
         &mut self,
         (profile, host): (usize, usize),
@@ -424,7 +424,7 @@ impl WorkerTable {
         slot.is_some_and(|slot| matches!(&slot.state, SlotState::Rank(other) if other == held))
     }
 
-    /// Changes the state of a slot.
+    /// Changes a slot's state, updating the fair-share usage and the index of idle slots.
     pub(super) fn set(&mut self, name: &WorkerId, index: SlotIndex, state: SlotState) {
         let Some(worker) = self.workers.get_mut(name) else {
             return;
@@ -483,9 +483,8 @@ impl WorkerTable {
         is_new
     }
 
-    /// Marks a slot as restarting after its executor, which `ran` a rank or not, has exited. A slot
-    /// with other work assigned keeps its state, because the agent holds that work for the next
-    /// executor.
+    /// Marks a slot as restarting after its executor process exited; `ran` is its rank, if any. A
+    /// slot with other work assigned keeps its state, because the next executor runs that work.
     pub(super) fn restart(
         &mut self,
         name: &WorkerId,
@@ -527,7 +526,7 @@ impl WorkerTable {
         }
     }
 
-    /// Drains or undrains a worker.
+    /// Sets whether a worker is drained, that is, gets no new work.
     pub(super) fn drain(&mut self, name: &WorkerId, is_drained: bool) {
         if let Some(worker) = self.workers.get_mut(name) {
             worker.is_drained = is_drained;
@@ -566,7 +565,7 @@ impl WorkerTable {
         self.classes.iter().position(|known| known == class)
     }
 
-    /// Returns the idle slots of a class, by host.
+    /// Returns the idle slots of workers in a numerics class, by host.
     pub(super) fn idle(
         &self,
         class: &NumericsClass,
@@ -576,7 +575,7 @@ impl WorkerTable {
         hosts.map(|((_, host), slots)| (&self.hosts[*host].0, slots))
     }
 
-    /// Returns the number of idle slots of a class on one host.
+    /// Returns the number of idle slots of a numerics class on one host.
     pub(super) fn idle_on(&self, class: &NumericsClass, host: &str) -> usize {
         let key = self
             .class_number(class)
@@ -585,7 +584,7 @@ impl WorkerTable {
         idle.map_or(0, BTreeSet::len)
     }
 
-    /// Returns the number of idle slots of a class.
+    /// Returns the number of idle slots on all workers of a numerics class.
     pub(super) fn idle_of(&self, class: &NumericsClass) -> usize {
         let number = self.class_number(class);
         let profiles = self
@@ -595,7 +594,7 @@ impl WorkerTable {
         profiles.map(|profile| profile.idle).sum()
     }
 
-    /// Returns the classes of connected workers.
+    /// Returns the distinct numerics classes of the connected workers.
     pub(super) fn classes(&self) -> impl Iterator<Item = &NumericsClass> {
         let classes = self.classes.iter().enumerate();
         classes.filter_map(|(number, class)| {
@@ -623,7 +622,7 @@ impl WorkerTable {
         self.next_timer_ms = Some(next_timer_ms);
     }
 
-    /// Ends the quarantines, pauses and executor restarts that have expired.
+    /// Ends the worker quarantines, straggler pauses and executor restarts that have expired.
     pub(super) fn expire_timers(&mut self, now_ms: u64) {
         if self
             .next_timer_ms
@@ -650,12 +649,12 @@ impl WorkerTable {
         self.next_timer_ms = self.workers.values().filter_map(of_worker).min();
     }
 
-    /// Returns the number of idle slots of all classes.
+    /// Returns the number of idle slots in the whole cluster.
     pub(super) fn idle_count(&self) -> usize {
         self.profiles.iter().map(|profile| profile.idle).sum()
     }
 
-    /// Returns whether an idle slot of a class can run a kernel.
+    /// Returns whether a worker of this numerics class has an idle slot and can run `kernel`.
     pub(super) fn has_idle_slot_for(&self, class: &NumericsClass, kernel: &KernelName) -> bool {
         let mut profiles = self.profiles.iter().filter(|profile| profile.idle > 0);
         profiles.any(|profile| {
@@ -663,8 +662,8 @@ impl WorkerTable {
         })
     }
 
-    /// Returns the class with the most idle slots that can run a kernel and satisfy the GPU
-    /// requirement.
+    /// Returns the numerics class with the most idle slots that can run `kernel` and satisfy the
+    /// GPU requirement.
     pub(super) fn class_of_most_idle(
         &self,
         kernel: &KernelName,
@@ -684,7 +683,7 @@ impl WorkerTable {
         classes.max_by_key(idle)
     }
 
-    /// Returns the connected workers of a class that provide a kernel, with their host numbers.
+    /// Returns the connected workers of a numerics class that have `kernel`, with their host index.
     pub(super) fn eligible<'a>(
         &'a self,
         class: &NumericsClass,
@@ -700,7 +699,7 @@ impl WorkerTable {
         workers.map(|(name, worker)| (name, worker, worker.host_number))
     }
 
-    /// Returns an exclusive upper bound of host numbers.
+    /// Returns the size of the host table, an exclusive upper bound of the workers' host indices.
     pub(super) fn host_count(&self) -> usize {
         self.hosts.len()
     }

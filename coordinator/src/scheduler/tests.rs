@@ -25,7 +25,7 @@ fn failing(message: &str, cause: FailureCause) -> WorkError {
     WorkError { message, cause }
 }
 
-/// Returns the error of a rank that has lost a peer.
+/// Returns the error that a rank reports when it loses contact with another rank.
 fn peer_is_gone() -> WorkError {
     failing("a peer is gone", FailureCause::Lost)
 }
@@ -37,7 +37,7 @@ fn slow_training() -> Spec {
     }
 }
 
-/// Returns the number, members and resume step of each committed roster of a stage.
+/// Returns the attempt number, workers and resume step of each gang start in a job stage.
 fn rosters(sim: &Sim, stage: &str) -> Vec<(RosterNumber, BTreeSet<WorkerId>, u64)> {
     let roster = |(_, kind): &(u64, EventKind)| match kind {
         EventKind::RosterCommitted {

@@ -13,9 +13,9 @@ pub const LOST_MS: u64 = 2_000;
 pub const GRACE_MS: u64 = CONNECT_ROUND_MS + RECONNECT_MS + 1_000;
 /// Interval at which the scheduler expects [`Event::Tick`](super::Event::Tick).
 pub const TICK_MS: u64 = 50;
-/// A longer gap between two ticks means that this process was stalled.
+/// Gap between scheduler ticks above which the coordinator process counts as stalled.
 const STALL_MS: u64 = HEARTBEAT_MS;
-/// Base of the exponential backoff between attempts.
+/// Base delay of the exponential backoff before a failed item or gang is retried.
 const BACKOFF_MS: u64 = 100;
 
 /// Returns the delay before retrying work that has failed `failures` times (`SCHED-7`).
@@ -23,10 +23,10 @@ pub(super) fn backoff_ms(failures: u32) -> u64 {
     BACKOFF_MS << failures.min(16)
 }
 
-/// Tracks the grace period and paces periodic work. All times are monotonic.
+/// Times a new leader's wait for workers to reconnect, and the scheduler's periodic work.
 #[derive(Debug)]
 pub(super) struct Timers {
-    /// End of the grace period; `None` once it is over.
+    /// Deadline for workers to reconnect to the new leader; `None` once the wait is over.
     grace_until_ms: Option<u64>,
     last_tick_ms: u64,
     last_sweep_ms: u64,
@@ -45,8 +45,8 @@ impl Timers {
         self.grace_until_ms.is_some()
     }
 
-    /// Ends the grace period if it has expired or all workers are back. Returns `true` only on the
-    /// call that ends it.
+    /// Ends a new leader's wait for workers if it has expired or all have reconnected. Returns
+    /// `true` only on the call that ends it.
     pub fn end_grace(&mut self, now_ms: u64, all_reconnected: impl FnOnce() -> bool) -> bool {
         let is_over = |until_ms: &mut u64| now_ms >= *until_ms || all_reconnected();
         self.grace_until_ms.take_if(is_over).is_some()
@@ -58,8 +58,8 @@ impl Timers {
         now_ms.saturating_sub(previous_ms) > STALL_MS
     }
 
-    /// Starts a sweep over all workers and leases if one is due. Early ticks, which are requested
-    /// for gang placement, do not trigger one.
+    /// Returns whether the periodic timeout check of all workers and leases is due, and if so
+    /// resets its timer. Extra ticks for gang placement do not trigger it.
     pub fn begin_sweep(&mut self, now_ms: u64) -> bool {
         let is_due = now_ms >= self.last_sweep_ms + TICK_MS;
         if is_due {

@@ -10,7 +10,7 @@ use evoring_protocol::numerics::GpuRequirement;
 use evoring_protocol::work::{KernelName, Progress};
 use evoring_protocol::{DemandId, JobId, WorkerId, limits};
 
-/// Builds the part of a job's view that depends only on the replicated state.
+/// Builds a job's client-facing status from the replicated state, without live scheduler data.
 pub fn job_view(id: JobId, job: &Job) -> JobView {
     let (status, error, metrics) = match &job.phase {
         Phase::Active(_) if job.started_ms.is_none() => (JobStatus::Queued, None, Vec::new()),
@@ -57,7 +57,7 @@ pub fn job_view(id: JobId, job: &Job) -> JobView {
     }
 }
 
-/// Returns the progress of each map. Not exported as metrics, because most maps are short-lived.
+/// Returns the done and total item counts of each of a job's maps, for status output.
 fn map_progress(job: &Job) -> impl Iterator<Item = (String, Progress)> {
     let demands = job
         .work()
@@ -102,12 +102,12 @@ impl Scheduler {
         find_shortage(&self.workers, None, need, kernel, needed).map_or(Ok(()), Err)
     }
 
-    /// Returns whether workers are connected and none of them provides `kernel`.
+    /// Returns whether at least one worker is connected but none provides `kernel`.
     pub fn lacks_kernel(&self, kernel: &KernelName) -> bool {
         self.workers.connected().next().is_some() && !self.workers.any_runs(kernel)
     }
 
-    /// Checks whether an owner's use of coordinator memory allows it to add a job or calls.
+    /// Checks whether an owner's use of coordinator memory allows it to submit more work.
     ///
     /// # Errors
     /// Returns the message for the client if the owner is over its limit.
@@ -149,7 +149,7 @@ impl Scheduler {
         reasons
     }
 
-    /// Returns a job's view, including its slots and progress; `None` for an unknown job.
+    /// Returns a job's client-facing status with its slots and progress; `None` if unknown.
     pub fn job(&self, id: JobId, state: &State) -> Option<JobView> {
         let job = state.jobs().get(&id)?;
         let (slots, mut view) = (self.slots_of(id), job_view(id, job));
@@ -177,7 +177,7 @@ impl Scheduler {
             || self.gangs.of_job(id).any(|(_, gang)| is_waiting(gang))
     }
 
-    /// Returns the wait reason of the oldest job that is pending without any slot.
+    /// Returns, as a metric label, why the oldest queued job without any slot is waiting.
     pub fn oldest_waits(&self, state: &State, now: Now) -> Option<&'static str> {
         let waits = |id: JobId| self.is_waiting(id) && self.slots_of(id) == 0;
         let (id, ..) = state.active_jobs().find(|(id, ..)| waits(*id))?;
@@ -195,13 +195,13 @@ impl Scheduler {
         self.workers.shares().slots_of(id).saturating_sub(promised)
     }
 
-    /// Returns whether a map or gang is tracked, which must hold for every demand in the replicated
-    /// state.
+    /// Returns whether the scheduler tracks a map or gang, as it must for every one in the
+    /// replicated state.
     pub fn knows(&self, job: JobId, demand: DemandId) -> bool {
         self.maps.queue().get((job, demand)).is_some() || self.gangs.get((job, demand)).is_some()
     }
 
-    /// Returns the slot usage and share of each owner.
+    /// Returns the slot usage and fair share of each job owner.
     pub fn owners(&self, state: &State) -> Vec<OwnerView> {
         self.workers.shares().views(state.owners().quotas())
     }
@@ -222,7 +222,7 @@ impl Scheduler {
         all.take(limits::SHOWN_PROGRESS)
     }
 
-    /// Returns views of all workers that this leader has seen, sorted by name.
+    /// Returns the client-facing status of every worker that this leader has seen, by name.
     pub fn worker_views(&self) -> Vec<WorkerView> {
         self.workers
             .iter()

@@ -9,7 +9,7 @@ use std::time::SystemTime;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct StoredFile {
     pub path: PathBuf,
-    /// Digest from the file name; `None` for an unfinished or interrupted upload.
+    /// Blob digest parsed from the file name; `None` for an unfinished or interrupted upload.
     pub digest: Option<Digest>,
     pub bytes: u64,
     pub modified: SystemTime,

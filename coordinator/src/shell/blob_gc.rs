@@ -31,9 +31,9 @@ use std::time::{Duration, SystemTime};
 
 /// Interval between garbage collection passes.
 const INTERVAL: Duration = Duration::from_secs(3600);
-/// Grace period: a file is kept until it is this much older than the replicated state.
+/// Grace period: a blob is kept if modified less than this before the replicated state's clock.
 const GRACE_PERIOD: Duration = Duration::from_secs(24 * 3600);
-/// Nice value of the collector thread (lowest priority).
+/// Nice value of the blob garbage collector's thread (lowest priority).
 const NICE: i32 = 19;
 /// Length of a digest in bytes.
 const DIGEST_BYTES: usize = 32;
@@ -51,12 +51,11 @@ pub(super) struct BlobCollector {
 }
 
 impl BlobCollector {
-    /// Starts the collector thread. It is never joined, since it can safely be interrupted at any
-    /// point.
+    /// Starts the blob garbage collector's thread. It is never joined; interrupting it is safe.
     ///
     /// # Errors
-    /// Returns an error if the directory belongs to another cluster, because each would delete the
-    /// other's blobs.
+    /// Returns an error if the blob directory belongs to another cluster, because each would delete
+    /// the other's blobs.
     pub(super) fn start(self) -> anyhow::Result<()> {
         self.check_folder()?;
         let run = move || {
@@ -131,8 +130,8 @@ fn is_of_group(folder: &Path, group: GroupId) -> std::io::Result<bool> {
     Ok(std::fs::read_to_string(&path)? == group.to_string())
 }
 
-/// Returns the files older than `spared` that the state does not reference, directly or through
-/// JSON blobs.
+/// Returns the blob files last modified before `spared` that the replicated state does not
+/// reference, directly or through JSON blobs.
 fn unused(
     files: &[StoredFile],
     spared: SystemTime,
@@ -163,8 +162,8 @@ fn unused(
     files.iter().filter(is_unused).collect()
 }
 
-/// Reads a file if it may reference other blobs, that is, if it looks like JSON and is within the
-/// size limit of driver blobs.
+/// Reads a blob if it may reference other blobs: it looks like JSON and is no larger than a blob
+/// that a job can create on the coordinator.
 fn text_of(file: &StoredFile) -> Option<Vec<u8>> {
     if file.bytes > DRIVER_BLOB_BYTES as u64 {
         return None;
@@ -182,7 +181,7 @@ fn text_of(file: &StoredFile) -> Option<Vec<u8>> {
 /// A set of digests to search for in raw bytes.
 struct DigestScanner {
     digests: BTreeSet<Digest>,
-    /// Prefilter, indexed by two bytes: whether any digest starts with them.
+    /// Search prefilter: for each two-byte prefix, whether any wanted digest starts with it.
     prefixes: Vec<bool>,
 }
 
@@ -199,7 +198,7 @@ impl DigestScanner {
         }
     }
 
-    /// Returns the digests of the set that occur anywhere in `bytes`, in binary or hex.
+    /// Returns which of the wanted blob digests occur anywhere in `bytes`, in binary or hex.
     fn in_bytes(&self, bytes: &[u8]) -> BTreeSet<Digest> {
         let mut found = BTreeSet::new();
         let mut look = |digest: Digest| {
@@ -236,7 +235,7 @@ fn beginning(bytes: &[u8]) -> usize {
     usize::from(bytes[0]) << 8 | usize::from(bytes[1])
 }
 
-/// Deletes a file unless an upload has touched it in the meantime. Returns whether it was deleted.
+/// Deletes a blob file unless an upload has just touched it. Returns whether it was deleted.
 fn delete(path: &Path, spared: SystemTime) -> std::io::Result<bool> {
     // The new name is not a digest, so if the process exits now, the next pass deletes the file.
     let aside = path.with_extension(format!("unused-{}", std::process::id()));
@@ -260,7 +259,7 @@ mod tests {
 
     const GROUP: GroupId = GroupId([1; 16]);
 
-    /// Test harness: a blob directory and a collector whose state is supplied by the test.
+    /// Test harness: a blob directory and a garbage collector that sees a fake replicated state.
     struct Bench {
         folder: tempfile::TempDir,
         runtime: tokio::runtime::Runtime,
@@ -343,7 +342,7 @@ mod tests {
         assert!(!broken.exists());
     }
 
-    /// A lagging coordinator deletes nothing that later entries may reference.
+    /// A coordinator whose state lags deletes no blob that later log entries may reference.
     #[test]
     fn old_states_delete_little() {
         let bench = Bench::new(Vec::new());

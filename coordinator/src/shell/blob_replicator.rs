@@ -76,7 +76,7 @@ impl BlobReplicator {
         Ok(())
     }
 
-    /// Returns the addresses of the other members that have joined.
+    /// Returns the addresses of the other coordinators that have joined the Raft group.
     fn peer_addresses(&self) -> Vec<String> {
         let status = self.status.borrow();
         let members = status.members.iter();

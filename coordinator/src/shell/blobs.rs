@@ -29,7 +29,7 @@ pub(super) struct Blobs {
     store: Arc<dyn ObjectStore>,
     /// Local directory of the store; `None` for a remote object store.
     folder: Option<PathBuf>,
-    /// Replication to the other coordinators; set only if each has its own store.
+    /// Copies blobs to the other coordinators; `None` if all of them share one blob store.
     copies: Option<BlobReplicator>,
     /// Digests of the blobs that are currently being written.
     storing: Arc<Mutex<BTreeSet<Digest>>>,
@@ -38,7 +38,7 @@ pub(super) struct Blobs {
 /// A blob upload from a client that is in progress.
 pub(super) struct Upload {
     digest: Digest,
-    /// Number of bytes not yet received.
+    /// Number of bytes of the uploaded blob that have not been received yet.
     left: u64,
     hasher: Sha256,
     /// Multipart writer. The mutex is never locked; it only makes `Upload` `Sync`, as a request
@@ -52,8 +52,8 @@ impl Upload {
         self.digest
     }
 
-    /// Appends a chunk. Returns the upload if more bytes are expected, or `None` once the blob is
-    /// stored.
+    /// Appends a chunk to a blob upload. Returns the upload if more bytes are expected, or `None`
+    /// once the blob is stored.
     pub(super) async fn add(mut self, piece: Vec<u8>) -> anyhow::Result<Option<Self>> {
         let (digest, bytes, left) = (self.digest, piece.len() as u64, self.left);
         let parts = self.parts.get_mut().unwrap_or_else(PoisonError::into_inner);
@@ -110,10 +110,10 @@ impl Blobs {
         })
     }
 
-    /// Enables replication to the stores of the other coordinators.
+    /// Enables copying blobs to the other coordinators' blob stores.
     ///
     /// # Errors
-    /// Returns an error if the store is not a local directory.
+    /// Returns an error if this coordinator's store is not a local directory.
     pub(super) fn with_replication(mut self, copies: BlobReplicator) -> anyhow::Result<Self> {
         let folder = self.folder.clone();
         let folder = folder.context("--replicate-blobs: expected --blobs file:///DIR")?;
@@ -122,12 +122,12 @@ impl Blobs {
         Ok(self)
     }
 
-    /// Returns the store's directory, or `None` for a remote object store.
+    /// Returns the blob store's local directory, or `None` for a remote object store.
     pub(super) fn folder(&self) -> Option<&std::path::Path> {
         self.folder.as_deref()
     }
 
-    /// Returns the free bytes on the file system of a local store.
+    /// Returns the free disk space in bytes of a local blob store, or `None` for a remote one.
     pub(super) fn free_bytes(&self) -> Option<u64> {
         // The directory may not exist until the first blob is written.
         let mut folders = self.folder.iter().flat_map(|folder| folder.ancestors());
@@ -168,8 +168,8 @@ impl Blobs {
         self.get(digest).await
     }
 
-    /// Stores a blob, retrying until it succeeds. Returns `false` if the same blob is already being
-    /// stored, which happens because every new leader requests all pending blobs again.
+    /// Stores a blob, retrying until it succeeds. Returns `false` if it is already being stored,
+    /// which happens because every new leader requests all unstored blobs again.
     pub(super) async fn put_until_stored(&self, digest: Digest, bytes: Vec<u8>) -> bool {
         let storing = || self.storing.lock().unwrap_or_else(PoisonError::into_inner);
         let is_first = storing().insert(digest);
@@ -227,7 +227,7 @@ impl Blobs {
         Ok(path.exists() && file.metadata()?.len() == bytes)
     }
 
-    /// Starts an upload of `bytes` bytes (at least 1).
+    /// Starts receiving a blob of `bytes` bytes (at least 1) into the blob store.
     pub(super) async fn upload(&self, digest: Digest, bytes: u64) -> anyhow::Result<Upload> {
         let path = Path::from(digest.blob_path());
         let parts = self.store.put_multipart(&path).await?;

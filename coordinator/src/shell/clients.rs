@@ -1,4 +1,4 @@
-//! Serves client requests. Each request arrives on a stream and gets one or more replies.
+//! Serves client requests to the coordinator. Each uses a QUIC stream and gets one or more replies.
 
 mod streams;
 
@@ -27,21 +27,21 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tracing::{Instrument as _, Span};
 
-/// Time limit for the first request after a stream is opened.
+/// Time limit for a client to send its first request after it opens a QUIC stream.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time limit for a query, which blocks while there is no quorum.
+/// Time limit for a client's read-only query, which blocks while Raft has no quorum.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time limit for a write to become durable; after it the outcome is reported as unknown.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
-/// A client that does not read its response for this long is dropped, because it holds a request
-/// permit.
+/// Time after which a client that does not read its response is dropped, since it counts toward the
+/// limit on concurrent requests.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Send timeout for clients that follow a stream; longer because the output may be paused in a
-/// pager.
+/// Send timeout for clients that follow a job, its log or the events; long, because the output may
+/// be paused in a pager.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(600);
-/// Polling interval for a followed job.
+/// Interval at which a job's status is polled for a client that is watching it.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(200);
-/// Job file names are truncated to this many bytes.
+/// Maximum length in bytes of a submitted job file's name; longer names are truncated.
 const MAX_FILE_NAME_BYTES: usize = 512;
 
 /// State shared by all client connections.
@@ -60,8 +60,8 @@ pub(super) struct Clients {
     pub(super) issuer: Issuer,
 }
 
-/// Serves the streams of one connection until it closes. `first` is a stream that was already
-/// accepted.
+/// Serves the requests on a client connection until it closes. `first` is a QUIC stream that was
+/// already accepted.
 pub(super) async fn serve(
     connection: Connection,
     mut first: Option<(Sender, Receiver)>,
@@ -107,7 +107,7 @@ pub(super) async fn serve(
 
 struct Request {
     clients: Arc<Clients>,
-    /// Job for which the ownership check has already passed on this stream.
+    /// Job that this client is already known to own, which saves repeating the ownership check.
     owned: Option<JobId>,
     sender: Sender,
     /// Connection that the request arrived on.
@@ -116,7 +116,7 @@ struct Request {
     upload: Option<Upload>,
 }
 
-/// Reason that a request ends without its normal response.
+/// Reason that a client request ends without its normal response.
 enum RequestError {
     /// The request was rejected; the error is sent to the client.
     Refused(RemoteError),
@@ -194,8 +194,8 @@ fn too_long(error: &CodecError) -> Option<RemoteError> {
 }
 
 impl Request {
-    /// Serves the stream's requests in order. The first must arrive within the request timeout, and
-    /// only the last may have a streaming response.
+    /// Serves the client requests on one QUIC stream in order. The first must arrive within the
+    /// request timeout, and only the last may have a streaming response.
     async fn serve(&mut self, mut receiver: Receiver) -> Result<(), ReplyError> {
         let first = receiver.receive::<ClientRequest>();
         let Ok(mut received) = tokio::time::timeout(REQUEST_TIMEOUT, first).await else {
@@ -214,7 +214,7 @@ impl Request {
         }
     }
 
-    /// Sends a response or one part of it.
+    /// Sends a response, or one part of a streamed response, to the client.
     async fn send<M: evoring_protocol::codec::Message>(
         &mut self,
         reply: &M,
@@ -511,7 +511,7 @@ impl Request {
         self.await_write(self.clients.inbox.write(command)).await
     }
 
-    /// Waits for a write that adds work, queueing it behind earlier ones of the same owner.
+    /// Waits for a job submission or job message to commit, limiting how many run at once per user.
     async fn await_addition(
         &self,
         outcome: impl Future<Output = Result<Outcome, Denial>>,
@@ -523,7 +523,7 @@ impl Request {
         self.await_write(outcome).await
     }
 
-    /// Waits for a write to be durable.
+    /// Waits for a client's write to commit through Raft, and converts the outcome into a reply.
     async fn await_write(
         &self,
         outcome: impl Future<Output = Result<Outcome, Denial>>,
@@ -547,7 +547,7 @@ impl Request {
         }
     }
 
-    /// Starts an upload unless the store already has the blob.
+    /// Starts receiving a blob from a client, unless the blob store already has it.
     async fn store(&mut self, digest: Digest, bytes: u64) -> Result<ClientReply, RequestError> {
         let internal = |error: anyhow::Error| {
             RemoteError::new(ErrorCode::Internal, format!("blob {digest}: {error:#}"))
@@ -602,7 +602,7 @@ impl Request {
         }
     }
 
-    /// Replicates a blob that is in the local store before acknowledging the upload.
+    /// Copies an uploaded blob to the other coordinators, then acknowledges the upload.
     async fn finish_upload(&self, digest: Digest) -> Result<ClientReply, RequestError> {
         if self.role() != Role::Coordinator {
             let spread = self.clients.blobs.replicate(digest).await;
@@ -614,7 +614,7 @@ impl Request {
         Ok(ClientReply::Done)
     }
 
-    /// Appends a chunk to the upload in progress on this stream.
+    /// Appends a chunk to the blob that the client is uploading on this QUIC stream.
     async fn upload_chunk(&mut self, piece: Vec<u8>) -> Result<ClientReply, RequestError> {
         let refused = |message: String| RemoteError::new(ErrorCode::Invalid, message);
         let Some(upload) = self.upload.take() else {
@@ -636,8 +636,8 @@ impl Request {
     }
 }
 
-/// Validates the name and address of a new member before they are proposed. Validating on apply
-/// would be too late, since all members, including older builds, must agree on the outcome.
+/// Validates a new coordinator's name and address before they enter the Raft log. Validating on
+/// apply would be too late, since all replicas, including older builds, must agree on the outcome.
 fn check_member(name: &str, address: &str) -> Result<(), RemoteError> {
     const SHOWN: usize = 80;
     let invalid = |what: &str, got: &str, expected: &str| {
@@ -656,7 +656,7 @@ fn check_member(name: &str, address: &str) -> Result<(), RemoteError> {
     Ok(())
 }
 
-/// Validates an owner name. The rule is that of certificate names, which are also owners.
+/// Validates a job owner's name by the rule for certificate names, which also serve as owners.
 fn check_owner_name(name: &str) -> Result<(), RemoteError> {
     if WorkerId::new(name).is_ok() {
         return Ok(());
@@ -668,8 +668,8 @@ fn check_owner_name(name: &str) -> Result<(), RemoteError> {
     Err(RemoteError::new(ErrorCode::Invalid, message))
 }
 
-/// Drops the executor PIDs if the worker list would not fit in one reply otherwise, so that no
-/// worker is omitted.
+/// Shrinks a worker list that exceeds one reply by dropping executor PIDs and then kernel lists, so
+/// that no worker is omitted.
 fn fit_into_reply(mut workers: Vec<WorkerView>) -> Vec<WorkerView> {
     if pages::exceeds_reply(&workers) {
         workers

@@ -10,14 +10,14 @@ use evoring_protocol::work::Progress;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Maximum number of jobs with curves; the least recently updated job is evicted first.
+/// Maximum number of jobs whose metric history is kept; the least recently updated is evicted.
 const MAX_JOBS: usize = 128;
 
 /// Downsampled history of one metric.
 #[derive(Debug)]
 struct Series {
     points: Vec<(u64, f64)>,
-    /// Latest point, if downsampling left it out of `points`.
+    /// Latest `(step, value)` of the metric, if downsampling left it out of `points`.
     newest: Option<(u64, f64)>,
     /// Downsampling factor: every `stride`-th point is kept.
     stride: u64,
@@ -34,8 +34,8 @@ impl Series {
         }
     }
 
-    /// Adds a point. Training that resumes from a checkpoint repeats steps, and the newer values
-    /// replace the older ones.
+    /// Adds a point to a metric's history. Training that resumes from a checkpoint repeats steps,
+    /// and the newer values replace the older ones.
     fn push(&mut self, step: u64, value: f64) {
         let last = self.newest.or(self.points.last().copied());
         match last {
@@ -65,33 +65,33 @@ impl Series {
     }
 }
 
-/// Curves of a job.
+/// Metric histories (such as loss curves) of one job.
 #[derive(Debug, Default)]
 struct JobCurves {
-    /// Series keyed by progress title and metric name.
+    /// History of each metric, keyed by progress title (such as "training") and metric name.
     series: BTreeMap<(String, String), Series>,
-    /// Value of the global update counter when this job was last updated.
+    /// Logical time of this job's last metric update, used for LRU eviction.
     last_update: u64,
 }
 
-/// Curves of all jobs, and a counter of updates for LRU eviction.
+/// Metric histories of all jobs, and a counter of updates for LRU eviction.
 #[derive(Debug, Default)]
 struct CurveStore {
     jobs: BTreeMap<JobId, JobCurves>,
     updates: u64,
 }
 
-/// Shared handle to the curves of all jobs.
+/// Shared handle to the metric histories (such as loss curves) of all jobs.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Curves(Arc<Mutex<CurveStore>>);
 
 impl Curves {
-    /// Rebuilds the curves from the events recorded before a restart.
+    /// Rebuilds the jobs' metric histories from the events recorded before a restart.
     pub(super) fn recover(&self, events: &[Event]) {
         events.iter().for_each(|event| self.event(&event.kind));
     }
 
-    /// Records the event if it reports job progress.
+    /// Adds the values of a job progress event to the job's metric history; ignores other events.
     pub(super) fn event(&self, event: &EventKind) {
         if let EventKind::Progressed {
             job,
@@ -103,7 +103,7 @@ impl Curves {
         }
     }
 
-    /// Adds one point for each metric in `progress`.
+    /// Appends each metric value in a progress report to the job's history of that metric.
     pub(super) fn add(&self, job: JobId, title: &str, progress: &Progress) {
         let mut kept = self.lock();
         let CurveStore {
@@ -127,7 +127,7 @@ impl Curves {
         }
     }
 
-    /// Returns the curves of a job, sorted by title and metric name.
+    /// Returns a job's metric histories, sorted by progress title and metric name.
     pub(super) fn of(&self, job: JobId) -> Vec<Curve> {
         let kept = self.lock();
         let curves = kept.jobs.get(&job).into_iter();
@@ -157,8 +157,8 @@ mod tests {
         }
     }
 
-    /// A curve of any length keeps its full range at a lower resolution, including the latest
-    /// point. Repeated steps replace the earlier ones.
+    /// A metric history of any length keeps its full range at a lower resolution, including the
+    /// latest point. Repeated steps replace the earlier ones.
     #[test]
     fn long_curves_are_thinned_out() {
         let curves = Curves::default();
@@ -175,7 +175,7 @@ mod tests {
         assert!(points().is_sorted_by(|a, b| a.0 < b.0));
     }
 
-    /// A job that keeps reporting retains its curves while those of many short jobs are evicted.
+    /// A job that keeps reporting retains its metric history while many short jobs lose theirs.
     #[test]
     fn active_job_is_not_evicted() {
         let curves = Curves::default();

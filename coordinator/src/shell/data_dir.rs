@@ -1,4 +1,4 @@
-//! The coordinator's data directory: exclusive lock, saved address and announcement file.
+//! The coordinator's data directory: its lock, and files that record the listen addresses.
 
 use anyhow::{Context as _, bail};
 use evoring_protocol::saved_address;
@@ -8,7 +8,7 @@ use std::fs::{self, File, OpenOptions};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-/// The locked data directory. Dropping it releases the lock.
+/// The coordinator's data directory, locked against other processes until this is dropped.
 #[derive(Debug)]
 pub(super) struct DataDir {
     path: PathBuf,
@@ -16,7 +16,7 @@ pub(super) struct DataDir {
 }
 
 impl DataDir {
-    /// Creates the directory if necessary and locks it.
+    /// Creates the coordinator's data directory if necessary and locks it exclusively.
     pub(super) fn open(path: &Path) -> anyhow::Result<Self> {
         fs::create_dir_all(path)
             .with_context(|| format!("cannot create directory {}", path.display()))?;
@@ -64,7 +64,7 @@ impl DataDir {
         Ok(listener)
     }
 
-    /// Writes the announcement file atomically.
+    /// Atomically writes the file from which other processes learn this one's addresses and PID.
     pub(super) fn announce(
         &self,
         path: &Path,

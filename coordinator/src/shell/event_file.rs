@@ -18,15 +18,15 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Number of events at which the file is rotated; there are at most two files.
+/// Number of events at which the event file is rotated; one older file is kept.
 const MAX_FILE_EVENTS: u64 = 20_000;
-/// Size in bytes at which the file is rotated.
+/// Size in bytes at which the event file is rotated.
 const MAX_FILE_BYTES: u64 = 64 << 20;
-/// Maximum number of events kept in memory.
+/// Maximum number of recent cluster events kept in memory for clients to read.
 const RETAINED_EVENTS: usize = 2 * MAX_FILE_EVENTS as usize;
-/// Maximum bytes of events kept in memory.
+/// Maximum bytes of recent cluster events kept in memory for clients to read.
 const RETAINED_BYTES: usize = 64 << 20;
-/// Maximum line length in bytes; a longer line is treated as corrupt.
+/// Maximum length in bytes of a line in the event file; a longer line is treated as corrupt.
 const MAX_LINE_BYTES: u64 = 1 << 20;
 /// Delay before retrying a failed write of the event file.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -34,13 +34,14 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 struct Ring {
     lines: VecDeque<Event>,
-    /// Approximate memory used by `lines`, in bytes.
+    /// Approximate memory used by the buffered events, in bytes.
     bytes: usize,
     next_number: u64,
-    /// Highest log index in the file at startup. All events of earlier entries are already
-    /// recorded.
+    /// Highest Raft log index in the event file at startup. Replaying earlier entries adds no
+    /// events.
     replayed_to: u64,
-    /// Number of events of entry `replayed_to` that are already recorded and remain to be skipped.
+    /// Number of events to skip when replaying Raft entry `replayed_to`, as the file already has
+    /// them.
     skips: u64,
     is_closed: bool,
 }
@@ -74,13 +75,13 @@ impl Ring {
         }
     }
 
-    /// Returns the position at which the event with this number is or would be.
+    /// Returns the index in the in-memory buffer of the first event numbered `number` or higher.
     fn position(&self, number: u64) -> usize {
         self.lines.partition_point(|line| line.number < number)
     }
 
-    /// Returns whether the next event of log entry `index` is already in the file, and if so counts
-    /// it as skipped.
+    /// Returns whether the next event of Raft entry `index` was written to the event file before a
+    /// restart, and if so counts it as skipped.
     fn skip_if_recorded(&mut self, index: Option<u64>) -> bool {
         match index {
             Some(index) if index < self.replayed_to => true,
@@ -93,7 +94,7 @@ impl Ring {
     }
 }
 
-/// A handle on the event file.
+/// Handle to the coordinator's history of cluster events, kept in memory and in a file.
 #[derive(Debug, Clone)]
 pub(super) struct EventFile {
     ring: Arc<Mutex<Ring>>,
@@ -103,7 +104,7 @@ pub(super) struct EventFile {
 }
 
 impl EventFile {
-    /// Loads the existing events and starts the writer thread.
+    /// Loads past cluster events from the event file and starts the thread that appends new ones.
     pub(super) fn open(folder: &Path) -> anyhow::Result<Self> {
         let mut lines: VecDeque<Event> = VecDeque::new();
         read(&old_path(folder), &mut lines)?;
@@ -174,21 +175,21 @@ impl EventFile {
         true
     }
 
-    /// Returns all events in memory.
+    /// Returns the recent cluster events that are still held in memory.
     pub(super) fn all(&self) -> Vec<Event> {
         let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
         ring.lines.iter().cloned().collect()
     }
 
-    /// Returns one page of events, starting at number `from`.
+    /// Returns as many cluster events as fit in one page of a reply, starting at number `from`.
     pub(super) fn page(&self, from: u64) -> Vec<Event> {
         let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
         let lines = ring.lines.range(ring.position(from)..);
         pages::page(lines)
     }
 
-    /// Returns the number of the first event from a log entry after `entry`, or the next unused
-    /// number if there is none.
+    /// Returns the number of the first event caused by a Raft entry after index `entry`, or the
+    /// next unused event number if there is none.
     pub(super) fn first_after(&self, entry: u64) -> u64 {
         let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
         let mut lines = ring.lines.iter();
@@ -197,13 +198,13 @@ impl EventFile {
             .map_or(ring.next_number, |line| line.number)
     }
 
-    /// Subscribes to the number of the latest event.
+    /// Returns a watch channel that holds the sequence number of the latest cluster event.
     pub(super) fn last(&self) -> watch::Receiver<u64> {
         self.last.subscribe()
     }
 
-    /// Flushes pending events and stops the writer thread. Other handles keep working in memory
-    /// only.
+    /// Flushes buffered events to the event file and stops its writer thread. Other handles keep
+    /// working in memory only.
     pub(super) fn close(self) {
         let thread = self
             .writer
@@ -265,10 +266,10 @@ fn read(path: &Path, lines: &mut VecDeque<Event>) -> anyhow::Result<u64> {
 struct Writer {
     folder: PathBuf,
     ring: Arc<Mutex<Ring>>,
-    /// Number of the last event in the file.
+    /// Sequence number of the last event written to the event file.
     written: u64,
     in_current: u64,
-    /// Byte offset of the end of the last complete line in the file.
+    /// Byte offset of the end of the last complete line in the event file.
     good_bytes: u64,
     file: Option<File>,
 }

@@ -1,4 +1,4 @@
-//! The interface of the leader thread: the channel into it, and the status that it publishes.
+//! Message channel into, and status published by, the thread that runs the scheduler.
 
 use super::Reply;
 use crate::leader::{CoordinatorCore, Denial, Event, Query, QueryResult};
@@ -13,37 +13,37 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 use tokio::sync::{mpsc, watch};
 
-/// A message to the leader thread.
+/// A message to the leader thread, which owns the replicated state and the scheduler.
 #[derive(Debug)]
 pub(super) enum Message {
-    /// An event for the coordinator core.
+    /// An input for the coordinator's state machine, such as a worker's report.
     Event(Event),
     /// A worker connected; commands for it are sent through `link`.
     Connected {
         connection: ConnectionId,
         link: WorkerLink,
     },
-    /// A read-only query.
+    /// A read-only query of the cluster state, with the channel for its result.
     Query {
         question: Query,
         reply: Reply<Result<QueryResult, Denial>>,
     },
-    /// A job submission.
+    /// A client's job submission, with the channel for its outcome.
     Submit {
         submission: Box<Submission>,
         refuse_unless_fits: bool,
         reply: Reply<Result<Outcome, Denial>>,
     },
-    /// A write other than a job submission.
+    /// A command to commit through Raft, other than a job submission.
     Write {
         command: Command,
         reply: Reply<Result<Outcome, Denial>>,
     },
-    /// A request for the blobs that the state references.
+    /// The garbage collector's request for the replicated state, to find the blobs still in use.
     BlobReferences(Reply<BlobReferences>),
-    /// A request to transfer leadership to another member.
+    /// A request to transfer Raft leadership to another coordinator.
     TransferLeader,
-    /// A request to shut down.
+    /// A request that the thread running the scheduler exit.
     Stop,
 }
 
@@ -52,7 +52,7 @@ pub(super) enum Message {
 pub(super) struct WorkerLink {
     /// Queue of commands to send to the worker.
     pub commands: mpsc::Sender<WorkerCommand>,
-    /// Closes the connection with the given reason.
+    /// Channel that closes the worker's connection with the reason sent on it.
     pub close: tokio::sync::oneshot::Sender<String>,
 }
 
@@ -60,17 +60,17 @@ pub(super) struct WorkerLink {
 /// overflow.
 const PRIORITY_QUEUE_CAPACITY: usize = 1_024;
 
-/// Handle for sending messages to the leader thread.
+/// Handle for sending messages to the thread that owns the replicated state and the scheduler.
 #[derive(Debug, Clone)]
 pub(super) struct Inbox {
     sender: mpsc::Sender<Message>,
     /// Priority queue for consensus and log events. The main queue is FIFO, so committed entries
     /// would otherwise wait behind thousands of clients.
     priority: mpsc::Sender<Event>,
-    /// Receiver of the priority queue, until the leader thread takes it.
+    /// Receiver of the queue of Raft events; `None` once the scheduler's thread has taken it.
     first_events: Arc<Mutex<Option<mpsc::Receiver<Event>>>>,
     next_connection: Arc<AtomicU64>,
-    /// Index of the last entry that the thread has applied.
+    /// Index of the last Raft log entry applied to the replicated state.
     applied: watch::Sender<u64>,
 }
 
@@ -86,18 +86,18 @@ impl Inbox {
         }
     }
 
-    /// Subscribes to the index of the last applied entry.
+    /// Returns a watch channel that holds the index of the last applied Raft log entry.
     pub(super) fn applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
     }
 
-    /// Publishes the index of the last applied entry.
+    /// Notifies watchers of the index of the last applied Raft log entry.
     pub(super) fn set_applied(&self, index: u64) {
         self.applied
             .send_if_modified(|known| std::mem::replace(known, index) != index);
     }
 
-    /// Takes the receiver of the priority queue. Fails if called twice.
+    /// Takes the receiver of the queue for Raft and log events. Fails if called twice.
     pub(super) fn first_events(&self) -> anyhow::Result<mpsc::Receiver<Event>> {
         let mut events = self
             .first_events
@@ -111,17 +111,19 @@ impl Inbox {
         ConnectionId(self.next_connection.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Sends a message, waiting for capacity. Returns `false` if the leader thread has exited.
+    /// Sends a message to the leader thread, waiting for capacity. Returns `false` if it has
+    /// exited.
     pub(super) async fn send(&self, message: Message) -> bool {
         self.sender.send(message).await.is_ok()
     }
 
-    /// Sends a message without waiting. Returns `false` if the queue is full or closed.
+    /// Sends a message to the leader thread without waiting; `false` if its queue is full or
+    /// closed.
     pub(super) fn try_send(&self, message: Message) -> bool {
         self.sender.try_send(message).is_ok()
     }
 
-    /// Sends a priority event without waiting. Returns the event if the queue is full.
+    /// Queues a Raft or log event ahead of client messages; returns it if the queue is full.
     pub(super) fn try_send_priority(&self, event: Event) -> anyhow::Result<Option<Box<Event>>> {
         match self.priority.try_send(event) {
             Ok(()) => Ok(None),
@@ -132,15 +134,15 @@ impl Inbox {
         }
     }
 
-    /// Sends a priority event, blocking until there is capacity. Must not be called from async
-    /// code.
+    /// Queues a Raft or log event ahead of client messages, blocking until there is capacity. Must
+    /// not be called from async code.
     pub(super) fn send_priority(&self, event: Event) -> Result<(), mpsc::error::SendError<()>> {
         self.priority
             .blocking_send(event)
             .map_err(|_| mpsc::error::SendError(()))
     }
 
-    /// Runs a query and waits for its result.
+    /// Runs a read-only query against the cluster state and waits for its result.
     pub(super) async fn query(&self, question: Query) -> Result<QueryResult, Denial> {
         let (reply, answer) = tokio::sync::oneshot::channel();
         self.send(Message::Query { question, reply }).await;
@@ -163,15 +165,15 @@ impl Inbox {
         outcome.await.unwrap_or_else(|_| Err(stopping()))
     }
 
-    /// Proposes a command and waits until it is durable.
+    /// Proposes a command to the Raft log and waits until it is committed.
     pub(super) async fn write(&self, command: Command) -> Result<Outcome, Denial> {
         let (reply, outcome) = tokio::sync::oneshot::channel();
         self.send(Message::Write { command, reply }).await;
         outcome.await.unwrap_or_else(|_| Err(stopping()))
     }
 
-    /// Returns the blob references of the state, or `None` if the leader thread has exited. Blocks,
-    /// so it must not be called from async code.
+    /// Returns the encoded replicated state for blob garbage collection, or `None` if the leader
+    /// thread has exited. Blocks, so it must not be called from async code.
     pub(super) fn blob_references(&self) -> Option<BlobReferences> {
         let (reply, naming) = tokio::sync::oneshot::channel();
         self.sender
@@ -192,23 +194,23 @@ fn stopping() -> Denial {
     RemoteError::new(ErrorCode::NotReady, message).into()
 }
 
-/// Snapshot of the leader thread's state, published for connection handlers.
+/// This coordinator's view of leadership, membership and access rights, for connection handlers.
 #[derive(Debug, Clone, Default)]
 pub(super) struct NodeStatus {
     /// Whether this coordinator won the election, even if it is not yet ready to serve.
     pub is_elected: bool,
     /// Whether this coordinator is the leader and ready to serve.
     pub is_leader: bool,
-    /// Members of the group according to the applied state.
+    /// Coordinators in the Raft group by member ID, according to the replicated state.
     pub members: BTreeMap<u64, Member>,
-    /// Lowest member ID that has never been assigned.
+    /// Member ID that the next coordinator added to the Raft group will get.
     pub next_member: u64,
     /// Node IDs in the current Raft configuration; empty until it is known.
     pub nodes: BTreeSet<u64>,
     /// Roles and names whose certificates are revoked.
     pub revoked: BTreeSet<(Role, String)>,
     pub revocations: u64,
-    /// Owner on whose behalf each role and name submits jobs, where it differs from the name.
+    /// User who owns the jobs submitted with a certificate (role, name), if not that name itself.
     pub owners: BTreeMap<(Role, String), String>,
 }
 
@@ -238,9 +240,9 @@ impl NodeStatus {
 /// The parts of the replicated state that can reference blobs.
 #[derive(Debug)]
 pub(super) struct BlobReferences {
-    /// Replicated time of the state.
+    /// Clock of the replicated state machine, against which the age of blobs is measured.
     pub time: SystemTime,
-    /// Encoded state, which is scanned for digests.
+    /// Serialized replicated state, which garbage collection scans for blob digests.
     pub state: Vec<u8>,
     /// Digests of all job artifacts.
     pub artifacts: Vec<Digest>,

@@ -13,9 +13,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tokio::sync::{Semaphore, watch};
 
-/// Time limit for a join request and its reply.
+/// Time limit for serving a machine's or user's request to join the cluster with a token.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum number of join requests served concurrently.
+/// Maximum number of requests to join the cluster that are served concurrently.
 const MAX_CONCURRENT_JOINS: usize = 64;
 
 static REFUSED: LogLimit = LogLimit::new();
@@ -28,7 +28,8 @@ pub(super) struct Issuer {
 }
 
 impl Issuer {
-    /// Loads the CA from `folder`, if given, and checks that it issued `identity`.
+    /// Loads the certificate authority from `folder`, if given, and checks that it issued
+    /// `identity`.
     pub(super) fn open(folder: Option<&Path>, identity: &Identity) -> anyhow::Result<Self> {
         let open = |folder: &Path| {
             let authority =
@@ -66,7 +67,7 @@ impl Issuer {
         signed.map_err(|error| RemoteError::new(ErrorCode::Invalid, error.to_string()))
     }
 
-    /// Serves one join request, replying with a certificate or the reason for the rejection.
+    /// Serves one request to join the cluster with a token: replies with a certificate or an error.
     pub(super) async fn serve(
         self,
         connection: Connection,

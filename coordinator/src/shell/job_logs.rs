@@ -15,15 +15,15 @@ const MAX_JOBS: usize = 256;
 const MAX_JOB_BYTES: usize = 4 << 20;
 /// Maximum bytes of log kept for all jobs together.
 const MAX_TOTAL_BYTES: usize = 128 << 20;
-/// Bytes charged per line in addition to its text.
+/// Bytes that each job log line counts toward the memory limits, in addition to its text.
 const LINE_OVERHEAD_BYTES: usize = 64;
-/// Number of leading warnings of a job that are never evicted by its other output.
+/// Number of warnings at the start of a job's log that are never evicted by later output.
 const PINNED_WARNINGS: usize = 16;
 
 #[derive(Debug, Default)]
 struct Lines {
-    /// Number of the first retained line. Pinned warnings take over the numbers of evicted later
-    /// lines.
+    /// Line number of the oldest line still in a job's log. Warnings that are exempt from eviction
+    /// take over the numbers of evicted later lines.
     first: u64,
     lines: VecDeque<LogLine>,
     bytes: usize,
@@ -147,7 +147,7 @@ impl Default for JobLogs {
 }
 
 impl JobLogs {
-    /// Rebuilds the coordinator's own lines from the events recorded before a restart.
+    /// Rebuilds the coordinator's own lines in job logs from the events recorded before a restart.
     pub(super) fn recover(&self, events: &[Event]) {
         for event in events {
             if let Some((job, text)) = line_of(&event.kind) {
@@ -173,8 +173,7 @@ impl JobLogs {
         self.changed.send_replace(());
     }
 
-    /// Returns one page of a job's lines starting at number `from`, and the number of the next
-    /// line.
+    /// Returns one page of a job's log starting at line number `from`, and the next line number.
     pub(super) fn page(&self, job: JobId, from: u64) -> (Vec<LogLine>, u64) {
         let logs = self.logs.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(log) = logs.jobs.get(&job) else {
@@ -187,7 +186,7 @@ impl JobLogs {
         (lines, next)
     }
 
-    /// Returns a receiver that is notified after every append.
+    /// Returns a receiver that is notified whenever lines are added to any job's log.
     pub(super) fn changed(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }

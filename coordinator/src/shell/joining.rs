@@ -12,8 +12,8 @@ use tokio::sync::{mpsc, oneshot};
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 const WAITS: &str = "this coordinator is waiting to join a group";
 
-/// Waits for a leader's join message and persists the assigned membership. Returns `None` if
-/// shutdown is requested first.
+/// Waits for a Raft leader to add this coordinator to its group, and persists the assigned member
+/// ID. Returns `None` if shutdown is requested first.
 pub(super) async fn wait(
     listener: &mut Listener,
     folder: &Path,

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-/// Resources that the leader thread is started with.
+/// Resources for starting the thread that owns the replicated state and the scheduler.
 pub(super) struct LeaderThread {
     pub leader: CoordinatorCore,
     pub messages: mpsc::Receiver<Message>,
@@ -36,7 +36,7 @@ pub(super) struct LeaderThread {
     pub status: watch::Sender<Arc<NodeStatus>>,
 }
 
-/// Handle to the running leader thread.
+/// Join handle of the thread that owns the replicated state and the scheduler.
 pub(super) struct RunningLeader(std::thread::JoinHandle<()>);
 
 impl RunningLeader {
@@ -49,7 +49,7 @@ impl RunningLeader {
 }
 
 impl LeaderThread {
-    /// Starts the thread.
+    /// Starts the thread that owns the replicated state and the scheduler.
     pub(super) fn start(
         self,
         failed: mpsc::Sender<anyhow::Error>,
@@ -66,12 +66,12 @@ impl LeaderThread {
     }
 }
 
-/// Cost budget for one batch of events. It bounds how long the next tick is delayed.
+/// Limit on the estimated cost of the events handled at once, so that timers are not delayed.
 const MAX_BATCH_COST: usize = 4_096;
-/// Base cost of one message. Each item outcome, and each [`COMMAND_BYTES`] of committed entries,
-/// adds 1.
+/// Base processing cost of one message, for sizing batches. Each work item's result, and each
+/// [`COMMAND_BYTES`] of committed Raft entries, adds 1.
 const MESSAGE_COST: usize = 8;
-/// Approximate size in bytes of one item outcome in a log entry.
+/// Approximate size in bytes of one work item's result in a Raft log entry.
 const COMMAND_BYTES: usize = 64;
 
 struct EventLoop {
@@ -87,20 +87,20 @@ struct EventLoop {
     next_health_ms: u64,
 }
 
-/// An input from either the priority queue or the main queue.
+/// An input to the leader thread: a high-priority Raft event or an ordinary message.
 enum Received {
     Priority(Event),
     Message(Message),
 }
 
-/// A batch of events that are handled together.
+/// Events that the coordinator's state machine handles together in one loop iteration.
 #[derive(Default)]
 struct Round {
     events: Vec<Event>,
     cost: usize,
-    /// Whether to transfer leadership after the batch.
+    /// Whether to transfer Raft leadership after handling this batch of events.
     transfer_leader: bool,
-    /// Whether to exit after the batch.
+    /// Whether the event loop exits after handling this batch of events.
     stop: bool,
 }
 
@@ -127,7 +127,7 @@ impl Round {
 
 /// Interval between health reports to the other coordinators.
 const HEALTH_INTERVAL_MS: u64 = 500;
-/// Number of tickets between sweeps for requests whose clients have disconnected.
+/// Number of client requests between cleanups of the reply channels of disconnected clients.
 const SWEEP_INTERVAL: u64 = 256;
 
 impl EventLoop {
@@ -162,7 +162,8 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Waits for input and handles one batch. Returns `false` on shutdown.
+    /// Runs one event loop iteration: waits for events and handles them. Returns `false` on
+    /// shutdown.
     fn turn(&mut self, runtime: &tokio::runtime::Runtime) -> anyhow::Result<bool> {
         if self.parts.leader.is_tick_due(self.now()) {
             // Tick on time regardless of how many messages are queued.
@@ -193,7 +194,7 @@ impl EventLoop {
         Ok(!round.stop)
     }
 
-    /// Fills the batch with queued input, consensus and log events first.
+    /// Adds queued events to the current batch until it is full, Raft and log events first.
     fn drain_queues(&mut self, round: &mut Round) {
         while !round.is_full() {
             if let Ok(event) = self.priority.try_recv() {
@@ -298,7 +299,7 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Passes a batch of events to the core and executes the resulting actions.
+    /// Passes events to the coordinator's state machine and executes the resulting actions.
     fn feed(&mut self, events: Vec<Event>) -> anyhow::Result<()> {
         let mut ended = Vec::new();
         let mut committed = Vec::new();

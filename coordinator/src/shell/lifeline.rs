@@ -1,4 +1,4 @@
-//! Shutdown triggers: signals, and EOF on the lifeline pipe from the parent process.
+//! Shutdown triggers: signals, and EOF on a pipe that closes when the parent process exits.
 
 use anyhow::Context as _;
 use std::fs::File;
@@ -40,7 +40,7 @@ pub(super) fn shutdown_signal(lifeline: Option<u32>) -> anyhow::Result<oneshot::
     Ok(receiver)
 }
 
-/// Returns a receiver that resolves when the inherited pipe reaches EOF.
+/// Returns a receiver that resolves when the pipe inherited from the parent process closes.
 fn watch(descriptor: u32) -> anyhow::Result<oneshot::Receiver<()>> {
     // Opening the pipe through `/proc` avoids taking ownership of a raw file descriptor.
     let path = format!("/proc/self/fd/{descriptor}");

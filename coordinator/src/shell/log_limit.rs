@@ -3,7 +3,7 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Maximum number of lines logged per [`INTERVAL`].
+/// Maximum number of log lines of one rate-limited kind per [`INTERVAL`].
 const MAX_LINES: u64 = 20;
 const INTERVAL: Duration = Duration::from_secs(10);
 
@@ -16,8 +16,8 @@ impl LogLimit {
         Self(Mutex::new((None, 0)))
     }
 
-    /// Returns the number of lines suppressed since the last one if a line may be logged now,
-    /// otherwise `None`.
+    /// Applies the log rate limit: returns `None` to suppress a line, or else the number of lines
+    /// suppressed since the last one logged.
     pub(super) fn enter(&self) -> Option<u64> {
         self.enter_at(Instant::now())
     }

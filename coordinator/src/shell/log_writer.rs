@@ -18,7 +18,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
-/// Interval between write retries while the disk is full.
+/// Interval between retries of a Raft log write while the disk is full.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between checks of free disk space.
 const SPACE_INTERVAL: Duration = Duration::from_millis(500);
@@ -27,37 +27,37 @@ const SPACE_INTERVAL: Duration = Duration::from_millis(500);
 const LOW_SPACE_BYTES: u64 = 8 << 20;
 /// Hysteresis: additional free bytes required before new jobs are accepted again.
 const SPACE_MARGIN_BYTES: u64 = 4 << 20;
-/// Free bytes above which the store skips its precautions against a full disk.
+/// Free disk bytes above which the Raft log store skips its precautions against a full disk.
 const AMPLE_SPACE_BYTES: u64 = 1 << 30;
 
-/// A request to the log thread.
+/// A request to the thread that reads and writes the Raft log file.
 #[derive(Debug)]
 pub(super) enum LogRequest {
-    /// Persists a write, then reports its token to Raft.
+    /// Persists a Raft log write, then acknowledges it to the Raft thread by the given ID.
     Write(u64, Box<LogWrite>),
-    /// Reads the latest snapshot, to be attached to this message for a peer.
+    /// Reads the latest Raft snapshot from disk, to be sent to a peer with the given message.
     ReadSnapshot(Box<eraftpb::Message>),
 }
 
-/// Handle to the running log thread.
+/// Handle to the thread that writes the Raft log to disk.
 #[derive(Debug)]
 pub(super) struct LogWriter {
     jobs: Sender<LogRequest>,
     thread: JoinHandle<()>,
 }
 
-/// Resources that the log thread is started with.
+/// Resources for starting the thread that writes the Raft log to disk.
 pub(super) struct LogParts<S> {
     pub store: S,
     pub folder: PathBuf,
     pub inbox: Inbox,
     pub metrics: Arc<Metrics>,
-    /// Size in bytes of the state in the stored snapshot.
+    /// Size in bytes of the replicated state in the latest Raft snapshot on disk.
     pub snapshot_bytes: u64,
 }
 
 impl<S: LogStore + 'static> LogParts<S> {
-    /// Starts the thread, which reports to `raft`.
+    /// Starts the thread that writes the Raft log and reports completed writes to `raft`.
     pub(super) fn start(
         self,
         raft: RaftSender,
@@ -80,7 +80,7 @@ impl LogWriter {
         let _ = self.jobs.send(job);
     }
 
-    /// Stops the log thread after its queued requests and waits for it to exit.
+    /// Stops the Raft log writer thread after its queued requests and waits for it to exit.
     pub(super) fn join(self) {
         drop(self.jobs);
         if self.thread.join().is_err() {
@@ -92,12 +92,12 @@ impl LogWriter {
 struct EventLoop<S> {
     parts: LogParts<S>,
     raft: RaftSender,
-    /// Pending writes in order: those that arrived during the last sync or while the disk is full.
+    /// Raft log writes not yet on disk, in order: they arrived during an fsync or a disk failure.
     waiting: WriteQueue,
-    /// `Some` while the store is failing, with the time of the next retry, or `None` inside if the
-    /// failure is permanent.
+    /// Retry state of the Raft log store: `None` if healthy, `Some(Some(time))` to retry a failed
+    /// write at that time, `Some(None)` after a permanent failure.
     retry_at: Option<Option<Instant>>,
-    /// Time of the next free-space check.
+    /// Time of the next check of free disk space.
     space_at: Instant,
     is_low: bool,
 }
@@ -228,7 +228,7 @@ impl<S: LogStore> EventLoop<S> {
         Ok(())
     }
 
-    /// Returns whether the store accepts writes, reopening it after a retryable failure.
+    /// Returns whether the Raft log accepts writes, reopening it after a retryable failure.
     fn may_write(&mut self) -> anyhow::Result<bool> {
         let Some(retry_at) = self.retry_at else {
             return Ok(true);
@@ -276,7 +276,7 @@ impl<S: LogStore> EventLoop<S> {
     }
 }
 
-/// Returns the free-byte thresholds below which space is low and above which it has recovered.
+/// Returns the free bytes below which disk space counts as low and above which it has recovered.
 fn space_limits(snapshot_bytes: u64) -> (u64, u64) {
     let low = LOW_SPACE_BYTES.saturating_add(snapshot_bytes.saturating_mul(2));
     (low, low.saturating_add(SPACE_MARGIN_BYTES))
@@ -289,7 +289,7 @@ mod tests {
     use crate::storage::{MemoryStore, SnapshotRecord, TRANSACTION_BYTES};
     use raft::eraftpb::{Entry, HardState};
 
-    /// Test harness: a log event loop and its output to Raft.
+    /// Test harness: the Raft log writer's event loop and its messages to the Raft thread.
     struct Bench {
         event_loop: EventLoop<MemoryStore>,
         inputs: Receiver<Input>,
@@ -318,7 +318,7 @@ mod tests {
     }
 
     impl Bench {
-        /// Queues a write of one entry and returns its index, which is also its token.
+        /// Queues a write of one Raft entry and returns its index, which also identifies the write.
         fn write(&mut self, bytes: usize) -> u64 {
             self.last += 1;
             let entry = Entry {

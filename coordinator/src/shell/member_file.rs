@@ -12,10 +12,10 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::path::Path;
 
 const FILE: &str = "member.json";
-/// Maximum size of the member file in bytes.
+/// Maximum size in bytes of `member.json`, which holds this coordinator's Raft identity.
 const MAX_FILE_BYTES: u64 = 4 << 10;
 
-/// The group and member ID that a data directory belongs to.
+/// The Raft group and member ID that a coordinator's data directory belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Membership {
@@ -25,8 +25,8 @@ pub(super) struct Membership {
     pub id: u64,
 }
 
-/// Reads the member file. Returns `None` if the directory belongs to no member yet, which includes
-/// an empty log left by an interrupted first start.
+/// Reads this coordinator's Raft group and member ID from its data directory. Returns `None` if it
+/// has none yet, even if an interrupted first start left an empty log.
 pub(super) fn read(folder: &Path) -> anyhow::Result<Option<Membership>> {
     let path = folder.join(FILE);
     let log = folder.join(LOG_FILE);
@@ -62,8 +62,8 @@ pub(super) fn read(folder: &Path) -> anyhow::Result<Option<Membership>> {
     Ok(Some(membership))
 }
 
-/// Creates an empty log, then writes the member file atomically and durably, so that a member
-/// always has a log.
+/// Creates an empty Raft log, then saves this coordinator's group and member ID atomically and
+/// durably, so that a member always has a log.
 pub(super) fn write(folder: &Path, membership: &Membership) -> anyhow::Result<()> {
     drop(RedbStore::open(folder)?);
     let path = folder.join(FILE);

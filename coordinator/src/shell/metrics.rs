@@ -23,20 +23,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Interval between gauge updates.
+/// Interval in ms between updates of the Prometheus gauges.
 const OBSERVE_MS: u64 = 500;
 /// The health check fails if the leader thread has been inactive for this long.
 const STALL_TIMEOUT_MS: u64 = 5_000;
-/// Interval between updates of the scrape target list.
+/// Interval in ms between updates of the list of Prometheus scrape targets.
 const TARGETS_MS: u64 = 5_000;
 /// Time for which an ended job's metrics stay exported, so that short jobs are scraped too.
 const ENDED_RETENTION_MS: u64 = 600_000;
-/// Maximum number of recent jobs whose results are exported.
+/// Maximum number of recent jobs whose final results are exported to Prometheus.
 const MAX_ENDED_JOBS: usize = 100;
-/// A series that is not updated within this time is removed.
+/// Time in ms after which a job's Prometheus series is removed unless it is updated.
 const STALE_SERIES_MS: u64 = 2_000;
 
-/// Maximum number of owners exported in the per-owner gauge.
+/// Maximum number of job owners whose slot usage is exported to Prometheus.
 const MAX_OWNERS: usize = 50;
 
 /// Histogram buckets in seconds, from a fast sync to a stalled disk.
@@ -52,9 +52,9 @@ pub(super) struct Metrics {
     observed_ms: AtomicU64,
     /// Address at which the metrics are served.
     http: OnceLock<SocketAddr>,
-    /// Cached scrape targets: expiry time in ms, JSON list, and whether it was built as the leader.
+    /// Cached Prometheus scrape targets: expiry in ms, JSON list, and whether it lists workers.
     targets: Mutex<(u64, String, bool)>,
-    /// History of job metrics.
+    /// In-memory history of the metrics that jobs report, such as training loss.
     pub(super) curves: Curves,
     not_ready: Mutex<Option<String>>,
     is_leader: IntGauge,
@@ -65,12 +65,12 @@ pub(super) struct Metrics {
     jobs: IntGaugeVec,
     oldest_waits: IntGaugeVec,
     progress: GaugeVec,
-    /// Label sets of the `progress` gauge, with the time in ms at which each expires.
+    /// Label sets of the job progress gauge, with the time in ms at which each series is removed.
     shown: Mutex<BTreeMap<[String; 3], u64>>,
     workers: IntGauge,
     slots: IntGaugeVec,
     owner_slots: IntGaugeVec,
-    /// Owners currently exported in `owner_slots`.
+    /// Job owners that currently have a series in the per-owner slot usage gauge.
     owners: Mutex<BTreeSet<String>>,
     cache_entries: IntGauge,
     blobs_pending: IntGauge,
@@ -84,13 +84,13 @@ pub(super) struct Metrics {
     raft_term: IntGauge,
     leader_changes: IntCounter,
     rejected: IntCounter,
-    /// Proposal time of each entry that is not yet applied, by token.
+    /// Time at which each not yet applied Raft entry was proposed, by proposal ID.
     proposals: Mutex<BTreeMap<u64, Instant>>,
     events: EventCounters,
 }
 
 impl Metrics {
-    /// Creates and registers all metrics.
+    /// Creates and registers all Prometheus metrics of the coordinator.
     pub(super) fn new() -> prometheus::Result<Self> {
         let made = Registrar(Registry::new());
         made.0.register(Box::new(ProcessCollector::for_self()))?;
@@ -198,18 +198,18 @@ impl Metrics {
         let _ = self.http.set(address);
     }
 
-    /// Updates the counters and curves for an event.
+    /// Updates the Prometheus counters and the jobs' metric histories for a cluster event.
     pub(super) fn event(&self, event: &EventKind) {
         self.events.count(event);
         self.curves.event(event);
     }
 
-    /// Records the duration of a log write.
+    /// Records the duration of a Raft log write.
     pub(super) fn log_write(&self, took: Duration) {
         self.log_write_seconds.observe(took.as_secs_f64());
     }
 
-    /// Returns the histogram of log sync durations.
+    /// Returns the histogram of the Raft log's fsync durations.
     pub(super) fn log_syncs(&self) -> Histogram {
         self.log_sync_seconds.clone()
     }
@@ -219,7 +219,7 @@ impl Metrics {
         self.snapshot_write_seconds.observe(took.as_secs_f64());
     }
 
-    /// Starts the commit latency timer for a proposal.
+    /// Starts measuring the commit latency of a proposed Raft entry.
     pub(super) fn proposed(&self, token: u64) {
         let mut proposals = lock(&self.proposals);
         // Proposals from a lost term never complete, so evict the oldest.
@@ -237,12 +237,12 @@ impl Metrics {
         }
     }
 
-    /// Records the size of the log file in bytes.
+    /// Records the size of the Raft log file in bytes.
     pub(super) fn log_bytes(&self, bytes: u64) {
         self.log_bytes.set(bytes as i64);
     }
 
-    /// Returns the size of the log file in bytes.
+    /// Returns the last recorded size of the Raft log file in bytes.
     pub(super) fn log_size(&self) -> u64 {
         self.log_bytes.get() as u64
     }
@@ -273,7 +273,7 @@ impl Metrics {
         self.leader_changes.inc();
     }
 
-    /// Counts a rejected peer message.
+    /// Counts a rejected Raft message from another coordinator.
     pub(super) fn rejected(&self) {
         self.rejected.inc();
     }
@@ -282,7 +282,7 @@ impl Metrics {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Updates gauges and health from the core. The leader thread calls this after every batch.
+    /// Updates the Prometheus gauges and health checks from the coordinator's current state.
     pub(super) fn observe(&self, leader: &CoordinatorCore, now: Now) {
         let now_ms = self.now_ms();
         self.beat_ms.store(now_ms, Ordering::Relaxed);
@@ -326,7 +326,7 @@ impl Metrics {
         self.list_targets(leader, now, now_ms);
     }
 
-    /// Updates the worker, slot and pending-reason gauges; all are 0 on a follower.
+    /// Updates the gauges of workers, slots and why the oldest job waits; all are 0 on a follower.
     fn show_workers(&self, leader: &CoordinatorCore, now: Now) {
         let scheduler = leader.scheduler();
         let connected = || {
@@ -462,7 +462,7 @@ impl Monitoring for Metrics {
             .unwrap_or_else(|error| format!("# {error}\n"))
     }
 
-    /// Checks that the leader thread is making progress.
+    /// Liveness check: fails if the thread that runs the scheduler has stalled.
     fn health(&self) -> Result<(), String> {
         let silent_ms = self
             .now_ms()

@@ -116,7 +116,7 @@ struct Running {
     raft: RaftThread,
 }
 
-/// Recovers the stored state and starts the threads.
+/// Recovers the coordinator's state from disk and starts its threads.
 fn start(
     settings: Settings,
     mut resources: ProcessResources,

@@ -8,14 +8,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Window over which uploads are summed.
+/// Time window over which a user's uploaded bytes count toward their disk allowance.
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// Maximum in-flight requests per owner that add work. Their memory cost is known only once they
-/// are applied: a few bytes can request a million items.
+/// Maximum concurrent job submissions and job messages per user. Their memory cost is known only
+/// once they are applied: a few bytes can request a million work items.
 const MAX_CONCURRENT_ADDITIONS: usize = 4;
 
-/// Upload volume and in-flight additions of each owner.
+/// Per-user limits on uploaded bytes and on concurrent job submissions and job messages.
 #[derive(Debug, Default)]
 pub(super) struct OwnerLimits {
     uploads: Mutex<BTreeMap<String, Received>>,
@@ -28,17 +28,18 @@ struct Received {
     bytes: u64,
 }
 
-/// Size of an upload, or of one chunk of it.
+/// Size of a blob upload, or of one chunk of it, to charge to a user's disk allowance.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Uploaded {
-    /// Bytes just received and written to disk.
+    /// Bytes of the upload that were just received and written to disk.
     pub received_bytes: u64,
-    /// Bytes declared but not yet received.
+    /// Bytes that the client has declared it will upload but has not yet sent.
     pub announced_bytes: u64,
 }
 
 impl OwnerLimits {
-    /// Waits for a permit that lets `owner` add work while it is held.
+    /// Waits for one of the limited permits that `owner` needs to submit a job or send it a
+    /// message.
     pub(super) async fn addition(&self, owner: String) -> Option<OwnedSemaphorePermit> {
         let permits = {
             let mut owners = self
@@ -95,7 +96,7 @@ mod tests {
     use super::*;
     use futures::FutureExt as _;
 
-    /// An owner's additions wait only for that owner's earlier ones.
+    /// Concurrent job submissions are limited per user, so one user's backlog blocks no other.
     #[test]
     fn additions_wait_by_owner() {
         let limits = OwnerLimits::default();
@@ -108,8 +109,8 @@ mod tests {
         assert!(add("alice").is_some());
     }
 
-    /// One owner can fill half of the free space, whether or not the size is declared. A second
-    /// owner gets half of the rest, and the first can upload again after a day.
+    /// One user's uploads can fill half of the free disk space, whether or not their size is
+    /// declared. A second user gets half of the rest, and the first can upload again after a day.
     #[test]
     fn one_owner_cannot_fill_the_disk() {
         const MB: u64 = 1_000_000;

@@ -4,14 +4,14 @@ use evoring_protocol::limits::{CLIENT_REPLY_BYTES, PAGE_ITEMS};
 use postcard::ser_flavors::Size;
 use serde::Serialize;
 
-/// Maximum encoded size of a page. It is well below the reply limit, so that the first page arrives
-/// quickly and locks are held briefly.
+/// Maximum encoded size in bytes of one page of a paginated response. It is well below the reply
+/// limit, so that the first page arrives quickly and locks are held briefly.
 const PAGE_BYTES: usize = CLIENT_REPLY_BYTES / 4;
-/// Bytes reserved in a reply for everything but its items.
+/// Bytes reserved in a reply to a client for everything but the listed items.
 const OVERHEAD_BYTES: usize = 64;
 
-/// Returns the longest prefix of `items` within the page's size and item limits, and at least one
-/// item if there is any. An item too large even for a reply fails when it is sent.
+/// Returns the longest prefix of `items` that fits in one page of a response, and at least one item
+/// if there is any. An item too large even for a reply fails when it is sent.
 pub(super) fn page<'a, T>(items: impl IntoIterator<Item = &'a T>) -> Vec<T>
 where
     T: Serialize + Clone + 'a,
@@ -43,7 +43,7 @@ pub(super) fn newest<T: Serialize>(mut items: Vec<T>) -> Vec<T> {
     items.split_off(items.len() - kept)
 }
 
-/// Returns whether `items` are too large for one reply.
+/// Returns whether the encoded `items` exceed the size limit of one reply to a client.
 pub(super) fn exceeds_reply<T: Serialize>(items: &[T]) -> bool {
     items.iter().map(encoded_bytes).sum::<usize>() + OVERHEAD_BYTES > CLIENT_REPLY_BYTES
 }

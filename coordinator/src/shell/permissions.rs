@@ -5,24 +5,24 @@ use evoring_protocol::client::ClientRequest;
 use evoring_protocol::transport::Peer;
 use evoring_protocol::{ErrorCode, JobId, RemoteError, Role};
 
-/// Category of a request for authorization.
+/// Category of a client request, which determines the roles that may send it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Submits a job.
+    /// Requests that submit a job.
     Submit,
-    /// Modifies a job or exchanges messages with it.
+    /// Requests that modify the given job or exchange messages with it.
     Change(JobId),
-    /// Reads a job's logs.
+    /// Requests that read the given job's logs.
     Read(JobId),
-    /// Manages workers, coordinators, credentials or quotas.
+    /// Administrative requests: those that manage workers, coordinators, credentials or quotas.
     Manage,
-    /// Views jobs and workers.
+    /// Read-only requests that list or inspect jobs and workers.
     View,
-    /// Views the status of the coordinators, or renews the client's own certificate.
+    /// Requests that read the coordinators' status or renew the client's own certificate.
     Status,
-    /// Uploads a blob.
+    /// Requests that upload a blob.
     Upload,
-    /// Downloads a blob by its digest.
+    /// Requests that download a blob by its digest.
     Download,
 }
 
@@ -79,7 +79,7 @@ impl Kind {
         }
     }
 
-    /// Returns the job whose ownership must be checked, if any.
+    /// Returns the job that this kind of request acts on, whose ownership must be checked, if any.
     pub(super) fn job(self) -> Option<JobId> {
         match self {
             Self::Change(job) | Self::Read(job) => Some(job),
@@ -112,14 +112,14 @@ pub(super) fn check_role(role: Role, request: &ClientRequest) -> Result<(), Remo
 /// The jobs that a client may modify and read the output of.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum JobScope {
-    /// All jobs.
+    /// The client may modify and read every job, as operators can.
     All,
-    /// The jobs of this owner.
+    /// The client may modify only the jobs that belong to the named user.
     OwnedBy(String),
 }
 
 impl JobScope {
-    /// Returns whether a job of `owner` is in scope.
+    /// Returns whether the client may modify a job that belongs to `owner`.
     pub(super) fn contains(&self, owner: Option<&str>) -> bool {
         match self {
             Self::All => true,
@@ -179,8 +179,8 @@ mod tests {
 
     const DOCUMENTED: &str = include_str!("../../../docs/security.md");
 
-    /// Returns the next request variant after `request`. The exhaustive match ensures that none is
-    /// skipped.
+    /// Returns a sample of the `ClientRequest` variant after `request`, to enumerate all variants.
+    /// The exhaustive match ensures that none is skipped.
     fn after(request: &ClientRequest) -> Option<ClientRequest> {
         use ClientRequest as R;
         let (job, digest, text) = (JobId(1), Digest([0; 32]), || "x".to_owned());
@@ -267,7 +267,8 @@ mod tests {
         std::iter::successors(Some(first), after)
     }
 
-    /// Returns the cells of the documented table row for `request`, one for each of [`Role::ALL`].
+    /// Returns the permissions that `docs/security.md` lists for `request`, per role in
+    /// [`Role::ALL`].
     fn documented(request: &ClientRequest) -> Vec<&'static str> {
         let name: String = format!("{request:?}")
             .chars()

@@ -1,4 +1,4 @@
-//! Resources that a coordinator opens before it belongs to a group.
+//! Sockets and files that a coordinator opens at startup, before it joins a Raft group.
 
 use super::blobs::Blobs;
 use super::data_dir::DataDir;
@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 
 /// Sockets, files and shared handles of the coordinator process.
 pub(super) struct ProcessResources {
-    /// The locked data directory.
+    /// The coordinator's data directory, locked against other processes.
     pub folder: DataDir,
     pub identity: Identity,
     pub issuer: Issuer,
@@ -74,7 +74,7 @@ impl ProcessResources {
         })
     }
 
-    /// Returns this process's membership: the stored one, that of a newly created group, or one
+    /// Returns this coordinator's Raft group and member ID: read from disk, newly created, or
     /// assigned by a leader, which may take indefinitely long. Returns `None` if shutdown is
     /// requested first.
     pub(super) async fn membership(

@@ -10,19 +10,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 
-/// Inputs that wait for the thread, besides those from other coordinators. The leader thread has at
-/// most [`crate::leader::MAX_IN_FLIGHT`] proposals out and gives one answer to each batch of entries; questions
-/// are bounded by the request_limits of clients; so this is never full.
+/// Capacity of the Raft thread's queue for inputs from this process. It never fills: proposals are
+/// limited to [`crate::leader::MAX_IN_FLIGHT`], each batch of entries gets one acknowledgment, and
+/// concurrent client queries are limited too.
 pub(super) const QUEUE: usize = 16_384;
 /// Maximum number of queued peer messages. Further ones are dropped, which Raft tolerates.
 pub(super) const MAX_PEER_MESSAGES: usize = 4_096;
-/// Maximum bytes of queued peer messages.
+/// Maximum bytes of messages from other coordinators that may wait for the Raft thread.
 pub(super) const MAX_PEER_BYTES: usize = 64 << 20;
 
 /// An input to the Raft thread.
 #[derive(Debug)]
 pub(super) enum Input {
-    /// An event for consensus.
+    /// An event for the Raft state machine, such as a proposal or a completed disk write.
     Core(Event),
     /// A Raft message from a peer.
     Peer {
@@ -33,29 +33,29 @@ pub(super) enum Input {
         /// Encoded size of the message in bytes.
         bytes: usize,
     },
-    /// The address that a peer advertised in its hello.
+    /// The address that another coordinator reported for itself when it connected.
     Address {
         /// Member ID of the peer.
         id: u64,
         /// Name in the peer's certificate.
         name: String,
-        /// Advertised address, as `HOST:PORT`.
+        /// Address that the peer reported for itself, as `HOST:PORT`.
         address: String,
     },
-    /// Members of the group according to the applied state.
+    /// Updated list of the Raft group's coordinators, according to the replicated state.
     Members(BTreeMap<u64, Member>),
     /// This coordinator's health report, to be sent to its peers.
     Health(PeerHealth),
-    /// The latest stored snapshot, read by the log thread for a peer.
+    /// The latest Raft snapshot, read from disk to be sent to a lagging peer.
     Snapshot {
         /// Raft message to attach the snapshot to.
         message: Box<eraftpb::Message>,
         /// Stored snapshot, or `None` if it could not be read.
         record: Option<SnapshotRecord>,
     },
-    /// A peer reported that this member was removed.
+    /// Notice from a peer that this coordinator was removed from the Raft group.
     Removed,
-    /// A request to shut down.
+    /// A request that the Raft thread exit.
     Stop,
 }
 
@@ -66,7 +66,7 @@ pub(super) struct RaftSender {
     pub waiting: Arc<Waiting>,
 }
 
-/// Number and total size of the queued peer messages.
+/// Number and total size of the messages from other coordinators that wait for the Raft thread.
 #[derive(Debug, Default)]
 pub(super) struct Waiting {
     pub messages: AtomicUsize,
@@ -92,8 +92,8 @@ impl RaftSender {
         }
     }
 
-    /// Forwards a peer's advertised address. It is dropped if the queue is full; the peer repeats
-    /// it on every connection.
+    /// Passes a peer's self-reported address to the Raft thread. It is dropped if the queue is
+    /// full; the peer repeats it on every connection.
     pub(super) fn address(&self, id: u64, name: String, address: String) {
         let messages = self.waiting.messages.fetch_add(1, Ordering::Relaxed);
         if messages >= MAX_PEER_MESSAGES {

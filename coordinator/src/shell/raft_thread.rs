@@ -25,16 +25,16 @@ use tokio::sync::mpsc;
 
 /// Interval between Raft ticks.
 const TICK: Duration = Duration::from_millis(TICK_MS);
-/// Maximum number of missed ticks replayed after a pause; more would trigger a needless election.
+/// Maximum missed Raft ticks replayed after a process stall; more would trigger an election.
 const MAX_CATCH_UP_TICKS: u32 = 4;
-/// A gap this long means that the process itself was paused. That must not be mistaken for silence
-/// of the workers, which send a heartbeat every [`HEARTBEAT_MS`] and are declared lost after
-/// [`LOST_MS`].
+/// Gap between event loop iterations that shows this process itself was suspended. That must not be
+/// mistaken for silence of the workers, which send a heartbeat every [`HEARTBEAT_MS`] and are
+/// declared lost after [`LOST_MS`].
 const PAUSE_THRESHOLD: Duration = Duration::from_millis(LOST_MS - 2 * HEARTBEAT_MS);
-/// Ticks between group reports to the leader thread. A change of leader or membership is reported
-/// immediately.
+/// Raft ticks between reports of the term, commit index and replication progress to the scheduler's
+/// thread. A change of leader or membership is reported immediately.
 const REPORT_TICKS: u64 = 10;
-/// Maximum number of inputs handled in one batch.
+/// Maximum number of queued inputs that the Raft thread handles in one batch.
 const MAX_BATCH_INPUTS: usize = 256;
 /// Handle to the running Raft thread.
 #[derive(Debug)]
@@ -61,12 +61,12 @@ pub(super) struct RaftParts {
     pub inbox: Inbox,
     pub metrics: Arc<Metrics>,
     pub members: BTreeMap<u64, Member>,
-    /// Whether to campaign immediately, as the only member of a group does.
+    /// Whether to start a Raft election at startup, as the only member of a group does.
     pub campaigns: bool,
 }
 
 impl RaftParts {
-    /// Starts the thread.
+    /// Starts the thread that runs the Raft protocol.
     pub(super) fn start(
         self,
         sender: RaftSender,
@@ -90,7 +90,7 @@ impl RaftParts {
 struct EventLoop {
     parts: RaftParts,
     waiting: Arc<Waiting>,
-    /// Events buffered until the leader thread's queue has capacity.
+    /// Raft events buffered until the queue of the scheduler's thread has capacity.
     outbox: VecDeque<leader::Event>,
     /// Peers for which a message was dropped; they are reported as unreachable so that Raft probes
     /// them again.
@@ -181,7 +181,7 @@ impl EventLoop {
         self.notify_leader(leader::Event::Group(Box::new(report)));
     }
 
-    /// Handles `first` and the inputs queued behind it. Returns `false` on shutdown.
+    /// Passes the input `first` and those queued behind it to Raft. Returns `false` on shutdown.
     fn handle_batch(&mut self, first: Input, inputs: &Receiver<Input>) -> anyhow::Result<bool> {
         let mut events = Vec::new();
         let mut next = Some(first);
@@ -386,7 +386,7 @@ impl EventLoop {
         self.outbox.push_back(event);
     }
 
-    /// Delivers buffered events until the leader thread's queue is full.
+    /// Sends buffered Raft events to the scheduler's thread until its queue is full.
     fn flush_outbox(&mut self) -> anyhow::Result<()> {
         while let Some(event) = self.outbox.pop_front() {
             match self.parts.inbox.try_send_priority(event)? {

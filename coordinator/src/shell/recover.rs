@@ -14,10 +14,10 @@ use evoring_protocol::worker::COORDINATOR_BLOB_STORE;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Member ID of the first member of every group.
+/// Raft member ID of the coordinator that creates a group.
 const FOUNDER: u64 = 1;
 
-/// Recovered state that the threads start with.
+/// Raft log and replicated state recovered from disk, with which the coordinator starts.
 pub(super) struct Recovered {
     pub consensus: Consensus,
     pub store: RedbStore,
@@ -58,7 +58,7 @@ fn hold(state: &mut State, settings: &Settings) {
     }
 }
 
-/// Loads the log and snapshot and builds the consensus and coordinator cores.
+/// Loads the Raft log and snapshot from disk and builds the Raft and coordinator state machines.
 pub(super) fn recover(
     settings: &Settings,
     own: Membership,

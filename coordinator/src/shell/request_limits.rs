@@ -8,30 +8,30 @@ use evoring_protocol::{ErrorCode, RemoteError, Role};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Maximum concurrent requests per class. Each may hold a reply of a few MiB.
+/// Maximum concurrent client requests of one category, such as writes; each may use a few MiB.
 const MAX_REQUESTS: usize = 512;
-/// Maximum concurrent requests per class and client.
+/// Maximum concurrent requests of one category, such as writes, from a single client.
 const MAX_REQUESTS_PER_CLIENT: usize = MAX_REQUESTS / 2;
 
 /// Maximum connections per client; the listener accepts sixteen times as many in total.
 const MAX_CONNECTIONS_PER_CLIENT: usize = 1_024;
 
-/// Class of requests that share a concurrency limit.
+/// Category of client requests that share a concurrency limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Class {
-    /// A write, which has a small reply.
+    /// A request that changes the cluster state and has a small reply.
     Write,
-    /// A query with one reply.
+    /// A read-only request that gets a single reply.
     Question,
     /// A query that needs no quorum, so that operators can diagnose why other queries block.
     Diagnosis,
-    /// A streaming response, paced by the client.
+    /// A request with a streaming response, such as following a job's log.
     Stream,
     /// A blob upload.
     Upload,
     /// A blob download.
     Download,
-    /// An open connection, with or without requests.
+    /// An open client connection, which is counted whether or not it carries requests.
     Connection,
 }
 
@@ -83,7 +83,7 @@ impl Class {
         }
     }
 
-    /// Returns the concurrency limits for all clients together and for one client.
+    /// Returns this request category's concurrency limits: for all clients together, and for one.
     fn limits(self) -> (usize, usize) {
         match self {
             Self::Connection => (usize::MAX, MAX_CONNECTIONS_PER_CLIENT),
@@ -96,14 +96,14 @@ impl Class {
 #[derive(Debug, Default)]
 pub(super) struct RequestLimits(Arc<Mutex<Counts>>);
 
-/// Requests in progress, per class and per client.
+/// Counts of the requests in progress, per request category and per client.
 #[derive(Debug, Default)]
 struct Counts {
     all: BTreeMap<Class, usize>,
     per_client: BTreeMap<(Class, Role, String), usize>,
 }
 
-/// Permit for one request or connection, released on drop.
+/// Counts one client request or connection toward the concurrency limits until it is dropped.
 #[derive(Debug)]
 pub(super) struct Permit {
     counts: Arc<Mutex<Counts>>,
@@ -131,10 +131,10 @@ impl Drop for Permit {
 }
 
 impl RequestLimits {
-    /// Acquires a permit for a client's request.
+    /// Admits a client's request and returns a permit to hold while it is served.
     ///
     /// # Errors
-    /// Returns [`ErrorCode::Busy`] if the total or per-client limit of its class is reached.
+    /// Returns [`ErrorCode::Busy`] if too many requests of its category are in progress.
     pub(super) fn enter(
         &self,
         peer: &Peer,

@@ -1,4 +1,4 @@
-//! The accept loop, which dispatches connections by role until shutdown.
+//! The coordinator's accept loop, which dispatches connections by their certificate's role.
 
 use super::clients::{self, Clients};
 use super::data_dir::DataDir;
@@ -26,9 +26,9 @@ use tracing::Instrument as _;
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Time that a stopping leader waits for the leadership transfer.
 const HAND_OVER: Duration = Duration::from_secs(1);
-/// Time limit for a worker or coordinator to send on its first stream.
+/// Time limit for a worker or coordinator to send its first message after connecting.
 const FIRST_STREAM_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum number of worker connections held back until the announcement is written.
+/// Maximum number of worker connections kept waiting while the coordinator is starting up.
 const MAX_PENDING_WORKERS: usize = 16_384;
 
 /// The QUIC server for workers, clients and peers.
@@ -39,13 +39,13 @@ pub(super) struct Server {
     peer_server: PeerServer,
     /// Signals shutdown to all connection handlers.
     stop: watch::Sender<bool>,
-    /// Whether the group had a single member at startup.
+    /// Whether this coordinator was the only member of its Raft group at startup.
     is_alone: bool,
 }
 
 static REFUSED: LogLimit = LogLimit::new();
 
-/// Holds a worker's connection until the announcement is written, and prunes closed ones.
+/// Keeps a worker's connection waiting until the coordinator is ready, and drops closed ones.
 fn hold_worker(early: &mut Vec<Connection>, connection: Connection) {
     early.retain(|connection| !connection.is_closed());
     if early.len() < MAX_PENDING_WORKERS {

@@ -44,10 +44,11 @@ pub struct Settings {
     /// with an empty directory waits to join a group (`evoring cluster add`).
     #[arg(long)]
     pub create: bool,
-    /// Read and write log records only up to this version, so that an upgrade can be rolled back.
+    /// Read and write the Raft log only up to this format version, so an upgrade can be rolled
+    /// back.
     #[arg(long, value_name = "N", value_parser = record_version)]
     pub hold_version: Option<u16>,
-    /// Act as the next build, which reads one more record version; only for testing rolling upgrades.
+    /// Simulate a newer build that reads one more log format version, to test rolling upgrades.
     #[arg(long, hide = true, conflicts_with = "hold_version")]
     pub test_next_version: bool,
     /// File descriptor of an inherited pipe; the coordinator stops when it reaches EOF.

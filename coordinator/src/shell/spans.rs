@@ -5,17 +5,17 @@ use evoring_protocol::{JobId, Role};
 use std::net::SocketAddr;
 use tracing::{Level, Span, info_span};
 
-/// Creates the span of an accepted connection.
+/// Creates the tracing span of an accepted connection.
 pub(super) fn connection(id: ConnectionId, role: Role, name: &str, address: SocketAddr) -> Span {
     info_span!(parent: None, "connection", id = id.0, %role, %name, %address)
 }
 
-/// Creates the span of the outgoing link to another coordinator.
+/// Creates the tracing span of the outbound connection to another coordinator.
 pub(super) fn peer_link(member: u64, name: &str) -> Span {
     info_span!(parent: None, "peer_link", member, %name)
 }
 
-/// Creates the span of a job, as a child of the current connection if there is one.
+/// Creates the tracing span of a job, as a child of the current connection's span, if any.
 pub(super) fn job(job: JobId) -> Span {
     info_span!("job", id = job.0)
 }

@@ -6,7 +6,7 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-/// Time for which a lost worker stays listed, so that Prometheus sees it go down.
+/// Time in ms for which a lost worker stays a scrape target, so that Prometheus sees it go down.
 const LOST_WORKER_LISTED_MS: u64 = 600_000;
 
 /// One scrape target. Its `instance` label is stable across address changes.
@@ -25,8 +25,8 @@ impl<'a> Target<'a> {
     }
 }
 
-/// Returns whether a scraper that reads the list at `http` can reach `worker`. Loopback addresses
-/// are listed only for local scrapers.
+/// Returns whether a Prometheus server that fetches its targets from `http` can reach the metrics
+/// address `worker`. Loopback addresses count only for local servers.
 fn is_reachable(http: SocketAddr, worker: SocketAddr) -> bool {
     http.ip().is_loopback() || !(worker.ip().is_loopback() || worker.ip().is_unspecified())
 }
@@ -73,7 +73,7 @@ pub(super) fn targets(leader: &CoordinatorCore, http: SocketAddr, now_ms: u64) -
 mod tests {
     use super::*;
 
-    /// Loopback addresses are not listed for remote scrapers.
+    /// The Prometheus target list omits loopback addresses if it is served to other hosts.
     #[test]
     fn loopback_is_for_this_machine() {
         for (http, worker, expected) in [

@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-/// A disk that records the duration of each sync of the log file.
+/// A disk wrapper that records the duration of each fsync of the Raft log file.
 #[derive(Debug)]
 pub(super) struct TimedDisk {
     disk: RealDisk,
@@ -14,7 +14,7 @@ pub(super) struct TimedDisk {
 }
 
 impl TimedDisk {
-    /// Creates a timed disk for the existing directory `folder`.
+    /// Wraps the existing directory `folder` so that Raft log fsync times are recorded in `syncs`.
     pub(super) fn new(folder: &Path, syncs: Histogram) -> Self {
         let disk = RealDisk::new(folder);
         Self { disk, syncs }
@@ -100,8 +100,7 @@ mod tests {
     use prometheus::HistogramOpts;
     use std::sync::Arc;
 
-    /// The syncs of a write are recorded with plausible durations, and timing does not change the
-    /// stored data.
+    /// A Raft log write records plausible fsync durations, and timing it leaves the data intact.
     #[test]
     fn syncs_are_counted() {
         let folder = tempfile::tempdir().unwrap();

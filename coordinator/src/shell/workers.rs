@@ -11,18 +11,18 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
-/// Time limit for the agent's hello.
+/// Time limit for a newly connected worker to send its handshake message.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
-/// Capacity of the per-worker queue of reports for the leader thread.
+/// Maximum number of messages from one worker that wait to be forwarded to the scheduler.
 const REPORT_QUEUE_CAPACITY: usize = 64;
 /// Error message for the holder of a revoked certificate.
 pub(super) const REVOKED: &str = "this certificate was revoked; join again with a new token";
-/// Capacity of the per-worker command queue. An agent that lets it fill up is disconnected.
+/// Maximum number of commands queued for one worker; a worker that exceeds it is disconnected.
 const COMMAND_QUEUE_CAPACITY: usize = 1_024;
-/// Time that a rejected agent gets to read the reason before the connection is closed.
+/// Time that a rejected worker gets to read the reason before the connection is closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A worker connection that has completed its hello.
+/// A worker connection that has completed its handshake.
 struct Session {
     hello: Hello,
     reports: mpsc::Receiver<Result<WorkerReport, TransportError>>,
@@ -30,7 +30,7 @@ struct Session {
     writer: JoinHandle<Result<(), TransportError>>,
 }
 
-/// Serves a worker's connection on its first stream until either side closes it.
+/// Relays messages between a worker and the scheduler until either side closes the connection.
 pub(super) async fn serve(
     id: ConnectionId,
     connection: Connection,
@@ -90,7 +90,7 @@ pub(super) async fn serve(
     }
 }
 
-/// Waits for the hello, and rejects an agent whose name does not match its certificate.
+/// Waits for a worker's handshake, and rejects it if its name does not match its certificate.
 async fn greet(connection: &Connection, sender: Sender, receiver: Receiver) -> Option<Session> {
     let peer = connection.peer();
     let mut reports = receiver.into_queue::<WorkerReport>(REPORT_QUEUE_CAPACITY);
@@ -161,7 +161,7 @@ enum ClosedBy {
     Remote(String),
 }
 
-/// Forwards reports to the leader thread until the stream ends, and returns the reason.
+/// Forwards a worker's messages to the scheduler until its stream closes, and returns why.
 async fn forward(
     reports: &mut mpsc::Receiver<Result<WorkerReport, TransportError>>,
     inbox: &Inbox,
@@ -183,7 +183,7 @@ async fn forward(
     }
 }
 
-/// Gives the agent time to read the queued commands, then closes the connection.
+/// Gives a worker time to read the commands queued for it, then closes its connection.
 async fn finish_and_close(
     connection: &Connection,
     commands: mpsc::Sender<WorkerCommand>,

@@ -14,7 +14,7 @@ use evoring_protocol::{Digest, ErrorCode, Role, WorkerId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum number of registered names.
+/// Maximum number of machine and user names that can be registered in the cluster.
 const MAX_NAMES: usize = 200_000;
 
 /// Error message for a join token that is unknown or revoked.
@@ -27,7 +27,7 @@ pub struct Access {
     /// Join tokens, keyed by the digest of their secret.
     tokens: BTreeMap<Digest, Token>,
     names: BTreeMap<(Role, String), NameRegistration>,
-    /// Counter that is incremented on every revocation.
+    /// Number of certificate revocations so far, used to detect changes.
     revocations: u64,
     drained: BTreeSet<WorkerId>,
 }
@@ -35,12 +35,12 @@ pub struct Access {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Token {
     role: Role,
-    /// Remaining uses; `None` means unlimited.
+    /// Number of joins that the token still allows; `None` means unlimited.
     uses: Option<u32>,
     expires_ms: u64,
 }
 
-/// Registration of a name.
+/// Public key and revocation time recorded for a machine or user name.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct NameRegistration {
     /// Digest of the public key bound to the name; `None` if the certificate was issued without a
@@ -58,7 +58,7 @@ pub enum AccessCommand {
         secret: Digest,
         /// Role that the token grants.
         role: Role,
-        /// Maximum number of uses; `None` means unlimited.
+        /// Number of joins that the token allows; `None` means unlimited.
         uses: Option<u32>,
         /// Lifetime of the token in milliseconds.
         lifetime_ms: u64,
@@ -72,23 +72,23 @@ pub enum AccessCommand {
     Join {
         /// Digest of the token's secret.
         secret: Digest,
-        /// Requested role.
+        /// Role that the joining machine or user requests for its certificate.
         role: Role,
-        /// Requested name.
+        /// Name that the joining machine or user requests for its certificate.
         name: String,
         /// Digest of the requester's public key.
         key: Digest,
     },
     /// Revokes a node or user certificate.
     Revoke {
-        /// Role in the certificate.
+        /// Role in the certificate to revoke.
         role: Role,
-        /// Name in the certificate.
+        /// Machine or user name in the certificate to revoke.
         name: String,
     },
     /// Drains a worker, so that it is assigned no new work, or undrains it.
     Drain {
-        /// ID of the worker.
+        /// ID of the worker to drain or undrain.
         worker: WorkerId,
         /// `true` to drain the worker, `false` to undrain it.
         is_drained: bool,
@@ -202,7 +202,7 @@ impl Access {
         Ok(())
     }
 
-    /// Redeems a token and binds `name` to `key` (`ACCESS-1`, `ACCESS-2`).
+    /// Redeems a join token and binds `name` to the public key `key` (`ACCESS-1`, `ACCESS-2`).
     fn join(
         &mut self,
         secret: Digest,
@@ -260,7 +260,7 @@ impl Access {
 }
 
 impl State {
-    /// Returns whether a worker must be assigned no new work, because it is drained or distrusted.
+    /// Returns whether a worker gets no new work, because it is drained or gave wrong results.
     pub fn is_drained(&self, worker: &WorkerId) -> bool {
         #[cfg(evoring_injected_bugs)]
         if is_injected(InjectedBug::FaultyWorkerScheduled) {
@@ -308,8 +308,8 @@ impl State {
         is_taken.then(|| name_taken(name))
     }
 
-    /// Validates a join or revocation against existing members, workers and owners, whose
-    /// certificates may have been issued without a token.
+    /// Validates a join or revocation against the names of existing coordinators, workers and job
+    /// owners, whose certificates may have been issued without a token.
     fn check_name(&self, command: &AccessCommand) -> Result<(), (ErrorCode, String)> {
         let (AccessCommand::Join { role, name, .. } | AccessCommand::Revoke { role, name }) =
             command
@@ -428,8 +428,8 @@ mod tests {
         assert!(message.contains("no uses left"), "{message}");
     }
 
-    /// Names registered without a token are also reserved, and neither Raft members nor unknown
-    /// names can be revoked. Access state and gang progress survive a snapshot round trip.
+    /// A joining machine cannot take an existing machine's name, and the certificates of Raft
+    /// members and unknown names cannot be revoked. Access state survives a snapshot round trip.
     #[test]
     fn existing_names_are_reserved() {
         let mut state = State::default();
@@ -489,7 +489,7 @@ mod tests {
         assert_eq!(State::decode(&state.encode()).unwrap(), state);
     }
 
-    /// A revoked name stays revoked while its certificate may be valid, and is pruned afterwards.
+    /// A revoked machine's name cannot rejoin until its certificate has expired.
     #[test]
     fn revoked_names_stay_revoked() {
         let mut access = Access::default();

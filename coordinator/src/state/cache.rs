@@ -1,4 +1,4 @@
-//! Cache of map item results, keyed by a hash of their inputs.
+//! Cache of task (map item) results, keyed by a hash of their inputs.
 
 use evoring_jobs::driver::Call;
 use evoring_protocol::Digest;
@@ -19,18 +19,18 @@ pub struct FitnessCache {
     #[serde(serialize_with = "map_to_bytes::serialize")]
     #[serde(deserialize_with = "map_to_bytes::at_most::<_, _, { usize::MAX }>")]
     results: BTreeMap<Digest, Vec<u8>>,
-    /// Keys in insertion order.
+    /// Cache keys in insertion order, for FIFO eviction.
     order: BTreeMap<u64, Digest>,
     next: u64,
 }
 
-/// Hash state shared by the cache keys of all items of one map.
+/// Hash of the inputs shared by all tasks of a parallel map; the prefix of their cache keys.
 #[derive(Clone)]
 pub struct KeyPrefix(Sha256);
 
 impl KeyPrefix {
-    /// Hashes the versioned kernel name, payload, numerics class and inputs, each prefixed with its
-    /// length.
+    /// Starts a result cache key from the kernel name, payload, inputs and the workers' numerics
+    /// class (group of bit-identical workers).
     pub fn new(call: &Call, class: &NumericsClass) -> Self {
         let mut hash = Sha256::new();
         for part in [
@@ -47,7 +47,7 @@ impl KeyPrefix {
         Self(hash)
     }
 
-    /// Returns the cache key of one item.
+    /// Returns the result cache key of one task, given its encoded input.
     pub fn key(&self, item: &[u8]) -> Digest {
         let mut hash = self.0.clone();
         hash.update(item);
@@ -71,7 +71,7 @@ impl FitnessCache {
         self.results.is_empty()
     }
 
-    /// Removes a result that turned out to be wrong.
+    /// Evicts a cached task result that turned out to be wrong.
     pub(super) fn remove(&mut self, key: &Digest) {
         if self.results.remove(key).is_some() {
             self.order.retain(|_, other| other != key);

@@ -3,12 +3,12 @@
 use evoring_protocol::event::EventKind;
 use evoring_protocol::{DemandId, Digest, ErrorCode, ItemIndex, JobId, WorkerId};
 
-/// Result of applying one entry.
+/// Command outcomes and side effects from applying one log entry to the replicated state.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ApplyResult {
-    /// Outcome of each command, in order.
+    /// Outcome of each command in the log entry, in order.
     pub outcomes: Vec<Outcome>,
-    /// Side effects of all commands, in order.
+    /// Side effects of the log entry's commands, in order.
     pub effects: Vec<Effect>,
 }
 
@@ -21,7 +21,7 @@ pub enum Outcome {
     Submitted {
         /// ID of the job.
         job: JobId,
-        /// Whether an earlier submission with the same key created the job.
+        /// Whether this was a duplicate submission of an existing job.
         already_known: bool,
     },
     /// A coordinator was added to the group, or was already a member.
@@ -31,86 +31,86 @@ pub enum Outcome {
     },
     /// The command was rejected.
     Refused {
-        /// Error category.
+        /// Machine-readable reason why the command was rejected.
         code: ErrorCode,
         /// Human-readable error message.
         message: String,
     },
 }
 
-/// A side effect of a command, for the scheduler or the shell to act on.
+/// A side effect of applying a command, for the scheduler or the I/O layer to act on.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Effect {
     /// An event to append to the event log.
     Event(EventKind),
-    /// A demand was created and needs scheduling.
+    /// A job requested a new gang or parallel map, which needs scheduling.
     DemandStarted {
-        /// ID of the job that the demand belongs to.
+        /// ID of the job that requested the work.
         job: JobId,
-        /// ID of the new demand.
+        /// ID, within its job, of the new gang or parallel map.
         demand: DemandId,
     },
-    /// A demand completed, failed or was closed, and needs no more scheduling.
+    /// A gang or parallel map completed, failed or was closed, and needs no more scheduling.
     DemandEnded {
-        /// ID of the job that the demand belongs to.
+        /// ID of the job whose gang or parallel map ended.
         job: JobId,
-        /// ID of the removed demand.
+        /// ID, within its job, of the gang or parallel map that ended.
         demand: DemandId,
     },
-    /// Results were recorded for map items.
+    /// Results were recorded for tasks of a parallel map.
     ItemsRecorded {
         /// ID of the job that the map belongs to.
         job: JobId,
-        /// Demand ID of the map.
+        /// ID, within its job, of the parallel map that received results.
         demand: DemandId,
         /// Indices of the completed items.
         items: Vec<ItemIndex>,
     },
-    /// The driver canceled map items whose results it no longer needs.
+    /// A job canceled tasks of a parallel map because it no longer needs their results.
     ItemsCanceled {
         /// ID of the job that the map belongs to.
         job: JobId,
-        /// Demand ID of the map.
+        /// ID, within its job, of the parallel map whose tasks were canceled.
         demand: DemandId,
         /// Indices of the canceled items.
         items: Vec<ItemIndex>,
     },
-    /// Map items need scheduling, because they were added or must be retried.
+    /// Tasks of a parallel map need scheduling, because they were added or must be retried.
     ItemsPending {
         /// ID of the job that the map belongs to.
         job: JobId,
-        /// Demand ID of the map.
+        /// ID, within its job, of the parallel map that has tasks to schedule.
         demand: DemandId,
-        /// Indices of the pending items.
+        /// Indices of the tasks to schedule.
         items: Vec<ItemIndex>,
     },
-    /// A job was pinned to a numerics class, so its map items may be leased.
+    /// A job was pinned to a group of bit-identical workers, so its tasks may be scheduled.
     ClassAssigned {
         /// ID of the job.
         job: JobId,
     },
-    /// A gang's roster was committed, so its ranks may start.
+    /// A gang's ranks were assigned to worker slots and may start.
     RosterCommitted {
         /// ID of the job that the gang belongs to.
         job: JobId,
-        /// Demand ID of the gang.
+        /// ID, within its job, of the gang whose ranks may start.
         demand: DemandId,
     },
-    /// A gang's roster was invalidated.
+    /// A gang's current attempt ended, and its ranks lost their worker slots.
     RosterBroken {
         /// ID of the job that the gang belongs to.
         job: JobId,
-        /// Demand ID of the gang.
+        /// ID, within its job, of the gang whose attempt ended.
         demand: DemandId,
     },
     /// A gang's checkpoint is committed.
     Checkpointed {
         /// ID of the job that the gang belongs to.
         job: JobId,
-        /// Demand ID of the gang.
+        /// ID, within its job, of the gang that wrote the checkpoint.
         demand: DemandId,
     },
-    /// A job finished, failed or was canceled, which ends all of its demands.
+    /// A job finished, failed or was canceled, so all of its outstanding work ends.
     JobEnded {
         /// ID of the job.
         job: JobId,
@@ -120,11 +120,11 @@ pub enum Effect {
         /// ID of the job.
         job: JobId,
     },
-    /// A worker was drained, undrained or distrusted.
+    /// A worker was drained, undrained or excluded for returning wrong results.
     WorkerDrained {
         /// ID of the worker.
         worker: WorkerId,
     },
-    /// Write a pending blob to the blob store, then propose [`super::Command::BlobStored`].
+    /// Write this job output to the blob store, then propose [`super::Command::BlobStored`].
     StoreBlob(Digest),
 }

@@ -1,5 +1,4 @@
-//! The state's storage encoding, with its own version: `EVST`, version `u16` little-endian, then
-//! postcard.
+//! Snapshot format of the replicated state: `EVST`, a little-endian `u16` version, then postcard.
 
 use super::State;
 use evoring_protocol::Digest;
@@ -16,12 +15,12 @@ const HEADER_BYTES: usize = 6;
 pub struct StateError {
     /// Size of the snapshot in bytes.
     pub bytes: usize,
-    /// Description of the decoding failure.
+    /// Reason why the snapshot could not be decoded.
     pub reason: String,
 }
 
 impl State {
-    /// Encodes the state. Equal states produce identical bytes.
+    /// Serializes the replicated state as a snapshot. Equal states produce identical bytes.
     pub fn encode(&self) -> Vec<u8> {
         #[cfg(evoring_injected_bugs)]
         if is_injected(InjectedBug::SnapshotOmitsKeys) && !self.submissions.is_empty() {
@@ -42,7 +41,7 @@ impl State {
         postcard::to_extend(self, header).unwrap_or_else(|e| panic!("cannot encode state: {e}"))
     }
 
-    /// Decodes a state. Trailing bytes are an error.
+    /// Deserializes the replicated state from a snapshot. Trailing bytes are an error.
     pub fn decode(bytes: &[u8]) -> Result<Self, StateError> {
         let error = |reason: String| StateError {
             bytes: bytes.len(),

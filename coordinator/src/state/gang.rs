@@ -17,31 +17,31 @@ pub struct GangState {
     pub min: u32,
     /// Maximum world size.
     pub max: u32,
-    /// Kernel call that every rank runs.
+    /// Computation (kernel name, payload and inputs) that every rank of the gang runs.
     pub call: Call,
-    /// Number of the latest roster; 0 before the first.
+    /// Sequence number of the gang's latest assignment of ranks to workers; 0 before the first.
     pub last_roster: RosterNumber,
-    /// The current roster; absent while the gang waits for slots.
+    /// Current assignment of ranks to worker slots; `None` while the gang waits for slots.
     pub roster: Option<Roster>,
     /// Latest durable checkpoint.
     pub checkpoint: Option<Checkpoint>,
     /// Number of failed attempts since the latest checkpoint.
     pub failures: u32,
-    /// Number of lost attempts since the latest checkpoint.
+    /// Number of attempts ended by a lost process or connection since the latest checkpoint.
     pub losses: u32,
-    /// Latest roster that was counted as lost. It may be reclassified as failed, because the
+    /// Latest gang attempt, if blamed on a lost peer. It may be reclassified as failed, because the
     /// failing rank can report after its peers.
     pub lost: Option<RosterNumber>,
-    /// Whether the last roster ended in a failure or loss, which makes the next one a retry.
+    /// Whether the gang's last attempt failed or lost a worker, so that the next is a retry.
     pub is_interrupted: bool,
-    /// Results of the current roster's ranks.
+    /// Results returned so far by the ranks of the gang's current attempt.
     #[serde(serialize_with = "map_to_bytes::serialize")]
     #[serde(deserialize_with = "map_to_bytes::at_most::<_, _, { usize::MAX }>")]
     pub results: BTreeMap<Rank, Vec<u8>>,
 }
 
 impl GangState {
-    /// Creates a gang without a roster.
+    /// Creates the state of a gang whose ranks are not yet assigned to workers.
     pub(super) fn new(ranks: &RangeInclusive<u32>, call: Call) -> Self {
         Self {
             min: *ranks.start(),
@@ -58,7 +58,7 @@ impl GangState {
         }
     }
 
-    /// Returns the current roster if it has this number.
+    /// Returns the gang's current assignment of ranks to workers, if it has this sequence number.
     pub fn current(&self, number: RosterNumber) -> Option<&Roster> {
         #[cfg(evoring_injected_bugs)]
         if is_injected(InjectedBug::StaleRosterAccepted) {
@@ -69,7 +69,7 @@ impl GangState {
             .filter(|roster| roster.number == number)
     }
 
-    /// Installs the next roster, if the gang has none and the number and size are valid.
+    /// Assigns a waiting gang's ranks to workers, if the sequence number and world size are valid.
     pub(super) fn commit(
         &mut self,
         number: RosterNumber,
@@ -98,7 +98,7 @@ impl GangState {
         }))
     }
 
-    /// Invalidates the roster. Returns an error message if the gang has exhausted its retries.
+    /// Ends the gang's current attempt. Returns an error message if no retries are left.
     pub(super) fn invalidate_roster(
         &mut self,
         cause: Option<FailureCause>,
@@ -111,8 +111,8 @@ impl GangState {
         self.count_retry(cause, reason)
     }
 
-    /// Reclassifies a lost roster as failed, when a rank reports a failure after a peer reported
-    /// the loss. Returns an error message if the gang has exhausted its retries.
+    /// Counts a gang attempt as failed instead of lost, when a rank reports its error after a peer
+    /// reported the disconnect. Returns an error message if no retries are left.
     pub(super) fn reclassify_as_failed(
         &mut self,
         number: RosterNumber,
@@ -140,8 +140,8 @@ impl GangState {
         })
     }
 
-    /// Records a checkpoint if it comes from the current roster and is newer, and returns whether
-    /// it did.
+    /// Records a checkpoint if it is newer and from the gang's current attempt; returns whether it
+    /// did.
     pub(super) fn checkpoint(&mut self, number: RosterNumber, checkpoint: Checkpoint) -> bool {
         let is_newer = self
             .checkpoint

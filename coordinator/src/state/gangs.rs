@@ -1,4 +1,4 @@
-//! Handlers for gang commands.
+//! State machine handlers for gang placement, failures, results and checkpoints.
 
 use super::{Command, Effect, GangState, Job, Phase, State};
 use evoring_jobs::driver::DriverEvent;
@@ -6,7 +6,7 @@ use evoring_protocol::event::{EventKind, RosterEnd};
 use evoring_protocol::work::{Checkpoint, FailureCause, Member, WorkError};
 use evoring_protocol::{DemandId, JobId, Rank, RosterNumber, Step, limits};
 
-/// Identifies the roster that a command refers to, along with the command's log index.
+/// Job, gang and attempt that a command refers to, along with the command's log index.
 #[derive(Clone, Copy)]
 struct RosterRef {
     index: u64,
@@ -16,7 +16,7 @@ struct RosterRef {
 }
 
 impl State {
-    /// Applies a gang command.
+    /// Applies a command about a gang's placement, failure, result, checkpoint or progress.
     pub(super) fn gang_command(&mut self, index: u64, command: Command, effects: &mut Vec<Effect>) {
         let at = |job, demand, number| RosterRef {
             index,
@@ -81,7 +81,7 @@ impl State {
         }
     }
 
-    /// Returns the highest step count recorded for a gang at the end of a roster.
+    /// Returns the highest training step that any ended attempt of a gang reached.
     pub fn reached(&self, job: JobId, demand: DemandId) -> Step {
         let reached = self.reached.get(&(job, demand));
         reached.copied().unwrap_or_default()

@@ -1,4 +1,4 @@
-//! Handlers for commands about map items.
+//! State machine handlers for the results, failures and retries of a parallel map's tasks.
 
 use super::cache::FitnessCache;
 use super::map::ItemState;
@@ -11,7 +11,7 @@ use evoring_protocol::{Attempt, DemandId, ItemIndex, JobId, WorkerId};
 use std::collections::BTreeSet;
 
 impl State {
-    /// Pins a job to a numerics class, then resolves its map items from the cache where possible.
+    /// Pins a job to a group of bit-identical workers, then completes tasks from the result cache.
     pub(super) fn assign_class(
         &mut self,
         index: u64,
@@ -44,7 +44,7 @@ impl State {
         }
     }
 
-    /// Records results and failed attempts of map items.
+    /// Records results and failed attempts for tasks of a parallel map.
     pub(super) fn record(
         &mut self,
         index: u64,
@@ -106,7 +106,7 @@ impl State {
         }
     }
 
-    /// Stops assigning work to a worker and recomputes its results in maps that are still running.
+    /// Excludes a faulty worker from scheduling and recomputes its results in unfinished maps.
     pub(super) fn distrust(
         &mut self,
         worker: WorkerId,
@@ -137,7 +137,7 @@ impl State {
         }
     }
 
-    /// Counts retries and emits effects for items whose results were discarded.
+    /// Counts retries and requests rescheduling for tasks whose results were discarded.
     pub(super) fn emit_reopened(
         &mut self,
         id: JobId,
@@ -167,7 +167,7 @@ impl State {
         });
     }
 
-    /// Notifies the driver of an open map that some of its results may be wrong.
+    /// Notifies a job that task results it already received may be wrong.
     pub(super) fn retract(
         &mut self,
         index: u64,
@@ -195,8 +195,7 @@ impl State {
         }
     }
 
-    /// Delivers the results recorded by this entry to the drivers of open maps, as one event per
-    /// map.
+    /// Delivers the task results of one log entry to jobs that stream them, as one event per map.
     pub(super) fn deliver_results(&mut self, index: u64, effects: &mut Vec<Effect>) {
         let recorded = effects.iter().filter_map(|effect| match effect {
             Effect::ItemsRecorded { job, demand, .. } => Some((*job, *demand)),
@@ -223,7 +222,7 @@ impl State {
         }
     }
 
-    /// Removes a map and notifies its driver, if all items have results.
+    /// Removes a parallel map and passes its results to the job, once every task has one.
     fn finish_map(&mut self, index: u64, id: JobId, demand: DemandId, effects: &mut Vec<Effect>) {
         self.deliver_map_results(index, id, demand, effects);
         let Some(job) = self.jobs.get_mut(&id) else {
@@ -252,7 +251,7 @@ impl State {
         );
     }
 
-    /// Removes a permanently failed demand and notifies its driver.
+    /// Removes a gang or parallel map that failed permanently, and notifies its job.
     pub(super) fn fail_demand(
         &mut self,
         index: u64,

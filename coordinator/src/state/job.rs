@@ -40,13 +40,13 @@ pub struct Job {
     pub stage: String,
     /// Latest progress report, with its unit (such as "generation").
     pub progress: Option<(String, Progress)>,
-    /// Numerics class that all of the job's work runs on, once assigned.
+    /// Group of bit-identical workers that all of the job's work runs on, once assigned.
     pub numerics: Option<NumericsClass>,
-    /// Number of map items computed by workers.
+    /// Number of the job's tasks that workers computed, excluding cache hits.
     pub evaluated: u64,
-    /// Number of map items served from the cache or from a duplicate item.
+    /// Number of the job's tasks served from the result cache or from a duplicate task.
     pub cache_hits: u64,
-    /// Number of item and gang retries.
+    /// Number of times that the job's tasks and gangs were retried.
     pub retries: u64,
     /// Artifact names and blob digests, in creation order.
     pub artifacts: Vec<(String, Digest)>,
@@ -66,39 +66,39 @@ pub enum Phase {
     },
     /// The job failed.
     Failed {
-        /// Error message.
+        /// Message that explains why the job failed.
         error: String,
     },
     /// The job was canceled.
     Cancelled,
 }
 
-/// Driver and outstanding demands of an active job.
+/// Control state machine and unfinished work of a job that has not ended.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ActiveJob {
     /// State machine that decides which work the job runs next.
     pub driver: JobDriver,
-    /// Outstanding demands, by ID.
+    /// The job's unfinished gangs and parallel maps, by ID.
     pub demands: BTreeMap<DemandId, DemandState>,
 }
 
-/// State of an outstanding demand.
+/// State of one unfinished unit of a job's work: a gang or a parallel map.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DemandState {
-    /// Name of the job stage that the demand belongs to.
+    /// Name of the job stage (such as "train") that this work belongs to.
     pub stage: String,
-    /// Human-readable description, shown while the demand runs.
+    /// Human-readable description of the work, shown while it runs.
     pub title: String,
-    /// State of the gang or map.
+    /// Execution state of the work, as either a gang or a parallel map.
     pub body: DemandBody,
 }
 
-/// State specific to the type of a demand.
+/// Execution state of a unit of a job's work, by type: gang or parallel map.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DemandBody {
     /// A gang of ranks that run together.
     Gang(GangState),
-    /// A map of independent items.
+    /// A parallel map: independent tasks that run on any free slot.
     Map(MapState),
 }
 
@@ -108,7 +108,7 @@ impl Job {
         self.owner.as_deref()
     }
 
-    /// Returns the job's driver and demands, or `None` if it has ended.
+    /// Returns the job's state machine and unfinished work, or `None` if the job has ended.
     pub fn work(&self) -> Option<&ActiveJob> {
         match &self.phase {
             Phase::Active(work) => Some(work),
@@ -125,7 +125,7 @@ impl Job {
 }
 
 impl DemandState {
-    /// Returns the assignment that is sent with each of the demand's items or ranks.
+    /// Returns the description of the computation that workers receive with each task or rank.
     pub fn assignment(&self, job: JobId, demand: DemandId) -> Assignment {
         let call = self.call();
         Assignment {
@@ -138,7 +138,7 @@ impl DemandState {
         }
     }
 
-    /// Returns the kernel call that the demand's items or ranks run.
+    /// Returns the computation (kernel, payload and inputs) that each task or rank runs.
     pub fn call(&self) -> &Call {
         match &self.body {
             DemandBody::Gang(gang) => &gang.call,
@@ -146,7 +146,7 @@ impl DemandState {
         }
     }
 
-    /// Returns the gang state if the demand is a gang.
+    /// Returns the gang's state, or `None` if this work is a parallel map.
     pub fn gang(&self) -> Option<&GangState> {
         match &self.body {
             DemandBody::Gang(gang) => Some(gang),
@@ -161,7 +161,7 @@ impl DemandState {
         }
     }
 
-    /// Returns the map state if the demand is a map.
+    /// Returns the parallel map's state, or `None` if this work is a gang.
     pub fn map(&self) -> Option<&MapState> {
         match &self.body {
             DemandBody::Map(map) => Some(map),

@@ -6,12 +6,12 @@ use evoring_protocol::{JobId, RequestKey};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Keys of each job's latest label requests, oldest first, at most [`LABEL_REQUESTS`] per job.
+/// Idempotency keys of each job's last [`LABEL_REQUESTS`] label or priority changes, oldest first.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct LabelRequests(BTreeMap<JobId, VecDeque<RequestKey>>);
 
 impl LabelRequests {
-    /// Records a request and returns `false` if it is a duplicate.
+    /// Records a label or priority request's idempotency key; returns `false` for a duplicate.
     pub(super) fn is_first(&mut self, job: JobId, request: RequestKey) -> bool {
         let latest = self.0.entry(job).or_default();
         if latest.contains(&request) {
@@ -24,7 +24,7 @@ impl LabelRequests {
         true
     }
 
-    /// Drops the request keys of an evicted job.
+    /// Drops the idempotency keys of a job that was evicted from the job table.
     pub(super) fn forget(&mut self, job: JobId) {
         self.0.remove(&job);
     }

@@ -1,4 +1,4 @@
-//! Replicated state of a map: independent items, each retried until it has exactly one result.
+//! Replicated state of a parallel map: independent tasks (items), each with exactly one result.
 
 use super::cache::{FitnessCache, KeyPrefix};
 use super::command::ItemReport;
@@ -13,7 +13,7 @@ use evoring_protocol::{Attempt, ItemIndex, limits};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// State of a map item.
+/// State of one task of a parallel map.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ItemState {
     /// The item has no result yet.
@@ -28,46 +28,45 @@ pub enum ItemState {
     ),
 }
 
-/// Attempt counters of a pending item.
+/// Attempt and failure counts of a task that has no result yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttemptCounters {
     /// Number of the current attempt.
     pub attempt: Attempt,
-    /// Number of earlier attempts that failed. All other earlier attempts were lost.
+    /// Number of earlier attempts that failed with an error, as opposed to losing their worker.
     pub failures: u32,
 }
 
-/// Replicated state of a map.
+/// Replicated state of a parallel map, a set of independent tasks (items).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MapState {
-    /// Kernel call that is run for each item.
+    /// Computation (kernel name, payload and inputs) that is run for each task.
     pub call: Call,
     /// Caching and retry policy for the items. The first two variants have the same encoding as a
     /// `bool`.
     pub rule: ItemRule,
-    /// Whether the driver adds items while the map runs, and closes it explicitly.
+    /// Whether the job can add tasks while this parallel map runs, and must close it explicitly.
     pub is_open: bool,
-    /// Items of an open map whose results have not been delivered to the driver. Always empty
-    /// between log entries.
+    /// Tasks whose results have yet to be streamed to the job. Always empty between log entries.
     undelivered: Vec<ItemIndex>,
-    /// Encoded items. An open map clears each item once its result is delivered.
+    /// Encoded input of each task. Cleared once the task's result has been streamed to the job.
     #[serde(serialize_with = "pieces::serialize")]
     #[serde(deserialize_with = "pieces::at_most::<_, { usize::MAX }, { usize::MAX }>")]
     pub items: Vec<Vec<u8>>,
     /// State of each item, by index.
     pub states: Vec<ItemState>,
-    /// Number of items without a result, excluding duplicates.
+    /// Number of tasks without a result, excluding duplicates.
     pub open: u32,
-    /// Number of items computed by workers.
+    /// Number of tasks that workers computed, excluding cache hits.
     pub evaluated: u32,
-    /// Number of items served from the cache or from a duplicate item.
+    /// Number of tasks served from the result cache or from a duplicate task.
     pub cache_hits: u32,
 }
 
-/// Changes to a map caused by a batch of item reports.
+/// Tasks completed, retried or failed by one batch of worker reports.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct MapChanges {
-    /// Items that received their result.
+    /// Indices of the tasks that the worker reports completed.
     pub recorded: Vec<ItemIndex>,
     /// Items to retry, with their next attempt numbers.
     pub retried: Vec<(ItemIndex, Attempt)>,
@@ -77,7 +76,7 @@ pub(super) struct MapChanges {
     pub failed: Option<WorkError>,
 }
 
-/// Effect of a report on a pending item.
+/// Decision on a worker's report for a task: accept the result, retry, fail or ignore.
 enum Verdict<'a> {
     Result(&'a Vec<u8>),
     Retry(AttemptCounters, &'a str),
@@ -145,7 +144,7 @@ impl AttemptCounters {
 }
 
 impl MapState {
-    /// Creates a map without results, marking duplicate items if the rule allows reuse.
+    /// Creates a parallel map's state, deduplicating identical tasks if results may be reused.
     pub(super) fn new(call: Call, items: Vec<Vec<u8>>, rule: ItemRule, is_open: bool) -> Self {
         let mut first: BTreeMap<&[u8], ItemIndex> = BTreeMap::new();
         let mut states = Vec::with_capacity(items.len());
@@ -184,7 +183,7 @@ impl MapState {
         KeyPrefix::new(&self.call, class)
     }
 
-    /// Resolves pending items from the cache, starting at index `first`.
+    /// Completes unfinished tasks from the result cache, starting at index `first`.
     pub(super) fn resolve_from_cache(
         &mut self,
         cache: &FitnessCache,
@@ -209,7 +208,7 @@ impl MapState {
         }
     }
 
-    /// Applies item reports, and caches results if the rule allows reuse.
+    /// Applies workers' task results and errors, caching the results if they may be reused.
     pub(super) fn record(
         &mut self,
         reports: &[ItemReport],
@@ -277,8 +276,8 @@ impl MapState {
         changes.recorded.push(index);
     }
 
-    /// Discards wrong results that the driver has not received yet. Returns the reopened items with
-    /// their next attempt numbers.
+    /// Discards wrong task results that the job has not received yet. Returns the tasks to rerun
+    /// with their next attempt numbers.
     pub(super) fn reopen(
         &mut self,
         items: &[ItemIndex],
@@ -298,8 +297,7 @@ impl MapState {
         reopened
     }
 
-    /// Requeues items of an open map whose results were already delivered. Returns them with their
-    /// next attempt numbers.
+    /// Requeues tasks whose results the job already received; returns their next attempt numbers.
     pub(super) fn repeat(&mut self, items: Vec<(ItemIndex, Vec<u8>)>) -> Vec<(ItemIndex, Attempt)> {
         let repeat = |(index, content)| {
             let (item, attempt) = self.discard_result(index)?;
@@ -309,7 +307,7 @@ impl MapState {
         items.into_iter().filter_map(repeat).collect()
     }
 
-    /// Discards an item's result, and returns its payload and next attempt number.
+    /// Discards a task's result, and returns the task's input and next attempt number.
     fn discard_result(&mut self, index: ItemIndex) -> Option<(&mut Vec<u8>, Attempt)> {
         let item = self.items.get_mut(index.0 as usize)?;
         let state @ ItemState::Done(_) = self.states.get_mut(index.0 as usize)? else {
@@ -322,8 +320,7 @@ impl MapState {
         Some((item, tries.attempt))
     }
 
-    /// Cancels items of an open map; the driver receives an empty result for each. Returns the
-    /// items that were still pending.
+    /// Cancels tasks by giving each an empty result, and returns those that were still unfinished.
     pub(super) fn cancel_items(&mut self, items: &[ItemIndex]) -> Vec<ItemIndex> {
         let mut given_up = Vec::new();
         for &index in items {
@@ -337,7 +334,7 @@ impl MapState {
         given_up
     }
 
-    /// Appends items to an open map and returns the index of the first.
+    /// Appends tasks to a running parallel map and returns the index of the first.
     pub(super) fn extend(&mut self, items: Vec<Vec<u8>>) -> ItemIndex {
         let first = ItemIndex(self.items.len() as u32);
         self.open += items.len() as u32;
@@ -347,8 +344,8 @@ impl MapState {
         first
     }
 
-    /// Takes an open map's undelivered results. Their items and results are then dropped, so that a
-    /// long search uses little memory.
+    /// Takes the task results not yet streamed to the job, and frees those tasks' inputs to save
+    /// memory.
     pub(super) fn take_undelivered(&mut self) -> Vec<(ItemIndex, Vec<u8>)> {
         let mut results = Vec::new();
         for index in std::mem::take(&mut self.undelivered) {
@@ -368,12 +365,12 @@ impl MapState {
         self.open == 0 && !self.is_open
     }
 
-    /// Returns the current attempt number of a pending item.
+    /// Returns a task's current attempt number, or `None` unless it still has to run.
     pub fn attempt(&self, index: ItemIndex) -> Option<Attempt> {
         self.tries(index).map(|tries| tries.attempt)
     }
 
-    /// Returns the attempt counters of a pending item.
+    /// Returns a task's attempt and failure counts, or `None` unless it still has to run.
     pub fn tries(&self, index: ItemIndex) -> Option<AttemptCounters> {
         match self.states.get(index.0 as usize) {
             Some(ItemState::Open(tries)) => Some(*tries),
@@ -381,7 +378,7 @@ impl MapState {
         }
     }
 
-    /// Iterates over the pending items in index order.
+    /// Iterates over the indices of the tasks that still have to run, in order.
     pub fn open_items(&self) -> impl Iterator<Item = ItemIndex> + '_ {
         let is_open = |(state, index): (&ItemState, u32)| {
             matches!(state, ItemState::Open(_)).then_some(ItemIndex(index))
@@ -389,7 +386,7 @@ impl MapState {
         self.states.iter().zip(0u32..).filter_map(is_open)
     }
 
-    /// Returns all results in item order, or `None` if any item is pending.
+    /// Returns all results in task order, or `None` if any task is unfinished.
     pub(super) fn results(&self) -> Option<Vec<Vec<u8>>> {
         self.states
             .iter()

@@ -17,10 +17,10 @@ use serde::{Deserialize, Serialize};
 
 /// Oldest log format version that this build supports.
 pub const OLDEST_RECORDS: u16 = 11;
-/// Newest record version that this build reads.
+/// Newest log format version that this build reads.
 pub const NEWEST_RECORDS: u16 = 11;
-/// Fake future record version for testing rolling upgrades. Its entries differ only in their version
-/// byte, and a process rejects them unless it opts in with [`State::read_up_to`].
+/// Fake future log format version for testing rolling upgrades. Its entries differ only in their
+/// version byte, and a process rejects them unless it opts in with [`State::read_up_to`].
 pub const TEST_NEXT_RECORDS: u16 = NEWEST_RECORDS + 1;
 
 /// A member of the coordinator group.
@@ -30,12 +30,12 @@ pub struct Member {
     pub name: String,
     /// Address of the coordinator as `HOST:PORT`.
     pub address: String,
-    /// Whether the coordinator has durably claimed its node ID.
+    /// Whether the coordinator has persisted its node ID and may become a Raft voter.
     pub has_joined: bool,
 }
 
 impl State {
-    /// Creates the state of a new group whose only member has ID 1.
+    /// Creates the replicated state of a new cluster whose only coordinator has node ID 1.
     pub fn bootstrap(group: GroupId, name: String, address: String) -> Self {
         let mut state = Self {
             group,
@@ -53,12 +53,12 @@ impl State {
         state
     }
 
-    /// Returns the ID of the group.
+    /// Returns the ID of this cluster's Raft group.
     pub fn group(&self) -> GroupId {
         self.group
     }
 
-    /// Returns the members by node ID, including those still joining.
+    /// Returns the coordinators by Raft node ID, including those still joining.
     pub fn members(&self) -> &std::collections::BTreeMap<u64, Member> {
         &self.members
     }
@@ -68,7 +68,7 @@ impl State {
         self.next_member
     }
 
-    /// Returns whether the member with this ID was removed.
+    /// Returns whether the coordinator with this node ID was removed from the Raft group.
     pub fn was_removed(&self, id: u64) -> bool {
         id < self.next_member && !self.members.contains_key(&id)
     }
@@ -78,7 +78,7 @@ impl State {
         self.version
     }
 
-    /// Returns whether every member supports this job kind (`GROUP-3`).
+    /// Returns whether every coordinator supports this job type (`GROUP-3`).
     pub fn accepts(&self, kind: &str) -> bool {
         self.kinds.contains(kind)
     }

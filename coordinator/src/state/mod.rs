@@ -63,7 +63,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Maximum number of retained jobs, including ended ones; the oldest ended jobs are evicted. At 8
 /// KiB per ended job, this is under 1 GB.
 pub const MAX_JOBS: usize = 100_000;
-/// Number of ended jobs evicted at a time.
+/// Number of ended jobs evicted at a time when the job table is full.
 const EVICTION_BATCH: usize = 100;
 /// Maximum number of active jobs in the cluster.
 pub const MAX_ACTIVE_JOBS: usize = 40_000;
@@ -88,7 +88,7 @@ pub struct State {
     submissions: BTreeMap<SubmissionKey, JobId>,
     workers: BTreeMap<WorkerId, WorkerRegistration>,
     cache: FitnessCache,
-    /// Blobs written by drivers that are not yet in the blob store (`STATE-4`).
+    /// Job outputs held in the replicated state until they are in the blob store (`STATE-4`).
     #[serde(serialize_with = "map_to_bytes::serialize")]
     #[serde(deserialize_with = "map_to_bytes::at_most::<_, _, { usize::MAX }>")]
     blobs: BTreeMap<Digest, Vec<u8>>,
@@ -97,16 +97,16 @@ pub struct State {
     next_member: u64,
     /// Active log format version (`GROUP-2`).
     version: u16,
-    /// Job kinds that every member supports, as `NAME/VERSION` (`GROUP-3`).
+    /// Job types that every coordinator supports, as `NAME/VERSION` (`GROUP-3`).
     kinds: BTreeSet<String>,
     label_requests: LabelRequests,
     access: Access,
-    /// Steps that each gang of an active job had completed when its last roster ended.
+    /// Highest training step that each gang of an active job reached in an attempt that ended.
     reached: BTreeMap<(JobId, DemandId), Step>,
     owners: Owners,
     /// Workers that returned wrong results.
     distrusted: BTreeSet<WorkerId>,
-    /// Recorded histories of running searches.
+    /// Event history of each running evolutionary search, recorded for replay.
     histories: BTreeMap<JobId, Recorder>,
     /// Number of active jobs per owner. Derived from `jobs` and not serialized.
     #[serde(skip)]
@@ -162,7 +162,7 @@ impl State {
         self.applied
     }
 
-    /// Running hash over all entries ever applied.
+    /// Returns a running hash of all applied log entries, for comparing replicas.
     pub fn hash(&self) -> Digest {
         self.hash
     }
@@ -172,7 +172,7 @@ impl State {
         self.time_ms
     }
 
-    /// Returns the key for lease MACs, if it has been set.
+    /// Returns the MAC key that authenticates workers' task leases, if it has been set.
     pub fn lease_key(&self) -> Option<&[u8; 32]> {
         self.lease_key.as_ref()
     }
@@ -195,12 +195,12 @@ impl State {
         self.active.contains(&job)
     }
 
-    /// Returns an outstanding demand of an active job.
+    /// Looks up an unfinished gang or parallel map of an active job.
     pub fn demand(&self, job: JobId, demand: DemandId) -> Option<&DemandState> {
         self.jobs.get(&job)?.work()?.demands.get(&demand)
     }
 
-    /// Returns the ID of the job created with this submission key.
+    /// Returns the ID of the job that was submitted with this idempotency key, if any.
     pub fn submission(&self, key: &SubmissionKey) -> Option<JobId> {
         self.submissions.get(key).copied()
     }
@@ -215,17 +215,17 @@ impl State {
         &self.distrusted
     }
 
-    /// Returns the cache of map item results.
+    /// Returns the cache of task results, which is shared by all jobs.
     pub fn cache(&self) -> &FitnessCache {
         &self.cache
     }
 
-    /// Returns the blobs that are not yet in the blob store.
+    /// Returns the job outputs that have yet to be written to the blob store, by digest.
     pub fn blobs(&self) -> &BTreeMap<Digest, Vec<u8>> {
         &self.blobs
     }
 
-    /// Sets the newest record version that this process reads: an older one to keep a downgrade
+    /// Sets the newest log format version that this process reads: an older one to keep a downgrade
     /// possible, or [`TEST_NEXT_RECORDS`] to act as the next build in a test.
     pub fn read_up_to(&mut self, version: u16) {
         self.reads = version.clamp(OLDEST_RECORDS, TEST_NEXT_RECORDS);
@@ -335,7 +335,7 @@ impl State {
         Outcome::Done
     }
 
-    /// Emits the effect of a drain change. Undraining a worker also clears its distrust.
+    /// Signals that a worker was drained or undrained. Undraining also clears its faulty status.
     fn drain(&mut self, worker: WorkerId, is_drained: bool, effects: &mut Vec<Effect>) {
         if !is_drained {
             self.distrusted.remove(&worker);
@@ -493,7 +493,7 @@ impl State {
         Outcome::Done
     }
 
-    /// Delivers a client's message to the driver of an interactive job.
+    /// Delivers a client's message to the state machine (driver) of an interactive job.
     fn send_to_job(
         &mut self,
         index: u64,

@@ -1,7 +1,7 @@
-//! Whose jobs are whose, and how many slots their owners count on.
+//! Job ownership and per-owner slot quotas.
 //!
-//! Everybody owns what they submit, under the name in their certificate; who joined with a token that was made for
-//! somebody submits for that one. What operators submit has no owner.
+//! A job belongs to the name in its submitter's certificate, or to the owner assigned to the
+//! submitter's join token. Jobs submitted by operators have no owner.
 
 use super::{Outcome, State};
 use evoring_protocol::limits::{QUOTAS, TOKENS};
@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 /// Replicated owner assignments and quotas.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Owners {
-    /// Owner assigned to each token, keyed by the digest of its secret.
+    /// Job owner assigned to each join token, keyed by the digest of the token's secret.
     tokens: BTreeMap<Digest, String>,
-    /// Owner of each (role, name) that joined with an assigned token.
+    /// Job owner that each user submits for, if the user's join token named one.
     members: BTreeMap<(Role, String), String>,
     /// Slot quota of each owner.
     quotas: BTreeMap<String, u32>,
@@ -23,16 +23,16 @@ pub struct Owners {
 /// A command that changes owner assignments or quotas.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OwnerCommand {
-    /// Assigns a token to an owner, who then owns the jobs of all users that join with it.
+    /// Assigns a join token to an owner, who then owns the jobs of all users that join with it.
     AssignToken {
         /// Digest of the token's secret.
         secret: Digest,
-        /// Name of the owner.
+        /// User name that will own the jobs of everyone who joins with the token.
         owner: String,
     },
     /// Sets or clears an owner's slot quota.
     SetQuota {
-        /// Name of the owner.
+        /// Name of the job owner whose slot quota changes.
         owner: String,
         /// Quota in slots. With `None`, the owner gets an equal share of the slots not covered by
         /// quotas.
@@ -41,7 +41,7 @@ pub enum OwnerCommand {
 }
 
 impl Owners {
-    /// Returns the users that submit on behalf of an assigned owner, with that owner.
+    /// Returns the job owner that each user submits for, if the user's join token named one.
     pub fn members(&self) -> &BTreeMap<(Role, String), String> {
         &self.members
     }

@@ -1,4 +1,4 @@
-//! Execution of driver steps and their actions (`STATE-3`).
+//! Runs each job's state machine (driver) and applies the actions that it emits (`STATE-3`).
 
 use super::gang::GangState;
 use super::job::{DemandBody, DemandState, Phase};
@@ -11,14 +11,14 @@ use evoring_protocol::{DemandId, Digest, ItemIndex, JobId, limits};
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// Maximum driver steps per command, to stop infinite loops. A fully cached search takes one step
-/// per generation.
+/// Maximum steps of a job's state machine per command, to stop infinite loops. A fully cached
+/// search takes one step per generation.
 const MAX_STEPS: usize = 100_000;
 /// Maximum length of an artifact name in bytes.
 const MAX_ARTIFACT_NAME_BYTES: usize = 256;
 
 impl State {
-    /// Delivers `event` to a job's driver, followed by any events that result immediately.
+    /// Feeds `event` to a job's state machine, followed by any events that result immediately.
     pub(super) fn step(
         &mut self,
         index: u64,
@@ -60,8 +60,8 @@ impl State {
         }
     }
 
-    /// Flushes a search's recorded history to the blob store once enough has accumulated, or when
-    /// the job ends. Later chunks are dropped once half the artifact limit is used.
+    /// Saves a search's event history as a job artifact once enough has accumulated, or when the
+    /// job ends. Later chunks are dropped once half the artifact limit is used.
     pub(super) fn flush_history(&mut self, id: JobId, is_last: bool, effects: &mut Vec<Effect>) {
         let history = self.histories.get_mut(&id);
         let Some((name, bytes)) = history.and_then(|history| history.take_chunk(is_last)) else {
@@ -77,7 +77,7 @@ impl State {
         }
     }
 
-    /// Takes the undelivered results of a job's open maps, as driver events.
+    /// Takes the task results not yet streamed to a job, as events for its state machine.
     fn take_undelivered(&mut self, id: JobId) -> Vec<DriverEvent> {
         let work = self.jobs.get_mut(&id).and_then(Job::work_mut);
         let demands = work.into_iter().flat_map(|work| &mut work.demands);
@@ -232,7 +232,7 @@ impl State {
         Ok(())
     }
 
-    /// Adds items to an open map.
+    /// Adds tasks to a running parallel map, completing any whose results are cached.
     fn extend(
         &mut self,
         id: JobId,
@@ -268,7 +268,7 @@ impl State {
         Ok(())
     }
 
-    /// Cancels items of an open map, so that the workers running them are stopped.
+    /// Cancels tasks of a running parallel map, so that workers stop computing them.
     fn cancel_items(
         &mut self,
         id: JobId,
@@ -291,7 +291,7 @@ impl State {
         Ok(())
     }
 
-    /// Requeues items of an open map for recomputation.
+    /// Requeues finished tasks of a running parallel map because their results may be wrong.
     fn repeat(
         &mut self,
         id: JobId,
@@ -307,7 +307,7 @@ impl State {
         Ok(())
     }
 
-    /// Closes an open map.
+    /// Ends a parallel map that its job was keeping open for more tasks.
     fn close(
         &mut self,
         id: JobId,
@@ -343,7 +343,7 @@ impl State {
     }
 }
 
-/// Runs one driver step on a copy, catching panics. The copy replaces the driver only on success.
+/// Steps a copy of a job's state machine, catching panics, and keeps the copy only on success.
 pub(super) fn guarded_step<D: Driver + Clone>(
     driver: &mut D,
     event: &DriverEvent,
@@ -362,7 +362,7 @@ pub(super) fn guarded_step<D: Driver + Clone>(
     }
 }
 
-/// Looks up an open map of a job.
+/// Looks up a job's parallel map, or fails unless it still accepts new tasks.
 fn open_map(job: &mut Job, demand: DemandId) -> Result<&mut MapState, String> {
     let demands = job.work_mut().map(|work| &mut work.demands);
     let map = demands.and_then(|demands| demands.get_mut(&demand)?.map_mut());
@@ -370,7 +370,7 @@ fn open_map(job: &mut Job, demand: DemandId) -> Result<&mut MapState, String> {
         .ok_or_else(|| format!("the driver has no open map {demand}"))
 }
 
-/// Validates a demand against the limits and creates its state.
+/// Checks a requested gang or parallel map against the size limits and creates its state.
 fn body(demand: Demand) -> Result<DemandBody, String> {
     let (Demand::Gang { call, .. } | Demand::Map { call, .. }) = &demand;
     let bytes = call.payload.len();
@@ -399,7 +399,7 @@ fn body(demand: Demand) -> Result<DemandBody, String> {
     }
 }
 
-/// Validates items to be added to a map that already has `known` items.
+/// Checks the count and size limits for tasks added to a map that already has `known` tasks.
 fn check_items(items: &[Vec<u8>], known: usize) -> Result<(), String> {
     check("items of a map", known + items.len(), limits::MAP_ITEMS)?;
     let largest = items.iter().map(Vec::len).max().unwrap_or_default();

@@ -232,7 +232,7 @@ fn peers_report_loss_first() {
     );
 }
 
-/// Returns a job that has finished training, has a numerics class, and is at its first map.
+/// Returns a test log whose job has finished training, and the ID of its first parallel map.
 fn at_first_map() -> (Log, DemandId) {
     let mut log = Log::default();
     log.one(submission(1));
@@ -549,7 +549,7 @@ fn any_result() -> impl Strategy<Value = Vec<u8>> {
     proptest::collection::vec(any::<u8>(), 0..300)
 }
 
-/// Generates a random gang command.
+/// Generates a random command about a gang's placement, failure, result or checkpoint.
 fn any_gang_command() -> impl Strategy<Value = Command> {
     let number = (0u32..4).prop_map(RosterNumber);
     let result = prop_oneof![any_result(), Just(trained(b""))];

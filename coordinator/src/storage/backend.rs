@@ -11,15 +11,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 /// Classification of the log file's first I/O failure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Failure {
-    /// The disk was full before any sync, so previously durable data is intact.
+    /// A write failed because the disk is full; previously durable data is intact.
     Full,
     /// A sync failed, so data written since the last successful sync cannot be trusted.
     Sync(String),
-    /// Any other I/O error.
+    /// An I/O error on the log file other than a full disk or a failed sync.
     Other(String),
 }
 
-/// Failure state shared between the store and its file backend.
+/// First I/O failure on the log file, shared between the log store and its redb backend.
 #[derive(Debug, Clone, Default)]
 pub(super) struct FailureTracker {
     failure: Arc<Mutex<Option<Failure>>>,
@@ -29,7 +29,7 @@ pub(super) struct FailureTracker {
 }
 
 impl FailureTracker {
-    /// Returns the first failure since the file was opened.
+    /// Returns the first I/O failure since the log file was opened.
     pub(super) fn failure(&self) -> Option<Failure> {
         self.failure
             .lock()
@@ -44,7 +44,7 @@ impl FailureTracker {
             .get_or_insert(failure);
     }
 
-    /// Returns a tracker for the reopened file, with the recorded failure cleared.
+    /// Returns an I/O failure tracker for a reopened log file, with no failure recorded.
     pub(super) fn reopened(&self) -> Self {
         let mut notes = self.clone();
         notes.failure = Arc::default();
@@ -79,7 +79,7 @@ pub(super) struct WatchedFile {
 }
 
 impl WatchedFile {
-    /// Wraps an open file.
+    /// Wraps an open log file so that its first I/O failure is recorded.
     pub(super) fn new(file: Box<dyn DiskFile>, notes: FailureTracker) -> Self {
         Self {
             file,

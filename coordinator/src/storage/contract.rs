@@ -97,7 +97,7 @@ impl Kind for OnDisk {
     }
 }
 
-/// Fixture for the same store as [`OnDisk`], but on a simulated disk.
+/// Test fixture that opens the redb log store on a simulated disk.
 #[derive(Default)]
 pub(super) struct OnSimDisk(pub(super) SimDisk);
 
@@ -267,7 +267,7 @@ fn recovers_from_full(kind: &mut impl Kind) {
     assert_eq!(store.load().unwrap().last_index(), 5);
 }
 
-/// STORE-5: after a failed sync, all later writes in the process fail.
+/// STORE-5: after a failed fsync, the log store rejects writes and cannot be reopened.
 fn stays_poisoned(kind: &mut impl Kind) {
     let mut store = kind.open();
     store.write(&snapshot(1, 1)).unwrap();
@@ -303,7 +303,7 @@ contract!(
     stays_poisoned
 );
 
-/// Generates a random write, which may be invalid for the store's contents.
+/// Generates a random Raft log write, which may be invalid, for property tests.
 fn any_write() -> impl Strategy<Value = LogWrite> {
     let entries = (1u64..12, 0u64..5, 1u64..4).prop_map(|(first, count, term)| {
         let entries = (first..first + count)
@@ -377,7 +377,7 @@ proptest! {
     }
 }
 
-/// Creates a store in `folder`, writes some entries, closes it and returns its contents.
+/// Creates a log store in `folder`, writes some entries, closes it and returns its contents.
 pub(super) fn closed_store(folder: &Path) -> StoredLog {
     let mut store = RedbStore::open(folder).unwrap();
     store.write(&snapshot(1, 1)).unwrap();

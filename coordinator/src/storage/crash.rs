@@ -6,11 +6,11 @@ use super::sim_disk::SplitMix;
 use super::{BitFlip, DiskFaults, LogStore, LogWrite, RedbStore, StorageError, StoredLog};
 use raft::eraftpb::{Entry, HardState};
 
-/// Maximum number of writes between two power cuts.
+/// Maximum number of log writes between two simulated power cuts.
 const WRITES: u64 = 12;
 /// Approximate number of disk operations (writes and syncs) between two power cuts.
 const OPERATIONS: u64 = 160;
-/// Approximate number of disk operations in a first start.
+/// Approximate number of disk operations needed to create a new log store.
 const FIRST_OPERATIONS: u64 = 40;
 
 /// Returns a random write that is valid for `stored`: usually an append or overwrite of entries,
@@ -54,14 +54,14 @@ fn fitting_write(random: &mut SplitMix, stored: &StoredLog) -> LogWrite {
     }
 }
 
-/// Returns `stored` with `write` applied.
+/// Returns the log contents expected after applying `write` to `stored`.
 fn after(stored: &StoredLog, write: &LogWrite) -> StoredLog {
     let mut stored = stored.clone();
     stored.apply(write).unwrap();
     stored
 }
 
-/// Performs random writes and returns the first one that fails, if any.
+/// Makes random writes to a log store and its model; returns the first that fails, if any.
 fn write_some(
     store: &mut RedbStore,
     model: &mut StoredLog,
@@ -144,14 +144,14 @@ fn written(kind: &OnSimDisk) -> RedbStore {
     store
 }
 
-/// Populates a store, closes it cleanly and flushes the disk.
+/// Populates a log store, closes it cleanly and flushes the simulated disk.
 fn closed(kind: &OnSimDisk) -> StoredLog {
     let stored = written(kind).load().unwrap();
     kind.0.write_back();
     stored
 }
 
-/// Populates a store, kills the process without closing its files, and flushes the disk.
+/// Populates a log store, simulates a process kill and flushes the simulated disk.
 fn killed(kind: &OnSimDisk) -> StoredLog {
     let store = written(kind);
     let stored = store.load().unwrap();
@@ -161,8 +161,8 @@ fn killed(kind: &OnSimDisk) -> StoredLog {
     stored
 }
 
-/// STORE-3, STORE-4: opens a copy with one flipped bit and returns whether corruption was reported.
-/// If it was not, the log must be intact, also after more writes and a reopen.
+/// Opens a copy of a log store with one bit flipped and returns whether corruption was reported. If
+/// not, asserts that the log is intact and writable (STORE-3, STORE-4).
 fn is_reported(kind: &OnSimDisk, whole: &StoredLog, flip: &BitFlip) -> bool {
     let disk = kind.0.fork();
     disk.flip(flip);

@@ -116,7 +116,7 @@ pub struct RealDisk {
 }
 
 impl RealDisk {
-    /// Creates a disk backed by an existing directory.
+    /// Creates a file system backend for the log store in an existing directory.
     pub fn new(folder: &Path) -> Self {
         Self {
             dir: folder.to_owned(),

@@ -5,15 +5,15 @@ use super::{LogStore, LogWrite, SnapshotRecord, StorageError, StoredLog};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Fault to inject into subsequent writes.
+/// Fault to inject into writes to the in-memory log store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Fault {
-    /// Writes succeed.
+    /// No fault is injected: log writes succeed.
     #[default]
     None,
     /// Writes fail with a disk-full error before anything is written.
     Full,
-    /// Writes fail at the sync.
+    /// Log writes fail with a simulated fsync error.
     Sync,
 }
 
@@ -36,12 +36,12 @@ pub struct MemoryStore {
 }
 
 impl MemoryStore {
-    /// Creates an empty store.
+    /// Creates an empty in-memory log store.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Returns an independent copy of the store.
+    /// Returns a deep copy of the in-memory log store; a clone would share its contents.
     pub fn fork(&self) -> Self {
         let kept = self.shared().clone();
         Self {
@@ -55,7 +55,7 @@ impl MemoryStore {
         self.shared().fault = fault;
     }
 
-    /// Number of acknowledged writes.
+    /// Returns the number of successful writes to the in-memory log store.
     pub fn writes(&self) -> u64 {
         self.shared().writes
     }

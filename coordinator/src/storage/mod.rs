@@ -47,11 +47,11 @@ const MAX_LOG_INDEX: u64 = u64::MAX - 1;
 pub struct SnapshotRecord {
     /// Last log index included in the snapshot.
     pub index: u64,
-    /// Term of the entry at `index`.
+    /// Raft term of the last log entry included in the snapshot.
     pub term: u64,
-    /// Membership that was active at `index`.
+    /// Raft voters and learners as of the snapshot's log index.
     pub membership: ConfState,
-    /// The encoded state.
+    /// Serialized contents of the replicated state machine.
     pub data: Vec<u8>,
 }
 
@@ -77,7 +77,7 @@ impl LogWrite {
         is_plain(self) && is_plain(next)
     }
 
-    /// Merges the following write into this one. Requires [`takes`](Self::takes) to be true.
+    /// Merges the next log write into this one. The caller must first check `can_merge`.
     pub fn merge(&mut self, next: LogWrite) {
         if let Some(first) = next.entries.first() {
             let kept = self
@@ -95,7 +95,7 @@ impl LogWrite {
         }
     }
 
-    /// Returns the total size of the entries' data in bytes.
+    /// Returns the total payload size, in bytes, of the log entries in this write.
     pub fn bytes(&self) -> usize {
         self.entries.iter().map(|entry| entry.data.len()).sum()
     }
@@ -104,16 +104,16 @@ impl LogWrite {
 /// The complete contents of a log store.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct StoredLog {
-    /// Term, vote and commit, if ever written.
+    /// Raft hard state (term, vote and commit index), if ever written.
     pub hard_state: Option<HardState>,
-    /// The snapshot, if ever written.
+    /// Latest stored snapshot of the state machine, if any.
     pub snapshot: Option<SnapshotRecord>,
     /// Entries after the snapshot, contiguous.
     pub entries: Vec<Entry>,
 }
 
 impl StoredLog {
-    /// Index of the last entry, or of the snapshot.
+    /// Returns the index of the last log entry, or the snapshot's index if there are none.
     pub fn last_index(&self) -> u64 {
         self.entries
             .last()
@@ -152,13 +152,13 @@ impl StoredLog {
         Ok(())
     }
 
-    /// Number of entries before `index`.
+    /// Returns the number of stored log entries with an index below `index`.
     fn before(&self, index: u64) -> usize {
         self.entries.partition_point(|entry| entry.index < index)
     }
 }
 
-/// Transaction sequence number and index range of the store, used to validate writes and reopens.
+/// Transaction number and index range of the log store, used to validate writes and reopens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct Extent {
     sequence: u64,
@@ -178,7 +178,7 @@ impl Extent {
         }
     }
 
-    /// Returns the extent after applying `write`.
+    /// Returns the log's transaction number and index range as they would be after `write`.
     fn after(mut self, write: &LogWrite) -> Self {
         self.sequence += 1;
         if let Some(hard_state) = &write.hard_state {
@@ -262,7 +262,7 @@ fn check_snapshot(snapshot: &Option<SnapshotRecord>) -> Result<(), String> {
 /// Error from opening, reading or writing a log store.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
-    /// The data on disk differs from what was written.
+    /// The log store is corrupt: the data on disk differs from what was written.
     #[error(
         "{}: corrupt: {what}; the file was left unchanged{}; restore the data directory from a backup, or delete it and join as a new coordinator",
         path.display(),
@@ -273,7 +273,7 @@ pub enum StorageError {
         path: PathBuf,
         /// Description of the corruption.
         what: String,
-        /// Path of the copy saved for diagnosis, if one was made.
+        /// Path of a copy of the corrupt log file saved for diagnosis, if one was made.
         copy: Option<PathBuf>,
     },
     /// No space is left on the device; nothing was written.
@@ -282,10 +282,10 @@ pub enum StorageError {
         /// Path of the file being written.
         path: PathBuf,
     },
-    /// A read or write failed.
+    /// An I/O operation on the log store failed.
     #[error("{}: {reason}", path.display())]
     Io {
-        /// Path of the affected file.
+        /// Path of the file or directory on which the I/O operation failed.
         path: PathBuf,
         /// Message of the underlying I/O error.
         reason: String,
@@ -293,9 +293,9 @@ pub enum StorageError {
     /// An earlier sync failed, so the file's durability can no longer be trusted.
     #[error("{}: writes are disabled because a sync failed ({reason}); check the disk, then restart", path.display())]
     Poisoned {
-        /// Path of the affected file.
+        /// Path of the file whose write or sync failed.
         path: PathBuf,
-        /// Message of the first failure.
+        /// Message of the I/O error that disabled writes to the log store.
         reason: String,
     },
     /// Another process holds the store's lock.
@@ -307,32 +307,32 @@ pub enum StorageError {
     /// A write would leave a gap in the log. Indicates a bug in the caller.
     #[error("log entry {got} is not contiguous: expected index {expected}")]
     NotContiguous {
-        /// Next valid log index.
+        /// Log index that the next entry was expected to have.
         expected: u64,
-        /// Index of the entry.
+        /// Log index that the rejected entry actually had.
         got: u64,
     },
-    /// A write is inconsistent. Indicates a bug in the caller.
+    /// A log write has an invalid snapshot or commit index. Indicates a bug in the caller.
     #[error("invalid log write: {0}")]
     InvalidWrite(String),
 }
 
 impl StorageError {
-    /// Whether the same write may succeed later in this process.
+    /// Returns whether a failed log write may be retried, which is only so for a full disk.
     pub fn can_retry(&self) -> bool {
         matches!(self, Self::Full { .. })
     }
 }
 
-/// Durable storage of one coordinator.
+/// Durable storage for a coordinator's Raft log, hard state and snapshot.
 pub trait LogStore: Send {
-    /// Loads the store's contents, verifying every record.
+    /// Loads the Raft log, hard state and snapshot, verifying their checksums.
     fn load(&self) -> Result<StoredLog, StorageError>;
 
     /// Loads and verifies only the latest snapshot.
     fn snapshot(&self) -> Result<Option<SnapshotRecord>, StorageError>;
 
-    /// Writes and syncs one transaction (`STORE-1`).
+    /// Atomically applies a write to the log store and syncs it to disk (`STORE-1`).
     fn write(&mut self, write: &LogWrite) -> Result<(), StorageError>;
 
     /// Reopens the store after [`StorageError::Full`] and verifies that the failed write left no

@@ -1,4 +1,4 @@
-//! Layout of one record: `crc: u32` little-endian over (key, payload), then the payload.
+//! Checksummed log store records: a little-endian CRC-32 of key and payload, then the payload.
 
 use prost::Message;
 
@@ -32,12 +32,12 @@ pub(super) fn unframe(key: u64, record: &[u8]) -> Result<&[u8], String> {
     }
 }
 
-/// Encodes a protobuf message as a record.
+/// Encodes a protobuf message and prefixes it with a CRC for storage.
 pub(super) fn frame_message(key: u64, message: &impl Message) -> Vec<u8> {
     frame(key, &message.encode_to_vec())
 }
 
-/// Verifies a record and decodes its protobuf message.
+/// Verifies a stored record's CRC and decodes its protobuf payload.
 pub(super) fn unframe_message<M: Message + Default>(key: u64, record: &[u8]) -> Result<M, String> {
     M::decode(unframe(key, record)?).map_err(|e| format!("record {key}: {e}"))
 }

@@ -1,5 +1,5 @@
-//! On-disk log store: a redb file plus a witness file that records the last acknowledged
-//! transaction.
+//! On-disk Raft log store: a redb file, plus a "witness" file that holds the last acknowledged
+//! transaction number to detect rollback.
 
 use super::backend::{Failure, FailureTracker, WatchedFile};
 use super::disk::{Disk, OpenMode, RealDisk};
@@ -22,7 +22,7 @@ pub const LOG_FILE: &str = "log.redb";
 
 /// Table that maps log indices to checksummed entries.
 const ENTRIES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("entries/1");
-/// Table of metadata and snapshot records, under the keys below.
+/// redb table for the transaction number, hard state, membership and snapshot.
 const SINGLES: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("singles/1");
 const SEQUENCE: u64 = 1;
 const HARD_STATE: u64 = 2;
@@ -44,7 +44,7 @@ const ROLLBACK_PROGRESS: std::ops::Range<f64> = 0.2..0.5;
 #[derive(Debug)]
 pub struct RedbStore {
     disk: Arc<dyn Disk>,
-    /// Open database; `None` only after a failed reopen.
+    /// Open redb database; `None` only after a failed attempt to reopen it.
     database: Option<Database>,
     witness: Witness,
     failures: FailureTracker,
@@ -62,7 +62,7 @@ impl RedbStore {
         Self::open_on(Arc::new(RealDisk::new(folder)))
     }
 
-    /// Opens or creates the store on a real or simulated disk.
+    /// Opens or creates the Raft log store on a real or simulated disk.
     ///
     /// # Errors
     /// Returns the same errors as [`open`](Self::open).
@@ -107,7 +107,7 @@ impl RedbStore {
         Ok(store)
     }
 
-    /// Checks the loaded sequence number against the witness file.
+    /// Detects a rolled-back log by comparing its transaction number with `log.witness`.
     fn check_witness(&mut self, statement: WitnessState) -> Result<(), StorageError> {
         let sequence = self.extent.sequence;
         match statement {
@@ -355,7 +355,7 @@ impl LogStore for RedbStore {
 
 type Singles = redb::ReadOnlyTable<u64, &'static [u8]>;
 
-/// Opens the metadata table. Returns `None` before the first write.
+/// Opens the redb table of Raft metadata, or returns `None` if nothing was ever written.
 fn open_singles(transaction: &redb::ReadTransaction) -> Result<Option<Singles>, ReadError> {
     match transaction.open_table(SINGLES) {
         Ok(table) => Ok(Some(table)),
@@ -370,7 +370,7 @@ fn number(bytes: &[u8]) -> Option<u64> {
         .map(|bytes| u64::from_le_bytes(*bytes))
 }
 
-/// Reads and verifies one record of the metadata table.
+/// Reads one value from the redb table of Raft metadata and verifies its CRC.
 fn single(singles: &Singles, key: u64) -> Result<Option<Vec<u8>>, ReadError> {
     let Some(record) = singles.get(key)? else {
         return Ok(None);

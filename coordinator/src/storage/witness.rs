@@ -12,34 +12,34 @@ use super::disk::{Disk, DiskFile, OpenMode};
 use super::record::{frame, unframe};
 use std::io;
 
-/// File name of the witness in the data directory.
+/// Name of the file that holds the log's last acknowledged transaction number.
 pub(super) const WITNESS_FILE: &str = "log.witness";
-/// Temporary file name used while the witness is being created.
+/// Temporary name of `log.witness` while it is being created.
 const TEMP_FILE: &str = "log.witness.new";
 const KEY: u64 = 0x7769_746e_6573_7300;
 const RECORD_BYTES: usize = 12;
 
-/// An open witness file.
+/// Open file that holds the log's last acknowledged transaction number, to detect rollback.
 #[derive(Debug)]
 pub(super) struct Witness {
     file: Box<dyn DiskFile>,
 }
 
-/// Contents of the witness file.
+/// Result of reading the file that holds the log's last acknowledged transaction number.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum WitnessState {
-    /// No transaction has been acknowledged.
+    /// No log store transaction has been acknowledged yet.
     Nothing,
     /// Transactions up to this sequence number were acknowledged.
     Acknowledged(u64),
-    /// The file is empty: its creation was interrupted, or it was truncated.
+    /// `log.witness` is empty: its creation was interrupted, or it was truncated.
     Empty,
-    /// The file is corrupt.
+    /// `log.witness` has a wrong size or checksum; the string describes the problem.
     Damaged(String),
 }
 
 impl Witness {
-    /// Opens the witness file, or creates one that reads as [`WitnessState::Nothing`].
+    /// Opens the log's rollback-detection file, creating it if it is missing.
     pub(super) fn open(disk: &dyn Disk) -> io::Result<Self> {
         match disk.open(WITNESS_FILE, OpenMode::Existing) {
             Ok(file) => Ok(Self { file }),
@@ -48,8 +48,8 @@ impl Witness {
         }
     }
 
-    /// Atomically creates or replaces the witness file with one that reads as
-    /// [`WitnessState::Nothing`].
+    /// Atomically creates or resets the log's rollback-detection file, with no transaction
+    /// recorded.
     pub(super) fn create(disk: &dyn Disk) -> io::Result<Self> {
         let file = disk.open(TEMP_FILE, OpenMode::Truncate)?;
         // Allocate the blocks now, so that a full disk cannot fail later in-place updates. On a
@@ -61,7 +61,7 @@ impl Witness {
         Ok(Self { file })
     }
 
-    /// Reads and verifies the witness record.
+    /// Reads the log's last acknowledged transaction number and verifies its checksum.
     pub(super) fn read(&self) -> io::Result<WitnessState> {
         if self.file.is_empty()? {
             return Ok(WitnessState::Empty);
@@ -87,8 +87,7 @@ impl Witness {
         })
     }
 
-    /// Records that all transactions up to `sequence` are durable. Syncs only for the first
-    /// transaction.
+    /// Records that log transactions up to `sequence` are durable. Syncs only for the first one.
     pub(super) fn record(&self, sequence: u64) -> io::Result<()> {
         self.file
             .write_at(0, &frame(KEY, &sequence.to_le_bytes()))?;
@@ -98,7 +97,7 @@ impl Witness {
         Ok(())
     }
 
-    /// Records `sequence` and syncs the witness file.
+    /// Durably records `sequence` as the log's last acknowledged transaction number.
     pub(super) fn record_and_sync(&self, sequence: u64) -> io::Result<()> {
         self.record(sequence)?;
         self.file.sync()

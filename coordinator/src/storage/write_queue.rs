@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 /// Maximum bytes of writes merged into one transaction. A larger write gets its own transaction.
 pub const TRANSACTION_BYTES: usize = 8 << 20;
 
-/// Queue of pending log writes, each with a monotonically increasing token.
+/// Queue of Raft log writes that wait for the disk, each with an increasing ID (token).
 #[derive(Debug, Default)]
 pub struct WriteQueue(VecDeque<(u64, LogWrite)>);
 
@@ -16,8 +16,8 @@ impl WriteQueue {
         self.0.push_back((token, write));
     }
 
-    /// Merges the writes at the front into one and returns it, or `None` if the queue is empty. The
-    /// merged write has the last write's token, which implies all earlier ones.
+    /// Merges the oldest queued log writes into one transaction and returns it, with the ID of the
+    /// last write included. Returns `None` if the queue is empty.
     pub fn merge_front(&mut self) -> Option<&(u64, LogWrite)> {
         let (mut token, mut joined) = self.0.pop_front()?;
         let mut bytes = joined.bytes();
@@ -34,12 +34,12 @@ impl WriteQueue {
         self.0.front()
     }
 
-    /// Returns the front write without merging, as needed to retry a failed write unchanged.
+    /// Returns the oldest queued log write without merging, so a failed one is retried unchanged.
     pub fn first(&self) -> Option<&(u64, LogWrite)> {
         self.0.front()
     }
 
-    /// Removes and returns the front write.
+    /// Removes and returns the oldest queued log write.
     pub fn pop(&mut self) -> Option<(u64, LogWrite)> {
         self.0.pop_front()
     }

@@ -111,7 +111,7 @@ impl Agent {
         }
     }
 
-    /// Handles a command and returns the reports to send immediately.
+    /// Handles a coordinator's command in the fake worker; returns the reports to send immediately.
     fn command(&mut self, command: WorkerCommand) -> Vec<WorkerReport> {
         match command {
             WorkerCommand::NotLeader { .. } => {}

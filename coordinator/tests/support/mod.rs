@@ -33,14 +33,14 @@ pub struct Cluster {
     authority: std::sync::Arc<Authority>,
     /// Name in the coordinator's certificate.
     name: String,
-    /// Whether this coordinator creates the group (`--create`).
+    /// Whether this coordinator creates a new Raft group (`--create`) instead of joining one.
     creates: bool,
-    /// Whether the process starts as the test-only next build.
+    /// Whether the coordinator simulates a newer build (`--test-next-version`), for upgrade tests.
     pub is_next_build: bool,
     child: Option<Child>,
     /// Thread that echoes the process's log and returns it when the process exits.
     log: Option<JoinHandle<String>>,
-    /// Size of a tmpfs mounted at `dir` that only the process sees.
+    /// Size in bytes of the private tmpfs that holds the coordinator's data directory, if any.
     tmpfs_bytes: Option<u64>,
     pub address: SocketAddr,
     pub http: SocketAddr,
@@ -56,7 +56,7 @@ impl Cluster {
         Self::start_with(Some(bytes))
     }
 
-    /// Returns the path of the data directory through the process's mount namespace.
+    /// Returns a `/proc` path to the coordinator's data directory inside its own mount namespace.
     pub fn seen_dir(&self) -> PathBuf {
         let process = self.child.as_ref().unwrap().id();
         PathBuf::from(format!("/proc/{process}/root{}", self.dir().display()))
@@ -68,7 +68,7 @@ impl Cluster {
         Self::start_named("c1", true, authority.into(), folder, tmpfs_bytes)
     }
 
-    /// Starts a process that is expected to exit by itself and waits for it. Its log is discarded.
+    /// Runs a coordinator that is expected to exit by itself and waits for it, discarding its log.
     pub fn start_until_end(&mut self) -> std::process::ExitStatus {
         let mut command = self.command();
         self.child = Some(command.stderr(Stdio::null()).spawn().unwrap());
@@ -192,12 +192,12 @@ impl Cluster {
         self.child.is_some()
     }
 
-    /// Allows the next start to listen on a different port.
+    /// Stops asserting that the coordinator listens on the same port after its next restart.
     pub fn forget_address(&mut self) {
         self.address = "127.0.0.1:1".parse().unwrap();
     }
 
-    /// Waits for the process to exit by itself.
+    /// Waits for the coordinator process to exit by itself.
     pub fn wait_end(&mut self) -> std::process::ExitStatus {
         let mut child = self.child.take().unwrap();
         let began = Instant::now();
@@ -213,14 +213,14 @@ impl Cluster {
         }
     }
 
-    /// Kills the process with SIGKILL.
+    /// Kills the coordinator process with SIGKILL.
     pub fn kill(&mut self) {
         let mut child = self.child.take().unwrap();
         child.kill().unwrap();
         child.wait().unwrap();
     }
 
-    /// Sends SIGTERM and returns the exit status.
+    /// Sends SIGTERM to the coordinator process and returns its exit status.
     pub fn stop(&mut self) -> std::process::ExitStatus {
         let mut child = self.child.take().unwrap();
         let process = rustix::process::Pid::from_child(&child);
@@ -228,7 +228,7 @@ impl Cluster {
         child.wait().unwrap()
     }
 
-    /// Returns the log of the process, which must have exited.
+    /// Returns the stderr log of the coordinator process, which must have exited.
     pub fn log(&mut self) -> String {
         self.log.take().unwrap().join().unwrap()
     }
@@ -287,7 +287,7 @@ impl Drop for Cluster {
     }
 }
 
-/// A test client on one connection.
+/// A test client with one connection to a coordinator.
 pub struct Client(pub Connection);
 
 impl Client {
@@ -356,7 +356,7 @@ impl Client {
         bytes
     }
 
-    /// Waits until the job's view satisfies `condition`.
+    /// Polls a job's status until it satisfies `condition`; panics on timeout.
     pub async fn wait(
         &self,
         job: JobId,
@@ -387,7 +387,7 @@ pub fn submission(number: u8, text: &str, refuse_unless_fits: bool) -> ClientReq
     }
 }
 
-/// Returns the hello of a worker that holds no leases or ranks.
+/// Returns the handshake message of a fake worker that has no work in progress.
 pub fn hello(name: &str) -> Hello {
     Hello {
         build: build_id(),
@@ -407,9 +407,9 @@ pub fn hello(name: &str) -> Hello {
 /// Simulated task durations of a fake worker.
 #[derive(Debug, Clone, Copy)]
 pub struct Plan {
-    /// Time to compute one item.
+    /// Time that the fake worker takes to compute one work item.
     pub item: Duration,
-    /// Time to run one rank of a gang.
+    /// Time that the fake worker takes to run one rank of a distributed training.
     pub training: Duration,
 }
 

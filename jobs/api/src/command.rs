@@ -9,7 +9,7 @@ pub struct JobCommand {
     pub about: &'static str,
     /// Positional arguments, in order.
     pub arguments: &'static [JobOption],
-    /// Named options; each takes a value.
+    /// Named command-line options of the subcommand; each takes a value.
     pub options: &'static [JobOption],
     /// Generates the job file from the values of the arguments followed by those of the options.
     /// Values are validated when the job file is parsed.

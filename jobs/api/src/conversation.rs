@@ -1,8 +1,8 @@
 //! Messaging between a running job and the client that submitted it.
 //!
-//! Client messages reach the driver as [`DriverEvent::ClientMessage`](crate::driver::DriverEvent::Told).
-//! Responses stay in its [`Conversation`] until the client acknowledges them. Both directions use
-//! sequence numbers, so retransmissions after a reconnect are ignored and no response is lost.
+//! Client messages reach the driver as [`ClientMessage`](crate::driver::DriverEvent::ClientMessage)
+//! events. Responses stay in its [`Conversation`] until acknowledged. Both directions use sequence
+//! numbers, so retransmissions after a reconnect are ignored and no response is lost.
 
 use evoring_protocol::bounded::bytes;
 use evoring_protocol::limits::PAGE_ITEMS;
@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Reference-counted bytes, cheap to clone: the driver is cloned on every step.
+/// Reference-counted bytes, which keep cloning a job's state machine on every step cheap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Shared(Arc<Vec<u8>>);
 
@@ -27,12 +27,12 @@ impl<'de> Deserialize<'de> for Shared {
     }
 }
 
-/// State of a client channel: the last received sequence number and the unacknowledged responses.
+/// A job's channel to its client: the last received sequence number and unacknowledged responses.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Conversation {
     /// Sequence number of the last client message, starting at 1.
     last_received: u64,
-    /// Number of responses acknowledged and dropped.
+    /// Number of responses that the client has acknowledged, which are no longer stored.
     read: u64,
     responses: VecDeque<Shared>,
 }
@@ -54,7 +54,7 @@ impl Conversation {
         self.responses.is_empty()
     }
 
-    /// Queues a response. Responses are numbered from 1.
+    /// Queues a response from the job to its client. Responses are numbered from 1.
     pub fn respond(&mut self, answer: Vec<u8>) {
         self.responses.push_back(Shared(Arc::new(answer)));
     }
@@ -84,8 +84,8 @@ impl Conversation {
 mod tests {
     use super::*;
 
-    /// Duplicates are detected, and responses stay queued until acknowledged and are paged in order
-    /// from any position.
+    /// Duplicate client messages are detected, and a job's responses stay queued until acknowledged
+    /// and are paged in order from any position.
     #[test]
     fn messages_are_delivered_exactly_once() {
         let mut conversation = Conversation::default();

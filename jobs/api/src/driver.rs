@@ -11,52 +11,52 @@ use evoring_protocol::{DemandId, Digest, ItemIndex};
 use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 
-/// An input event for a driver.
+/// An input event for a driver, the state machine that decides what a job runs next.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum DriverEvent {
     /// The job was accepted. Always the first event, delivered once.
     Start,
-    /// A gang completed.
+    /// A gang (a group of ranks that run together) completed successfully.
     GangFinished {
-        /// ID of the gang's demand.
+        /// ID of the gang that completed.
         demand: DemandId,
         /// The kernel's result, at most [`evoring_protocol::limits::RESULT_BYTES`].
         result: Vec<u8>,
     },
-    /// Every item of a map has a result.
+    /// All tasks of a parallel map have a result.
     MapFinished {
-        /// ID of the map's demand.
+        /// ID of the parallel map that completed.
         demand: DemandId,
-        /// Results in item order.
+        /// Serialized results of the map's tasks, in task order.
         results: Vec<Vec<u8>>,
-        /// Number of items computed for this map.
+        /// Number of the map's tasks that were computed rather than served from the cache.
         evaluated: u32,
-        /// Number of items resolved from the cache or from a duplicate in the same map.
+        /// Number of tasks resolved from the result cache or from a duplicate in the same map.
         cache_hits: u32,
     },
-    /// New results of an open map, batched per log entry.
+    /// New results of an open map (one that accepts more tasks), batched per Raft log entry.
     Results {
-        /// ID of the map's demand.
+        /// ID of the parallel map that the results belong to.
         demand: DemandId,
-        /// Item indices and results. An item appears once unless it is rerun with
+        /// Task indices and results. A task appears once unless rerun with
         /// [`DriverAction::Repeat`].
         results: Vec<(ItemIndex, Vec<u8>)>,
     },
-    /// A demand failed permanently: the error is not retryable, or the retries are exhausted.
+    /// A gang or parallel map failed with a permanent error or exhausted its retries.
     DemandFailed {
-        /// ID of the failed demand.
+        /// ID of the gang or parallel map that failed.
         demand: DemandId,
-        /// Error that failed the demand.
+        /// Error that made the gang or parallel map fail.
         error: WorkError,
     },
     /// A message from the job's client. Delivered only to drivers with a [`Conversation`].
     ClientMessage(Vec<u8>),
-    /// Previously delivered results of an open map are invalid: their worker was found to return
+    /// Previously delivered task results are invalid, because their worker was found to return
     /// wrong results.
     Retracted {
-        /// ID of the map's demand.
+        /// ID of the parallel map whose results are invalid.
         demand: DemandId,
-        /// Retracted results, without duplicates.
+        /// Task results that are no longer valid, without duplicates.
         results: Vec<UncheckedResult>,
     },
 }
@@ -64,13 +64,13 @@ pub enum DriverEvent {
 /// A result that was accepted without verification by a second worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UncheckedResult {
-    /// Index of the item in its map.
+    /// Index of the task in its parallel map.
     pub index: ItemIndex,
-    /// Whether the program reported a failure instead of a value.
+    /// Whether the task's program reported a failure instead of a value.
     pub is_failure: bool,
 }
 
-/// A kernel invocation, shared by the ranks of a gang or the items of a map.
+/// A kernel invocation, shared by the ranks of a gang or the tasks of a parallel map.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Call {
     /// Name and version of the kernel.
@@ -81,12 +81,12 @@ pub struct Call {
     pub payload: Vec<u8>,
     /// Digests of the input blobs.
     pub inputs: Vec<Digest>,
-    /// Whether the kernel runs the submitter's own code. The scheduler then treats a map's items as
-    /// programs, and does not count a failed rank against its worker.
+    /// Whether the kernel runs the submitter's own code. If so, the scheduler treats tasks as user
+    /// programs and does not count a failed rank against its worker.
     pub runs_user_code: bool,
 }
 
-/// Work requested by a driver.
+/// Work that a job requests from the scheduler: a gang of ranks or a parallel map of tasks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub enum Demand {
     /// Ranks that are scheduled together or not at all.
@@ -96,13 +96,13 @@ pub enum Demand {
         /// Kernel invocation that every rank runs.
         call: Call,
     },
-    /// Independent work items.
+    /// A parallel map: independent tasks that can run on any workers.
     Map {
-        /// Serialized items.
+        /// Serialized input of each task.
         items: Vec<Vec<u8>>,
-        /// Kernel invocation applied to each item.
+        /// Kernel invocation applied to each task's input.
         call: Call,
-        /// Caching and failure policy for the items.
+        /// Caching and failure policy for the map's tasks.
         rule: ItemRule,
         /// Whether the map is open: the driver adds items with [`DriverAction::Extend`], receives
         /// results incrementally as [`DriverEvent::Results`], and completes the map with
@@ -111,13 +111,13 @@ pub enum Demand {
     },
 }
 
-/// Caching and failure policy for the items of a map.
+/// Caching and failure policy for the tasks of a parallel map.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ItemRule {
-    /// Every item is computed. A permanent item failure fails the map.
+    /// Every task is computed, without caching. A permanent task failure fails the whole map.
     Each,
-    /// Like `Each`, but items are deterministic: duplicates are computed once, and cached results
-    /// of earlier maps may be used.
+    /// Tasks are deterministic: duplicates are computed once, and cached results of earlier maps
+    /// may be used. A permanent task failure fails the whole map.
     Reuse,
     /// Items run a user program. A failure affects only its item, and results are
     /// [`ProgramOutcome`]s. An item may run for any duration and never runs twice concurrently.
@@ -127,7 +127,7 @@ pub enum ItemRule {
     },
 }
 
-/// Result of an item of a map with [`ItemRule::Program`].
+/// Result or failure of a task that runs a user program ([`ItemRule::Program`]).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ProgramOutcome {
     /// Serialized result returned by the kernel.
@@ -136,58 +136,58 @@ pub enum ProgramOutcome {
         #[serde(deserialize_with = "bytes::at_most::<_, { usize::MAX }>")]
         Vec<u8>,
     ),
-    /// Error message of the last attempt.
+    /// The program failed on every attempt; holds the last error message.
     Failed(String),
 }
 
-/// Classification of an item's result, for result verification.
+/// Classification of a task's result, for verifying it against a second worker's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ResultStatus {
-    /// The item has a value.
+    /// The task produced a value.
     Value,
-    /// The item has no value, and another worker should report the same.
+    /// The task failed, and a second worker that repeats it should fail too.
     Failure,
     /// The item exceeded its time limit, so the result cannot be compared with another worker's.
     Timeout,
 }
 
-/// An action requested by a driver step.
+/// An action that a job's driver (state machine) asks the coordinator to perform.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub enum DriverAction {
-    /// Schedules a demand.
+    /// Schedules a gang or a parallel map.
     Run {
-        /// ID of the demand; the driver numbers its demands from 1.
+        /// ID of the new gang or parallel map, numbered from 1 within the job.
         demand: DemandId,
-        /// Stage of the demand, one of [`Driver::stages`].
+        /// Job stage that the work belongs to, one of [`Driver::stages`].
         stage: String,
-        /// Description shown to users while the demand runs, such as "fine-tuning the compressed
+        /// Description shown to users while the work runs, such as "fine-tuning the compressed
         /// net".
         title: String,
-        /// Gang or map to run.
+        /// Work to run: a gang of ranks or a parallel map of tasks.
         what: Demand,
     },
-    /// Appends items to an open map, with consecutive indices.
+    /// Appends tasks to a running parallel map, with consecutive indices.
     Extend {
-        /// ID of the map's demand.
+        /// ID of the parallel map to add tasks to.
         demand: DemandId,
-        /// Serialized items to append.
+        /// Serialized inputs of the tasks to append.
         items: Vec<Vec<u8>>,
     },
-    /// Cancels items of an open map; they produce no result.
+    /// Cancels tasks of a running parallel map; they produce no result.
     Cancel {
-        /// ID of the map's demand.
+        /// ID of the parallel map whose tasks are canceled.
         demand: DemandId,
         /// Indices of the items to cancel.
         items: Vec<ItemIndex>,
     },
-    /// Closes an open map and cancels its unfinished items.
+    /// Ends a parallel map that was accepting more tasks, and cancels its unfinished ones.
     Close {
-        /// ID of the map's demand.
+        /// ID of the parallel map to close.
         demand: DemandId,
     },
-    /// Reports that the named stage started.
+    /// Reports that the job stage with this name started.
     StageStarted(String),
-    /// Reports that the named stage finished.
+    /// Reports that the job stage with this name finished.
     StageFinished(String),
     /// Reports job progress.
     Progress {
@@ -200,7 +200,7 @@ pub enum DriverAction {
     Store {
         /// Artifact name, unique within the job.
         name: String,
-        /// Contents, at most [`evoring_protocol::limits::DRIVER_BLOB_BYTES`].
+        /// Contents of the artifact, at most [`evoring_protocol::limits::DRIVER_BLOB_BYTES`] bytes.
         bytes: Vec<u8>,
     },
     /// Registers a blob written by a kernel as a job artifact.
@@ -221,17 +221,16 @@ pub enum DriverAction {
         /// Error message for the user: what failed, where, and how to fix it.
         error: String,
     },
-    /// Reruns items of an open map whose results were retracted.
+    /// Reruns tasks whose results were invalidated because their worker failed verification.
     Repeat {
-        /// ID of the map's demand.
+        /// ID of the parallel map whose tasks are rerun.
         demand: DemandId,
-        /// Indices and contents of the items; an open map drops an item's contents once it has a
-        /// result.
+        /// Indices and inputs of the tasks to rerun; the map discarded the inputs on completion.
         items: Vec<(ItemIndex, Vec<u8>)>,
     },
 }
 
-/// A failed driver step, caused by a bug or by results that do not match the demand.
+/// An error in a job's state machine: a bug, or results that do not match the requested work.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct DriverError(pub String);
@@ -240,13 +239,13 @@ pub struct DriverError(pub String);
 pub trait Driver {
     /// Returns the names of the job's stages in order, for display.
     fn stages(&self) -> Vec<String>;
-    /// Handles one event and returns the resulting actions.
+    /// Advances the job's state machine by one event and returns the actions to perform.
     fn on(&mut self, event: &DriverEvent) -> Result<Vec<DriverAction>, DriverError>;
     /// Returns the result to record for an item, given the untrusted bytes that a worker reported.
     fn sanitize_result(&self, result: Vec<u8>) -> Vec<u8> {
         result
     }
-    /// Classifies the result of an item. The scheduler does not decode results itself.
+    /// Classifies a task's encoded result as a value, failure or timeout, for the scheduler.
     fn result_status(&self, _result: &[u8]) -> ResultStatus {
         ResultStatus::Value
     }

@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fmt;
 
-/// A job kind: its driver, its job-file schema and its report.
+/// A type of job, defined by its state machine, its job-file schema and its report.
 pub trait Kind:
     Driver + Clone + fmt::Debug + Serialize + DeserializeOwned + Send + Sync + 'static
 {

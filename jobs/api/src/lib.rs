@@ -1,8 +1,8 @@
-//! The interface between Evoring and a job kind. It names no method.
+//! The interface between Evoring and a job kind (job type), independent of any ML method.
 //!
-//! A kind ([`kind`]) reads its sections of a job file ([`job_file`]), requests work from a pure state machine
-//! ([`driver`]) and presents the results ([`report`]). Nothing here uses a clock, IO or any randomness other than
-//! the counter-based generator in [`random`], so every coordinator replica computes the same.
+//! A kind ([`kind`]) reads its sections of a job file ([`job_file`]), requests work from a pure
+//! state machine ([`driver`]) and presents the results ([`report`]). Nothing here uses a clock, I/O
+//! or any randomness other than [`random`], so every coordinator replica computes the same.
 
 pub mod command;
 pub mod conversation;

@@ -3,7 +3,7 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Encodes an argument, item or result.
+/// Serializes a kernel's arguments, task input or result with postcard.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     // Serializing plain data into a `Vec` cannot fail.
     postcard::to_allocvec(value).unwrap_or_default()
@@ -21,7 +21,7 @@ pub struct CallError {
     pub bytes: usize,
 }
 
-/// Decodes an argument, item or result. Trailing bytes are an error.
+/// Deserializes a kernel's arguments, task input or result. Trailing bytes are an error.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CallError> {
     let error = |reason: String| CallError {
         what: std::any::type_name::<T>(),

@@ -9,11 +9,11 @@ use std::io::Read;
 /// Access to a job's artifacts by name. Per-generation files (`population/NNN.json`) appear as a
 /// single `population.json`.
 pub trait Files {
-    /// Opens a file; `None` if the job has not written it.
+    /// Opens the job's output file `name`, or returns `None` if the job has not written it.
     fn open(&self, name: &str) -> Option<Box<dyn Read + '_>>;
 }
 
-/// A malformed artifact.
+/// Error for a job output file that cannot be parsed when building a report.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{file}: {reason}")]
 pub struct ReportError {
@@ -68,7 +68,7 @@ pub struct Figure {
     pub name: &'static str,
     /// Title shown above the figure.
     pub title: String,
-    /// One line below the title.
+    /// One-line subtitle of the figure.
     pub subtitle: String,
     /// Contents of the figure.
     pub drawing: Drawing,
@@ -79,15 +79,15 @@ pub struct Figure {
 pub enum Drawing {
     /// A chart of data series on two axes.
     Chart(Chart),
-    /// Grids of cells, with the legend labels for marked and unmarked cells.
+    /// A figure of cell grids, with the legend labels for highlighted and plain cells.
     Cells(Vec<Cells>, [&'static str; 2]),
-    /// A graph, drawn once per set of node values.
+    /// A node-link diagram, drawn once per set of node colors.
     Graph(Graph),
-    /// Panels of labeled boxes, with the legend labels for marked and unmarked boxes.
+    /// A figure of labeled rectangles in panels, with legend labels for highlighted and plain ones.
     Boxes(Vec<Panel>, [&'static str; 2]),
 }
 
-/// A titled panel of labeled boxes.
+/// A titled figure panel that contains labeled rectangles.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Panel {
     /// Heading of the panel.
@@ -116,7 +116,7 @@ pub struct Graph {
     pub nodes: Vec<[f64; 2]>,
     /// Edges as pairs of node indices.
     pub edges: Vec<[u32; 2]>,
-    /// Heading and per-node values (0 to 1) of each panel.
+    /// Heading and per-node color values (0 to 1) for each drawing of the graph.
     pub shares: Vec<(String, Vec<f64>)>,
     /// Legend label for the node values.
     pub meaning: &'static str,
@@ -129,7 +129,7 @@ pub struct Chart {
     pub x: Axis,
     /// Vertical axis.
     pub y: Axis,
-    /// Series in drawing order, back to front.
+    /// Data series of the chart in drawing order, back to front.
     pub series: Vec<Series>,
 }
 
@@ -162,7 +162,7 @@ pub struct Series {
     pub style: Style,
     /// Finite `(x, y)` points, ordered by `x`.
     pub points: Vec<(f64, f64)>,
-    /// Annotation next to the last point.
+    /// Text drawn next to the last point of the series.
     pub label: Option<String>,
 }
 
@@ -191,7 +191,7 @@ pub struct Cells {
     pub title: String,
     /// Number of cells.
     pub count: u32,
-    /// Indices of the marked cells.
+    /// Indices of the grid cells to highlight.
     pub marked: Vec<u32>,
 }
 
@@ -219,7 +219,7 @@ pub struct ResultFile<J> {
 }
 
 impl<J: Clone> ResultFile<J> {
-    /// Creates the file contents; `format` names the schema and its version.
+    /// Creates the contents of `result.json`; `format` names the schema and its version.
     pub fn new(format: &str, job: &J, metrics: &[(String, f64)]) -> Self {
         Self {
             format: format.to_owned(),

@@ -1,4 +1,4 @@
-//! Kernel of `benchmark.allreduce`.
+//! Kernel of the `benchmark.allreduce` job, which measures all-reduce latency.
 
 use crate::KernelError;
 use crate::checkpoint::State;

@@ -13,7 +13,7 @@ const STEP: &str = "step";
 
 /// An element type of checkpoint tensors.
 pub trait Element: Copy {
-    /// The safetensors dtype.
+    /// The safetensors dtype of this element type.
     const DTYPE: Dtype;
     /// Serializes values in little-endian order.
     fn to_bytes(values: &[Self]) -> Vec<u8>;
@@ -57,12 +57,12 @@ struct RawTensor {
 #[derive(Debug, Default)]
 pub struct State {
     tensors: BTreeMap<String, RawTensor>,
-    /// Source path, for error messages.
+    /// Path of the checkpoint that this state was loaded from, for error messages.
     path: PathBuf,
 }
 
 impl State {
-    /// Adds a tensor of shape `[values.len()]`.
+    /// Adds a named one-dimensional tensor to the training state.
     pub fn insert<T: Element>(&mut self, name: &str, values: &[T]) {
         let tensor = RawTensor {
             dtype: T::DTYPE,
@@ -72,7 +72,7 @@ impl State {
         self.tensors.insert(name.to_owned(), tensor);
     }
 
-    /// Returns the total size of the tensor data in bytes, excluding the header.
+    /// Returns the total size of the checkpoint's tensors in bytes, excluding the file header.
     pub fn bytes(&self) -> u64 {
         self.tensors
             .values()
@@ -80,7 +80,7 @@ impl State {
             .sum()
     }
 
-    /// Returns the path that the state was loaded from.
+    /// Returns the path of the checkpoint that this training state was loaded from.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -193,7 +193,7 @@ impl State {
 mod tests {
     use super::*;
 
-    /// Values survive encoding; a wrong step, dtype or length is an error.
+    /// Checkpoint tensors round-trip, and reading with a wrong step, dtype or length is an error.
     #[test]
     fn round_trip_checks_step_dtype_and_length() {
         let mut state = State::default();

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 pub struct ProcessGroupError {
     /// Description of the failure, naming the lost peer if known.
     pub message: String,
-    /// Failure class: [`FailureCause::Permanent`] if the ranks disagree, which a new roster cannot fix.
+    /// Retry class; [`FailureCause::Permanent`] if the ranks disagree, which a restart cannot fix.
     pub cause: FailureCause,
 }
 
@@ -30,9 +30,9 @@ pub enum KernelError {
     Corrupt {
         /// Path of the file.
         path: PathBuf,
-        /// Byte offset of the error; 0 if it concerns the whole file.
+        /// Byte offset of the corruption in the file; 0 if it concerns the whole file.
         offset: u64,
-        /// Description of the expected and actual contents.
+        /// Description of the corrupt file's expected and actual contents.
         message: String,
     },
     /// A built-in dataset is not installed on this machine.
@@ -56,10 +56,10 @@ pub enum KernelError {
         path: PathBuf,
         /// Digest of the dataset when the job started.
         expected: Digest,
-        /// Digest of the dataset found.
+        /// Digest of the dataset that this worker actually found.
         got: Digest,
     },
-    /// The arguments are inconsistent with each other or with the data. Not retryable.
+    /// The kernel's arguments are inconsistent with each other or with the data. Not retryable.
     #[error("{0}")]
     InvalidArgument(String),
     /// A user program failed; the message includes its error output.
@@ -70,15 +70,15 @@ pub enum KernelError {
     Library {
         /// Name of the library, such as "libtorch".
         name: &'static str,
-        /// The library's error.
+        /// Underlying error from the numerical library.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// A peer was lost, or the gang was asked to stop.
+    /// Training was interrupted because another rank was lost or a stop was requested.
     #[error("the gang stopped at step {step}: {message}")]
     Stopped {
-        /// Number of completed steps.
+        /// Number of training steps completed before the interruption.
         step: u64,
-        /// Human-readable reason.
+        /// Human-readable reason why training was interrupted.
         message: String,
         /// Failure class, which determines the retry policy.
         cause: FailureCause,

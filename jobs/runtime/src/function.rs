@@ -1,4 +1,4 @@
-//! Kernel of `evolve.function`.
+//! Kernel of the `evolve.function` job, which evaluates test functions for optimizers.
 
 use crate::KernelError;
 use crate::device::GpuUse;
@@ -7,7 +7,7 @@ use evoring_jobs::kinds::function::{self, FunctionCall, Point};
 use evoring_jobs_api::payload;
 use std::time::{Duration, Instant};
 
-/// Kernel that evaluates closed-form test functions.
+/// Kernel that evaluates a closed-form optimization test function at a point.
 pub const EVALUATE: Kernel = Kernel {
     name: function::EVALUATE,
     run: Run::Map(|| Box::new(Evaluate)),

@@ -20,7 +20,7 @@ pub use crate::process_group::BufferLayout;
 
 /// An entry in a kernel registry.
 pub struct Kernel {
-    /// Name and version by which drivers request the kernel.
+    /// Name and version by which jobs request the kernel.
     pub name: KernelName,
     /// Implementation of the kernel.
     pub run: Run,
@@ -47,7 +47,7 @@ pub struct Work<'a> {
     pub payload: &'a [u8],
     /// Local paths of the input blobs.
     pub inputs: &'a [PathBuf],
-    /// Digests of the inputs.
+    /// Content digests of the task's input blobs, in the same order as their paths.
     pub digests: &'a [Digest],
     /// Private scratch directory of this task; it may not exist yet.
     pub scratch: &'a Path,
@@ -78,7 +78,7 @@ impl Work<'_> {
         }
     }
 
-    /// Returns a builder for an output with files.
+    /// Returns a builder for a kernel result that includes output files.
     pub fn output(&self) -> OutputFiles<'_> {
         OutputFiles {
             work: *self,
@@ -96,7 +96,7 @@ impl Work<'_> {
     }
 }
 
-/// Output of a map item or a gang.
+/// Result and output files of one map item or one distributed training task.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Output {
     /// Serialized result. It is stored in the Raft log, so it is limited to
@@ -107,7 +107,7 @@ pub struct Output {
 }
 
 impl Output {
-    /// Creates an output without files.
+    /// Creates a kernel output from a serializable result, without files.
     pub fn of<T: Serialize>(value: &T) -> Self {
         Self {
             value: payload::encode(value),
@@ -116,7 +116,7 @@ impl Output {
     }
 }
 
-/// Builder for an [`Output`] with files.
+/// Builder for a kernel [`Output`] that includes files to upload.
 pub struct OutputFiles<'a> {
     work: Work<'a>,
     paths: Vec<PathBuf>,
@@ -144,7 +144,7 @@ impl OutputFiles<'_> {
         Ok(digest)
     }
 
-    /// Builds the output from the added files and `value`, which should hold their digests.
+    /// Builds the kernel output from the added files and `value`, which should hold their digests.
     pub fn finish<T: Serialize>(self, value: &T) -> Output {
         Output {
             value: payload::encode(value),
@@ -185,7 +185,7 @@ pub trait BatchKernel {
 
 /// Sink for the results, failures and logs of a [`BatchKernel`].
 pub trait Batch {
-    /// Reports results, encoded like [`Output::value`], and the files they refer to.
+    /// Reports map items' results, encoded like [`Output::value`], and the files they refer to.
     fn complete(&mut self, results: Vec<(ItemIndex, Vec<u8>)>, files: Vec<PathBuf>);
     /// Reports that an item failed.
     fn fail(&mut self, index: ItemIndex, error: KernelError);
@@ -214,7 +214,7 @@ pub trait GangKernel: Sync {
 
 /// A training task on one rank, driven by [`crate::step_loop::run`].
 pub trait Task {
-    /// Returns the total number of steps, or 0 while it is unknown.
+    /// Returns the total number of training steps, or 0 while it is unknown.
     fn steps(&self) -> u64;
 
     /// Returns the checkpoint interval in steps, at least 1.
@@ -236,7 +236,7 @@ pub trait Task {
         gang: &mut dyn ProcessGroup,
     ) -> Result<Vec<(&'static str, f64)>, KernelError>;
 
-    /// Returns the log lines produced since the previous call.
+    /// Returns the training task's log lines since they were last taken.
     fn take_logs(&mut self) -> Vec<String> {
         Vec::new()
     }

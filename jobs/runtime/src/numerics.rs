@@ -1,11 +1,11 @@
-//! The numerics class of an executor: equal calls give equal bits within one class.
+//! An executor's numerics class: the build and hardware within which results are bit-identical.
 //!
-//! Executors with and without libtorch report the same class, so that their slots can share a gang or a map.
+//! Executors with and without libtorch report the same class, so that they can work on one job.
 
 use crate::device;
 use evoring_protocol::numerics::{EXECUTOR_ENVIRONMENT, NumericsClass};
 
-/// Version of libtorch that tch is built against; part of the numerics class.
+/// Version of libtorch that tch is built against; results are reproducible only within one version.
 const LIBTORCH: &str = "2.13.0";
 
 /// Returns this process's numerics class: the Evoring and libtorch versions, the slot's GPU, the

@@ -64,7 +64,7 @@ pub trait ProcessGroup {
         RankTopology::default()
     }
 
-    /// Returns the shards assigned to this rank.
+    /// Returns the shards (micro-batches of each step) that this rank computes.
     fn shards(&self) -> Range<u32>;
 
     /// Returns the total number of shards across all ranks.
@@ -93,7 +93,7 @@ pub trait ProcessGroup {
     fn broadcast(&mut self, from: u32, values: &mut [f32]) -> Result<(), ProcessGroupError>;
 }
 
-/// Rows processed between two gathers; bounds how long ranks wait for each other.
+/// Rows that a gang processes between two all-gathers; bounds how long ranks wait for each other.
 const ROWS_PER_ROUND: usize = 1 << 10;
 
 /// Returns the rows assigned to `shard` in an even, contiguous partition.
@@ -102,7 +102,8 @@ pub fn rows_of(shard: u32, shards: u32, rows: usize) -> Range<usize> {
     start(shard)..start(shard + 1)
 }
 
-/// Computes values for each shard's rows with `make`, in rounds, and all-gathers them in row order.
+/// Splits `rows` across the gang's shards, computes each part with `make`, and all-gathers the
+/// values in row order.
 ///
 /// # Errors
 /// Returns an error if `make` fails or a peer was lost.
@@ -127,7 +128,7 @@ pub fn by_shard(
     Ok(all)
 }
 
-/// Like [`by_shard`], for any serializable type.
+/// Like [`by_shard`], splits `rows` across ranks and all-gathers the results, of any serde type.
 ///
 /// # Errors
 /// Returns an error if `make` fails or a peer was lost.
@@ -198,7 +199,7 @@ pub struct SingleProcess {
 }
 
 impl SingleProcess {
-    /// Creates a group with `shards` buffers of `values` elements each.
+    /// Creates a single-rank process group with `shards` buffers of `values` floats each.
     pub fn new(shards: u32, values: usize) -> Self {
         Self {
             parts: vec![vec![0.0; values]; shards as usize],
@@ -354,7 +355,7 @@ pub mod threads {
 mod tests {
     use super::*;
 
-    /// Rows come back in order over several rounds, for any world size.
+    /// Rows split across ranks are gathered in order over several all-gathers, for any world size.
     #[test]
     fn rows_are_gathered_in_order() {
         let rows = 2 * ROWS_PER_ROUND + 5;

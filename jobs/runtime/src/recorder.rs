@@ -1,4 +1,4 @@
-//! An observer for tests.
+//! A training observer for tests that records checkpoints.
 
 use crate::KernelError;
 use crate::step_loop::Observer;

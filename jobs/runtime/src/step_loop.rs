@@ -1,4 +1,4 @@
-//! The step loop of a rank: progress, checkpoints, and state transfer after a change of roster.
+//! A rank's training loop: progress, checkpoints, and state transfer after a gang restart.
 
 use crate::KernelError;
 use crate::checkpoint::State;
@@ -27,11 +27,11 @@ pub trait Observer {
     fn log(&mut self, _line: String) {}
 }
 
-/// In-memory state of an interrupted rank. The next roster resumes from it, and needs a checkpoint
-/// only if all ranks were lost.
+/// In-memory training state of an interrupted rank. The restarted gang resumes from it, and needs a
+/// checkpoint only if all ranks were lost.
 #[derive(Debug)]
 pub struct RetainedState {
-    /// Number of completed steps.
+    /// Number of training steps completed before the interruption.
     step: u64,
     state: State,
 }
@@ -80,8 +80,8 @@ pub fn run(
     task.finish(work)
 }
 
-/// Broadcasts the most advanced retained state to all ranks, or discards it if it is not newer than
-/// the checkpoint. A rank keeps its own state until the transfer completes.
+/// Broadcasts the newest in-memory training state of any rank after a restart, or discards it if it
+/// is not newer than the checkpoint. A rank keeps its own until the transfer completes.
 fn transfer_state(
     kept: &mut Option<RetainedState>,
     checkpoint: u64,
@@ -143,7 +143,7 @@ fn transfer_state(
     Ok(())
 }
 
-/// Runs all remaining steps, starting at `first`.
+/// Runs the remaining training steps from `first`, reporting progress and saving checkpoints.
 fn steps(
     task: &mut dyn Task,
     first: u64,

@@ -15,7 +15,7 @@ use std::ops::Range;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Operator {
-    /// Member of generation 0.
+    /// Member of the genetic algorithm's initial population, without parents.
     Initial,
     /// Elite carried over unchanged, with its score.
     Elite,
@@ -27,10 +27,10 @@ pub enum Operator {
     Mutation,
 }
 
-/// A member of a population.
+/// A member of the genetic algorithm's population: one candidate pruning of a network.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Individual {
-    /// The individual's chromosome.
+    /// Pruning mask of the individual, with one bit per filter.
     pub genome: Chromosome,
     /// Operator that produced the individual.
     pub operator: Operator,
@@ -40,7 +40,7 @@ pub struct Individual {
     pub score: Option<Score>,
     /// Parameter count of the pruned network that the chromosome encodes.
     pub parameters: u64,
-    /// Fitness value, valid once evaluated.
+    /// Fitness that the genetic algorithm maximizes; valid once the individual is evaluated.
     pub fitness: f64,
 }
 
@@ -110,7 +110,7 @@ struct Breeder<'a> {
     layers: &'a [Range<u32>],
     size: Option<BudgetRepair<'a>>,
     parents: &'a [Individual],
-    /// Indices of the parents, best first.
+    /// Indices of the previous generation's individuals, fittest first.
     ranking: Vec<u32>,
     wheel: RouletteWheel,
 }
@@ -169,7 +169,7 @@ impl Breeder<'_> {
         self.parents[parent as usize].genome.clone()
     }
 
-    /// Repairs empty layers and fits the child to the parameter budget.
+    /// Gives each empty layer of an offspring a filter, then fits it to the parameter budget.
     fn repair_child(&self, child: &mut Chromosome, stream: &mut Stream) {
         repair(child, self.layers, stream);
         if let Some(size) = self.size {
@@ -233,7 +233,7 @@ pub(super) mod tests {
 
     const LAYERS: [Range<u32>; 2] = [0..8, 8..40];
 
-    /// Assigns a fake fitness: the fraction of ones.
+    /// Assigns each individual a fake fitness: the fraction of its genes that are 1.
     fn evaluate(generation: &mut [Individual]) {
         for individual in generation {
             individual.fitness = f64::from(individual.genome.count(0..40)) / 40.0;
@@ -358,7 +358,7 @@ pub(super) mod tests {
         }
     }
 
-    /// No offspring has an empty layer, and a population of one keeps its elite.
+    /// Breeding never prunes a layer's last filter, and a population of one keeps its elite.
     #[test]
     fn offspring_have_no_empty_layers() {
         let tiny: [Range<u32>; 3] = [0..1, 1..3, 3..5];

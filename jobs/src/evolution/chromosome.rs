@@ -183,7 +183,7 @@ mod tests {
     }
 
     proptest! {
-        /// Word-wise range operations match gene-by-gene loops.
+        /// Counting, inverting and swapping gene ranges 64 bits at a time matches per-gene loops.
         #[test]
         fn ranges_match_single_genes(
             genes in 1u32..300,
@@ -216,7 +216,7 @@ mod tests {
             prop_assert_eq!(postcard::from_bytes::<Chromosome>(&bytes).unwrap(), a);
         }
 
-        /// Ranges are clamped to the chromosome length.
+        /// Gene ranges are clamped to the chromosome length.
         #[test]
         fn ranges_end_at_the_last_gene(genes in 0u32..200, (from, to) in range(400)) {
             let mut chromosome = Chromosome::zeros(genes);
@@ -234,7 +234,7 @@ mod tests {
         }
     }
 
-    /// Nonzero padding bits and wrong word counts are rejected.
+    /// Decoding a chromosome rejects nonzero padding bits and wrong word counts.
     #[test]
     fn non_canonical_encodings_are_rejected() {
         for (genes, words) in [

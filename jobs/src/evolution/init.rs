@@ -1,4 +1,4 @@
-//! Population initialization.
+//! Creation of the genetic algorithm's initial population of pruning masks.
 
 use super::{Breeding, Chromosome, Individual, Operator, PopulationInit, repair};
 use crate::random::{Purpose, Stream};
@@ -91,7 +91,7 @@ mod tests {
             .collect()
     }
 
-    /// The paper's preset includes the unpruned network, and all other keep rates are in range.
+    /// `KeepRates` initialization yields the unpruned network and masks with in-range keep rates.
     #[test]
     fn first_generation_starts_from_high_keep_rates() {
         let breeding = Breeding {

@@ -6,7 +6,7 @@ use crate::random::Stream;
 /// A roulette wheel that samples index `k` with probability `weight[k] / Σ weight`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RouletteWheel {
-    /// Cumulative sums of the weights.
+    /// Cumulative sums of the individuals' selection weights.
     sums: Vec<f64>,
 }
 
@@ -37,7 +37,7 @@ impl RouletteWheel {
         Self { sums }
     }
 
-    /// Samples an index. Returns 0 if the wheel is empty.
+    /// Samples an individual's index in proportion to its weight; 0 if there are none.
     pub fn spin(&self, stream: &mut Stream) -> usize {
         let total = self.sums.last().copied().unwrap_or(0.0);
         let at = stream.uniform() * total;
@@ -85,7 +85,7 @@ mod tests {
         assert!(chi < 27.9, "χ² = {chi}, counts {counts:?}");
     }
 
-    /// Windowing restores selection pressure when fitness values are nearly equal.
+    /// Subtracting the minimum fitness restores selection pressure when values are nearly equal.
     #[test]
     fn windowing_restores_pressure() {
         let fitness = [0.90, 0.925, 0.95];
@@ -103,7 +103,7 @@ mod tests {
         assert!((windowed[2] - 2.0 / 3.0).abs() < 0.01, "{windowed:?}");
     }
 
-    /// An all-zero wheel is uniform, an empty one returns 0, and zero weights otherwise never win.
+    /// Roulette selection is uniform if all weights are 0, and otherwise never picks a zero weight.
     #[test]
     fn degenerate_wheels() {
         let mut stream = Stream::new(1, Purpose::Breeding, 0, 0);
@@ -124,7 +124,7 @@ mod tests {
         assert_eq!(seen, [false, true, false, false]);
     }
 
-    /// A tournament of 3 among 10 selects the best with probability 1 − (9/10)³.
+    /// Tournament selection of 3 among 10 picks the best with probability 1 − (9/10)³.
     #[test]
     fn tournaments_prefer_the_best() {
         let mut stream = Stream::new(3, Purpose::Breeding, 0, 0);

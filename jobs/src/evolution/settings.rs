@@ -17,7 +17,7 @@ pub enum Selection {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Scaling {
-    /// Unscaled fitness, as in the paper.
+    /// Roulette selection weighted by unscaled fitness, as in Wang et al. 2018.
     Raw,
     /// Fitness minus the generation's minimum, which restores selection pressure when values are
     /// close.
@@ -28,9 +28,9 @@ pub enum Scaling {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Crossover {
-    /// Swap one random segment, as in the paper.
+    /// Two-point crossover: the parents swap one random segment of genes.
     TwoPoint,
-    /// Swap each gene with probability ½.
+    /// Uniform crossover: the parents swap each gene with probability ½.
     Uniform,
 }
 
@@ -38,7 +38,7 @@ pub enum Crossover {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Mutation {
-    /// Invert one random segment, as in the paper: a third of the genes on average.
+    /// Mutation that inverts one random segment, a third of the genes on average.
     Segment,
     /// Flip each gene with the same small probability.
     BitFlip,
@@ -62,7 +62,7 @@ pub enum PopulationInit {
     L1Target,
 }
 
-/// Parameters for breeding a generation.
+/// Genetic algorithm settings: population, selection, crossover, mutation and elitism.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Breeding {
     /// Number of individuals per generation.
@@ -77,11 +77,11 @@ pub struct Breeding {
     pub tournament_size: u32,
     /// Fitness scaling for roulette selection.
     pub fitness_scaling: Scaling,
-    /// Probability of copying a parent unchanged (s1 in the paper).
+    /// Probability of copying a parent unchanged (s1 in Wang et al. 2018).
     pub reproduction_rate: f64,
-    /// Probability of crossover (s2 in the paper).
+    /// Probability of breeding by crossover (s2 in Wang et al. 2018).
     pub crossover_rate: f64,
-    /// Probability of mutation (s3 in the paper). The three rates sum to 1.
+    /// Probability of breeding by mutation (s3). The three breeding rates sum to 1.
     pub mutation_rate: f64,
     /// Crossover operator.
     pub crossover: Crossover,

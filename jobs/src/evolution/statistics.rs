@@ -1,4 +1,4 @@
-//! Population statistics.
+//! Diversity and hypervolume statistics of an evolutionary search's population.
 
 /// Population diversity in `[0, 1]`: the square root of the mean per-gene variance, each normalized
 /// by its maximum.
@@ -9,7 +9,7 @@ pub struct Diversity {
 }
 
 impl Diversity {
-    /// Adds a numeric gene with values from `low` to `high`.
+    /// Adds to the diversity measure a numeric gene's values, which range from `low` to `high`.
     pub fn add_numeric(&mut self, values: impl Iterator<Item = f64> + Clone, low: f64, high: f64) {
         if high <= low {
             return self.add(0.0);
@@ -23,7 +23,7 @@ impl Diversity {
         self.add(4.0 * variance);
     }
 
-    /// Adds a categorical gene with `kinds` categories, given by index.
+    /// Adds to the diversity measure a categorical gene's values, as indices below `kinds`.
     pub fn add_categorical(&mut self, values: impl Iterator<Item = f64>, kinds: f64) {
         let mut values: Vec<f64> = values.collect();
         values.sort_by(f64::total_cmp);
@@ -39,7 +39,7 @@ impl Diversity {
         self.genes += 1;
     }
 
-    /// Returns the diversity in `[0, 1]`.
+    /// Returns the population diversity, from 0 (identical individuals) to 1.
     pub fn value(&self) -> f64 {
         (self.sum / f64::from(self.genes.max(1))).sqrt()
     }

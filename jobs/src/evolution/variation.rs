@@ -1,4 +1,4 @@
-//! Crossover, mutation and repair operators. `layers` are gene ranges that must never be empty.
+//! Crossover, mutation and repair of pruning masks. `layers` holds each layer's gene range.
 
 use super::Chromosome;
 use crate::network::SizeFormula;
@@ -22,7 +22,7 @@ pub fn swap_uniformly(a: &mut Chromosome, b: &mut Chromosome, stream: &mut Strea
     a.swap_where(b, || stream.bits());
 }
 
-/// Inverts one random segment and returns it.
+/// Inverts a random range of a chromosome's genes and returns the range.
 pub fn invert_segment(chromosome: &mut Chromosome, stream: &mut Stream) -> Range<u32> {
     let inside = segment(chromosome.len(), stream);
     chromosome.invert(inside.clone());
@@ -74,7 +74,7 @@ pub fn swap_filters(
     }
 }
 
-/// Restores one random filter in every empty layer.
+/// Restores one random filter in each layer whose filters a pruning mask all removes.
 pub fn repair(chromosome: &mut Chromosome, layers: &[Range<u32>], stream: &mut Stream) {
     for layer in layers {
         if chromosome.count(layer.clone()) == 0 {
@@ -84,7 +84,7 @@ pub fn repair(chromosome: &mut Chromosome, layers: &[Range<u32>], stream: &mut S
     }
 }
 
-/// Parameter budget and filter ranking used to repair offspring.
+/// Parameter budget that offspring are resized to, and the filter ranking that guides this.
 #[derive(Debug, Clone, Copy)]
 pub struct BudgetRepair<'a> {
     /// Parameter count as a function of the layer widths.
@@ -96,7 +96,7 @@ pub struct BudgetRepair<'a> {
     pub weakness: &'a [f64],
 }
 
-/// Direction of a binary tournament between filters.
+/// Choice of the filter with the smaller or the larger L1 norm out of two random ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Preferred {
     Weaker,
@@ -104,8 +104,7 @@ enum Preferred {
 }
 
 impl BudgetRepair<'_> {
-    /// Runs a binary tournament among the `(layer, gene)` pairs in `filters`, then removes and
-    /// returns the preferred one.
+    /// Samples two `(layer, gene)` pairs from `filters`; removes and returns the `preferred` one.
     fn take(
         &self,
         filters: &mut Vec<(usize, u32)>,
@@ -185,7 +184,7 @@ mod tests {
         chromosome
     }
 
-    /// Budget repair favors large-norm filters but still explores weak ones.
+    /// Fitting a mask to the parameter budget favors large-norm filters but keeps some weak ones.
     #[test]
     fn budget_repair_favors_large_norms() {
         let network = NetworkSpec::lenet(10);
@@ -226,7 +225,8 @@ mod tests {
     }
 
     proptest! {
-        /// Both crossovers preserve the per-locus sum of ones.
+        /// Two-point and uniform crossover preserve the pair's number of ones at each gene
+        /// position.
         #[test]
         fn crossover_preserves_per_locus_bit_sums(genes in 1u32..200, seed in any::<u64>(), uniform in any::<bool>()) {
             let (a, b) = (random(genes, seed), random(genes, !seed));
@@ -239,7 +239,7 @@ mod tests {
             }
         }
 
-        /// Inverting a segment twice restores the parent.
+        /// Inverting the same range of genes twice restores the original chromosome.
         #[test]
         fn mutation_is_an_involution(genes in 1u32..200, seed in any::<u64>()) {
             let parent = random(genes, seed);
@@ -262,7 +262,8 @@ mod tests {
             }
         }
 
-        /// Repair fills empty layers and leaves the others unchanged.
+        /// Repairing a pruning mask gives each empty layer one filter and leaves other layers
+        /// alone.
         #[test]
         fn empty_layers_are_repaired(seed in any::<u64>(), empty in 0usize..3) {
             let layers = [0..3, 3..64, 64..70];
@@ -279,8 +280,8 @@ mod tests {
         }
     }
 
-    /// Gene i of L is in a segment with probability 2 (i+1) (L−i) / (L+1)², including the last
-    /// gene.
+    /// A random crossover or mutation segment covers gene i of L with probability 2 (i+1) (L−i) /
+    /// (L+1)², so the last gene is reachable.
     #[test]
     fn the_last_gene_is_reachable() {
         let mut stream = Stream::new(9, Purpose::Breeding, 0, 0);

@@ -19,8 +19,8 @@ pub(crate) struct Data {
     pub(crate) inferred: InferredSettings,
 }
 
-/// Parses the section, or reports an error and returns `None`. [`fit`] fills in the shape. Only
-/// searches have a fitness split.
+/// Parses a job file's `[data]` section, or reports an error and returns `None`. [`fit`] fills in
+/// the shape. Only searches have a fitness split.
 pub(crate) fn read(section: &mut Section<'_>, seed: u64, has_search: bool) -> Option<Data> {
     let source = source(section);
     let known = source.as_ref().and_then(DataSource::builtin);
@@ -52,7 +52,7 @@ pub(crate) fn read(section: &mut Section<'_>, seed: u64, has_search: bool) -> Op
     Some(Data { spec, inferred })
 }
 
-/// Applies the network's input requirements and validates them against a built-in dataset.
+/// Sets a dataset's shape and class count from the network; checks them if it is built in.
 pub(crate) fn fit(section: &Section<'_>, data: Data, expected: &InputRequirements) -> Option<Data> {
     let Data {
         mut spec,

@@ -51,11 +51,11 @@ pub struct JobSpec {
     pub name: String,
     /// Job kind, as named in the job file.
     pub kind: String,
-    /// Minimum number of slots that the job's gangs need at once.
+    /// Minimum number of worker slots that the job needs at once, one per training rank.
     pub min_ranks: u32,
     /// Resources requested per task or rank.
     pub resources: Resources,
-    /// Scheduling policy.
+    /// Priority, result verification rate and speculative execution setting of the job.
     pub policy: Policy,
     /// The job's driver in its initial state.
     pub driver: JobDriver,
@@ -73,7 +73,7 @@ pub fn parse_as(file: &str, text: &str, trust: Trust) -> Result<JobSpec, JobFile
     read(file, text, trust)?.job
 }
 
-/// Returns the keys that name files. In an invalid job file, keys after an error may be missing.
+/// Returns a job file's keys that name input files. Keys after an error may be missing.
 pub fn inputs(text: &str) -> Vec<Input> {
     read("", text, Trust::Operator).map_or(Vec::new(), |parsed| parsed.inputs)
 }
@@ -93,7 +93,7 @@ pub fn with_absolute_paths(file: &str, text: &str, folder: &str) -> Result<Strin
 struct Parsed {
     job: Result<JobSpec, JobFileError>,
     inputs: Vec<Input>,
-    /// Every key that was looked up, as `section.field`.
+    /// Every job file key that the parser looked up, as `section.field`.
     #[cfg_attr(not(test), expect(dead_code))]
     fields: Vec<String>,
 }
@@ -133,7 +133,7 @@ fn read(file: &str, text: &str, trust: Trust) -> Result<Parsed, JobFileError> {
     })
 }
 
-/// Describes the size limit that `text` exceeds, if any.
+/// Describes the byte or token limit that a job file's `text` exceeds, if any.
 fn exceeded_limit(text: &str) -> Option<String> {
     if text.len() > JOB_FILE_BYTES {
         return Some(format!("{JOB_FILE_BYTES} bytes, got {}", text.len()));
@@ -151,7 +151,7 @@ fn count_tokens(text: &str) -> usize {
     tokens.filter(has_meaning).count()
 }
 
-/// Parses the job. Returns `None` only after reporting an error.
+/// Builds a job from a job file's top-level table. Returns `None` only after reporting an error.
 fn job(reader: &Reader<'_>, table: &toml_edit::Table) -> Option<JobSpec> {
     let mut top = reader.top(table);
     let name = top.name("name");
@@ -172,7 +172,7 @@ fn job(reader: &Reader<'_>, table: &toml_edit::Table) -> Option<JobSpec> {
     })
 }
 
-/// Reads the scheduling policy from the top-level keys.
+/// Reads a job file's `priority`, `verify` and `speculate` keys.
 fn policy(top: &mut Section<'_>) -> Policy {
     Policy {
         priority: priority(top),

@@ -5,7 +5,7 @@ use super::words::{number, show};
 use crate::network::{Backbone, Layer, NetworkSpec, PRESET_NAMES};
 use toml_edit::{Item, TableLike, Value};
 
-/// Maximum total filter count, so that a chromosome fits in one map item.
+/// Maximum filters in a network, so that its pruning mask fits in one work item.
 const MAX_GENES: u32 = 1 << 16;
 
 /// Parsed `[network]` section.
@@ -18,14 +18,14 @@ pub(crate) struct Network {
 pub(crate) struct InputRequirements {
     /// Input shape, `[channels, height, width]`.
     pub(crate) shape: [u32; 3],
-    /// Whether the shape is a preset's default rather than explicit.
+    /// Whether the input shape is the network's default, as the job file sets no `input_size`.
     pub(crate) has_default_shape: bool,
     /// Number of classes, if the job file lists the layers explicitly.
     pub(crate) classes: Option<u32>,
 }
 
-/// Parses the section, or reports an error and returns `None`. Without `classes`, the count comes
-/// from the last layer, or is 10 for a preset.
+/// Parses a job file's `[network]` section, or reports an error and returns `None`. Without
+/// `classes`, the class count comes from the last layer, or is 10 for a preset.
 pub(crate) fn read(section: &mut Section<'_>, classes: Option<u32>) -> Option<Network> {
     let presets = PRESET_NAMES.map(|name| (name, name));
     let name = section.field("name");

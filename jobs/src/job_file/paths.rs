@@ -5,7 +5,7 @@ use evoring_protocol::Digest;
 use std::path::{Component, Path};
 use toml_edit::{DocumentMut, value};
 
-/// Rewrites the relative paths among `inputs` as paths below `folder`.
+/// Returns the job file text with the relative paths among `inputs` joined to `folder`.
 pub(super) fn resolve(
     file: &str,
     text: &str,

@@ -43,8 +43,8 @@ fn standard_reid_keys_are_accepted_or_corrected() {
     assert!(call.weights.is_some());
 }
 
-/// Checks the hints for a job of `kind` with the lines `base`. Each line of `cases` is
-/// `DOTTED.KEY = VALUE -> HINT`, where `none` stands for no hint.
+/// Checks the "did you mean" hints for a job file of `kind` with the lines `base`. Each line of
+/// `cases` is `DOTTED.KEY = VALUE -> HINT`, where `none` stands for no hint.
 fn check(kind: &str, base: &str, cases: &str) {
     let hint = |line: &str| {
         let text = format!("name = 'x'\nkind = '{kind}'\n{line}\n{base}");

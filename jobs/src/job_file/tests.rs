@@ -40,7 +40,7 @@ fn message(section: &str, lines: &str) -> String {
     messages[0].clone()
 }
 
-/// The token limit is enforced exactly, before parsing.
+/// The limit on TOML tokens per job file is enforced exactly, before parsing.
 #[test]
 fn token_count_is_limited() {
     let numbers = |count: usize| format!("{MINIMAL_JOB}a = [{}]", "1,".repeat(count));
@@ -59,7 +59,7 @@ fn token_count_is_limited() {
     }
 }
 
-/// A minimal job gets the defaults from the paper and `docs/job-file.md`.
+/// A minimal pruning job file gets the defaults documented in `docs/job-file.md`.
 #[test]
 fn smallest_job_has_the_defaults() {
     let job = job(MINIMAL_JOB);
@@ -307,7 +307,7 @@ fn errors_name_the_field() {
     );
 }
 
-/// Jobs whose driver steps would exceed the 10 ms budget are rejected.
+/// Pruning jobs too large for the coordinator to process an event in 10 ms are rejected.
 #[test]
 fn driver_step_cost_is_bounded() {
     let message = message("search", "population_size = 2000");
@@ -346,7 +346,7 @@ fn shards_are_bounded_by_the_network() {
     assert_eq!(job(&text(32)).shards, 32);
 }
 
-/// The finalist count is bounded by the size of `finalists.json`.
+/// A pruning search's `num_finalists` is limited so that their masks fit in `finalists.json`.
 #[test]
 fn finalists_are_bounded_by_their_genes() {
     let wide = "input_size = [1, 8, 8]\nlayers = [{ type = \"flatten\" }, { type = \"dense\", units = 16000 }, { type = \"dense\", units = 10 }]";
@@ -413,7 +413,7 @@ fn batch_norm_gets_two_values_of_a_channel() {
     );
 }
 
-/// All errors are reported at once, in line order, up to a limit.
+/// A job file's errors are reported all at once, in line order, up to a limit.
 #[test]
 fn all_errors_are_reported_at_once() {
     let text = "kind = \"evolve.prune\"\nsed = 1\nname = \"-\"\n[search]\npopulation_size = 0\n[data]\nset = 4\n[network]\nname = 1\n[train]\nranks = {}\n";
@@ -456,7 +456,7 @@ fn size_and_depth_are_bounded() {
     messages(&steps);
 }
 
-/// Layers can be inline tables or an array of tables.
+/// A job file may list network layers as inline tables or as an array of tables.
 #[test]
 fn networks_layer_by_layer() {
     let inline = MINIMAL_JOB.replace(
@@ -576,7 +576,7 @@ const COMMON_FIELDS: [&str; 8] = [
     "gpu_memory",
 ];
 
-/// Every field of the other kinds is documented under its kind's heading.
+/// Every job file field of the non-pruning job kinds is documented under its kind's heading.
 #[test]
 fn fields_of_other_kinds_are_documented() {
     let page = include_str!("../../../docs/job-file.md");
@@ -661,7 +661,7 @@ fn value() -> impl Strategy<Value = String> {
 
 const GPU_JOB: &str = "name = \"x\"\ngpus = 1\ngpu_memory = \"20 GB\"\nkind = \"train.command\"\n[program]\ncommand = [\"a\"]\n";
 
-/// Resources and policy are parsed into typed fields and do not affect the driver.
+/// A job file's GPU and scheduling keys parse into typed fields and do not affect the driver.
 #[test]
 fn resources_and_policy_are_typed_fields() {
     let text = format!("priority = -3\nverify = 0.5\nspeculate = true\n{GPU_JOB}");

@@ -110,7 +110,7 @@ pub(crate) fn shards(section: &mut Section<'_>) -> u32 {
     }
 }
 
-/// Parses a training stage, taking missing fields from `defaults`.
+/// Parses a job file's `[train]` or `[finetune]` section; missing keys come from `defaults`.
 pub(crate) fn training(section: &mut Section<'_>, shards: u32, defaults: &Training) -> Training {
     let recipe = &defaults.recipe;
     Training {

@@ -1,8 +1,8 @@
-//! Tests of the inputs that submitters may not use.
+//! Tests that non-operator users cannot name worker paths or TorchScript models in job files.
 
 use super::{InputKind, Trust, inputs, parse_as};
 
-/// Kinds with every combination of keys that name a file; `@` stands for the path.
+/// Job kinds with job file snippets for all keys that name a file; `@` stands for the path.
 const JOBS: &[(&str, &str)] = &[
     (
         "train.classify",

@@ -18,7 +18,7 @@ const MAX_PARAMETERS: u64 = 1 << 30;
 pub struct NetworkError {
     /// Index in [`NetworkSpec::layers`]; `None` if the error concerns the whole network.
     pub layer: Option<usize>,
-    /// Description of the error.
+    /// Explanation of why the network or layer is invalid.
     pub reason: String,
 }
 

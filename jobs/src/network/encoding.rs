@@ -1,4 +1,4 @@
-//! Mapping from chromosomes to pruned networks, with one gene per filter.
+//! Mapping from pruning masks (chromosomes, one bit per filter) to pruned networks.
 
 use super::{Layer, NetworkSpec, Shape};
 use crate::evolution::Chromosome;
@@ -11,12 +11,12 @@ pub struct PrunableLayer {
     pub layer: usize,
     /// Number of filters or units in the unpruned network.
     pub filters: u32,
-    /// Gene index of the layer's first filter.
+    /// Position of the layer's first filter in the network's pruning mask.
     pub first_gene: u32,
 }
 
 impl PrunableLayer {
-    /// Returns the layer's gene range.
+    /// Returns the range of bits that the layer's filters occupy in the pruning mask.
     pub fn genes(&self) -> std::ops::Range<u32> {
         self.first_gene..self.first_gene.saturating_add(self.filters)
     }
@@ -241,7 +241,7 @@ mod tests {
         assert_eq!(cut.inputs, (2 * 16..3 * 16).collect::<Vec<u32>>());
     }
 
-    /// Chromosomes with an empty layer or the wrong length are invalid.
+    /// A pruning mask is invalid if it removes a whole layer or has the wrong length.
     #[test]
     fn empty_layers_do_not_fit() {
         let net = NetworkSpec::lenet(10);
@@ -252,7 +252,7 @@ mod tests {
         assert!(!net.fits(&Chromosome::ones(571)));
     }
 
-    /// Invalid specs are rejected with the layer and reason.
+    /// Invalid network architectures are rejected with the offending layer and the reason.
     #[test]
     fn invalid_networks_are_rejected() {
         let net = |layers: Vec<Layer>| NetworkSpec {

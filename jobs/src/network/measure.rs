@@ -22,7 +22,7 @@ impl Shape {
         }
     }
 
-    /// Returns the number of elements.
+    /// Returns the number of elements in one image's activation.
     pub fn values(self) -> u64 {
         match self {
             Self::Image(sides) => sides.iter().fold(1u64, |product, side| {
@@ -52,7 +52,7 @@ pub struct Tensor {
 }
 
 impl Tensor {
-    /// Returns the number of elements.
+    /// Returns the number of elements in the tensor.
     pub fn values(&self) -> u64 {
         self.shape
             .iter()

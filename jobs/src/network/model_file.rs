@@ -46,7 +46,7 @@ struct LayerEntry {
     /// Number of filters or units of this layer in the unpruned network.
     #[serde(skip_serializing_if = "Option::is_none")]
     full_filters: Option<u32>,
-    /// Indices of the kept filters.
+    /// Indices of the layer's filters that pruning kept.
     #[serde(skip_serializing_if = "Option::is_none")]
     kept: Option<Vec<u32>>,
 }

@@ -1,4 +1,4 @@
-//! Closed-form parameter counts for hot loops.
+//! Fast closed-form parameter count of a pruned network, given its layer widths.
 
 use super::{Layer, NetworkSpec, Shape};
 
@@ -59,8 +59,7 @@ impl SizeFormula {
 }
 
 impl NetworkSpec {
-    /// Returns a closed form of [`NetworkSpec::with_widths`] followed by
-    /// [`NetworkSpec::parameters`].
+    /// Returns a formula for the network's parameter count as a function of its layer widths.
     pub fn size_formula(&self) -> SizeFormula {
         let mut formula = SizeFormula {
             constant: 0,
@@ -137,7 +136,8 @@ mod tests {
     }
 
     proptest! {
-        /// The formula matches the spec's parameter count for any valid network and widths.
+        /// The closed-form parameter count matches a layer-by-layer count for any network and
+        /// widths.
         #[test]
         fn formula_matches_the_description(layers in layers(), seed in any::<u64>()) {
             let net = NetworkSpec { name: "x".to_owned(), input: [2, 16, 16], layers };

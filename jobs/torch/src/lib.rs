@@ -1,11 +1,11 @@
-//! Kernels of the built-in methods, run with single-threaded libtorch in an executor.
+//! Kernels of the built-in ML job kinds, run with single-threaded libtorch in an executor process.
 //!
 //! [`KERNELS`] lists the kernels; each method has its own module. They share [`nn`] (networks and
 //! weights), [`optim`], [`data`] (datasets) and [`training`]. [`local`] runs a whole job without a
-//! cluster, unless the job has open maps.
+//! cluster, unless the job adds items to a parallel map while it runs.
 //!
-//! Identical calls produce bitwise identical results on machines of the same numerics class
-//! ([`evoring_runtime::numerics_class`]).
+//! Identical inputs give bitwise identical results on machines with the same floating-point
+//! behavior ([`evoring_runtime::numerics_class`]).
 
 pub mod attribution;
 pub mod classify;

@@ -1,9 +1,9 @@
-//! Runs jobs without a cluster: the driver and the kernels share one process and one thread.
+//! Runs jobs without a cluster: a job's control logic (driver) and kernels share one thread.
 //!
-//! Intended for benchmarks, hyperparameter tuning and tests. [`drive`] passes a driver's demands to
-//! a [`Runner`]; [`Local`] executes them with the real kernels. With the executors' environment
-//! variables set ([`enter_executor_environment`]), the output is byte-identical to that of a
-//! cluster of the same numerics class, except for the timings in `measured.json`.
+//! Intended for benchmarks, hyperparameter tuning and tests. [`drive`] passes the work that a
+//! driver requests to a [`Runner`]; [`Local`] executes it with the real kernels. After
+//! [`enter_executor_environment`], the output is byte-identical to that of a cluster with the same
+//! floating-point behavior, except for the timings in `measured.json`.
 
 #[cfg(test)]
 mod tests;
@@ -29,22 +29,22 @@ use std::path::{Path, PathBuf};
 /// All kernels, with and without libtorch.
 const TABLES: Tables = &[evoring_runtime::KERNELS, KERNELS];
 
-/// Results of a map.
+/// Results of running a kernel on each item of a batch (a map).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MapResults {
-    /// Results in item order.
+    /// Encoded result of each item, in the order of the items.
     pub results: Vec<Vec<u8>>,
     /// Number of results served from the cache.
     pub cache_hits: u32,
 }
 
-/// Executes a driver's demands and handles its other actions.
+/// Backend that runs the computations a job's driver requests and handles its outputs.
 pub trait Runner {
     /// Error that aborts the job.
     type Error: From<DriverError>;
-    /// Runs a gang and returns its result. `title` is for display.
+    /// Runs a multi-rank (gang) kernel, such as training, and returns its encoded result.
     fn gang(&mut self, title: &str, call: &Call) -> Result<Vec<u8>, Self::Error>;
-    /// Runs a map. If `reuse` is set, identical items may be computed once.
+    /// Runs a kernel on each of `items`. If `reuse` is set, identical items may be computed once.
     fn map(
         &mut self,
         title: &str,
@@ -52,7 +52,7 @@ pub trait Runner {
         items: &[Vec<u8>],
         reuse: bool,
     ) -> Result<MapResults, Self::Error>;
-    /// Handles an action other than [`DriverAction::Run`]. Returning `Break` stops the job.
+    /// Handles a driver action that needs no kernel, such as storing a file. `Break` stops the job.
     fn handle_action(&mut self, action: DriverAction) -> Result<ControlFlow<()>, Self::Error>;
 }
 
@@ -109,7 +109,7 @@ pub fn drive<R: Runner>(
 pub struct Local {
     blob_dir: PathBuf,
     maps: MapKernels,
-    /// Unbounded cache of item results.
+    /// Unbounded cache of map results, keyed by kernel, arguments, inputs and item.
     result_cache: BTreeMap<Vec<u8>, Vec<u8>>,
     observer: ProgressObserver,
 }
@@ -149,13 +149,13 @@ impl Local {
         })
     }
 
-    /// Returns the path of the blob with this digest, as written by a training run.
+    /// Returns the local path of the kernel output file, such as weights, with this content digest.
     pub fn blob_path(&self, digest: &Digest) -> PathBuf {
         self.blob_dir.join(format!("{digest}.safetensors"))
     }
 
-    /// Runs a gang call on a single rank, or returns the cached result of an identical call on
-    /// identical data.
+    /// Runs a multi-rank (gang) kernel on one rank, or returns the cached result of an identical
+    /// run.
     pub fn gang(&mut self, call: &Call) -> Result<Vec<u8>, KernelError> {
         let data = match call.kernel == TRAIN_CLASSIFY {
             true => {
@@ -192,8 +192,7 @@ impl Local {
         Ok(output.value)
     }
 
-    /// Runs the items of a map. If `reuse` is set, cached results are returned without
-    /// recomputation.
+    /// Runs a kernel on each of `items`. If `reuse` is set, cached results are not recomputed.
     pub fn map(
         &mut self,
         call: &Call,

@@ -3,7 +3,7 @@
 use evoring_runtime::KernelError;
 use evoring_runtime::kernel::{MapKernel, Output, Work};
 
-/// A map kernel whose items run under [`tch::no_grad`], with libtorch initialized.
+/// Wrapper that initializes libtorch and runs a per-item kernel under [`tch::no_grad`].
 pub(crate) struct NoGrad<K>(pub K);
 
 impl<K: MapKernel> MapKernel for NoGrad<K> {

@@ -3,7 +3,7 @@
 use crate::{attribution, classify, enrich, graph, prune, reid};
 use evoring_runtime::kernel::Kernel;
 
-/// The kernels of the built-in methods.
+/// All built-in kernels that need libtorch.
 pub const KERNELS: &[Kernel] = &[
     classify::TRAIN,
     classify::EVALUATE,

@@ -15,8 +15,8 @@ struct Counts {
     /// Handshakes in progress, keyed by address and by whether it was validated. Unvalidated
     /// addresses can be spoofed.
     handshakes: BTreeMap<(IpAddr, bool), usize>,
-    /// Unauthenticated connections in the window that began at `since`. Addresses seen in the
-    /// previous window start at 1.
+    /// Unauthenticated connections per IP address in the rate-limit window that began at `since`.
+    /// Addresses seen in the previous window start at 1.
     unauthenticated: BTreeMap<IpAddr, usize>,
     since: Option<Instant>,
 }
@@ -112,8 +112,8 @@ mod tests {
     use super::super::settings::MAX_HANDSHAKES;
     use super::*;
 
-    /// A validated address is limited to its share of handshakes and regains permits as they are
-    /// released. Unvalidated addresses are counted separately.
+    /// A validated IP address gets a limited number of concurrent handshakes and regains permits as
+    /// they are released. Unvalidated addresses are counted separately.
     #[test]
     fn no_address_has_all_handshakes() {
         let addresses = AddressLimiter::default();

@@ -6,7 +6,7 @@ use std::io::{self, Read as _, Write as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-/// Maximum size of an announcement file.
+/// Maximum size of the file in which a coordinator publishes its addresses.
 const FILE_BYTES: u64 = 64 << 10;
 
 /// Addresses and PID of a running coordinator. Readers ignore unknown fields.
@@ -22,7 +22,7 @@ pub struct Announcement {
 }
 
 impl Announcement {
-    /// Reads an announcement from `path`.
+    /// Reads a coordinator's published addresses and PID from `path`.
     ///
     /// # Errors
     /// Returns an error if the file cannot be read, is too large, or is malformed.
@@ -30,7 +30,7 @@ impl Announcement {
         Ok(serde_json::from_slice(&read_small_file(path, FILE_BYTES)?)?)
     }
 
-    /// Writes the announcement to `path` atomically.
+    /// Publishes the coordinator's addresses and PID by writing them to `path` atomically.
     ///
     /// # Errors
     /// Returns an error if the file cannot be created or renamed.

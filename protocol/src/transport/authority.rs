@@ -133,7 +133,7 @@ impl Authority {
         self.issue_to(&Peer::new(role, name, self.cluster)?, now)
     }
 
-    /// Issues an identity for `peer` without validating it, not even its cluster.
+    /// Issues a key and certificate for `peer` without validating its name or cluster.
     pub(super) fn issue_to(&self, peer: &Peer, now: SystemTime) -> Result<Identity, IdentityError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|source| {
             let subject = peer.to_string();

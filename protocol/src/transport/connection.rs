@@ -17,9 +17,9 @@ use std::sync::Arc;
 pub(super) enum CloseCode {
     /// Normal close; the reason string has the details.
     Done = 0,
-    /// The connecting side expected another role.
+    /// Closed because the server's certificate has a different role than the client expected.
     WrongRole = 1,
-    /// The certificate has no role.
+    /// Closed because the peer presented no certificate that names a cluster role.
     NoRole = 2,
 }
 

@@ -22,7 +22,7 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// Creates a connector for `identity`. Performs no network I/O.
+    /// Creates a QUIC client that authenticates as `identity`. Performs no network I/O.
     pub fn new(identity: &Identity) -> Result<Self, IdentityError> {
         Ok(Self {
             config: tls::connecting(identity)?,

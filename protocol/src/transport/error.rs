@@ -1,4 +1,4 @@
-//! Errors of identities and connections.
+//! Errors of TLS identities (certificates and keys) and of connections.
 
 use super::{IdentityPart, Remote, Role};
 use crate::ClusterId;
@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// An error from issuing, storing, loading or using an identity.
+/// An error from issuing, storing, loading or using a TLS certificate and its key.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// The name is not valid in a certificate.
@@ -55,15 +55,15 @@ pub enum IdentityError {
     /// A certificate or key is invalid.
     #[error("invalid {part}: {reason}; restore it or have the cluster issue a new identity")]
     Malformed {
-        /// Part of the identity that is invalid.
+        /// Invalid component: the certificate, the private key or the CA certificate.
         part: IdentityPart,
-        /// Description of the problem.
+        /// Description of what is wrong with the certificate or key.
         reason: String,
     },
     /// The identity files were read, but their contents are invalid.
     #[error("the identity in {directory} cannot be used: {source}", directory = directory.display())]
     Load {
-        /// Directory that holds the identity.
+        /// Directory that holds the certificate and key files.
         directory: PathBuf,
         /// Underlying error.
         source: Box<IdentityError>,
@@ -101,7 +101,7 @@ pub enum TransportError {
         /// Underlying I/O error.
         source: io::Error,
     },
-    /// This process's own identity cannot be used.
+    /// This process's own TLS certificate or key cannot be used.
     #[error(transparent)]
     Identity(#[from] IdentityError),
     /// The connection attempt timed out.
@@ -114,7 +114,7 @@ pub enum TransportError {
         address: SocketAddr,
         /// Role that the peer was expected to have.
         expected: Role,
-        /// Timeout that elapsed.
+        /// Time spent waiting for the connection before giving up.
         waited: Duration,
     },
     /// The connection attempt failed with a network error.
@@ -136,7 +136,7 @@ pub enum TransportError {
         address: SocketAddr,
         /// Role that the server was expected to have.
         expected: Role,
-        /// Cluster of our identity.
+        /// ID of the cluster that issued our certificate.
         cluster: ClusterId,
     },
     /// We rejected the server's certificate because another cluster issued it.
@@ -148,7 +148,7 @@ pub enum TransportError {
         address: SocketAddr,
         /// Role that the server was expected to have.
         expected: Role,
-        /// Cluster of our identity.
+        /// ID of the cluster that issued our certificate.
         cluster: ClusterId,
     },
     /// A client connected with a certificate of another cluster.
@@ -189,7 +189,7 @@ pub enum TransportError {
         /// Role in the server's certificate.
         got: Role,
     },
-    /// The handshake failed for another reason.
+    /// The TLS handshake failed for a reason that no other variant covers.
     #[error("handshake with {address} failed: {reason}")]
     Refused {
         /// Address of the peer.
@@ -202,7 +202,7 @@ pub enum TransportError {
     Closed {
         /// Identity and address of the peer.
         remote: Arc<Remote>,
-        /// Reason given by the peer.
+        /// Reason that the peer gave for closing the connection.
         reason: String,
     },
     /// This side closed the connection.
@@ -224,9 +224,9 @@ pub enum TransportError {
     Truncated {
         /// Identity and address of the peer.
         remote: Arc<Remote>,
-        /// Size of the header or body being read, in bytes.
+        /// Expected size of the truncated frame header or body, in bytes.
         expected: usize,
-        /// Number of bytes received.
+        /// Number of bytes received before the stream ended.
         got: usize,
     },
     /// The peer stopped reading this stream or reset it.

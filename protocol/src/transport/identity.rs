@@ -31,7 +31,7 @@ pub struct Identity {
 }
 
 impl fmt::Debug for Identity {
-    /// Omits the private key.
+    /// Formats the identity without its private key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Identity")
             .field("peer", &self.peer)
@@ -72,7 +72,7 @@ impl Identity {
         self.save_certificate(directory)
     }
 
-    /// Writes only the certificate, keeping the existing key.
+    /// Writes only the certificate file to `directory`, keeping the existing key file.
     pub(super) fn save_certificate(&self, directory: &Path) -> Result<(), IdentityError> {
         write_file(directory, CERTIFICATE_FILE, &self.certificate_pem, 0o644)
     }

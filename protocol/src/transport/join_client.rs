@@ -19,7 +19,7 @@ use std::path::Path;
 struct PendingKey(KeyPair);
 
 impl fmt::Debug for PendingKey {
-    /// Omits the private key.
+    /// Formats only the type name, to keep the private key out of logs.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("PendingKey")
     }

@@ -2,10 +2,10 @@
 
 use std::net::SocketAddr;
 
-/// State of the search for the current leader. Performs no network I/O.
+/// State of the search for the current Raft leader. Performs no network I/O.
 ///
-/// Callers connect to the first responsive address in [`Search::order`], then report the outcome
-/// with [`Search::on_not_leader`] or [`Search::on_leader_found`].
+/// Callers connect to the first responsive address in [`Self::order`], then report the outcome with
+/// [`Self::on_not_leader`] or [`Self::on_leader_found`].
 #[derive(Debug, Clone, Default)]
 pub struct LeaderDiscovery {
     /// Leader addresses from the most recent redirect.
@@ -52,8 +52,8 @@ impl LeaderDiscovery {
         self.redirects <= known && known > 1
     }
 
-    /// Records that no coordinator responded. Drops the hint and allows another round without
-    /// backoff.
+    /// Records that no coordinator responded. Forgets the suggested leader address and allows
+    /// another round of attempts without backoff.
     pub fn on_unreachable(&mut self) {
         self.hinted.clear();
         self.redirects = 0;

@@ -17,8 +17,8 @@ use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 
-/// Accepts connections from its own cluster. Dropping the listener stops accepting but leaves
-/// existing connections open.
+/// QUIC server that accepts connections from its own cluster. Dropping it stops accepting but
+/// leaves existing connections open.
 #[derive(Debug)]
 pub struct Listener {
     endpoint: quinn::Endpoint,

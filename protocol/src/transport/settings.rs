@@ -22,10 +22,10 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub const FAILOVER_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Replaces [`KEEP_ALIVE`] for connections that can fail over. Tolerates two lost packets.
 const FAILOVER_KEEP_ALIVE: Duration = Duration::from_secs(1);
-/// Delay before the next address is tried in parallel.
+/// Delay before a connection attempt to the next address starts in parallel.
 pub(super) const CONNECT_STAGGER: Duration =
     Duration::from_millis(crate::worker::CONNECT_STAGGER_MS);
-/// Maximum time to wait for a close to reach the peer.
+/// Maximum time to wait for a connection's close notification to reach the peer.
 pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Flow-control window per stream. Larger windows can break the connection on lossy paths, because
@@ -54,7 +54,7 @@ pub(super) const MAX_UNAUTHENTICATED: usize = 10;
 pub(super) const UNAUTHENTICATED_WINDOW: Duration = Duration::from_secs(1);
 /// Maximum number of incoming connections waiting for a handshake slot.
 const PENDING_HANDSHAKES: usize = 1024;
-/// Buffer size per waiting incoming connection.
+/// Buffer size per incoming connection that is waiting for its handshake.
 const PENDING_BYTES: u64 = 16 << 10;
 /// Total buffer size for all waiting incoming connections.
 const PENDING_BYTES_TOTAL: u64 = 4 << 20;
@@ -76,8 +76,7 @@ pub(super) fn socket(address: SocketAddr) -> io::Result<UdpSocket> {
     Ok(socket)
 }
 
-/// Returns the server's transport config. Clients cannot open unidirectional streams; only the
-/// greeting uses one.
+/// Returns the server's QUIC transport config, which lets clients open no unidirectional streams.
 pub(super) fn listening() -> TransportConfig {
     common(0)
 }

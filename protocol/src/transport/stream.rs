@@ -114,7 +114,7 @@ impl Sender {
 pub struct Receiver {
     inner: quinn::RecvStream,
     remote: Arc<Remote>,
-    /// Header of the next message, if `next_kind` has already read it.
+    /// Frame header of the next message, if it was already read to peek at the message type.
     header: Option<[u8; HEADER_BYTES]>,
 }
 

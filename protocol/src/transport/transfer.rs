@@ -31,7 +31,7 @@ pub enum TransferError {
     Corrupt {
         /// Digest of the requested blob.
         digest: Digest,
-        /// Description of the mismatch.
+        /// Description of how the received data differs from the requested blob.
         reason: String,
     },
 }

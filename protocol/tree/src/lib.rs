@@ -1,9 +1,9 @@
-//! The one fixed balanced binary tree over shards: who computes which, and how they are summed.
+//! Assigns batch shards to ranks and sums their gradients in a fixed binary tree order.
 
 use std::ops::Range;
 
-/// Shards that `rank` of `world_size` ranks computes: consecutive, so that every rank holds whole
-/// subtrees as far as the numbers allow. Empty if there are more ranks than shards.
+/// Returns the consecutive batch shards that `rank` computes, so that ranks hold whole subtrees of
+/// the reduction tree where possible. The range is empty if no shard is left for `rank`.
 ///
 /// With 4 shards: 2 ranks hold 0–1 and 2–3; 3 ranks hold 0–1, 2 and 3.
 pub fn shards_of(rank: u32, world_size: u32, shards: u32) -> Range<u32> {
@@ -14,7 +14,7 @@ pub fn shards_of(rank: u32, world_size: u32, shards: u32) -> Range<u32> {
     start(rank.min(world_size))..start((rank + 1).min(world_size))
 }
 
-/// The largest subtrees that together are these shards: aligned blocks of a power of two, in order.
+/// Splits a shard range into maximal aligned power-of-two blocks (reduction subtrees), in order.
 pub fn blocks_of(shards: Range<u32>) -> Vec<Range<u32>> {
     let (mut blocks, mut start) = (Vec::new(), shards.start);
     while start < shards.end {
@@ -29,29 +29,29 @@ pub fn blocks_of(shards: Range<u32>) -> Vec<Range<u32>> {
     blocks
 }
 
-/// `out[i]` = sum over shards of `parts[shard][i]`, for `i` in `elements`, by the fixed tree:
-/// neighbours first. The number of parts is a power of two, all of them as long as `out` or longer.
+/// Sums `parts` element-wise over `elements` into `out`, pairwise in a fixed tree order for bitwise
+/// reproducibility. The number of parts must be a power of two.
 ///
 /// # Panics
-/// If a part is too short.
+/// Panics if a part is too short.
 pub fn tree_sum(parts: &[&[f32]], elements: Range<usize>, out: &mut [f32]) {
     let shards = 0..parts.len() as u32;
     let single: Vec<Range<u32>> = shards.map(|shard| shard..shard + 1).collect();
     tree_sum_of_blocks(&single, parts, elements, out);
 }
 
-/// The same where some subtrees are summed already: `parts[k]` is the sum of `blocks[k]`. The blocks follow
-/// each other, and are together a subtree.
+/// Completes a fixed-order tree sum from partial sums: `parts[k]` is the sum of the shards in
+/// `blocks[k]`. The blocks must be consecutive and together form a subtree.
 ///
 /// # Panics
-/// If a part is too short.
+/// Panics if a part is too short.
 pub fn tree_sum_of_blocks(
     blocks: &[Range<u32>],
     parts: &[&[f32]],
     elements: Range<usize>,
     out: &mut [f32],
 ) {
-    /// Elements summed at once: four parts of it stay in the first-level cache.
+    /// Number of elements summed per pass, so that four such slices fit in the L1 cache.
     const BLOCK: usize = 512;
     let merges = merges(blocks);
     let mut scratch = vec![0f32; BLOCK * parts.len().max(1)];
@@ -72,7 +72,7 @@ pub fn tree_sum_of_blocks(
     }
 }
 
-/// Which rows are added to which, in order, so that the first one has the sum.
+/// Returns the `(target, source)` additions that reduce per-block sums into row 0 in tree order.
 fn merges(blocks: &[Range<u32>]) -> Vec<(usize, usize)> {
     let mut left: Vec<(Range<u32>, usize)> = blocks.iter().cloned().zip(0..).collect();
     let (mut merges, mut length) = (Vec::new(), 1);
@@ -102,7 +102,7 @@ fn merges(blocks: &[Range<u32>]) -> Vec<(usize, usize)> {
 mod tests {
     use super::*;
 
-    /// Claim: the sum is ((s0+s1)+(s2+s3)), for every element, whatever range is asked.
+    /// Four shards are summed as `(s0+s1)+(s2+s3)` for every element, whatever range is requested.
     #[test]
     fn four_shards_are_summed_by_pairs() {
         let part = |shard: u32| -> Vec<f32> {
@@ -121,7 +121,7 @@ mod tests {
         }
     }
 
-    /// Claim: subtrees that are summed apart give the same bits, however the shards are shared out.
+    /// Summing subtrees separately is bit-identical to one tree sum, however shards are split.
     #[test]
     fn blocks_give_the_same_bits() {
         const SHARDS: u32 = 16;
@@ -163,7 +163,7 @@ mod tests {
         assert_eq!(blocks_of(0..6), [0..4, 4..6]);
     }
 
-    /// Claim: ranks share out all shards, in order, without gaps.
+    /// The ranks' shard ranges cover all shards of a batch, in order and without gaps.
     #[test]
     fn ranks_hold_consecutive_shards() {
         for shards in [1, 2, 4, 8] {

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-/// A gang wrapper that measures the time spent in collective operations.
+/// A process group wrapper that measures the time spent in collective operations.
 pub struct TimedGang {
     gang: Box<dyn ProcessGroup>,
     exchanged_ns: Arc<AtomicU64>,
 }
 
-/// Timer for the compute time of a rank's shards.
+/// Measures the time that a training rank spends computing, excluding communication.
 #[derive(Debug)]
 pub struct ComputeTimer {
     exchanged_ns: Arc<AtomicU64>,
@@ -23,7 +23,7 @@ pub struct ComputeTimer {
 }
 
 impl TimedGang {
-    /// Wraps `gang` and returns it together with the rank's compute timer.
+    /// Wraps a process group to time its collectives; also returns the rank's compute timer.
     pub fn new(gang: Box<dyn ProcessGroup>) -> (Self, ComputeTimer) {
         let exchanged_ns = Arc::new(AtomicU64::new(0));
         let own_time = ComputeTimer {

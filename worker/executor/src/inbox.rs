@@ -19,13 +19,13 @@ const WAITING_TASKS: usize = 16;
 pub struct Task {
     /// Task ID assigned by the agent.
     pub number: u64,
-    /// Command to run; never [`ExecutorCommand::Stop`].
+    /// Agent's command to run map items or a training rank; never [`ExecutorCommand::Stop`].
     pub command: ExecutorCommand,
     /// Flag that is set when the task should stop.
     pub stop: Arc<AtomicBool>,
 }
 
-/// Spawns the command reader thread. The returned channel closes when the socket does.
+/// Spawns the thread that reads the agent's commands. The channel closes when the socket does.
 pub fn open(socket: UnixStream) -> anyhow::Result<Receiver<Task>> {
     let (sender, receiver) = sync_channel(WAITING_TASKS);
     let thread = std::thread::Builder::new().name("inbox".to_owned());

@@ -12,10 +12,10 @@ use std::os::fd::{BorrowedFd, FromRawFd as _, OwnedFd, RawFd};
 
 /// Descriptor of the socket that carries frames to and from the agent.
 const SOCKET: RawFd = 3;
-/// Read end of a pipe that the agent holds open.
+/// Descriptor of the lifeline: a pipe that reaches EOF when the parent agent exits.
 const LIFELINE: RawFd = 4;
 
-/// Takes ownership of the socket and the lifeline. Must be called once, before any file is opened.
+/// Takes the inherited agent socket and parent-exit pipe. Call once, before opening any file.
 pub fn take() -> anyhow::Result<(OwnedFd, OwnedFd)> {
     let socket = take_one(SOCKET, FileType::Socket, "agent socket")?;
     let lifeline = take_one(LIFELINE, FileType::Fifo, "lifeline pipe")?;

@@ -1,4 +1,4 @@
-//! Runs items of a map.
+//! Runs the items of a map (independent inputs to one kernel) in the executor.
 
 use crate::outbox::Outbox;
 use crate::panic;
@@ -27,8 +27,8 @@ pub struct ItemsTask<'a> {
     pub items: &'a [(ItemIndex, Vec<u8>)],
 }
 
-/// Runs the items and reports their outcomes. If a kernel panics, fails the current item and
-/// returns the panic message.
+/// Runs a task's map items and reports each outcome to the agent. If the kernel panics, fails the
+/// current item and returns the panic message.
 pub fn run(
     piece: ItemsTask<'_>,
     kernels: &mut MapKernels,
@@ -129,13 +129,13 @@ fn run_batch(
     outcome.map(|_| ())
 }
 
-/// A running batch, tracking the items that have no outcome yet.
+/// A batch of map items in progress, tracking those that have no outcome yet.
 struct RunningBatch<'a> {
     piece: ItemsTask<'a>,
     outbox: &'a Outbox,
     stop: &'a AtomicBool,
     open: BTreeSet<ItemIndex>,
-    /// Output files whose ownership has passed to the agent.
+    /// Output files already reported to the agent, which scratch cleanup must not delete.
     kept: Vec<PathBuf>,
 }
 
@@ -207,7 +207,7 @@ fn report(
     outbox.outcome(task, ItemOutcome { index, result });
 }
 
-/// Checks the output against the limits on result size and file count.
+/// Checks a map item's output against the limits on result size and file count.
 fn check(piece: ItemsTask<'_>, index: ItemIndex, output: Output) -> Result<Output, WorkError> {
     let (bytes, files) = (output.value.len(), output.files.len());
     if bytes <= RESULT_BYTES && files <= INPUTS {
@@ -253,8 +253,8 @@ mod tests {
         }
     }
 
-    /// Items of one lease do not overwrite each other's files, and their directories are removed
-    /// once the agent has collected the files.
+    /// Map items of one task do not overwrite each other's output files, and their directories are
+    /// removed once the agent has collected the files.
     #[test]
     fn files_of_items_stay_apart() {
         let scratch = tempfile::tempdir().unwrap();

@@ -1,10 +1,11 @@
-//! The executor: computes for one slot, in a process of its own. `evoring-executor` serves the kernels that
-//! need no libtorch; `evoring-executor-torch` calls [`serve`] with a [`Backend`] that adds the built-in methods.
+//! The executor: the process that computes for one worker slot. `evoring-executor` has the kernels
+//! that need no libtorch; `evoring-executor-torch` calls [`serve`] with a [`Backend`] that adds the
+//! built-in methods.
 //!
-//! The agent starts it with a socket (file descriptor 3) and a lifeline (4), tells it what to run
-//! one piece after the other, and gets reports. It never uses the network and holds no key. A
-//! panic of a kernel is reported; the process then ends with `EXIT_PANIC` and the agent starts a
-//! fresh one.
+//! The worker's agent starts it with a socket (file descriptor 3) and a pipe that signals the
+//! agent's exit (4), sends it one task at a time, and receives reports. It never uses the network
+//! and holds no key. After reporting a kernel panic it exits with `EXIT_PANIC`, and the agent
+//! restarts it.
 
 mod backend;
 mod compute_time;
@@ -38,7 +39,7 @@ use std::time::{Duration, Instant};
 
 /// Idle time after which cached kernel state is released.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time for which an interrupted rank's state is retained for the gang's next roster.
+/// Time for which an interrupted rank's training state stays in memory for a gang restart.
 const RANK_STATE_TTL: Duration = Duration::from_secs(60);
 /// Exit code after a kernel panic.
 const EXIT_PANIC: u8 = 70;
@@ -157,7 +158,7 @@ struct Executor {
     backend: Backend,
     maps: MapKernels,
     outbox: Outbox,
-    /// Job, demand, training state and time of interruption of the last interrupted rank.
+    /// Job ID, gang ID, training state and interruption time of the last interrupted rank.
     kept: Option<(JobId, DemandId, RetainedState, Instant)>,
     /// ID of the job whose items ran most recently.
     last_job: Option<JobId>,
@@ -251,7 +252,7 @@ impl Executor {
     }
 }
 
-/// Converts an assignment to the `Work` that kernels receive.
+/// Builds a kernel's execution context from the coordinator's assignment and local input paths.
 fn work<'a>(assignment: &'a Assignment, inputs: &'a [PathBuf], scratch: &'a Path) -> Work<'a> {
     Work {
         kernel: &assignment.kernel,

@@ -11,13 +11,13 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Maximum time for which an outcome is buffered for batching.
+/// Maximum time that an item's outcome waits to be batched with others before it is sent.
 const BATCH_TIME: Duration = Duration::from_millis(50);
-/// Maximum number of outcomes per frame, given that each may contain an error message.
+/// Maximum item outcomes per message to the agent, given that each may hold an error string.
 const BATCH_OUTCOMES: usize = EXECUTOR_FRAME_BYTES / (2 * TEXT_BYTES);
 /// A frame must not contain more outcomes than the agent accepts.
 const _: () = assert!(BATCH_OUTCOMES <= LEASE_ITEMS);
-/// Capacity of the report queue; kernels block when it is full.
+/// Capacity of the executor's queue of reports to the agent; kernels block when it is full.
 const WAITING_REPORTS: usize = 1024;
 
 /// Handle for sending reports to the agent. Reports are dropped if the agent has exited, as this
@@ -34,18 +34,18 @@ enum Entry {
 }
 
 impl Outbox {
-    /// Queues a report, preserving send order.
+    /// Queues a report for the agent, preserving send order.
     pub fn report(&self, report: ExecutorReport) {
         let _ = self.sender.send(Entry::Report(report));
     }
 
-    /// Queues the outcome of one item; it is sent within [`BATCH_TIME`].
+    /// Queues a map item's outcome for the agent; it is sent within [`BATCH_TIME`].
     pub fn outcome(&self, task: u64, outcome: ItemOutcome) {
         let _ = self.sender.send(Entry::Outcome(task, outcome));
     }
 }
 
-/// Spawns the writer thread, which exits when all outboxes are dropped or the agent disconnects.
+/// Spawns the thread that sends reports to the agent, until EOF or all handles are dropped.
 pub fn open(socket: UnixStream) -> anyhow::Result<(Outbox, JoinHandle<()>)> {
     let (sender, receiver) = sync_channel(WAITING_REPORTS);
     let thread = std::thread::Builder::new().name("outbox".to_owned());

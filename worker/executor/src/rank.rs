@@ -36,18 +36,18 @@ const SPARE_BYTES: u64 = 1 << 20;
 /// Polling interval while waiting for free disk space.
 const DISK_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// One member of a roster.
+/// A rank's position in its training gang, and the details needed to connect to its peers.
 #[derive(Debug, Clone, Copy)]
 pub struct Member<'a> {
-    /// Rank of this member, in `0..world_size`.
+    /// Rank of this process, in `0..world_size`.
     pub rank: u32,
-    /// Number of members.
+    /// Number of ranks in the gang.
     pub world_size: u32,
-    /// Secret shared only by the members of the roster.
+    /// Secret with which the gang's ranks find and authenticate each other.
     pub secret: [u8; 32],
     /// Hosts of the gang in rank order; empty for a single-host gang.
     pub hosts: &'a [GangHost],
-    /// Socket address at which the agent provides links to the other hosts.
+    /// Name of the socket at which the local agent relays connections to the gang's other hosts.
     pub links: &'a str,
 }
 
@@ -56,18 +56,18 @@ pub struct Member<'a> {
 pub struct RankTask<'a> {
     /// Task ID assigned by the agent.
     pub task: u64,
-    /// Assignment that identifies the job, demand and stage.
+    /// Coordinator's description of the work, naming its job, gang and job stage.
     pub assignment: &'a Assignment,
     /// Kernel, payload and inputs to run.
     pub work: Work<'a>,
-    /// Membership of this rank in the roster.
+    /// Rank index, world size and rendezvous details needed to join the gang.
     pub member: Member<'a>,
     /// Step and path of the checkpoint to resume from.
     pub resume: Option<&'a (Step, PathBuf)>,
 }
 
-/// Runs the rank and reports its result. Returns the panic message if the kernel panics. `kept`
-/// holds training state retained from an earlier roster of the same gang.
+/// Runs a training rank and reports its result to the agent, or returns the kernel's panic message.
+/// `kept` holds in-memory training state from before the gang restarted.
 pub fn run(
     piece: RankTask<'_>,
     backend: Backend,
@@ -272,7 +272,7 @@ fn lost(error: CollectiveError) -> ProcessGroupError {
     }
 }
 
-/// A gang of executor processes, backed by the collective `C`.
+/// Adapts the collective backend `C` to the process group interface that kernels use.
 struct RankGang<C> {
     collective: C,
     shards: u32,
@@ -366,7 +366,7 @@ struct Reporter<'a> {
     pending: Option<(Progress, Vec<u32>)>,
     /// Compute timer; set only if the gang has more than one rank.
     compute_timer: Option<ComputeTimer>,
-    /// Output files whose ownership has passed to the agent.
+    /// Checkpoint files already reported to the agent, which scratch cleanup must not delete.
     files: Vec<PathBuf>,
 }
 
@@ -383,7 +383,8 @@ impl<'a> Reporter<'a> {
         }
     }
 
-    /// Reports pending progress, with the mean of each metric.
+    /// Sends accumulated training progress to the agent, averaging each metric since the last
+    /// report.
     fn flush_progress(&mut self) {
         if let Some((mut progress, counts)) = self.pending.take() {
             for ((_, value), count) in progress.values.iter_mut().zip(counts) {

@@ -26,14 +26,14 @@ use evoring_protocol::worker::{
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// Delay of the extra heartbeat after a rank is stopped. The coordinator waits for it before
-/// starting the gang's next roster.
+/// Delay of the extra heartbeat after a rank is stopped. The coordinator waits for this heartbeat
+/// before restarting the gang.
 const STOP_HEARTBEAT_DELAY: Duration = Duration::from_millis(ROOT_CAUSE_GRACE_MS + 10);
 /// Time that an executor gets to stop a task before it is killed.
 const STOP_GRACE: Duration = Duration::from_secs(2);
 /// Maximum number of queued tasks per slot.
 const MAX_QUEUED_WORK: usize = 8;
-/// Byte budget for leases in a hello, leaving room for its other fields.
+/// Byte budget for the list of work leases in the worker's handshake message.
 const HELLO_LEASE_BYTES: usize = WORKER_REPORT_BYTES / 2;
 /// Upper bounds on a lease's encoded size: the fixed part, and each item.
 const LEASE_BYTES: usize = 256;
@@ -59,10 +59,10 @@ pub struct Core {
     capabilities: Capabilities,
     slots: Vec<Slot>,
     outbox: Outbox,
-    /// Ranks whose result files are being uploaded to the blob store.
+    /// Finished training ranks whose result files are still being uploaded to the blob store.
     storing: Vec<HeldRank>,
     next_task: u64,
-    /// Number of the newest session.
+    /// Sequence number of the latest connection to a coordinator.
     session: u64,
     has_session: bool,
     heartbeat: Duration,
@@ -71,7 +71,7 @@ pub struct Core {
 }
 
 impl Core {
-    /// Creates an agent with no executors. The first actions that it returns start them.
+    /// Creates the agent's state machine. The first actions that it returns start the executors.
     pub fn new(profile: Profile) -> Self {
         let slots: Vec<Slot> = (0..profile.slots).map(|_| Slot::default()).collect();
         let start = |slot| Action::Start {
@@ -93,17 +93,17 @@ impl Core {
         }
     }
 
-    /// Returns whether an executor has become ready, which the agent needs for its hello.
+    /// Returns whether an executor has reported its capabilities, which connecting requires.
     pub fn can_connect(&self) -> bool {
         self.capabilities.is_some()
     }
 
-    /// Returns whether the coordinator has accepted the current session.
+    /// Returns whether the agent is connected and the coordinator has accepted its handshake.
     pub fn has_session(&self) -> bool {
         self.has_session
     }
 
-    /// Counts the slots that are ready, running items and running ranks.
+    /// Counts the worker's slots that are ready, running map items, and running training ranks.
     pub fn slot_counts(&self) -> SlotCounts {
         let running = self.slots.iter().filter_map(|slot| slot.running.as_ref());
         let (ranks, items): (Vec<_>, Vec<_>) =
@@ -115,7 +115,7 @@ impl Core {
         }
     }
 
-    /// Returns the number of unacknowledged reports.
+    /// Returns the number of reports that the coordinator has not yet acknowledged.
     pub fn outbox_len(&self) -> usize {
         self.outbox.len()
     }
@@ -126,7 +126,7 @@ impl Core {
         running.any(|running| running.task == task)
     }
 
-    /// Processes one event and returns the actions to perform.
+    /// Feeds one event to the agent's state machine and returns the I/O actions to perform.
     pub fn handle(&mut self, event: Event, now: Duration) -> Vec<Action> {
         match event {
             Event::Connected { session } => {
@@ -206,9 +206,9 @@ impl Core {
         })
     }
 
-    /// Returns the leases to list in a hello: running and queued ones, then those with
-    /// unacknowledged results, up to the size limit. Items of omitted leases are reassigned, but
-    /// their results are still delivered.
+    /// Returns the leases to declare when connecting to a coordinator: running and queued ones,
+    /// then those with unacknowledged results, up to a size limit. Items of omitted leases are
+    /// reassigned, but their results are still delivered.
     fn held_leases(&mut self) -> Vec<Lease> {
         let running = self.all_work().filter_map(|work| match work {
             Work::Items { lease, .. } => Some(lease),
@@ -237,8 +237,8 @@ impl Core {
         leases
     }
 
-    /// Returns the ranks to list in a hello: running, queued, or with an unacknowledged result, up
-    /// to the limit.
+    /// Returns the training ranks to declare when connecting to a coordinator: running, queued, or
+    /// with an unacknowledged result, up to `HELLO_RANKS`.
     fn held_ranks(&self) -> Vec<HeldRank> {
         let running = self.all_work().filter_map(|work| match work {
             Work::Rank { held, .. } => Some(held),
@@ -340,8 +340,8 @@ impl Core {
         }
     }
 
-    /// Handles the coordinator's welcome: resends buffered reports and stops work that is no longer
-    /// needed.
+    /// Handles the coordinator's handshake reply: resends buffered reports and stops work that the
+    /// coordinator no longer wants.
     fn on_welcome(
         &mut self,
         leases_to_keep: &[(evoring_protocol::Term, u64)],
@@ -362,7 +362,7 @@ impl Core {
         self.tick(now);
     }
 
-    /// Queues a rank, first stopping the gang's older rosters in case their stop command was lost.
+    /// Queues a rank, first stopping ranks of earlier starts of its gang, whose stop may be lost.
     fn start_rank(&mut self, held: HeldRank, work: Work, now: Duration) {
         self.stop_where(now, |work| {
             matches!(work, Work::Rank { held: old, .. }

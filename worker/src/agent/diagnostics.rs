@@ -60,7 +60,7 @@ pub fn describe_exit(status: &str, last_lines: &str) -> String {
     }
 }
 
-/// Returns the restart delay after the `deaths`-th death within a minute: 0, 0.5, 1, 2 s and so on.
+/// Returns the restart delay after an executor's `deaths`-th crash in a minute: 0, 0.5, 1, 2 s, …
 pub fn restart_backoff(deaths: usize) -> Duration {
     match deaths {
         0 | 1 => Duration::ZERO,
@@ -107,7 +107,7 @@ mod tests {
         );
     }
 
-    /// The first restart is immediate; later ones back off exponentially up to a limit.
+    /// An executor's first restart is immediate; later ones back off exponentially up to a limit.
     #[test]
     fn waits_grow() {
         let waits: Vec<u64> = [1, 2, 3, 4, 100]

@@ -1,4 +1,4 @@
-//! Buffer of unacknowledged reports (`AGENT-1`).
+//! Buffer of worker reports that the coordinator has not yet acknowledged (`AGENT-1`).
 
 #[cfg(evoring_injected_bugs)]
 use evoring_protocol::injected_bugs::{InjectedBug, is_injected};
@@ -9,16 +9,16 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Values;
 use std::ops::Bound;
 
-/// Maximum number of reports in flight. The session's queue is larger, so none is dropped. Further
-/// reports are sent as acknowledgments arrive.
+/// Maximum number of reports sent to the coordinator but not yet acknowledged. The connection's
+/// send queue is larger, so none is dropped.
 pub const WINDOW: usize = 1024;
-/// Byte budget for outcomes in one report, leaving room for the lease and frame overhead.
+/// Byte budget for item results in one report to the coordinator, leaving room for overhead.
 const OUTCOME_BYTES: usize = WORKER_REPORT_BYTES / 4;
 /// Each outcome counts as at least [`RESULT_BYTES`], so a report never exceeds the coordinator's
 /// limit on outcomes.
 const _: () = assert!(OUTCOME_BYTES / RESULT_BYTES <= LEASE_ITEMS);
 
-/// Unacknowledged reports, ordered by sequence number.
+/// Reports that the coordinator has not yet acknowledged, ordered by sequence number.
 #[derive(Debug)]
 pub struct Outbox {
     reports: BTreeMap<u64, WorkerReport>,
@@ -49,7 +49,7 @@ impl Outbox {
         self.reports.remove(&sequence);
     }
 
-    /// Marks all reports as unsent, for a new connection.
+    /// Marks all unacknowledged reports as unsent, so that a new connection resends them.
     pub fn rewind(&mut self) {
         #[cfg(evoring_injected_bugs)]
         if is_injected(InjectedBug::OutboxNotResent) {
@@ -58,7 +58,7 @@ impl Outbox {
         self.sent = 0;
     }
 
-    /// Returns the next unsent report, or `None` if there is none or the window is full.
+    /// Returns the next report to send, or `None` if there is none or too many are in flight.
     pub fn next_due(&mut self) -> Option<WorkerReport> {
         if self.reports.range(..=self.sent).take(WINDOW).count() >= WINDOW {
             return None;
@@ -76,13 +76,13 @@ impl Outbox {
         self.reports.values()
     }
 
-    /// Returns the number of unacknowledged reports.
+    /// Returns the number of reports that the coordinator has not yet acknowledged.
     pub fn len(&self) -> usize {
         self.reports.len()
     }
 }
 
-/// Splits outcomes into batches that each fit in one report.
+/// Splits map item outcomes into batches that each fit in one message to the coordinator.
 pub fn split_into_reports(outcomes: Vec<ItemOutcome>) -> Vec<Vec<ItemOutcome>> {
     let mut parts: Vec<Vec<ItemOutcome>> = Vec::new();
     let mut filled = usize::MAX;

@@ -13,18 +13,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// Number of spin iterations before sleeping: about 5 µs, less than the cost of sleeping and
-/// waking.
+/// Spin iterations at a barrier before sleeping: about 5 µs, less than a sleep and wake-up cost.
 const SPINS: u32 = 200;
-/// Maximum sleep between checks of the stop and abort flags. Wake-ups are immediate; this bounds
-/// the reaction to a stop, or to an abort that races with going to sleep.
+/// Maximum sleep at a barrier between checks of the stop and abort flags. Wake-ups are immediate;
+/// this bounds the reaction to a stop, or to an abort that races with going to sleep.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// One rank's handle to the barrier.
+/// One rank's handle to the shared-memory barrier between the ranks of a host.
 #[derive(Debug, Clone)]
 pub struct Barrier {
     header: Arc<Header>,
-    /// Global rank of the first local member, for error messages.
+    /// Global rank of the first rank on this host, for error messages.
     first_rank: u32,
     world_size: u32,
     timeout: Duration,
@@ -108,7 +107,7 @@ impl Barrier {
     }
 }
 
-/// Aborts all ranks, recording `gone` as the cause. Only the first cause is kept.
+/// Aborts all ranks' collectives, recording rank `gone` as the cause unless one is already set.
 pub fn abort(header: &Header, gone: u32) {
     let _ = header.word(WORD_ABORT).compare_exchange(
         0,

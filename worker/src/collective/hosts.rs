@@ -18,16 +18,16 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixStream};
 use std::time::{Duration, Instant};
 
-/// Socket timeout, after which the stop flag is checked.
+/// Timeout of one socket read or write between hosts, after which the stop flag is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Size of a rank's link request to its agent: the gang's ID, the local host index and the remote
-/// host index.
+/// Size in bytes of a rank's request for a connection to another host: the gang's ID and the local
+/// and remote host indices.
 pub const LINK_HEADER_BYTES: usize = 40;
-/// Reply byte from the agent: the link is established.
+/// Agent's reply byte to a rank: the connection to the other host is established.
 pub const LINKED: u8 = 1;
-/// Reply byte from the agent: linking failed, and the reason follows.
+/// Agent's reply byte to a rank: connecting to the other host failed, and the reason follows.
 pub const NOT_LINKED: u8 = 0;
-/// Maximum length of a link failure reason, in characters.
+/// Maximum characters in the agent's explanation of a failed connection to another host.
 pub const MAX_REASON_CHARS: usize = 500;
 
 /// Topology of a multi-host gang.
@@ -35,7 +35,7 @@ pub const MAX_REASON_CHARS: usize = 500;
 pub struct GangHosts {
     /// Number of ranks on each host, in rank order.
     pub ranks: Vec<u32>,
-    /// Name of the abstract socket at which the local agent provides links.
+    /// Name of the abstract socket at which the local agent relays connections to other hosts.
     pub links: String,
 }
 
@@ -46,18 +46,18 @@ pub struct MultiHostCollective {
     rank: u32,
     world_size: u32,
     shards: u32,
-    /// Index of this host.
+    /// Index of this host among the gang's hosts.
     host: usize,
     /// Rank range of each host.
     ranks: Vec<Range<u32>>,
-    /// Shard ranges of the complete subtrees that each host holds.
+    /// For each host, the shard ranges that form whole subtrees of the all-reduce summation tree.
     blocks: Vec<Vec<Range<u32>>>,
-    /// Links to the other hosts' first ranks. Empty unless this is its host's first rank.
+    /// Sockets to the other hosts' first ranks. Empty unless this is its host's first rank.
     links: Vec<(usize, UnixStream)>,
     wait: LinkIo,
 }
 
-/// Applies the timeout and abort checks to socket I/O.
+/// Socket I/O between hosts that fails on a timeout or when the gang is aborted.
 #[derive(Debug)]
 struct LinkIo {
     barrier: Barrier,
@@ -248,7 +248,7 @@ impl MultiHostCollective {
     }
 }
 
-/// Packs an operation and its length into a tag that must match on all hosts.
+/// Packs a collective's type and length into a tag that hosts compare to detect mismatched calls.
 fn operation_tag(operation: u8, length: usize) -> u64 {
     (u64::from(operation) << 56) | (length as u64 & ((1 << 56) - 1))
 }

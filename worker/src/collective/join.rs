@@ -14,16 +14,16 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// Poll timeout, after which the stop flag is checked.
+/// Socket poll timeout while joining a gang, after which the stop flag is checked.
 const POLL_INTERVAL: Timespec = Timespec {
     tv_sec: 0,
     tv_nsec: 50_000_000,
 };
 /// Delay between attempts to bind or connect to the rendezvous socket.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
-/// Timeout for a new connection to send its hello.
+/// Timeout for a new connection at the gang's rendezvous socket to authenticate.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-/// Number of unauthenticated connections allowed in addition to the expected members.
+/// Unauthenticated connections allowed at the rendezvous socket, beyond the expected ranks.
 const MAX_PENDING_CONNECTIONS: usize = 64;
 
 /// A gang's shared memory and this rank's connections. The first rank is connected to all others,
@@ -34,11 +34,11 @@ pub struct GangMemory {
     pub file: OwnedFd,
     /// Mapped header of the shared memory.
     pub header: Header,
-    /// Connections to other members, with their ranks.
+    /// Sockets to other ranks on this host, each with the peer's rank.
     pub connections: Vec<(u32, UnixStream)>,
 }
 
-/// Tracks the join timeout and the stop flag.
+/// Ends the wait for a gang's ranks to join on a timeout or a stop request.
 struct JoinDeadline<'a> {
     settings: &'a Settings,
     begin: Instant,
@@ -62,7 +62,7 @@ impl JoinDeadline<'_> {
     }
 }
 
-/// Joins the gang of `settings`.
+/// Joins a gang on this host: rank 0 creates the shared memory, and the others receive it.
 pub fn join(settings: &Settings, layout: &Layout) -> Result<GangMemory, CollectiveError> {
     let waiting = JoinDeadline {
         settings,
@@ -100,7 +100,7 @@ fn create(layout: &Layout) -> Result<(OwnedFd, Header), CollectiveError> {
     Ok((file, header))
 }
 
-/// Returns the `(index, value)` pairs of the header words that describe the layout.
+/// Returns the `(index, value)` pairs that record the buffer layout in the shared-memory header.
 fn header_words(layout: &Layout) -> [(usize, u32); 5] {
     [
         (layout::WORD_MAGIC, layout::MAGIC),
@@ -111,7 +111,7 @@ fn header_words(layout: &Layout) -> [(usize, u32); 5] {
     ]
 }
 
-/// Accepts connections until all members have joined.
+/// Accepts connections on rank 0 until all other local ranks have authenticated and joined.
 fn admit_members(
     waiting: &JoinDeadline<'_>,
     file: &OwnedFd,
@@ -163,7 +163,7 @@ fn listen(waiting: &JoinDeadline<'_>) -> Result<UnixListener, CollectiveError> {
     }
 }
 
-/// The first rank's listening socket, with its pending and admitted connections.
+/// Rank 0's rendezvous socket, with its unauthenticated connections and joined ranks.
 struct MemberListener {
     listener: UnixListener,
     pending: Vec<PendingConnection>,
@@ -179,7 +179,7 @@ struct PendingConnection {
 }
 
 impl MemberListener {
-    /// Waits for activity on any socket, for at most [`POLL_INTERVAL`].
+    /// Waits up to [`POLL_INTERVAL`] for activity on the rendezvous socket or its connections.
     fn wait(&self) -> Result<(), CollectiveError> {
         let strangers = self.pending.iter().map(|stranger| &stranger.stream);
         let streams = strangers.chain(self.members.iter().map(|(_, stream)| stream));
@@ -219,7 +219,7 @@ impl MemberListener {
         Ok(())
     }
 
-    /// Reads hellos, admits authenticated ranks that have not joined yet, and closes invalid or
+    /// Reads handshakes, admits authenticated ranks that have not joined yet, and closes invalid or
     /// timed-out connections.
     fn authenticate(&mut self, settings: &Settings, file: &OwnedFd) {
         for mut stranger in std::mem::take(&mut self.pending) {
@@ -245,7 +245,7 @@ impl MemberListener {
         }
     }
 
-    /// Returns the rank of an admitted member that has disconnected, if any.
+    /// Returns a rank that joined the gang and has since disconnected, if any.
     fn disconnected_rank(&self) -> Option<u32> {
         let is_gone = |(_, stream): &&(u32, UnixStream)| {
             let mut files = [PollFd::new(stream, PollFlags::IN)];
@@ -264,7 +264,7 @@ impl MemberListener {
 }
 
 impl PendingConnection {
-    /// Reads the available bytes and returns whether the hello is complete.
+    /// Reads the available bytes and returns whether the joining rank's handshake is complete.
     fn read(&mut self) -> std::io::Result<bool> {
         while self.filled < HELLO_BYTES {
             match self.stream.read(&mut self.hello[self.filled..]) {
@@ -323,7 +323,7 @@ fn connect(waiting: &JoinDeadline<'_>) -> Result<UnixStream, CollectiveError> {
     }
 }
 
-/// Receives the memfd and verifies that its sender knows the secret.
+/// Receives the gang's shared-memory descriptor and verifies that its sender knows the secret.
 fn receive(waiting: &JoinDeadline<'_>, stream: &UnixStream) -> Result<OwnedFd, CollectiveError> {
     let what = "receive the gang's shared memory";
     let (mut proof, mut filled, mut file) = ([0; PROOF_BYTES], 0, None);

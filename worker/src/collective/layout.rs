@@ -9,24 +9,24 @@
 use super::CollectiveError;
 use std::ops::Range;
 
-/// Magic number in the first header word: "EVRG".
+/// Magic number at the start of a gang's shared memory: "EVRG".
 pub const MAGIC: u32 = 0x4752_5645;
-/// Index of the header word that holds [`MAGIC`].
+/// Index of the shared-memory header word that holds [`MAGIC`].
 pub const WORD_MAGIC: usize = 0;
-/// Index of the header word that holds the world size.
+/// Index of the shared-memory header word that holds the world size.
 pub const WORD_WORLD_SIZE: usize = 1;
-/// Index of the header word that holds the number of shards.
+/// Index of the shared-memory header word that holds the number of shards.
 pub const WORD_SHARDS: usize = 2;
-/// Index of the two header words that hold the shard length, low half first.
+/// Index of the two shared-memory header words that hold the floats per shard, low half first.
 pub const WORD_LENGTH: usize = 3;
-/// Index of the barrier's arrival counter. It and the next two words each have their own cache
-/// line.
+/// Index of the barrier's arrival counter in the shared-memory header. It, the round number and the
+/// abort word each have their own cache line.
 pub const WORD_ARRIVED: usize = 16;
 /// Index of the barrier's round number, the futex that waiting ranks sleep on.
 pub const WORD_ROUND: usize = 32;
-/// Index of the abort word: zero, or 1 + the rank that disconnected.
+/// Index of the shared-memory word that aborts the gang: 0, or 1 + the rank that disconnected.
 pub const WORD_ABORT: usize = 48;
-/// Index of the per-rank words that hold the operation each rank entered last.
+/// Start of the shared-memory words in which each rank records its current collective operation.
 pub const WORD_OPERATIONS: usize = 64;
 
 /// Floats per cache line. Buffers and slices are aligned to this to avoid false sharing.
@@ -40,16 +40,16 @@ const MAX_BYTES: usize = 1 << 38;
 /// against the header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Layout {
-    /// Number of ranks.
+    /// Number of ranks that share the memory.
     pub world_size: u32,
-    /// Number of shards, a power of two.
+    /// Number of gradient buffers, one per micro-batch shard; a power of two.
     pub shards: u32,
     /// Number of floats per shard.
     pub length: usize,
 }
 
 impl Layout {
-    /// Creates a layout, checking that the dimensions are valid and within the size limit.
+    /// Creates a shared-memory layout, checking that its dimensions are valid and not too large.
     pub fn new(world_size: u32, shards: u32, length: usize) -> Result<Self, CollectiveError> {
         let layout = Self {
             world_size,
@@ -74,7 +74,7 @@ impl Layout {
         }
     }
 
-    /// Returns the size of the header, in bytes.
+    /// Returns the size of the shared-memory header, in bytes.
     pub fn header_bytes(&self) -> usize {
         (4 * (WORD_OPERATIONS + self.world_size as usize)).next_multiple_of(PAGE_BYTES)
     }
@@ -84,14 +84,14 @@ impl Layout {
         self.length.next_multiple_of(LINE_FLOATS)
     }
 
-    /// Returns the size of the result area, in floats: at least one per rank, for all-gather.
+    /// Returns the size of the collectives' result buffer in floats, at least one per rank.
     pub fn result_floats(&self) -> usize {
         self.length
             .max(self.world_size as usize)
             .next_multiple_of(LINE_FLOATS)
     }
 
-    /// Returns the size of the data area after the header, in floats.
+    /// Returns the total size of the shard buffers and the result buffer, in floats.
     pub fn floats(&self) -> usize {
         self.stride() * self.shards as usize + self.result_floats()
     }
@@ -101,7 +101,7 @@ impl Layout {
         self.header_bytes() + 4 * self.floats()
     }
 
-    /// Returns the range of elements that `rank` reduces.
+    /// Returns the range of buffer elements that `rank` sums in an all-reduce.
     pub fn slice(&self, rank: u32) -> Range<usize> {
         let each = self
             .length

@@ -13,7 +13,7 @@ use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd};
 use std::sync::atomic::AtomicU32;
 
-/// The mapped header: an array of atomic 32-bit words.
+/// Header of a gang's shared memory, mapped as an array of atomic 32-bit words.
 #[derive(Debug)]
 pub struct Header {
     map: MmapRaw,
@@ -21,7 +21,7 @@ pub struct Header {
 }
 
 impl Header {
-    /// Maps the header of a file that has `layout.bytes()` bytes and is sealed against shrinking.
+    /// Maps the shared-memory header; `file` must have `layout.bytes()` bytes and a shrink seal.
     pub fn map(file: impl AsFd, layout: &Layout) -> Result<Self, CollectiveError> {
         let bytes = layout.header_bytes();
         let raw = file.as_fd().as_raw_fd();
@@ -35,7 +35,7 @@ impl Header {
         })
     }
 
-    /// Returns the header word at `index`.
+    /// Returns the atomic word at `index` in the shared-memory header.
     ///
     /// # Panics
     /// Panics if `index` is out of bounds.
@@ -47,7 +47,7 @@ impl Header {
     }
 }
 
-/// The mapped data area: the shard buffers and the result area.
+/// Data part of a gang's shared memory: a buffer per shard and one for collective results.
 #[derive(Debug)]
 pub struct DataArea {
     map: MmapRaw,
@@ -55,8 +55,8 @@ pub struct DataArea {
 }
 
 impl DataArea {
-    /// Maps the data area of a file that has `layout.bytes()` bytes and is sealed against
-    /// shrinking.
+    /// Maps the buffers of a gang's shared memory. `file` must have `layout.bytes()` bytes and be
+    /// sealed against shrinking.
     pub fn map(file: impl AsFd, layout: &Layout) -> Result<Self, CollectiveError> {
         let raw = file.as_fd().as_raw_fd();
         let map = MmapOptions::new()
@@ -70,7 +70,7 @@ impl DataArea {
         })
     }
 
-    /// Returns a pointer to the start of the range `floats`.
+    /// Returns a pointer to the start of the range `floats` in the shared memory.
     ///
     /// # Panics
     /// Panics if the range is out of bounds.
@@ -115,7 +115,7 @@ impl DataArea {
         unsafe { std::slice::from_raw_parts_mut(self.pointer(&floats), floats.len()) }
     }
 
-    /// Returns part of the result area. Call only in a phase in which no rank writes it.
+    /// Returns part of the shared result buffer. No rank may write it until the next barrier.
     pub fn result(&self, elements: Range<usize>) -> &[f32] {
         let floats = self.result_floats(&elements);
         // SAFETY: in bounds, aligned, and valid for any bit pattern. Other ranks write the result
@@ -123,14 +123,15 @@ impl DataArea {
         unsafe { std::slice::from_raw_parts(self.pointer(&floats), floats.len()) }
     }
 
-    /// Returns the part of the result area that this rank writes in the current phase.
+    /// Returns part of the shared result buffer, which only this rank may use until the next
+    /// barrier.
     pub fn result_mut(&mut self, elements: Range<usize>) -> &mut [f32] {
         let floats = self.result_floats(&elements);
         // SAFETY: as in `result`; in each phase a rank writes elements that no other touches.
         unsafe { std::slice::from_raw_parts_mut(self.pointer(&floats), floats.len()) }
     }
 
-    /// Returns part of a shard's buffer. Call only in a phase in which no other rank writes it.
+    /// Returns part of a shard's buffer. No other rank may write it until the next barrier.
     fn part(&self, shard: u32, elements: &Range<usize>) -> &[f32] {
         let start = self.shard_floats(shard).start;
         let floats = start + elements.start..start + elements.end;
@@ -139,8 +140,8 @@ impl DataArea {
         unsafe { std::slice::from_raw_parts(self.pointer(&floats), floats.len()) }
     }
 
-    /// Reduces `elements` over all blocks into the result area, using the fixed tree. The buffer of
-    /// each block's first shard must hold that block's sum.
+    /// Sums `elements` across `blocks` (shard ranges) into the result buffer, in a fixed tree
+    /// order. The buffer of each block's first shard must hold that block's sum.
     pub fn sum(&mut self, blocks: &[Range<u32>], elements: Range<usize>) {
         let parts: Vec<&[f32]> = blocks
             .iter()
@@ -154,7 +155,6 @@ impl DataArea {
 
     /// Reduces `elements` over the shards of `block` into the buffer of its first shard.
     pub fn sum_in_place(&mut self, block: Range<u32>, elements: Range<usize>) {
-        /// Number of elements reduced at a time in a stack buffer.
         const PIECE: usize = 4096;
         if block.len() < 2 {
             return;
@@ -172,8 +172,8 @@ impl DataArea {
         }
     }
 
-    /// Returns the buffers of several shards. Call only in a phase in which no other rank accesses
-    /// them.
+    /// Returns the shared-memory buffers of `shards`. No other rank may access them until the next
+    /// barrier.
     ///
     /// # Panics
     /// Panics unless `shards` is strictly increasing.
@@ -194,7 +194,7 @@ pub fn as_bytes(values: &[f32]) -> &[u8] {
     unsafe { std::slice::from_raw_parts(values.as_ptr().cast(), size_of_val(values)) }
 }
 
-/// Mutable version of [`as_bytes`].
+/// Reinterprets floats as mutable bytes in native byte order.
 pub fn as_bytes_mut(values: &mut [f32]) -> &mut [u8] {
     // SAFETY: as in `as_bytes`; any bit pattern is a valid `f32`.
     unsafe { std::slice::from_raw_parts_mut(values.as_mut_ptr().cast(), size_of_val(values)) }

@@ -1,16 +1,16 @@
-//! Sums and messages between the ranks of a gang.
+//! Collective operations (all-reduce, all-gather, broadcast) between the ranks of a gang.
 //!
-//! A gang's arithmetic is fixed by its job: each of `shards` micro-batches has a buffer of its
-//! own, and [`Collective::all_reduce`] sums the buffers by the one fixed balanced tree over shards
-//! ([`evoring_protocol::tree`]). So every world size gives the same bits. [`shm`] is the backend
-//! between the executors of one host, also of different agents; [`hosts`] puts several of these together.
+//! Each of a job's `shards` micro-batches has its own buffer, and [`Collective::all_reduce`] sums
+//! them in a fixed balanced tree ([`evoring_protocol::tree`]), so every world size gives
+//! bit-identical results. [`shm`] is the backend for one host, even across agents; [`hosts`]
+//! combines several hosts.
 //!
-//! - `COLLECTIVE-1` The result of a sum depends on the shards' values alone.
+//! - `COLLECTIVE-1` An all-reduce result depends only on the shards' values.
 //! - `COLLECTIVE-2` Once one operation has failed on a rank, all later ones on it fail.
-//! - `COLLECTIVE-3` When a member goes, every operation that it had not completed its part of
-//!   ends with [`CollectiveError::Aborted`] on all others, within a second. Ranks are connected with
-//!   the first one only, which tells the others: while the first is stopped (not dead, whose end
-//!   all see), another one's death shows only when the timeout of [`shm::Settings`] is over.
+//! - `COLLECTIVE-3` When a rank exits, its unfinished operations fail on all others within a
+//!   second, with [`CollectiveError::Aborted`]. Ranks connect only to the first rank, which
+//!   notifies the rest: while it is suspended (not dead), another rank's exit is only detected
+//!   by the timeout in [`shm::Settings`].
 
 mod barrier;
 pub mod hosts;
@@ -29,13 +29,13 @@ use std::time::Duration;
 /// Collective operations. All ranks of a gang must call them in the same order and with the same
 /// lengths; a mismatch gives [`CollectiveError::Refused`].
 pub trait Collective: Send {
-    /// Returns this member's rank, in `0..world_size`.
+    /// Returns this process's rank, in `0..world_size`.
     fn rank(&self) -> u32;
 
     /// Returns the number of ranks.
     fn world_size(&self) -> u32;
 
-    /// Shards that this rank writes, consecutive (see [`evoring_protocol::tree::shards_of`]).
+    /// Returns the micro-batch shards of this rank (see [`evoring_protocol::tree::shards_of`]).
     fn shards(&self) -> Range<u32>;
 
     /// Returns the input buffer of `shard`, one of [`Collective::shards`]. Its values persist until
@@ -55,7 +55,7 @@ pub trait Collective: Send {
     /// Copies `values` from rank `root` to all ranks.
     fn broadcast(&mut self, root: u32, values: &mut [f32]) -> Result<(), CollectiveError>;
 
-    /// Blocks until all ranks have called it.
+    /// Blocks until all ranks have reached this barrier.
     fn barrier(&mut self) -> Result<(), CollectiveError>;
 }
 
@@ -72,9 +72,9 @@ pub enum CollectiveError {
     /// Other ranks are alive but did not arrive in time.
     #[error("waited {} s for {what}", waited.as_secs())]
     TimedOut {
-        /// Description of the awaited event.
+        /// Description of what the rank was waiting for, such as peers reaching a barrier.
         what: String,
-        /// Time spent waiting.
+        /// Time spent waiting for other ranks before the timeout.
         waited: Duration,
     },
     /// A system call failed.
@@ -91,7 +91,7 @@ pub enum CollectiveError {
 }
 
 impl CollectiveError {
-    /// Returns whether a retry with a new roster may succeed.
+    /// Returns whether restarting the gang may resolve this error.
     pub fn can_retry(&self) -> bool {
         !matches!(self, Self::Refused(_))
     }

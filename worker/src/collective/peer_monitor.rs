@@ -21,7 +21,8 @@ pub struct PeerMonitor {
 }
 
 impl PeerMonitor {
-    /// Starts watching `connections`. No thread is spawned if there are none.
+    /// Starts a thread that aborts the gang when a peer in `connections` disconnects, if there are
+    /// any.
     pub fn start(
         header: Arc<Header>,
         connections: Vec<(u32, UnixStream)>,
@@ -64,7 +65,7 @@ impl Drop for PeerMonitor {
     }
 }
 
-/// Blocks until a connection closes and returns its rank.
+/// Blocks until one of the peers' sockets closes and returns that peer's rank.
 fn wait_for_disconnect(connections: &[(u32, UnixStream)]) -> Option<u32> {
     loop {
         let mut files: Vec<PollFd<'_>> = connections

@@ -19,14 +19,14 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixStream};
 
-/// Magic bytes that identify this protocol and its version.
+/// Magic bytes that identify the rank rendezvous protocol and its version.
 const HELLO_MAGIC: [u8; 4] = *b"EVS1";
-/// Size of a rank's hello, its only message: magic bytes, rank and proof.
+/// Size in bytes of a joining rank's handshake: magic bytes, rank and proof of the secret.
 pub const HELLO_BYTES: usize = 4 + 4 + PROOF_BYTES;
 /// Size of an authentication proof, in bytes.
 pub const PROOF_BYTES: usize = 32;
 
-/// The secret shared by a roster's members.
+/// Secret with which a gang's ranks find and authenticate each other.
 pub type Secret = [u8; 32];
 
 /// Returns the rendezvous address of the gang with this secret.
@@ -36,7 +36,7 @@ pub fn address(secret: &Secret) -> Result<SocketAddr, CollectiveError> {
         .map_err(CollectiveError::io("build the gang's rendezvous address"))
 }
 
-/// Derives the ID that agents use for this roster when linking its hosts.
+/// Derives from a gang's secret the ID under which agents connect the gang's hosts.
 pub fn link_name(secret: &Secret) -> Digest {
     derive(b"links", secret, 0)
 }
@@ -58,7 +58,7 @@ fn derive(purpose: &[u8], secret: &Secret, rank: u32) -> Digest {
     )
 }
 
-/// Builds the hello of `rank`.
+/// Builds the handshake with which `rank` proves to rank 0 that it knows the gang's secret.
 pub fn hello(secret: &Secret, rank: u32) -> [u8; HELLO_BYTES] {
     let mut bytes = [0; HELLO_BYTES];
     bytes[..4].copy_from_slice(&HELLO_MAGIC);
@@ -67,14 +67,14 @@ pub fn hello(secret: &Secret, rank: u32) -> [u8; HELLO_BYTES] {
     bytes
 }
 
-/// Verifies a hello and returns its rank, or `None` if the proof is invalid.
+/// Verifies a joining rank's handshake and returns its rank, or `None` if authentication fails.
 pub fn read_hello(secret: &Secret, bytes: &[u8; HELLO_BYTES]) -> Option<u32> {
     let [_, _, _, _, a, b, c, d, ..] = *bytes;
     let rank = u32::from_le_bytes([a, b, c, d]);
     constant_time_eq(&hello(secret, rank), bytes).then_some(rank)
 }
 
-/// Returns the proof that the first rank sends with the memfd.
+/// Returns the token with which rank 0 proves to joining ranks that it knows the gang's secret.
 pub fn first_rank_proof(secret: &Secret) -> [u8; PROOF_BYTES] {
     derive(b"first", secret, 0).0
 }
@@ -88,7 +88,7 @@ pub fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
             == 0
 }
 
-/// Sends the first rank's proof together with the memfd.
+/// Sends a joining rank the shared-memory descriptor and rank 0's proof of the gang's secret.
 pub fn send_reply(stream: &UnixStream, secret: &Secret, file: BorrowedFd<'_>) -> Result<(), Errno> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = SendAncillaryBuffer::new(&mut space);
@@ -108,8 +108,8 @@ pub fn send_reply(stream: &UnixStream, secret: &Secret, file: BorrowedFd<'_>) ->
     }
 }
 
-/// Receives the available bytes of the first rank's proof, and the memfd if attached. Returns
-/// `None` at end of stream.
+/// Receives the available bytes of rank 0's authentication proof, and the shared-memory descriptor
+/// if attached. Returns `None` at end of stream.
 pub fn receive_reply(
     stream: impl AsFd,
     bytes: &mut [u8],

@@ -37,9 +37,9 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 /// Parameters for joining a gang.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// Rank of this member, in `0..world_size`.
+    /// Rank of this process, in `0..world_size`.
     pub rank: u32,
-    /// Global rank of the first local member in a multi-host gang, for error messages.
+    /// Global rank of the first rank on this host in a multi-host gang, for error messages.
     pub first_rank: u32,
     /// Number of ranks, at most `shards`.
     pub world_size: u32,
@@ -49,7 +49,7 @@ pub struct Settings {
     pub length: usize,
     /// Rendezvous secret, known only to the gang's members.
     pub secret: [u8; 32],
-    /// Flag that aborts every wait when set.
+    /// Stop flag that, when set, aborts every wait for other ranks.
     pub stop: Arc<AtomicBool>,
     /// Timeout for all ranks to join.
     pub join_timeout: Duration,
@@ -84,7 +84,7 @@ pub struct ShmCollective {
     area: DataArea,
     barrier: Barrier,
     has_failed: bool,
-    /// Dropping this signals to the other ranks that this one has left.
+    /// Monitor of the sockets to peer ranks; dropping it signals to them that this rank has left.
     _watch: PeerMonitor,
 }
 
@@ -98,8 +98,8 @@ enum Operation {
 }
 
 impl Operation {
-    /// Packs the operation and its arguments into a nonzero tag. It detects accidental mismatches,
-    /// not malicious ones.
+    /// Packs a collective and its arguments into a nonzero tag, which ranks compare to detect
+    /// accidentally mismatched calls.
     fn tag(self, length: usize, root: u32) -> u32 {
         let arguments = (length as u64)
             .wrapping_mul(31)
@@ -143,7 +143,7 @@ impl ShmCollective {
         })
     }
 
-    /// Starts an operation: waits for all ranks and checks that they entered the same one.
+    /// Starts a collective: waits for all ranks and checks that they called the same operation.
     fn begin_operation(&mut self, operation: u32) -> Result<(), CollectiveError> {
         self.enter(operation)?;
         let others = (0..self.layout.world_size)
@@ -160,7 +160,7 @@ impl ShmCollective {
         }
     }
 
-    /// Publishes this rank's operation tag and waits for the other ranks.
+    /// Records in shared memory which collective this rank entered, and waits for the other ranks.
     fn enter(&mut self, operation: u32) -> Result<(), CollectiveError> {
         if self.has_failed {
             let reason = "an earlier operation failed".to_owned();
@@ -180,16 +180,15 @@ impl ShmCollective {
         self.barrier.wait().map_err(|error| self.fail(error))
     }
 
-    /// Marks this rank as failed and aborts the gang, since the ranks are no longer in the same
-    /// phase.
+    /// Marks this rank as failed and aborts the gang, since its ranks are no longer synchronized.
     pub(super) fn fail(&mut self, error: CollectiveError) -> CollectiveError {
         self.has_failed = true;
         abort(&self.header, self.rank);
         error
     }
 
-    /// Waits for all ranks to write their shards, then reduces each block into the buffer of its
-    /// first shard.
+    /// Runs the local half of a multi-host all-reduce: waits for this host's ranks, then sums each
+    /// shard range in `blocks` into the buffer of its first shard.
     pub(super) fn reduce_local_blocks(
         &mut self,
         blocks: &[Range<u32>],
@@ -202,8 +201,8 @@ impl ShmCollective {
         self.wait()
     }
 
-    /// Reduces all blocks into the result, once the first rank has filled in those of the other
-    /// hosts.
+    /// Finishes a multi-host all-reduce by adding up all hosts' partial sums, once this host's
+    /// first rank has received them.
     pub(super) fn reduce_all_blocks(
         &mut self,
         blocks: &[Range<u32>],

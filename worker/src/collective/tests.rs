@@ -13,7 +13,7 @@ use std::sync::mpsc::channel;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Returns a secret that is unique across concurrent tests and test runs.
+/// Returns a gang rendezvous secret that is unique across concurrent tests and test runs.
 fn secret() -> [u8; 32] {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let name = format!(
@@ -113,7 +113,7 @@ fn all_reduce_is_bit_identical_to_one_process() {
     }
 }
 
-/// The ranks' slices are contiguous and cover all elements, even with fewer elements than ranks.
+/// The ranges that ranks sum in an all-reduce cover the buffer, even if it is very short.
 #[test]
 fn slices_cover_all_elements() {
     for length in [1, 15, 16, 17, 64, 1001] {
@@ -377,7 +377,7 @@ fn disagreement_is_refused() {
     }
 }
 
-/// Spawns a fake agent for all hosts, which connects the two ends of each link.
+/// Spawns a fake agent that relays traffic between the simulated hosts of a gang.
 fn links(name: &str) -> thread::JoinHandle<()> {
     let address = std::os::unix::net::SocketAddr::from_abstract_name(name).unwrap();
     let listener = std::os::unix::net::UnixListener::bind_addr(&address).unwrap();

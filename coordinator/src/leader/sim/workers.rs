@@ -28,9 +28,9 @@ pub(crate) struct Spec {
     pub item_result: Option<Vec<u8>>,
     /// Whether the worker returns wrong item results.
     pub corrupts_results: bool,
-    /// Whether ranks other than 0 return a different result.
+    /// Whether the worker's ranks other than rank 0 return a different training result.
     pub disagrees: bool,
-    /// Port on which the worker accepts links from other agents, or 0 for none.
+    /// Port on which the worker accepts connections for multi-host gangs, or 0 for none.
     pub port: u16,
 }
 
@@ -67,7 +67,7 @@ pub(super) enum Task {
 }
 
 impl Task {
-    /// Identifies the task as an agent does when it reports an executor exit.
+    /// Returns the lease or rank ID of this simulated task, for the report of an executor exit.
     pub(super) fn ran(&self) -> RunningWork {
         match self {
             Self::Items { lease, .. } => RunningWork::Lease {
@@ -101,7 +101,7 @@ pub(crate) struct SimWorker {
     pub(super) held_back: Vec<WorkerReport>,
 }
 
-/// Builds the report for an executor that was killed.
+/// Builds the message with which a worker reports that an executor process was killed.
 pub(crate) fn exited(slot: u32, ran: Option<RunningWork>) -> WorkerReport {
     WorkerReport::ExecutorExited {
         slot: SlotIndex(slot),

@@ -11,8 +11,8 @@ use evoring_protocol::{JobId, SlotIndex, WorkerId};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// Time that a gang waits for additional slots that are running short leases. An interrupted gang
-/// does not wait.
+/// Time that a gang which could start waits for busy slots, to start with more ranks. A gang that
+/// resumes after an interruption does not wait.
 pub const SETTLE_MS: u64 = 1_000;
 /// Waiting time after which a gang is starved: it reserves slots as they become free, ahead of
 /// other work, even though they stay idle until there are enough.
@@ -22,13 +22,13 @@ pub const STARVED_MS: u64 = 60_000;
 #[derive(Debug, Default)]
 pub struct HostSlots<'a> {
     pub name: &'a str,
-    /// Slots that are idle and not reserved.
+    /// Slots of this host that are idle and not reserved for another gang.
     pub idle: Vec<(&'a WorkerId, SlotIndex)>,
-    /// Number of slots that are neither reserved nor held by other gangs.
+    /// Number of this host's slots that are neither reserved for nor used by other gangs.
     pub usable: u32,
-    /// Total number of slots.
+    /// Number of this host's slots that suit the gang, whether busy or idle.
     pub present: u32,
-    /// Number of slots that count as idle once their worker's next heartbeat arrives.
+    /// Number of free slots that a gang may use only after their worker's next heartbeat.
     pub unconfirmed: u32,
     /// Whether agents on other hosts can reach all workers of this host.
     pub is_linked: bool,
@@ -37,11 +37,11 @@ pub struct HostSlots<'a> {
 /// The groups of hosts on which a gang can run.
 struct Groups<'a> {
     hosts: Vec<&'a HostSlots<'a>>,
-    /// Linked hosts, in descending order of idle slots.
+    /// Hosts that can join a multi-host gang, in descending order of idle slots.
     linked: Vec<&'a HostSlots<'a>>,
 }
 
-/// A single host, or all linked hosts.
+/// Hosts that one gang can span: a single host, or all mutually reachable hosts.
 struct Group<'a>(&'a [&'a HostSlots<'a>]);
 
 impl<'a> Groups<'a> {
@@ -95,15 +95,15 @@ pub fn largest_group(hosts: &[HostSlots<'_>], count: impl Fn(&HostSlots<'_>) -> 
 
 /// The placement decision for a waiting gang.
 pub enum Placement {
-    /// Start on these slots.
+    /// Start the gang now, with one rank on each of these slots.
     Now(Vec<Member>),
-    /// Reserve this many slots on each of these hosts.
+    /// The gang must wait; reserve this many slots for it on each of these hosts.
     Soon(Vec<(String, u32)>),
-    /// The gang is unschedulable at present.
+    /// The gang cannot get enough slots at present and reserves none.
     Never,
 }
 
-/// Places a gang on at most `max` slots. `siblings` is the number of waiting gangs of its job,
+/// Chooses up to `max` slots for a gang. `siblings` is the number of waiting gangs of its job,
 /// including this one.
 pub fn placement(
     gang: &GangState,
@@ -163,9 +163,9 @@ pub fn max_ranks(shares: &FairShares, job: JobId, gang: &GangState, held: u32) -
     })
 }
 
-/// Returns the shortage if the connected workers could not provide `needed` slots together even
-/// when idle. Only workers of `class` count or, without a class, workers that satisfy `gpu`.
-/// If `kernel` is given, they must also have it.
+/// Returns the slot shortage if the connected workers could not provide `needed` slots together
+/// even when idle. Only workers of numerics class `class` count or, without one, workers that
+/// satisfy `gpu`. If `kernel` is given, they must also have it.
 pub fn find_shortage(
     workers: &WorkerTable,
     class: Option<&NumericsClass>,

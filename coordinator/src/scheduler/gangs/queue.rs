@@ -17,22 +17,22 @@ use evoring_protocol::work::{KernelName, Member};
 use evoring_protocol::{JobId, RosterNumber, SlotIndex, WorkerId};
 use std::collections::BTreeSet;
 
-/// Interval between scheduling passes. A pass scans every slot, which is too expensive to do after
-/// each report in a large cluster.
+/// Interval between gang scheduling passes. A pass scans every slot, which is too expensive to do
+/// after each worker report in a large cluster.
 const PASS_INTERVAL_MS: u64 = 20;
 /// Interval between scheduling passes after gangs or workers have changed.
 const CHANGED_PASS_INTERVAL_MS: u64 = 2;
-/// Maximum number of gangs examined in one pass.
+/// Maximum number of waiting gangs examined in one scheduling pass.
 const GANGS_PER_PASS: usize = 64;
-/// A gang that has completed more than this fraction of its steps no longer grows.
+/// Fraction of its training steps after which a gang is no longer given more ranks.
 const GROW_UNTIL: f64 = 0.8;
 
-/// Runs scheduling passes over the waiting gangs and holds their reservations.
+/// Runs scheduling passes over the waiting gangs and tracks the slots reserved for them.
 #[derive(Debug)]
 pub struct GangQueue {
     reservations: Reservations,
     last_pass_ms: u64,
-    /// Whether anything relevant to waiting gangs has changed since the last pass.
+    /// Whether gangs or workers have changed since the last gang scheduling pass.
     has_changed: bool,
 }
 
@@ -57,19 +57,19 @@ impl GangQueue {
         &self.reservations
     }
 
-    /// Brings the next pass forward because gangs or workers have changed.
+    /// Makes the next gang scheduling pass run sooner, because gangs or workers have changed.
     pub fn mark_changed(&mut self) {
         self.has_changed = true;
     }
 
-    /// Returns the monotonic time of the next pass, if a change may let a waiting gang start.
+    /// Returns the monotonic time of the next scheduling pass, if a waiting gang may start then.
     pub fn deadline_ms(&self, workers: &WorkerTable) -> Option<u64> {
         let has_gangs = || workers.shares().in_order(Queue::Gangs).next().is_some();
         let can_place = self.has_changed && workers.idle_count() > 0 && has_gangs();
         can_place.then_some(self.last_pass_ms + CHANGED_PASS_INTERVAL_MS)
     }
 
-    /// Starts a pass if one is due, dropping the reservations of the previous pass.
+    /// Starts a gang scheduling pass if one is due, dropping the previous slot reservations.
     pub fn begin_pass(&mut self, workers: &WorkerTable, now_ms: u64) -> bool {
         let interval_ms = match self.has_changed {
             true => CHANGED_PASS_INTERVAL_MS,
@@ -87,8 +87,8 @@ impl GangQueue {
 
     /// Places waiting gangs in queue order and reserves slots for those that cannot start yet.
     ///
-    /// `first_map` is the job and class of the first runnable map, which later gangs must not
-    /// overtake (`SCHED-8`).
+    /// `first_map` is the job and numerics class of the first runnable map, which later gangs must
+    /// not overtake (`SCHED-8`).
     pub fn run_pass(
         &mut self,
         cx: &mut Context<'_>,
@@ -163,7 +163,7 @@ impl GangQueue {
         }
     }
 
-    /// Chooses the class with the most usable slots for a gang whose job has none, if any fits.
+    /// Picks, for a gang whose job has no numerics class, the fitting one with the most slots.
     fn choose_class<'a>(
         &self,
         cx: &Context<'_>,
@@ -206,7 +206,7 @@ impl GangQueue {
         Some(fitting.max_by_key(|(slots, _)| *slots)?.1)
     }
 
-    /// Proposes a roster for a gang or reserves slots for it. Returns `false` if it is unschedulable.
+    /// Assigns slots to a gang's ranks, or reserves some; returns `false` if neither is possible.
     fn place(
         &mut self,
         cx: &mut Context<'_>,
@@ -253,7 +253,7 @@ impl GangQueue {
         true
     }
 
-    /// Returns the number of idle slots of a class that a gang could use together.
+    /// Returns the number of idle slots of a numerics class that one gang could use together.
     pub fn idle_together(
         &self,
         cx: &Context<'_>,
@@ -272,10 +272,10 @@ impl GangQueue {
         largest_group(&hosts, |host| host.idle.len() as u32)
     }
 
-    /// Returns the slots that match a request, by host, without reserved slots and `avoided` workers.
+    /// Returns, by host, the slots that a gang may use, except reserved and `avoided` ones.
     ///
     /// An idle slot counts as usable but not as idle if its worker is paused or has not been seen
-    /// since `seen_since_ms`, or if it is held for a job that is ahead in the queue.
+    /// since `seen_since_ms`, or if a job that is ahead in the queue has just used it.
     fn host_slots<'a>(
         &self,
         cx: &Context<'_>,
@@ -335,8 +335,8 @@ impl GangQueue {
         hosts
     }
 
-    /// Decides whether a running gang's roster should end, because the gang can grow or must leave
-    /// a drained worker. Returns the roster's number and the cause.
+    /// Decides whether to restart a running gang with more ranks or off a drained worker. Returns
+    /// the number of the roster (list of ranks) to end, and the cause.
     ///
     /// Ranks that stay hand their state over to the next roster. If none stays, the gang is resized
     /// only `at_checkpoint`. `waiting_maps` are the jobs with items that wait for slots.
@@ -374,7 +374,7 @@ impl GangQueue {
             .then_some((roster.number, end))
     }
 
-    /// Returns the roster that a running gang would get if its own slots were idle.
+    /// Returns the slots that a running gang would get if it were placed again now.
     fn next_members(
         &self,
         cx: &Context<'_>,

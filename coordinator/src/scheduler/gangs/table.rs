@@ -1,4 +1,4 @@
-//! Starts and stops the rosters of gangs, and processes the reports of their ranks.
+//! Starts and stops the ranks of gangs, and processes their reports.
 
 use super::tracker::GangTracker;
 use crate::scheduler::context::{Context, DemandKey, demands_of, truncated_error};
@@ -16,7 +16,7 @@ use evoring_protocol::{JobId, Rank, RosterNumber, Step, WorkerId, limits};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-/// All active gangs, kept consistent with the slot states.
+/// Scheduling state of all active gangs, kept consistent with the workers' slot states.
 #[derive(Debug, Default)]
 pub struct GangTable {
     gangs: BTreeMap<DemandKey, GangTracker>,
@@ -35,7 +35,7 @@ impl GangTable {
         self.gangs.range(demands_of(job))
     }
 
-    /// Adds a gang, and queues it unless it already has a roster.
+    /// Starts tracking a gang, and queues it for slots unless its ranks are already placed.
     pub fn insert(
         &mut self,
         shares: &mut FairShares,
@@ -50,7 +50,7 @@ impl GangTable {
         }
     }
 
-    /// Removes a gang and stops its ranks. Does nothing for the key of a map.
+    /// Stops tracking a gang and stops its ranks; does nothing if `key` is not a gang.
     pub fn remove(&mut self, cx: &mut Context<'_>, workers: &mut WorkerTable, key: DemandKey) {
         workers.shares_mut().dequeue(Queue::Gangs, key);
         if self.gangs.remove(&key).is_some() {
@@ -58,13 +58,13 @@ impl GangTable {
         }
     }
 
-    /// Drops a gang without any cleanup.
+    /// Drops a gang without stopping its ranks, to inject a bug for simulation tests.
     #[cfg(evoring_injected_bugs)]
     pub fn forget(&mut self, key: DemandKey) {
         self.gangs.remove(&key);
     }
 
-    /// Promises the members' slots to a waiting gang and proposes its next roster.
+    /// Sets slots aside for a waiting gang and proposes that list of ranks to the Raft log.
     pub fn propose_roster(
         &mut self,
         cx: &mut Context<'_>,
@@ -92,8 +92,8 @@ impl GangTable {
         });
     }
 
-    /// Starts the ranks of a committed roster, or ends the roster if a member has been lost since
-    /// it was proposed.
+    /// Starts a gang's ranks once their placement is committed, or cancels that placement if one of
+    /// its workers has since been lost.
     pub fn start_roster(
         &mut self,
         cx: &mut Context<'_>,
@@ -156,7 +156,7 @@ impl GangTable {
         }
     }
 
-    /// Proposes the end of a running roster; does nothing if it is already ending.
+    /// Proposes to the Raft log that a gang's current ranks stop, unless already proposed.
     pub fn end_roster(
         &mut self,
         cx: &mut Context<'_>,
@@ -174,7 +174,7 @@ impl GangTable {
         }
     }
 
-    /// Stops the ranks of a roster whose end is committed, and queues the gang again.
+    /// Stops a gang's ranks once that decision is committed, and queues the gang for new slots.
     pub fn requeue(&mut self, cx: &mut Context<'_>, workers: &mut WorkerTable, key: DemandKey) {
         stop_ranks(cx, workers, key);
         if let Some(tracker) = self.gangs.get_mut(&key) {
@@ -191,14 +191,15 @@ impl GangTable {
         }
     }
 
-    /// Returns the running gangs that are due for a growth check, and schedules their next one.
+    /// Returns the running gangs that are due to be checked for more ranks, and resets their
+    /// timers.
     pub fn begin_resize_checks(&mut self, now_ms: u64) -> Vec<DemandKey> {
         let gangs = self.gangs.iter_mut();
         let due = gangs.filter_map(|(key, gang)| gang.begin_resize_check(now_ms).then_some(*key));
         due.collect()
     }
 
-    /// Ends the rosters of all ranks on a worker, except for the ranks that it `kept`.
+    /// Interrupts every gang that has a rank on `worker`, unless that rank is in `kept`.
     pub fn fail_ranks_of(
         &mut self,
         cx: &mut Context<'_>,
@@ -214,7 +215,7 @@ impl GangTable {
         }
     }
 
-    /// Ends the rosters that expect a rank on a reconnected worker which is not among its `ranks`.
+    /// Interrupts the gangs that expect a rank on a reconnected worker which no longer runs it.
     pub fn end_rosters_missing_ranks(
         &mut self,
         cx: &mut Context<'_>,
@@ -234,7 +235,7 @@ impl GangTable {
         });
     }
 
-    /// Ends the rosters with a member that did not reconnect during the grace period.
+    /// Interrupts the gangs with a worker that did not reconnect to the new leader in time.
     pub fn end_rosters_missing_workers(&mut self, cx: &mut Context<'_>, workers: &WorkerTable) {
         self.end_rosters_with_lost_member(cx, |_, _, Member { worker, .. }| {
             (!workers.is_connected(worker))
@@ -242,7 +243,7 @@ impl GangTable {
         });
     }
 
-    /// Ends each roster that has an unfinished member for which `lost` returns a reason.
+    /// Interrupts each gang that has an unfinished rank for which `lost` returns a reason.
     fn end_rosters_with_lost_member(
         &mut self,
         cx: &mut Context<'_>,
@@ -285,8 +286,8 @@ impl GangTable {
         }
     }
 
-    /// Processes a rank's event. Returns the command to commit before the report is acknowledged,
-    /// if it changes anything.
+    /// Processes a rank's start, checkpoint, result or failure. Returns the log command, if any, to
+    /// commit before the worker's report is acknowledged.
     pub fn record_event(
         &mut self,
         cx: &mut Context<'_>,
@@ -361,8 +362,8 @@ impl GangTable {
         self.blame(cx, workers, worker, held);
     }
 
-    /// Marks a gang as ending and returns whether it was running. Its progress is proposed first,
-    /// because a gang that gets further with each attempt never runs out of retries.
+    /// Marks a gang as stopping after a failure and returns whether it was running. First proposes
+    /// its step count, because a gang that advances with each attempt never runs out of retries.
     fn end_after_failure(
         &mut self,
         cx: &mut Context<'_>,
@@ -379,8 +380,8 @@ impl GangTable {
         gang.end(is_cause_unknown)
     }
 
-    /// Attributes a roster's failure to a worker and starts the gang's backoff. Returns the gang if
-    /// this is the first failure of that roster.
+    /// Attributes a rank's failure to its worker and starts the gang's retry backoff. Returns the
+    /// gang only for the first failure of each attempt.
     fn blame(
         &mut self,
         cx: &Context<'_>,
@@ -405,7 +406,7 @@ impl GangTable {
     }
 }
 
-/// Returns whether a worker's rank belongs to the current roster of its gang.
+/// Returns whether a worker's rank belongs to its gang's current attempt, not an older one.
 pub fn is_current(cx: &Context<'_>, worker: &WorkerId, held: &HeldRank) -> bool {
     let gang = cx.gang((held.job, held.demand));
     let member = gang.and_then(|gang| gang.current(held.roster)?.members.get(held.rank.0 as usize));
@@ -422,7 +423,7 @@ fn rank_failed(held: &HeldRank, error: WorkError) -> Command {
     }
 }
 
-/// Returns a roster's hosts in rank order; `None` if it spans several and one has no peer address.
+/// Returns a gang's hosts in rank order; `None` if it spans several and one has no address.
 fn hosts_of(workers: &WorkerTable, members: &[Member]) -> Option<Vec<GangHost>> {
     let unspecified = SocketAddr::from(([0; 4], 0));
     let (mut hosts, mut last_name) = (Vec::<GangHost>::new(), None);

@@ -5,43 +5,43 @@ use evoring_protocol::worker::ROOT_CAUSE_GRACE_MS;
 use evoring_protocol::{Rank, RosterNumber, WorkerId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Interval at which a running gang is checked for growth. Growing is cheap: ranks keep their state
-/// in memory and only repeat the rendezvous.
+/// Interval at which a running gang is checked for room to add ranks. Growing is cheap: ranks keep
+/// their state in memory and only repeat the rendezvous.
 const RESIZE_INTERVAL_MS: u64 = 2_000;
-/// Number of recent rosters whose members are remembered.
+/// Number of a gang's recent rank lists that are kept to validate late failure reports.
 const ROSTER_HISTORY: usize = 2;
-/// A rank is a straggler if a shard takes it this multiple of the median of the other ranks.
+/// A rank is a straggler if its time per batch shard is this multiple of the others' median.
 const STRAGGLER_FACTOR: f64 = 1.5;
-/// Weight of the newest sample in the EMA of a rank's shard time; there are several per second.
+/// Weight of the newest sample in the EMA of a rank's compute time per batch shard.
 const EMA_WEIGHT: f64 = 0.2;
 
 /// Lifecycle state of a gang. All times are monotonic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GangStatus {
-    /// Waiting for slots.
+    /// The gang is queued for slots.
     Waiting {
         since_ms: u64,
-        /// End of the backoff after a failure.
+        /// Earliest time at which the gang may restart after a failure.
         not_before_ms: u64,
-        /// Only workers seen since this time are used, because a dead worker may still count as
-        /// connected.
+        /// The gang uses only workers seen since this time, because a dead worker may still count
+        /// as connected.
         seen_since_ms: u64,
     },
-    /// A roster is proposed but not yet applied.
+    /// The gang's placement is proposed to the Raft log but not yet applied.
     Proposed {
         /// Time at which the gang started waiting.
         since_ms: u64,
-        /// Number of slots promised to the roster.
+        /// Number of slots set aside for the gang's ranks.
         slots: u32,
     },
-    /// A roster is committed.
+    /// The gang's placement is committed and its ranks are running.
     Running,
-    /// The end of the roster is proposed but not yet applied.
+    /// Stopping the gang's ranks is proposed to the Raft log but not yet applied.
     Ending {
-        /// A rank lost a peer whose fate is unknown. Most likely the peer's worker has just died
-        /// and has not timed out yet.
+        /// Whether a rank lost contact with another for an unknown reason. Most likely the other
+        /// rank's worker has just died and has not timed out yet.
         cause_unknown: bool,
-        /// End of the backoff after a failure.
+        /// Earliest time at which the gang may restart after a failure.
         not_before_ms: u64,
     },
 }
@@ -50,22 +50,22 @@ pub enum GangStatus {
 #[derive(Debug)]
 pub struct GangTracker {
     status: GangStatus,
-    /// Recent rosters, newest first. Their members may still report failures after a roster ends.
+    /// The gang's recent rank lists, newest first, whose ranks may still report failures.
     rosters: Vec<(RosterNumber, Vec<Member>)>,
-    /// Newest roster whose failure has been attributed to a worker.
+    /// Number of the gang's latest attempt whose failure has been attributed to a worker.
     blamed: RosterNumber,
     /// Workers on which the gang has failed since its last checkpoint.
     failed_on: BTreeSet<WorkerId>,
     progress: Option<Progress>,
-    /// Time and completed steps of the current roster's first progress report.
+    /// Time and step count of the first progress report since the gang last started.
     first_progress: Option<(u64, u64)>,
-    /// EMA of the time per shard of each rank in the current roster.
+    /// EMA of the compute time per batch shard for each of the gang's current ranks.
     shard_ms: BTreeMap<Rank, f64>,
     next_resize_ms: u64,
 }
 
 impl GangTracker {
-    /// Creates a gang that starts waiting now, or runs a roster committed by an earlier leader.
+    /// Starts tracking a gang: as waiting, or as running if an earlier leader placed its ranks.
     pub fn new(roster: Option<&Roster>, now_ms: u64) -> Self {
         let mut gang = Self {
             status: GangStatus::Waiting {
@@ -105,7 +105,7 @@ impl GangTracker {
         matches!(self.status, GangStatus::Waiting { not_before_ms, .. } if not_before_ms <= now_ms)
     }
 
-    /// Returns the time at which a gang without a roster started waiting.
+    /// Returns the time at which a gang started waiting for slots; `None` once it has them.
     pub fn waiting_since_ms(&self) -> Option<u64> {
         match self.status {
             GangStatus::Waiting { since_ms, .. } | GangStatus::Proposed { since_ms, .. } => {
@@ -124,7 +124,7 @@ impl GangTracker {
         self.progress.as_ref()
     }
 
-    /// Returns the number of completed steps according to the latest progress report.
+    /// Returns the training steps that the gang has completed, as last reported.
     pub fn steps_done(&self) -> u64 {
         self.progress().map_or(0, |progress| progress.done)
     }
@@ -160,7 +160,7 @@ impl GangTracker {
         }
     }
 
-    /// Moves the gang back to [`GangStatus::Waiting`] after its roster has ended.
+    /// Moves the gang back to [`GangStatus::Waiting`] after its ranks were stopped.
     pub fn requeue(&mut self, now_ms: u64) {
         let (not_before_ms, seen_since_ms) = match self.status {
             GangStatus::Ending {
@@ -177,8 +177,8 @@ impl GangTracker {
         };
     }
 
-    /// Records the first failure of a roster and delays the next roster until `until_ms`. Returns
-    /// `false`, and changes nothing, for further failures of that roster or an older one.
+    /// Records the first failure of a gang's attempt and delays its restart until `until_ms`.
+    /// Returns `false`, and changes nothing, for further failures of that or an older attempt.
     pub fn record_failure(&mut self, roster: RosterNumber, until_ms: u64) -> bool {
         if self.blamed >= roster {
             return false;
@@ -192,17 +192,17 @@ impl GangTracker {
         true
     }
 
-    /// Makes later rosters avoid a worker, until the next checkpoint.
+    /// Keeps the gang off a worker, where possible, until the gang's next checkpoint.
     pub fn avoid(&mut self, worker: &WorkerId) {
         self.failed_on.insert(worker.clone());
     }
 
-    /// Records a checkpoint, after which workers that failed earlier get another chance.
+    /// Notes that the gang saved a checkpoint, so it may again use workers on which it failed.
     pub fn record_checkpoint(&mut self) {
         self.failed_on.clear();
     }
 
-    /// Records a new roster and resets the per-roster statistics.
+    /// Records the gang's new list of ranks and resets its speed statistics.
     pub fn record_roster(&mut self, roster: &Roster) {
         self.shard_ms.clear();
         self.first_progress = None;
@@ -211,7 +211,7 @@ impl GangTracker {
             .insert(0, (roster.number, roster.members.clone()));
     }
 
-    /// Records a rank's progress report, moving its shard time into the rank's EMA.
+    /// Records a rank's training progress and updates the EMA of its time per batch shard.
     pub fn record_progress(&mut self, rank: Rank, mut progress: Progress, now_ms: u64) {
         let values = &mut progress.values;
         if let Some(at) = values.iter().position(|(name, _)| name == SHARD_MS) {
@@ -223,7 +223,7 @@ impl GangTracker {
         self.progress = Some(progress);
     }
 
-    /// Starts a check for growth if the gang is running and one is due.
+    /// Returns whether a running gang is due to be checked for more ranks; if so, resets the timer.
     pub fn begin_resize_check(&mut self, now_ms: u64) -> bool {
         let is_due = self.is_running() && self.next_resize_ms <= now_ms;
         if is_due {
@@ -243,7 +243,7 @@ impl GangTracker {
         (factor.is_finite() && factor >= STRAGGLER_FACTOR).then_some((rank, factor))
     }
 
-    /// Estimates the time until the gang finishes, from the throughput of its current roster.
+    /// Estimates the time until the gang finishes, from its throughput since it last started.
     pub fn remaining_ms(&self, now_ms: u64) -> Option<f64> {
         let (progress, (since_ms, from)) = (self.progress()?, self.first_progress?);
         let done = progress.done.checked_sub(from).filter(|done| *done > 0)?;
@@ -252,7 +252,7 @@ impl GangTracker {
         (progress.total > 0).then_some(left as f64 * step_ms)
     }
 
-    /// Returns whether a worker held this rank in one of the recent rosters.
+    /// Returns whether a worker ran this rank in one of the gang's recent attempts.
     pub fn was_member(&self, worker: &WorkerId, held: &HeldRank) -> bool {
         self.rosters.iter().any(|(number, members)| {
             let member = members.get(held.rank.0 as usize);

@@ -11,7 +11,7 @@ use evoring_protocol::work::KernelName;
 use evoring_protocol::{JobId, WorkerId};
 use std::collections::BTreeMap;
 
-/// Duration of an exclusion for failures. It expires because a missing dependency may get installed.
+/// Time for which a job avoids a worker where its program fails; the cause may get fixed.
 const FAILING_MS: u64 = 60_000;
 /// Maximum number of workers that one job excludes. Beyond this the program is the likely cause,
 /// and every placement has to skip the excluded workers.
@@ -26,9 +26,9 @@ pub struct Exclusions {
 #[derive(Debug, Default)]
 struct JobExclusions {
     slowdowns: BTreeMap<WorkerId, Slowdown>,
-    /// Number of items that failed on a worker and succeeded elsewhere, since its last success.
+    /// Per worker, the items that failed there but succeeded elsewhere since its last success.
     failures: BTreeMap<WorkerId, u32>,
-    /// Cause and monotonic expiry time of each exclusion.
+    /// Workers that the job avoids, each with the cause and the monotonic expiry time.
     excluded: BTreeMap<WorkerId, (Exclusion, u64)>,
 }
 
@@ -73,7 +73,7 @@ impl Exclusions {
         }
     }
 
-    /// Excludes a worker from a job until a monotonic time, unless the job has reached its limit.
+    /// Keeps a job off a worker until `until_ms`, unless the job already excludes too many.
     pub fn exclude(
         &mut self,
         cx: &mut Context<'_>,

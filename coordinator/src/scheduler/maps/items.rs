@@ -6,17 +6,17 @@ use evoring_protocol::work::KernelName;
 use evoring_protocol::{ItemIndex, WorkerId, limits};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Target duration of a batch; long enough to keep the request rate of a large cluster low.
+/// Target run time of the items in one lease; long enough to keep the request rate low.
 const BATCH_MS: f64 = 200.0;
-/// Minimum duration to which batches shrink near the end of a map, so that slots finish together.
+/// Minimum run time of a lease as a map runs out of items and its batches shrink.
 const MIN_BATCH_MS: f64 = 25.0;
 /// Maximum number of items in a lease.
 pub const BATCH_ITEMS: usize = limits::LEASE_ITEMS;
-/// Maximum batch size while the item duration is unknown.
+/// Maximum number of items per lease while their duration is unknown.
 const FIRST_BATCH_ITEMS: usize = 8;
 /// Weight of the newest sample in the exponential moving average (EMA) of the item duration.
 const EMA_WEIGHT: f64 = 0.3;
-/// Samples are clipped to this multiple of the EMA, so that one straggler cannot skew it.
+/// Item durations are clipped to this multiple of their EMA, so a straggler cannot skew it.
 const OUTLIER_FACTOR: f64 = 3.0;
 /// A lease expires after this multiple of its expected duration.
 const TIMEOUT_FACTOR: f64 = 20.0;
@@ -35,13 +35,13 @@ pub struct ItemQueue {
     is_program: bool,
     /// Items that are ready to be leased.
     pending: BTreeSet<ItemIndex>,
-    /// Items in backoff, ordered by the time at which they become pending.
+    /// Failed items that wait for a retry, ordered by the time at which their backoff ends.
     delayed: BTreeSet<(u64, ItemIndex)>,
     /// Items that have failed at least once and have no result yet.
     failed: BTreeMap<ItemIndex, FailedItem>,
     /// Leases that are running each item; no list is empty.
     holders: BTreeMap<ItemIndex, Vec<LeaseId>>,
-    /// Items whose result is proposed but not yet applied.
+    /// Items whose result is proposed to the Raft log but not yet applied.
     reported: BTreeSet<ItemIndex>,
     active_leases: usize,
     /// EMA of the duration of one item.
@@ -52,7 +52,7 @@ pub struct ItemQueue {
 
 #[derive(Debug, Default)]
 struct FailedItem {
-    /// Monotonic time at which the backoff ends.
+    /// Monotonic time before which the failed item is not retried.
     not_before_ms: u64,
     /// Workers on which the item has failed.
     workers: Vec<WorkerId>,
@@ -61,16 +61,16 @@ struct FailedItem {
 /// State of an item after a lease has released it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Released {
-    /// The lease is not tracked, or the item had no holder.
+    /// The releasing lease is unknown, or no lease was running the item.
     Unknown,
-    /// No other lease is running the item.
+    /// The releasing lease was the only one running the item.
     Last,
-    /// Another lease is still running the item.
+    /// Another lease, such as a speculative duplicate, is still running the item.
     RunsElsewhere,
 }
 
 impl ItemQueue {
-    /// Creates a queue of `pending` items; `item_ms` is an initial estimate of their duration.
+    /// Creates a map's queue of `pending` items; `item_ms` is a first estimate of their duration.
     pub fn new(
         kernel: KernelName,
         is_program: bool,
@@ -112,7 +112,7 @@ impl ItemQueue {
         self.item_ms
     }
 
-    /// Returns the number of items that are pending or in backoff.
+    /// Returns the number of items that wait for a slot or for their retry backoff to end.
     pub fn waiting(&self) -> usize {
         self.pending.len() + self.delayed.len()
     }
@@ -135,12 +135,12 @@ impl ItemQueue {
         self.holders.get(&item).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the leases that are running any item.
+    /// Returns all leases that are running items of this map.
     pub fn all_holders(&self) -> BTreeSet<LeaseId> {
         self.holders.values().flatten().copied().collect()
     }
 
-    /// Returns whether an item's result is proposed but not yet applied.
+    /// Returns whether an item's result is proposed to the Raft log but not yet applied.
     pub fn is_reported(&self, item: ItemIndex) -> bool {
         self.reported.contains(&item)
     }
@@ -160,12 +160,12 @@ impl ItemQueue {
         }
     }
 
-    /// Makes an item pending immediately.
+    /// Makes an item available for leasing immediately, without a retry backoff.
     pub fn enqueue(&mut self, item: ItemIndex) {
         self.pending.insert(item);
     }
 
-    /// Removes an item from the pending and backoff queues.
+    /// Removes an item from the queue of items to lease and from the retry backoff queue.
     pub fn dequeue(&mut self, item: ItemIndex) {
         self.pending.remove(&item);
         if let Some(failed) = self.failed.get(&item) {
@@ -177,7 +177,7 @@ impl ItemQueue {
         self.pending.retain(keep);
     }
 
-    /// Makes items whose backoff has expired pending, and returns whether there were any.
+    /// Requeues failed items whose retry backoff has expired; returns whether there were any.
     pub fn expire_backoffs(&mut self, now_ms: u64) -> bool {
         let before = self.delayed.len();
         while let Some(&(until_ms, item)) = self.delayed.first()
@@ -208,8 +208,8 @@ impl ItemQueue {
         }
     }
 
-    /// Moves `items` from the queue to a lease. `is_new` is false for a lease that is already
-    /// tracked, which a reconnecting worker lists again.
+    /// Moves `items` from the queue to a lease. `is_new` is false if the scheduler already tracks
+    /// the lease and a reconnecting worker has listed it again.
     pub fn add_lease(&mut self, lease: LeaseId, items: &BTreeSet<ItemIndex>, is_new: bool) {
         for &item in items {
             self.dequeue(item);
@@ -229,7 +229,7 @@ impl ItemQueue {
         }
     }
 
-    /// Removes a lease from an item's holders.
+    /// Records that a lease no longer runs an item, and returns whether another lease does.
     pub fn release(&mut self, lease: LeaseId, item: ItemIndex) -> Released {
         let Some(holders) = self.holders.get_mut(&item) else {
             return Released::Unknown;
@@ -242,7 +242,7 @@ impl ItemQueue {
         Released::Last
     }
 
-    /// Records that an item's result is being proposed.
+    /// Dequeues an item because its result is being proposed to the Raft log.
     pub fn mark_reported(&mut self, item: ItemIndex) {
         self.reported.insert(item);
         self.dequeue(item);
@@ -278,7 +278,7 @@ impl ItemQueue {
         timeout_ms as u64
     }
 
-    /// Returns the number of items for the next lease.
+    /// Returns the number of items to put in this map's next lease.
     pub fn next_batch_size(&self, idle_slots: usize, is_verified: bool) -> usize {
         let is_long = self.item_ms.is_none_or(|ms| ms >= MIN_BATCH_MS);
         // A program may run for hours and would block the rest of its batch. Large results of a
@@ -291,8 +291,8 @@ impl ItemQueue {
     }
 }
 
-/// Returns a batch size worth [`BATCH_MS`] while work is plentiful, shrinking to an equal part per
-/// slot near the end of the map.
+/// Returns the number of items per lease: [`BATCH_MS`] of work while items are plentiful, shrinking
+/// to an equal part per slot as they run out.
 fn batch_size(pending: usize, slots: usize, item_ms: Option<f64>) -> usize {
     let slots = slots.max(1);
     let equal = pending.div_ceil(slots).max(1);

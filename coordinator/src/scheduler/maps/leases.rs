@@ -1,4 +1,4 @@
-//! The table of active leases.
+//! Tracks active leases: batches of items that a worker's slot may run until a deadline.
 
 use super::items::MIN_TIMEOUT_MS;
 use super::mac;
@@ -19,18 +19,18 @@ pub struct ActiveLease {
     pub demand: DemandId,
     pub worker: WorkerId,
     pub slot: SlotIndex,
-    /// Items that have not been reported yet.
+    /// Items of the lease for which the worker has not yet reported an outcome.
     pub open: BTreeSet<ItemIndex>,
-    /// Initial number of items.
+    /// Number of items that the lease started with.
     pub items: usize,
     pub granted_ms: u64,
-    /// Time of the grant or of the last report; `None` for a lease of an earlier leader until its
-    /// first report.
+    /// Time at which the lease was granted or last reported on; `None` for a lease of an earlier
+    /// leader until its first report.
     pub measured_ms: Option<u64>,
     pub expires_ms: u64,
-    /// The straggler that this lease duplicates, if it is speculative.
+    /// Slow lease whose items this one runs again, if this is a speculative duplicate.
     pub original: Option<LeaseId>,
-    /// The speculative lease that duplicates this one.
+    /// Speculative lease that also runs this lease's items, because this one is slow.
     pub duplicate: Option<LeaseId>,
 }
 
@@ -60,7 +60,7 @@ impl ActiveLease {
         }
     }
 
-    /// Returns the key of the lease's map.
+    /// Returns the job and map that the leased items belong to.
     pub fn map(&self) -> DemandKey {
         (self.job, self.demand)
     }
@@ -97,7 +97,7 @@ impl LeaseTable {
         selected.map(|(id, _)| id).collect()
     }
 
-    /// Numbers and signs a lease for those of `items` that are unfinished, without inserting it.
+    /// Creates and signs a lease for the unfinished ones among `items`, without tracking it yet.
     pub fn issue(
         &mut self,
         cx: &Context<'_>,
@@ -133,7 +133,7 @@ impl LeaseTable {
         Some((mac::sign(secret, lease), active))
     }
 
-    /// Inserts a lease and, if it is speculative, links it to its original.
+    /// Starts tracking a lease and, if it is speculative, links it to the lease it duplicates.
     pub fn insert(&mut self, id: LeaseId, lease: ActiveLease) {
         if let Some(original) = lease.original.and_then(|id| self.leases.get_mut(&id)) {
             original.duplicate = Some(id);
@@ -150,7 +150,7 @@ impl LeaseTable {
         Some(lease)
     }
 
-    /// Removes an item from a lease's open items, and returns the lease.
+    /// Removes an item from a lease's unreported items, and returns the lease.
     pub fn close_item(&mut self, id: LeaseId, item: ItemIndex) -> Option<&ActiveLease> {
         let lease = self.leases.get_mut(&id)?;
         lease.open.remove(&item);
@@ -164,7 +164,7 @@ impl LeaseTable {
         }
     }
 
-    /// Records a report. Returns the lease and the time since its grant or previous report, if known.
+    /// Notes a worker's report on a lease; returns it and the time since its grant or last report.
     pub fn record_report(&mut self, id: LeaseId, now_ms: u64) -> Option<(&ActiveLease, u64)> {
         let lease = self.leases.get_mut(&id)?;
         let since_ms = lease.measured_ms.replace(now_ms)?;

@@ -6,7 +6,7 @@ use evoring_protocol::work::Lease;
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
-/// Domain separator for the key.
+/// Domain separator for the HMAC that authenticates leases.
 const CONTEXT: &[u8] = b"evoring lease 1";
 
 fn hash(key: &[u8; 32], lease: &Lease) -> Hmac<Sha256> {
@@ -36,7 +36,7 @@ pub(super) fn sign(key: &[u8; 32], mut lease: Lease) -> Lease {
     lease
 }
 
-/// Checks, in constant time, that the lease was signed with this key and is unmodified.
+/// Checks, in constant time, that a lease was signed with `key` and is unmodified.
 pub(super) fn is_valid(key: &[u8; 32], lease: &Lease) -> bool {
     #[cfg(evoring_injected_bugs)]
     if is_injected(InjectedBug::ForgedLeaseAccepted) {

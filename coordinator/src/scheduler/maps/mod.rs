@@ -76,7 +76,7 @@ impl MapScheduler {
         self.update_size(cx, shares, key, &[]);
     }
 
-    /// Removes a map and stops its leases. Does nothing for the key of a gang.
+    /// Stops scheduling a map's items and stops its leases; does nothing if `key` is a gang.
     pub fn remove(&mut self, cx: &mut Context<'_>, workers: &mut WorkerTable, key: DemandKey) {
         if let Some(bytes) = self.sizes.remove(key) {
             workers.shares_mut().resize(key.0, bytes, 0);
@@ -91,7 +91,7 @@ impl MapScheduler {
         self.exclusions.remove_job(job);
     }
 
-    /// Charges a map's new items to its owner's memory use, and credits the items that are `done`.
+    /// Adds a map's new items to its owner's coordinator memory use, and subtracts `done` ones.
     pub fn update_size(
         &mut self,
         cx: &Context<'_>,
@@ -105,7 +105,7 @@ impl MapScheduler {
         }
     }
 
-    /// Handles a committed change of a worker's status: revokes its leases if it is now distrusted.
+    /// Handles a change of a worker's status, revoking its leases if it failed result verification.
     pub fn trust_applied(
         &mut self,
         cx: &mut Context<'_>,
@@ -151,7 +151,7 @@ impl MapScheduler {
         }
     }
 
-    /// Leases a map's next batch, and returns whether any slot could take one.
+    /// Leases a map's next batch of items to an idle slot; returns whether any slot took one.
     fn grant_next(
         &mut self,
         cx: &mut Context<'_>,
@@ -207,8 +207,8 @@ impl MapScheduler {
         })
     }
 
-    /// Returns the first job in the queue whose items could start now, with its current or
-    /// prospective class. Maps with failed items are ignored: they may be waiting for another worker.
+    /// Returns the first queued job whose items could start now, with its current or likely
+    /// numerics class. Maps with failed items are ignored: they may be waiting for another worker.
     pub fn first_runnable(
         &self,
         cx: &Context<'_>,
@@ -230,7 +230,7 @@ impl MapScheduler {
         workers.shares().in_order(Queue::Maps).find_map(runnable)
     }
 
-    /// Duplicates straggling leases on idle slots.
+    /// Runs the items of slow leases a second time on idle slots (speculative execution).
     pub fn speculate(
         &mut self,
         cx: &mut Context<'_>,
@@ -267,8 +267,8 @@ impl MapScheduler {
         }
     }
 
-    /// Processes the outcomes that `worker` reports for a lease. Returns the command to commit
-    /// before the report is acknowledged, if it changes anything.
+    /// Processes the item results and errors that `worker` reports for a lease. Returns the log
+    /// command, if any, to commit before the report is acknowledged.
     ///
     /// # Errors
     /// Returns the reason for disconnecting a worker whose report violates the protocol.
@@ -313,7 +313,7 @@ impl MapScheduler {
         }))
     }
 
-    /// Updates the worker's health and the map's item duration from a report.
+    /// Updates a worker's health and a map's estimated item duration from reported results.
     fn update_statistics(
         &mut self,
         cx: &mut Context<'_>,
@@ -348,7 +348,7 @@ impl MapScheduler {
         }
     }
 
-    /// Processes one item's outcome and returns the entry for the log, if one is needed.
+    /// Processes one item's result or error; returns what to record in the Raft log, if anything.
     fn record_outcome(
         &mut self,
         cx: &mut Context<'_>,

@@ -24,17 +24,17 @@ const REPEATED_REASON_BYTES: usize = 200;
 pub struct MapQueue {
     maps: BTreeMap<DemandKey, ItemQueue>,
     leases: LeaseTable,
-    /// Maps that have items in backoff.
+    /// Maps with failed items that are waiting out a retry backoff.
     in_backoff: BTreeSet<DemandKey>,
     /// Latest item duration by job and kernel; the initial estimate for the job's next map.
     item_ms: BTreeMap<JobId, BTreeMap<KernelName, f64>>,
 }
 
-/// The speed of one report relative to the other reports of its map.
+/// Speed of a worker's reported items relative to the average of their map.
 pub struct SpeedSample<'a> {
     pub lease: &'a ActiveLease,
     pub is_program: bool,
-    /// Measured item duration divided by the map's estimate.
+    /// Measured duration per item divided by the average for the same map.
     pub slowdown: f64,
 }
 
@@ -60,7 +60,7 @@ impl MapQueue {
         self.maps.range(demands_of(job))
     }
 
-    /// Returns the job of each map that has items pending or in backoff.
+    /// Returns the job of each map with items that wait for a slot or a retry.
     pub fn waiting_jobs(&self) -> impl Iterator<Item = JobId> {
         let waiting = self.maps.iter().filter(|(_, map)| map.waiting() > 0);
         waiting.map(|(key, _)| key.0)
@@ -80,7 +80,7 @@ impl MapQueue {
             .collect()
     }
 
-    /// Adds a map with all its unfinished items pending.
+    /// Starts scheduling a map, queuing all its unfinished items.
     pub fn insert(&mut self, shares: &mut FairShares, key: DemandKey, map: &MapState) {
         let kernel = map.call.kernel.clone();
         let item_ms = self.item_ms.get(&key.0).and_then(|it| it.get(&kernel));
@@ -91,7 +91,7 @@ impl MapQueue {
         shares.enqueue(Queue::Maps, key, 1);
     }
 
-    /// Removes a map and stops its leases.
+    /// Stops scheduling a map and cancels the leases that run its items.
     pub fn remove(&mut self, cx: &mut Context<'_>, workers: &mut WorkerTable, key: DemandKey) {
         let holders = self.get(key).map(ItemQueue::all_holders);
         for id in holders.unwrap_or_default() {
@@ -138,7 +138,7 @@ impl MapQueue {
         }
     }
 
-    /// Makes items whose backoff has expired pending.
+    /// Requeues the failed items of all maps whose retry backoff has expired.
     pub fn expire_backoffs(&mut self, shares: &mut FairShares, now_ms: u64) {
         self.in_backoff.retain(|&key| {
             let Some(map) = self.maps.get_mut(&key) else {
@@ -151,7 +151,7 @@ impl MapQueue {
         });
     }
 
-    /// Drops pending items of a job that were served from the result cache when it got its class.
+    /// Dequeues a job's items that hit the result cache once its numerics class was chosen.
     pub fn drop_cached(&mut self, cx: &Context<'_>, job: JobId) {
         for (key, items) in self.maps.range_mut(demands_of(job)) {
             if let Some(map) = cx.map(*key) {
@@ -185,7 +185,7 @@ impl MapQueue {
         }
     }
 
-    /// Removes abandoned items and stops their leases, whose other items are retried.
+    /// Removes canceled items and stops the leases running them; their other items are retried.
     pub fn abandon(
         &mut self,
         cx: &mut Context<'_>,
@@ -251,7 +251,7 @@ impl MapQueue {
         true
     }
 
-    /// Adopts a lease that a reconnecting worker holds, and returns its number of unfinished items.
+    /// Resumes tracking a reconnecting worker's lease; returns its number of unfinished items.
     pub fn recover(&mut self, cx: &Context<'_>, workers: &mut WorkerTable, lease: &Lease) -> u32 {
         let Some(map) = cx.map((lease.job, lease.demand)) else {
             return 0;
@@ -290,14 +290,14 @@ impl MapQueue {
         Some(lease)
     }
 
-    /// Removes a reported item from its lease.
+    /// Removes an item from its lease because the worker has reported its outcome.
     pub fn release(&mut self, id: LeaseId, item: ItemIndex) -> Released {
         let lease = self.leases.close_item(id, item);
         let map = lease.and_then(|lease| self.maps.get_mut(&lease.map()));
         map.map_or(Released::Unknown, |map| map.release(id, item))
     }
 
-    /// Renews a lease after a report, or ends it if all its items are reported.
+    /// Extends a lease's deadline after a worker's report, or ends it if no items remain.
     pub fn renew_or_finish(&mut self, workers: &mut WorkerTable, id: LeaseId, now_ms: u64) {
         let Some(lease) = self.leases.get(id) else {
             return;
@@ -310,8 +310,8 @@ impl MapQueue {
         }
     }
 
-    /// Updates a map's item duration from a report. Reports that contain failures are ignored,
-    /// because the elapsed time cannot be attributed to the successful items.
+    /// Updates a map's estimated item duration from a worker's report. Reports with failures are
+    /// ignored, because the elapsed time cannot be attributed to the successful items.
     pub fn measure(
         &mut self,
         id: LeaseId,
@@ -380,7 +380,7 @@ impl MapQueue {
         held.map(|(_, lease)| lease.open.len() as u32).sum()
     }
 
-    /// Fails all leases of a worker except those that it `kept`.
+    /// Fails all leases of a worker, except those listed in `kept`.
     pub fn fail_leases_of(
         &mut self,
         cx: &mut Context<'_>,
@@ -397,8 +397,8 @@ impl MapQueue {
         }
     }
 
-    /// Ends a lease that will not deliver, and proposes a failed attempt for each of its items that
-    /// is not in flight elsewhere. `cause` applies to the item that was running; the rest are lost.
+    /// Ends a lease that will return no more results, and records a failed attempt for each item
+    /// not running elsewhere. `cause` applies to the running item; the rest count as lost.
     pub fn fail_lease(
         &mut self,
         cx: &mut Context<'_>,

@@ -11,12 +11,12 @@ use crate::state::MapState;
 use evoring_protocol::numerics::NumericsClass;
 use evoring_protocol::{ItemIndex, JobId, WorkerId, limits};
 
-/// Maximum total size of a lease's items; leaves room in the frame for the call and its overhead.
+/// Maximum bytes of a lease's items; leaves room in the message for the kernel's arguments.
 const BATCH_BYTES: usize = limits::WORKER_COMMAND_BYTES / 2;
-/// Number of pending items examined for one lease, since some may need a different worker.
+/// Number of queued items examined to fill one lease, since some may need a different worker.
 const SCAN_ITEMS: usize = 4 * BATCH_ITEMS;
 
-/// The placement constraints of one map at one moment.
+/// Chooses the slots and items for a map's next lease, given the current constraints.
 #[derive(Clone, Copy)]
 pub struct Selector<'a> {
     pub job: JobId,
@@ -32,12 +32,12 @@ pub struct Selector<'a> {
 #[derive(Default)]
 pub struct Batch {
     pub items: Vec<ItemIndex>,
-    /// Pending items that turned out to be finished already.
+    /// Queued items that already have a result and must be dequeued instead of leased.
     pub finished: Vec<ItemIndex>,
 }
 
 impl<'a> Selector<'a> {
-    /// Returns the idle slots that can run the map and are neither reserved nor excluded.
+    /// Returns the idle slots that can run a map's items, except reserved and excluded ones.
     pub fn usable_slots(&self) -> impl Iterator<Item = &'a SlotId> {
         let (workers, kernel) = (self.workers, self.items.kernel());
         let slots = workers.idle(self.class).flat_map(move |(host, slots)| {
@@ -54,8 +54,8 @@ impl<'a> Selector<'a> {
         self.items.has_failed() || self.votes.is_some_and(MapVotes::is_waiting)
     }
 
-    /// Returns whether an item should wait for another worker, because this one has already failed
-    /// it or voted on it (`SCHED-7`).
+    /// Returns whether an item should wait for another worker, because `worker` has already failed
+    /// it or returned a result that is being verified (`SCHED-7`).
     pub fn avoids(&self, item: ItemIndex, worker: &WorkerId) -> bool {
         let voters = self.votes.into_iter().flat_map(|votes| votes.voters(item));
         let tried = self.items.failed_on(item).iter().chain(voters);
@@ -63,7 +63,7 @@ impl<'a> Selector<'a> {
         tried.contains(worker) && self.has_alternative(&tried)
     }
 
-    /// Selects the pending items to lease to a worker.
+    /// Selects the queued items for a worker's next lease.
     pub fn next_batch(&self, map: &MapState, worker: &WorkerId) -> Batch {
         let idle = self.unreserved_count();
         let count = self.items.next_batch_size(idle, self.votes.is_some());
@@ -102,7 +102,7 @@ impl<'a> Selector<'a> {
             .has_alternative(self.workers, self.job, needs, except)
     }
 
-    /// Returns the job's excluded workers that must not get any of the map's items right now.
+    /// Returns the slow or faulty workers that must not get any of this map's items right now.
     fn excluded_workers(&self) -> Vec<WorkerId> {
         let now_ms = self.workers.now_ms();
         let excluded = self.exclusions.of_job(self.job, now_ms);

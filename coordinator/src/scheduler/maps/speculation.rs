@@ -10,14 +10,14 @@ use evoring_protocol::ItemIndex;
 /// A lease is a straggler after this multiple of its expected duration; items of one map rarely
 /// vary by more.
 const STRAGGLER_FACTOR: f64 = 1.75;
-/// Minimum age of a straggler.
+/// Minimum run time of a lease before its items are speculatively run on another slot.
 const MIN_AGE_MS: f64 = 500.0;
-/// Age at which a lease of unknown duration is a straggler.
+/// Run time after which a lease with no duration estimate counts as a straggler.
 const UNKNOWN_DURATION_MS: f64 = 60_000.0;
 /// Maximum number of concurrent runs of an item. The first duplicate may straggle as well.
 const MAX_RUNS: usize = 3;
 
-/// Returns the straggling leases that have no duplicate, oldest first.
+/// Returns the slow leases that have no speculative duplicate yet, oldest first.
 pub fn stragglers(cx: &Context<'_>, queue: &MapQueue) -> Vec<LeaseId> {
     let leases = queue.leases().iter();
     let slow = leases.filter(|(_, it)| it.duplicate.is_none() && is_straggler(cx, queue, it));
@@ -26,7 +26,7 @@ pub fn stragglers(cx: &Context<'_>, queue: &MapQueue) -> Vec<LeaseId> {
     slow.into_iter().map(|(_, id)| id).collect()
 }
 
-/// Returns the items of a straggler that have no result yet and may run once more.
+/// Returns the items of a slow lease that lack a result and may get another concurrent run.
 pub fn items_to_duplicate(lease: &ActiveLease, map: &ItemQueue) -> Vec<ItemIndex> {
     let is_wanted =
         |item: &ItemIndex| !map.is_reported(*item) && map.holders(*item).len() < MAX_RUNS;

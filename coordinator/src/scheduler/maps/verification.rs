@@ -26,24 +26,24 @@ const NOT_VERIFIED: &str = "some results were not verified because no other work
 /// Compares the results of different workers and identifies faulty workers.
 #[derive(Debug, Default)]
 pub struct Verifier {
-    /// Maps with verification enabled.
+    /// State of each map whose results are verified by running items on a second worker.
     maps: BTreeMap<DemandKey, MapVotes>,
-    /// Outvoted workers for which [`Command::Distrust`] is proposed but not yet applied.
+    /// Workers caught returning wrong results, whose [`Command::Distrust`] is not yet applied.
     distrust_proposed: BTreeSet<WorkerId>,
-    /// Kinds of warnings already issued for each job.
+    /// Kinds of result-verification warnings already logged for each job.
     warned: BTreeMap<JobId, BTreeSet<&'static str>>,
 }
 
-/// Verification state of one map.
+/// State of one map's result verification, which compares results across workers.
 #[derive(Debug)]
 pub struct MapVotes {
-    /// Fraction of the items to verify.
+    /// Fraction of the map's items that are run again on a second worker to verify the result.
     fraction: f64,
     /// Results of items that still need confirmation by another worker.
     votes: BTreeMap<ItemIndex, Vec<Vote>>,
     /// Results that were accepted without confirmation, by worker.
     unverified: BTreeMap<WorkerId, Vec<UncheckedResult>>,
-    /// Number of results recorded by earlier leaders; the log does not store their workers.
+    /// Number of results recorded by earlier leaders, for which the computing worker is unknown.
     inherited: u32,
 }
 
@@ -54,7 +54,7 @@ pub struct Vote {
     pub result: Vec<u8>,
 }
 
-/// The item that a vote is about.
+/// Reference to a map item whose result is being verified.
 #[derive(Clone, Copy)]
 pub struct Item<'a> {
     pub key: DemandKey,
@@ -63,7 +63,7 @@ pub struct Item<'a> {
 }
 
 impl MapVotes {
-    /// Returns whether any item awaits confirmation by another worker.
+    /// Returns whether any item's result awaits confirmation by a second worker.
     pub fn is_waiting(&self) -> bool {
         !self.votes.is_empty()
     }
@@ -74,7 +74,7 @@ impl MapVotes {
         votes.map(|vote| &vote.worker)
     }
 
-    /// Discards a faulty worker's votes and returns its unverified results.
+    /// Discards a faulty worker's results under comparison; returns those accepted unverified.
     fn discard(&mut self, worker: &WorkerId) -> Vec<UncheckedResult> {
         for votes in self.votes.values_mut() {
             votes.retain(|vote| vote.worker != *worker);
@@ -82,7 +82,7 @@ impl MapVotes {
         self.unverified.remove(worker).unwrap_or_default()
     }
 
-    /// Accepts a result without confirmation, remembering its worker for a later retraction.
+    /// Accepts a result unverified, noting its worker in case that worker later proves faulty.
     fn accept_unverified(
         &mut self,
         cx: &Context<'_>,
@@ -101,7 +101,7 @@ impl MapVotes {
 }
 
 impl Verifier {
-    /// Enables verification for a new map if its job requests it.
+    /// Enables cross-checking of a new map's results between workers, if its job requests it.
     pub fn insert(&mut self, cx: &Context<'_>, key: DemandKey, map: &MapState) {
         let job = cx.state.jobs().get(&key.0);
         let fraction = job.map_or(0.0, |job| job.policy.verify);
@@ -124,23 +124,23 @@ impl Verifier {
         self.warned.remove(&job);
     }
 
-    /// Returns a map's verification state, if verification is enabled for it.
+    /// Returns a map's result-verification state, if its job has verification enabled.
     pub fn votes(&self, key: DemandKey) -> Option<&MapVotes> {
         self.maps.get(&key)
     }
 
-    /// Returns whether a worker was outvoted but is not yet distrusted in the replicated state.
+    /// Returns whether a worker failed result verification but its ban is not yet committed.
     pub fn is_distrust_proposed(&self, worker: &WorkerId) -> bool {
         self.distrust_proposed.contains(worker)
     }
 
-    /// Records that the replicated state now reflects whether a worker is trusted.
+    /// Clears a worker's proposed ban for wrong results once its status change is committed.
     pub fn trust_applied(&mut self, worker: &WorkerId) {
         self.distrust_proposed.remove(worker);
     }
 
-    /// Counts a vote. Returns the result to record, or `None` if the item must run on another
-    /// worker first.
+    /// Compares a worker's result for an item with those of other workers. Returns the result to
+    /// record, or `None` if the item must run on another worker first.
     pub fn check(
         &mut self,
         cx: &mut Context<'_>,
@@ -255,7 +255,7 @@ impl Verifier {
         }
     }
 
-    /// Removes a worker from scheduling for all jobs and recomputes its unverified results.
+    /// Bans a worker with wrong results from all jobs and recomputes its unverified results.
     fn distrust(&mut self, cx: &mut Context<'_>, worker: WorkerId) {
         tracing::warn!(%worker, "worker failed result verification; scheduling disabled");
         self.distrust_proposed.insert(worker.clone());
@@ -279,8 +279,8 @@ impl Verifier {
         }
     }
 
-    /// Retracts a faulty worker's unverified results in an open map, and warns about those that
-    /// cannot be retracted.
+    /// Invalidates the unverified results that a faulty worker returned for a map, and warns about
+    /// those that cannot be taken back.
     fn retract(&mut self, cx: &mut Context<'_>, key: DemandKey, worker: &WorkerId) {
         let Some(state) = self.maps.get_mut(&key) else {
             return;
@@ -329,12 +329,12 @@ fn streams_results(cx: &Context<'_>, job: JobId) -> bool {
     driver(cx, job).is_some_and(|driver| driver.conversation().is_some())
 }
 
-/// Asks the job's driver to classify a result.
+/// Asks a job's driver whether an item's result is a value, a failure or a timeout.
 fn status(cx: &Context<'_>, job: JobId, result: &[u8]) -> ResultStatus {
     driver(cx, job).map_or(ResultStatus::Value, |driver| driver.result_status(result))
 }
 
-/// Returns the driver of an active job.
+/// Returns the driver (the state machine that requests work) of an active job.
 fn driver<'a>(cx: &Context<'a>, job: JobId) -> Option<&'a JobDriver> {
     Some(&cx.state.jobs().get(&job).and_then(Job::work)?.driver)
 }

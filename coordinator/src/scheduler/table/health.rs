@@ -8,17 +8,17 @@ use std::net::SocketAddr;
 /// Number of consecutive failures after which the worker itself is suspected, for example of a full
 /// disk or a missing dataset.
 pub(in crate::scheduler) const MAX_CONSECUTIVE_FAILURES: u32 = 8;
-/// Duration of the first quarantine; doubles with each further one.
+/// Time for which a repeatedly failing worker first gets no work; doubles with each repeat.
 const QUARANTINE_MS: u64 = 1_000;
-/// Maximum duration of a quarantine.
+/// Maximum time for which a repeatedly failing worker gets no work.
 const MAX_QUARANTINE_MS: u64 = 60_000;
 /// A worker is a straggler if its items take this multiple of the usual duration.
 const STRAGGLER_FACTOR: f64 = 3.0;
-/// Number of reports needed to classify a worker as a straggler.
+/// Number of timing samples needed before a worker can be classified as a straggler.
 const MIN_SAMPLES: u32 = 20;
-/// Duration of a straggler's first pause; doubles with each further one.
+/// Time for which a slow worker first gets no work; doubles with each repeat.
 const PAUSE_MS: u64 = 60_000;
-/// Maximum duration of a straggler's pause.
+/// Maximum time for which a slow worker gets no work.
 const MAX_PAUSE_MS: u64 = 3_600_000;
 /// Time for which an unreachable worker is left out of multi-host gangs; doubles with each further
 /// failure, because every attempt stalls a gang for five seconds.
@@ -31,16 +31,16 @@ const MAX_UNREACHABLE_MS: u64 = 600_000;
 pub struct Slowdown {
     /// Moving average of the item duration on this worker divided by the usual duration.
     pub factor: f64,
-    /// Number of samples in the average.
+    /// Number of timing samples in the worker's average slowdown.
     samples: u32,
-    /// Number of pauses since the worker last ran at normal speed.
+    /// Number of times the worker was paused as a straggler since it last ran at normal speed.
     pauses: u32,
     /// Monotonic time until which scheduling is paused because the worker is a straggler.
     pub paused_until_ms: Option<u64>,
 }
 
 impl Slowdown {
-    /// Adds a sample. Returns the duration of the pause if the worker is now a straggler.
+    /// Adds a sample of a worker's slowdown; returns how long to pause it if it is a straggler.
     pub(in crate::scheduler) fn record(&mut self, factor: f64) -> Option<u64> {
         self.samples = (self.samples + 1).min(MIN_SAMPLES);
         // Clip the sample, so that a single long item has limited weight.
@@ -64,18 +64,18 @@ impl Slowdown {
 pub struct Unreachable {
     /// Monotonic time until which the worker is left out of multi-host gangs.
     pub until_ms: u64,
-    /// Number of recent failed attempts.
+    /// Number of recent failed attempts by other workers to connect to this one.
     pub count: u32,
 }
 
 /// Failure counters and quarantine state of a worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Failures {
-    /// Failures since the last success.
+    /// Number of work failures on the worker since its last success.
     pub consecutive: u32,
-    /// Quarantines since the last success.
+    /// Number of times the worker was quarantined (given no work) since its last success.
     pub quarantines: u32,
-    /// Monotonic time at which the current quarantine ends.
+    /// Monotonic time until which the worker gets no work because of repeated failures.
     pub quarantined_until_ms: Option<u64>,
 }
 
@@ -108,7 +108,7 @@ impl WorkerTable {
     }
 
     /// Records that items took `factor` times their usual duration on a worker. Pauses a straggler,
-    /// unless no other worker of its class is available.
+    /// unless no other worker of its numerics class is available.
     pub(in crate::scheduler) fn record_slowdown(
         &mut self,
         name: &WorkerId,
@@ -135,7 +135,7 @@ impl WorkerTable {
         }
     }
 
-    /// Ends the quarantines and straggler pauses that have expired.
+    /// Resumes scheduling on workers whose quarantine or straggler pause has expired.
     pub(super) fn end_quarantines(&mut self, now_ms: u64) {
         let is_over = |worker: &&Worker| {
             let until_ms = [

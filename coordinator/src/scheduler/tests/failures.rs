@@ -8,14 +8,14 @@ use evoring_protocol::work::{HeldRank, ItemOutcome, Progress, SHARD_MS};
 use evoring_protocol::worker::{RankEvent, RunningWork, WorkerReport};
 use evoring_protocol::{Rank, SlotIndex, Term, limits};
 
-/// Returns the scheduler's only lease.
+/// Returns the one active lease in the simulated cluster; panics unless there is exactly one.
 fn only_lease(sim: &Sim) -> &ActiveLease {
     let leases = sim.leader.scheduler().unwrap().maps.queue().leases();
     assert_eq!(leases.iter().len(), 1, "{leases:?}");
     leases.iter().next().unwrap().1
 }
 
-/// Starts a gang on w0 and w1, and returns the rank on w1.
+/// Simulates a job that trains on workers w0 and w1; returns the cluster, job and w1's rank.
 fn in_training(ranks: &str) -> (Sim, JobId, HeldRank) {
     let mut sim = Sim::new();
     sim.worker("w0", slow_training());
@@ -32,7 +32,7 @@ fn in_training(ranks: &str) -> (Sim, JobId, HeldRank) {
     (sim, job, held.unwrap())
 }
 
-/// Returns the failure report of a rank, which may already have been stopped.
+/// Builds the message with which a worker reports that a rank failed.
 fn failed(held: HeldRank, error: WorkError) -> WorkerReport {
     WorkerReport::Rank {
         sequence: 1_000,
@@ -652,9 +652,8 @@ fn non_members_cannot_fail_a_gang() {
     assert_eq!(rosters(&sim, "train").len(), 1);
 }
 
-/// Claim (SCHED-6): a gang that needs an unreachable host waits, `explain` reports the cause, and
-/// the host is retried with exponential backoff.
-/// Method: an agent reports the host as unreachable three times.
+/// A gang that needs an unreachable host waits, `evoring explain` reports the cause, and the host
+/// is retried with exponential backoff (`SCHED-6`).
 #[test]
 fn an_unreached_host_is_tried_again() {
     let mut sim = Sim::new();
@@ -688,9 +687,8 @@ fn an_unreached_host_is_tried_again() {
     finish(&mut sim, job);
 }
 
-/// Claim: `explain` names a straggling rank, and the shard time used to detect it is hidden from
-/// the job's progress.
-/// Method: start with ranks of equal speed, then slow one down.
+/// `evoring explain` names a rank that becomes slower than the rest of its gang, and the timing
+/// value used to detect it is hidden from the job's progress.
 #[test]
 fn a_slow_rank_is_named() {
     let (mut sim, job, second) = in_training("2..2");

@@ -13,7 +13,7 @@ use evoring_protocol::{Digest, JobId};
 const ALICE: Option<&str> = Some("alice");
 const BOB: Option<&str> = Some("bob");
 
-/// Returns a job file that runs a program for `items` items.
+/// Returns the text of a job file that runs a user program once for each of `items` items.
 pub(super) fn many(items: u32) -> String {
     format!(
         "name = \"x\"\nkind = \"map.command\"\n[program]\ncommand = [\"x\"]\n[items]\narray = \"1-{items}\"\n"

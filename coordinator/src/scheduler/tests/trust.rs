@@ -129,7 +129,7 @@ fn a_straggler_is_paused() {
     }
 }
 
-/// Creates three workers that take 100 ms per item, and a modified worker named `odd`.
+/// Simulates three normal workers and a fourth, `odd`, whose settings `change` modifies.
 fn with_odd_worker(change: impl Fn(&mut Spec)) -> Sim {
     let mut sim = Sim::new();
     let mut spec = Spec {
@@ -333,7 +333,7 @@ fn failing_trainings_harm_no_worker() {
     assert_eq!(worker.failures.consecutive, 0);
 }
 
-/// Returns a worker on which every program prints `text`.
+/// Returns the settings of a simulated worker that returns `text` as every item's result.
 fn answering(text: &str) -> Spec {
     let answer = ProgramResult {
         kind: ProgramResultKind::Value,

@@ -1,4 +1,4 @@
-//! Client requests with streaming responses.
+//! Handlers of client requests with streaming responses: job status, logs, events and blobs.
 
 use super::{FOLLOW_INTERVAL, Request, RequestError};
 use crate::leader::{Query, QueryResult};
@@ -8,7 +8,7 @@ use evoring_protocol::{Digest, ErrorCode, JobId, RemoteError, Role, limits};
 use futures::StreamExt as _;
 use std::time::Duration;
 
-/// Maximum interval between the polls that show that a job's client is still subscribed.
+/// Maximum interval between polls for a job's responses; each poll marks its client as alive.
 const LISTEN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Redacts the checkpoint digest from an event, because knowing a digest is enough to download the
@@ -39,7 +39,7 @@ impl Request {
         }
     }
 
-    /// Streams a job's responses to the client as they are committed.
+    /// Streams the messages that a job sends to its client, as they are committed to the Raft log.
     pub(super) async fn subscribe(
         &mut self,
         job: JobId,

@@ -10,7 +10,7 @@ use evoring_protocol::peer::GroupId;
 use std::sync::mpsc::Receiver;
 use tokio::sync::oneshot;
 
-/// Capacity of the message queue.
+/// Capacity of the leader thread's message queue in these tests.
 const INBOX: usize = 256;
 
 /// Test harness: the event loop of an elected coordinator, its inbox and its output to Raft.
@@ -80,7 +80,7 @@ impl Bench {
         assert!(self.inbox.try_send_priority(event).unwrap().is_none());
     }
 
-    /// Queues a client request to set a label.
+    /// Queues a client request to set a job label, as a sample write.
     fn label(&self, number: u64) -> oneshot::Receiver<Result<Outcome, Denial>> {
         let (reply, outcome) = oneshot::channel();
         let command = Command::Label {
@@ -94,7 +94,7 @@ impl Bench {
         outcome
     }
 
-    /// Returns the number of commands in each entry proposed since the last call.
+    /// Returns the number of commands in each Raft entry proposed since this was last called.
     fn proposed(&self) -> Vec<usize> {
         let data = self.inputs.try_iter().filter_map(|input| match input {
             Input::Core(consensus::Event::Propose { data, .. }) => Some(data),
@@ -106,7 +106,7 @@ impl Bench {
     }
 }
 
-/// Queued client writes are batched into one log entry and so share one sync.
+/// Queued client writes are batched into one Raft log entry and so share one fsync.
 #[test]
 fn queued_writes_share_an_entry() {
     let mut bench = Bench::elected();
@@ -141,7 +141,7 @@ fn consensus_events_have_priority() {
     waiting.abort();
 }
 
-/// Messages queued before a stop are handled, and later ones are not.
+/// The leader thread handles the messages queued before a stop request, but not later ones.
 #[test]
 fn stop_handles_earlier_messages() {
     let mut bench = Bench::elected();

@@ -26,8 +26,8 @@ pub(in super::super) struct PeerServer {
     pub inbox: Inbox,
 }
 
-/// Accepts the peer's first stream, unless `first` is given, and reads its first message. Returns
-/// `None` on timeout or if the stream is empty.
+/// Reads the first message from another coordinator, on the stream `first` or else a newly accepted
+/// one. Returns `None` on timeout or if the stream is empty.
 pub(in super::super) async fn first_message(
     connection: &Connection,
     first: Option<(Sender, Receiver)>,
@@ -44,7 +44,7 @@ pub(in super::super) async fn first_message(
     word.unwrap_or(Ok(None))
 }
 
-/// Serves a peer's connection until it closes.
+/// Authenticates another coordinator and receives its Raft traffic until the connection closes.
 pub(in super::super) async fn serve(
     connection: Connection,
     first: Option<(Sender, Receiver)>,
@@ -130,8 +130,8 @@ impl NodeStatus {
 }
 
 impl PeerServer {
-    /// Checks a peer's hello against this member's identity and the peer's certificate (`PEER-1`,
-    /// `PEER-2`).
+    /// Checks another coordinator's handshake: the Raft group and recipient ID must be this node's,
+    /// and the sender's ID must match its certificate (`PEER-1`, `PEER-2`).
     fn admits(&self, name: &str, hello: &PeerHello) -> Result<(), (PeerRefusal, String)> {
         let own = self.own;
         if hello.group != own.group {
@@ -152,7 +152,7 @@ impl PeerServer {
         refusal.map_or(Ok(()), Err)
     }
 
-    /// Receives Raft and health messages from the connection's first stream.
+    /// Receives Raft messages and health reports from another coordinator.
     async fn receive_messages(
         &self,
         from: u64,
@@ -202,7 +202,8 @@ impl PeerServer {
         Ok(())
     }
 
-    /// Receives snapshots from the connection's other streams, one at a time.
+    /// Receives Raft snapshots from another coordinator, one at a time, each on its own QUIC
+    /// stream.
     async fn snapshots(&self, from: u64, connection: &Connection) -> Result<(), TransportError> {
         loop {
             let (mut sender, mut receiver) = connection.accept().await?;
@@ -268,8 +269,8 @@ mod tests {
 
     const GROUP: GroupId = GroupId([1; 16]);
 
-    /// Returns the server of member 1 in a group from which members 3 and 4 were removed; `nodes`
-    /// is the Raft configuration.
+    /// Returns the handler of peer connections for Raft member 1, in a group from which members 3
+    /// and 4 were removed; `nodes` is the Raft configuration.
     fn server(nodes: &[u64]) -> PeerServer {
         let member = |name: &str| Member {
             name: name.into(),
@@ -334,8 +335,8 @@ mod tests {
         assert_eq!(server(&[]).admits("c3", &hello(3)), Ok(()));
     }
 
-    /// Malformed or oversized messages, and snapshots outside their stream, are rejected with a
-    /// reason.
+    /// Malformed or oversized Raft messages, and snapshots sent inline instead of on their own
+    /// stream, are rejected with a reason.
     #[test]
     fn invalid_messages_are_rejected() {
         let server = server(&[1, 2]);

@@ -1,4 +1,4 @@
-//! Tests of the peer server over real loopback connections.
+//! Tests of inbound connections from other coordinators, over real loopback sockets.
 
 use super::super::member_file::Membership;
 use super::super::raft_inbox::{Input, input_channel};
@@ -21,7 +21,7 @@ const GROUP: GroupId = GroupId([1; 16]);
 /// Size of the test snapshot: two and a half chunks.
 const STATE_BYTES: usize = 2 * BLOB_CHUNK_BYTES + BLOB_CHUNK_BYTES / 2;
 
-/// The peer server of member 1, and a CA for issuing peer certificates.
+/// Test server that accepts coordinator connections as Raft member 1, with a CA for its peers.
 struct TestServer {
     authority: Authority,
     address: String,
@@ -31,7 +31,7 @@ struct TestServer {
 }
 
 impl TestServer {
-    /// Starts a server that knows no member but itself.
+    /// Starts a test server for coordinator connections that is the only member of its Raft group.
     fn open() -> Self {
         let authority = Authority::create(ClusterId(*b"made-up!"), SystemTime::now()).unwrap();
         let now = SystemTime::now();
@@ -134,7 +134,7 @@ fn status(members: &[(u64, &str)]) -> NodeStatus {
     }
 }
 
-/// Returns a Raft snapshot message without the state.
+/// Returns a Raft snapshot message with metadata but no snapshot data.
 fn announced() -> eraftpb::Message {
     let metadata = SnapshotMetadata {
         index: 9,
@@ -153,7 +153,7 @@ fn announced() -> eraftpb::Message {
     }
 }
 
-/// Returns snapshot data in which all chunks differ.
+/// Returns fake snapshot data in which no two transfer chunks are equal.
 fn state() -> Vec<u8> {
     let word = |index: usize| (index as u32).to_le_bytes();
     (0..STATE_BYTES / 4).flat_map(word).collect()

@@ -18,9 +18,9 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tracing::Instrument as _;
 
-/// Timeout for one connection attempt.
+/// Timeout for one attempt to connect to another coordinator.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Timeout for the peer's reply to a hello.
+/// Timeout for another coordinator's reply to the handshake.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum delay of the exponential backoff between connection attempts.
 const MAX_BACKOFF: Duration = Duration::from_millis(500);
@@ -39,7 +39,7 @@ pub(super) struct Link {
     name: String,
     address: String,
     has_joined: bool,
-    /// Address that the peer advertised, if it differs from `address`.
+    /// Address that the peer reported for itself, if it differs from its registered address.
     advertised: watch::Sender<Option<String>>,
     task: AbortHandle,
 }
@@ -90,7 +90,7 @@ impl Link {
         self.name == name && self.address == address && self.has_joined == has_joined
     }
 
-    /// Records the address that a peer advertised, if its certificate `name` matches this link.
+    /// Records a peer's self-reported address, if its certificate `name` is the expected one.
     pub(super) fn advertised(&self, name: &str, address: String) {
         if self.name == name {
             let heard = (address != self.address).then_some(address);
@@ -115,19 +115,20 @@ struct Task {
     has_joined: bool,
     outgoing: QueueReceiver,
     health: watch::Receiver<Option<PeerHealth>>,
-    /// Address that the peer advertised, if it differs from `address`.
+    /// Address that the peer reported for itself, if it differs from its registered address.
     advertised: watch::Receiver<Option<String>>,
-    /// Whether the next attempt uses the advertised address (`PEER-3`).
+    /// Whether to connect next to the peer's self-reported address, not the registered one
+    /// (`PEER-3`).
     try_advertised: bool,
     /// Last connectivity status reported to the leader thread: a problem, or `Some(None)` for
     /// connected. `None` if this link has not reported yet, though a link that it replaced may
     /// have.
     reported: Option<Option<String>>,
-    /// Connectivity status still to be delivered because the leader thread's inbox was full.
+    /// Status of the peer connection, not yet reported because the leader thread's queue was full.
     pending_report: Option<Option<String>>,
 }
 
-/// Reason that a connection attempt failed.
+/// Reason that an attempt to connect to another coordinator failed.
 enum Failure {
     Transport(TransportError),
     Refused(PeerRefusal, String),
@@ -202,7 +203,7 @@ impl Task {
         }
     }
 
-    /// Returns the address for the next connection attempt.
+    /// Returns the peer address to try next: the registered one or the one it reported itself.
     fn next_address(&mut self) -> String {
         let heard = self.advertised.borrow_and_update().clone();
         let heard = heard.filter(|_| self.try_advertised);
@@ -227,7 +228,8 @@ impl Task {
         self.common.raft.send(Input::Core(event));
     }
 
-    /// Logs a change in connectivity and reports it to the leader thread for status output.
+    /// Logs a change in a peer's reachability and reports it to the leader thread for status
+    /// output.
     fn reported(&mut self, problem: Option<String>) {
         if self.reported.as_ref() != Some(&problem) {
             if let Some(problem) = &problem {
@@ -239,8 +241,8 @@ impl Task {
         self.flush_report();
     }
 
-    /// Delivers the pending connectivity report if the inbox has capacity. Never waits, so that
-    /// Raft messages are not delayed.
+    /// Sends a peer's unreported connection status to the leader thread if its queue has room.
+    /// Never waits, so that Raft messages are not delayed.
     fn flush_report(&mut self) {
         if let Some(problem) = &self.pending_report {
             let (id, problem) = (self.to, problem.clone());
@@ -305,7 +307,7 @@ impl Task {
         Ok((connection, sender))
     }
 
-    /// Sends queued messages and health reports until the connection is lost.
+    /// Sends queued Raft messages and health reports to the peer until the connection is lost.
     async fn send_loop(&mut self, connection: &Connection, sender: Sender) -> TransportError {
         let (frames, writer) = sender.into_queue::<PeerMessage>(4);
         let mut health = tokio::time::interval(HEALTH_INTERVAL);
@@ -344,7 +346,7 @@ impl Task {
         }
     }
 
-    /// Builds a frame from `first` and the messages queued behind it.
+    /// Batches the Raft message `first` and those queued behind it into one network frame.
     fn raft_frame(&mut self, connection: &Connection, first: Vec<u8>) -> PeerMessage {
         let mut bytes = first.len();
         let mut messages = vec![first];
@@ -363,7 +365,7 @@ impl Task {
         PeerMessage::Raft(messages)
     }
 
-    /// Starts sending a snapshot on a separate stream.
+    /// Starts sending a Raft snapshot to the peer on a separate QUIC stream.
     fn start_snapshot(&self, connection: &Connection, message: Vec<u8>, state: Vec<u8>) {
         let (connection, raft, to) = (connection.clone(), self.common.raft.clone(), self.to);
         self.common.runtime.spawn(async move {

@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// State shared by all peer links.
+/// State shared by all outbound connections to other coordinators.
 #[derive(Debug, Clone)]
 pub(super) struct LinkContext {
     pub connector: Connector,
@@ -44,7 +44,7 @@ pub(super) struct LinkContext {
     pub runtime: tokio::runtime::Handle,
 }
 
-/// Outbound links to all other members.
+/// Outbound connections to all other coordinators in the Raft group.
 #[derive(Debug)]
 pub(super) struct Links {
     common: LinkContext,
@@ -74,9 +74,9 @@ impl Links {
         self.links.get(&to).is_some_and(|link| link.send(outgoing))
     }
 
-    /// Records the address that a peer advertised. This node may be lagging and not know the peer,
-    /// or the peer may have moved, and without it there may be no quorum to commit its new address
-    /// (`PEER-3`).
+    /// Records the address that another coordinator reported for itself. This node may be lagging
+    /// and not know that peer, or the peer may have moved and be needed for the quorum that commits
+    /// its new address (`PEER-3`).
     pub(super) fn hint(&mut self, id: u64, name: String, address: String) {
         const HINTS: usize = 2 * evoring_protocol::limits::MEMBERS;
         if id == self.common.id || !is_address(&address) {
@@ -91,7 +91,7 @@ impl Links {
         }
     }
 
-    /// Creates or updates the links to `members`. Other links remain until [`Links::retain`].
+    /// Creates or updates connections to the coordinators in `members`; see also [`Links::retain`].
     pub(super) fn set_members(&mut self, members: &BTreeMap<u64, Member>) {
         for (&id, member) in members {
             if id == self.common.id {
@@ -108,8 +108,8 @@ impl Links {
         }
     }
 
-    /// Closes the links to peers that are neither members nor in the Raft configuration. A leaving
-    /// member keeps its link until then, so that it learns of its removal.
+    /// Closes the connections to coordinators that have left the Raft group and its configuration.
+    /// A leaving member stays connected until then, so that it learns of its removal.
     pub(super) fn retain(&mut self, is_wanted: impl Fn(u64) -> bool) {
         let unwanted = self.links.keys().copied().filter(|id| !is_wanted(*id));
         for id in unwanted.collect::<Vec<_>>() {

@@ -13,7 +13,7 @@ pub(in super::super) enum Outgoing {
     Snapshot {
         /// Encoded Raft message, without the snapshot data.
         message: Vec<u8>,
-        /// Encoded state machine.
+        /// Snapshot data: the serialized replicated state.
         state: Vec<u8>,
     },
 }
@@ -24,14 +24,14 @@ const MAX_MESSAGES: usize = 1_024;
 /// ones once a slow follower catches up.
 const MAX_BYTES: usize = 32 << 20;
 
-/// Sending half of a peer's queue.
+/// Sending half of the queue of Raft messages bound for one other coordinator.
 #[derive(Debug)]
 pub(super) struct Queue {
     sender: mpsc::Sender<Outgoing>,
     waiting_bytes: Arc<AtomicUsize>,
 }
 
-/// Receiving half of a peer's queue.
+/// Receiving half of the queue of Raft messages bound for one other coordinator.
 pub(super) struct QueueReceiver {
     receiver: mpsc::Receiver<Outgoing>,
     waiting_bytes: Arc<AtomicUsize>,
@@ -51,8 +51,8 @@ pub(super) fn queue() -> (Queue, QueueReceiver) {
     (queue, waiting)
 }
 
-/// Returns the bytes that a message counts toward the limit. Snapshots count 0, since Raft sends
-/// one at a time regardless of size.
+/// Returns the bytes that a message counts toward a peer's send queue limit. Snapshots count 0,
+/// since Raft sends one at a time regardless of size.
 fn counted_bytes(outgoing: &Outgoing) -> usize {
     match outgoing {
         Outgoing::Raft(message) => message.len(),
@@ -81,7 +81,7 @@ impl QueueReceiver {
         Some(self.taken(outgoing))
     }
 
-    /// Returns the next message without waiting.
+    /// Returns the next message queued for the peer, if any, without waiting.
     pub(super) fn try_recv(&mut self) -> Option<Outgoing> {
         let outgoing = self.receiver.try_recv().ok()?;
         Some(self.taken(outgoing))
@@ -102,8 +102,8 @@ mod tests {
         Outgoing::Raft(vec![1; bytes])
     }
 
-    /// The queue is bounded in bytes and messages, receiving frees capacity, and snapshots bypass
-    /// the byte limit.
+    /// A peer's send queue is bounded in bytes and messages, receiving frees capacity, and
+    /// snapshots bypass the byte limit.
     #[test]
     fn bytes_and_messages_are_bounded() {
         let (queue, mut waiting) = queue();

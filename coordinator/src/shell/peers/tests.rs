@@ -8,14 +8,14 @@ use evoring_protocol::transport::{Authority, Connection, Listener, Role};
 use std::time::{Duration, SystemTime};
 use tokio::sync::mpsc;
 
-/// Timeout that exceeds any connection attempt.
+/// Upper bound for any wait in these tests; longer than any connection attempt.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Test harness: the links of member 1, and a CA for issuing peer certificates.
+/// Test harness: the outbound connections of Raft member 1, and a CA for its fake peers.
 struct Bench {
     authority: Authority,
     links: Links,
-    /// Inputs sent to the Raft thread.
+    /// Receives the messages that the connections under test send to the Raft thread.
     inputs: std::sync::mpsc::Receiver<Input>,
     _standing: watch::Sender<Arc<NodeStatus>>,
 }
@@ -65,7 +65,7 @@ impl Bench {
     }
 }
 
-/// Accepts connections until one sends a hello, and returns both.
+/// Accepts connections until one sends a handshake message; returns it and that message.
 async fn greeted(listener: &mut Listener) -> (Connection, PeerHello) {
     let greeting = async {
         loop {
@@ -85,8 +85,8 @@ async fn greeted(listener: &mut Listener) -> (Connection, PeerHello) {
         .expect("timed out waiting for a hello")
 }
 
-/// `PEER-3`: a member that moved is found at its advertised address, even if another coordinator
-/// has taken the old one. A hint from a certificate with another name is ignored.
+/// `PEER-3`: a coordinator that moved is found at its self-reported address, even if another has
+/// taken the old one. An address reported under another certificate name is ignored.
 #[tokio::test(flavor = "multi_thread")]
 async fn advertised_address_is_used() {
     let mut bench = Bench::new();
@@ -124,7 +124,7 @@ async fn wrong_address_falls_back_to_hint() {
     assert_eq!((hello.from, hello.to), (1, 2));
 }
 
-/// The registered address is tried first, and the link reconnects when that address changes.
+/// A peer's registered address is tried before its self-reported one, and a change reconnects.
 #[tokio::test(flavor = "multi_thread")]
 async fn registered_address_comes_first() {
     let mut bench = Bench::new();
@@ -138,8 +138,8 @@ async fn registered_address_comes_first() {
     connection.closed().await;
 }
 
-/// A peer that is not yet a known member is reached at its advertised address. Hints are bounded,
-/// and one for this coordinator's own ID is ignored.
+/// A coordinator that is not yet a known member is reached at its self-reported address. Only a
+/// bounded number of such addresses is kept, and none for this node's own ID.
 #[tokio::test(flavor = "multi_thread")]
 async fn hints_are_bounded() {
     let mut bench = Bench::new();
@@ -153,8 +153,8 @@ async fn hints_are_bounded() {
     assert_eq!(hello.to, 2);
 }
 
-/// A queued snapshot is reported as failed when its link is replaced or closed, because Raft pauses
-/// replication until it knows the outcome.
+/// A queued Raft snapshot is reported as failed when the connection to its peer is replaced or
+/// closed, because Raft pauses replication until it knows the outcome.
 #[tokio::test(flavor = "multi_thread")]
 async fn queued_snapshot_is_reported_as_failed() {
     let mut bench = Bench::new();

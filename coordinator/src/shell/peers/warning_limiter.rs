@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 /// Minimum interval between warnings about the same peer.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum number of peers tracked individually; further peers share one entry.
+/// Maximum number of peers with their own warning rate limit; further peers share one.
 const MAX_PEERS: usize = evoring_protocol::limits::LISTED_MEMBERS;
 
 /// Per-peer rate limiter for warnings.
@@ -16,7 +16,7 @@ pub(in super::super) struct WarningLimiter(BTreeMap<u64, LastWarning>);
 #[derive(Debug)]
 struct LastWarning {
     at: Instant,
-    /// Number of warnings suppressed since `at`.
+    /// Number of warnings about this peer suppressed since the last one was logged.
     suppressed: u64,
 }
 

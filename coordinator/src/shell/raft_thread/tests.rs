@@ -20,7 +20,7 @@ fn snapshot() -> eraftpb::Message {
     }
 }
 
-/// Drains the queue and returns the number and total bytes of its peer messages.
+/// Drains the Raft thread's input queue; returns the number and total bytes of peer messages.
 fn waiting(inputs: &Receiver<Input>) -> (usize, usize) {
     let bytes = inputs.try_iter().filter_map(|input| match input {
         Input::Peer { bytes, .. } => Some(bytes),

@@ -1,4 +1,4 @@
-//! Tests of open maps, to which the driver adds items while they run.
+//! Tests of open maps: sets of parallel tasks that a job extends while they run.
 
 use super::*;
 use evoring_jobs::calls::{decode, encode};
@@ -32,7 +32,7 @@ fn map(log: &Log) -> Option<&MapState> {
     log.state.demand(JOB_1, MAP)?.map()
 }
 
-/// Returns one command per item that records its result.
+/// Computes the given tasks of the test job and returns commands that record their results.
 fn results(log: &Log, items: &[u32]) -> Vec<Command> {
     let map = map(log).unwrap();
     let call: FunctionCall = decode(&map.call.payload).unwrap();

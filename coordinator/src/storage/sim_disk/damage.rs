@@ -5,7 +5,7 @@ use super::{Contents, SECTOR_BYTES, Sector, SimDisk, SplitMix, ZEROS};
 /// Location of a flipped bit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BitFlip {
-    /// Name of the file.
+    /// Name of the simulated file that contains the flipped bit.
     pub name: String,
     /// Byte offset within the file.
     pub offset: u64,
@@ -67,7 +67,7 @@ impl SimDisk {
         None
     }
 
-    /// Flips the given bit. Does nothing if the file is missing or the offset is past its end.
+    /// Flips one bit of a simulated file. Does nothing if the file or offset does not exist.
     pub fn flip(&self, flip: &BitFlip) {
         let mut state = self.state();
         let Some(file) = state.names.get(&flip.name).copied() else {

@@ -34,9 +34,9 @@ pub struct DiskFaults {
     pub is_full: bool,
     /// Syncs fail, and the affected data never becomes durable unless it is rewritten.
     pub syncs_fail: bool,
-    /// Syncs succeed and do nothing.
+    /// Injected fault: syncs report success without making data durable.
     pub syncs_lie: bool,
-    /// Reads fail.
+    /// Injected fault: every read from the simulated disk fails with an I/O error.
     pub reads_fail: bool,
 }
 
@@ -45,7 +45,7 @@ pub struct DiskFaults {
 pub struct SimDisk(Arc<Mutex<State>>);
 
 impl SimDisk {
-    /// Creates an empty disk.
+    /// Creates an empty simulated disk with no faults.
     pub fn new() -> Self {
         Self::default()
     }
@@ -90,7 +90,7 @@ impl SimDisk {
         self.state().end_process();
     }
 
-    /// Makes all pending changes durable, as kernel writeback eventually does.
+    /// Makes unsynced changes on the simulated disk durable, as kernel writeback would.
     pub fn write_back(&self) {
         let mut state = self.state();
         state.settle_names();
@@ -305,7 +305,7 @@ enum NameChange {
 }
 
 impl NameChange {
-    /// Applies the change and returns whether it had any effect.
+    /// Applies a file creation or rename to a directory listing; returns whether it succeeded.
     fn apply(&self, names: &mut BTreeMap<String, u64>) -> bool {
         let (name, file) = match self {
             Self::Make { name, file } => (name, Some(*file)),
@@ -327,7 +327,7 @@ struct State {
     name_changes: Vec<NameChange>,
     files: BTreeMap<u64, Contents>,
     last_file: u64,
-    /// ID of the current process. Files opened by earlier processes are invalid.
+    /// ID of the current simulated process. Files opened by earlier ones are invalid.
     process: u64,
     last_opening: u64,
     faults: DiskFaults,
@@ -336,7 +336,7 @@ struct State {
 }
 
 impl State {
-    /// Counts one write or sync, and fails if the power is off.
+    /// Counts a write or sync toward the simulated power failure, and fails once it is reached.
     fn step(&mut self) -> io::Result<()> {
         match &mut self.operations_left {
             Some(0) => return Err(io::Error::other("simulated power failure")),
@@ -346,7 +346,7 @@ impl State {
         Ok(())
     }
 
-    /// Starts a sync and returns whether it takes effect.
+    /// Starts a simulated fsync; returns `false` if an injected fault makes it a silent no-op.
     fn begin_sync(&mut self) -> io::Result<bool> {
         self.step()?;
         if self.faults.syncs_fail {
@@ -377,7 +377,7 @@ impl State {
         Ok(self.last_file)
     }
 
-    /// Checks that a file can be written up to `end`.
+    /// Fails with `ENOSPC` if the simulated disk has no room to write a file up to offset `end`.
     fn make_room(&mut self, file: u64, end: u64) -> io::Result<()> {
         let has = self.file(file)?.bytes.len();
         let more = padded(end).saturating_sub(has) as u64;
@@ -444,7 +444,7 @@ struct Contents {
     durable_len: u64,
     /// Sectors modified since the last sync, with their durable contents.
     unsynced: BTreeMap<u64, DurableSector>,
-    /// Process ID and handle ID of the lock holder.
+    /// Simulated process and file handle that hold this file's lock, if any.
     locked_by: Option<(u64, u64)>,
 }
 
@@ -487,7 +487,7 @@ impl Contents {
         self.len = len;
     }
 
-    /// Makes all changes durable, except those dropped by an earlier failed sync.
+    /// Simulates a successful fsync. Sectors dropped by an earlier failed one stay non-durable.
     fn settle(&mut self) {
         self.durable_len = self.len;
         self.unsynced.retain(|_, durable| durable.is_forgotten);
@@ -500,7 +500,7 @@ impl Contents {
         }
     }
 
-    /// Keeps a random subset of the unsynced changes to the length and the sectors.
+    /// Simulates a power cut: keeps a random subset of this file's unsynced changes.
     fn power_cut(&mut self, random: &mut SplitMix) {
         let written = self.len;
         let len = [self.durable_len, written][random.below(2) as usize];

@@ -16,13 +16,14 @@ const MAX_PATH: usize = 1024;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Trust {
-    /// May use uploaded files and built-in datasets only, and no TorchScript.
+    /// A regular user, whose jobs may use only uploaded files and built-in datasets, no
+    /// TorchScript.
     Submitter,
-    /// May also use TorchScript models and any path on the workers.
+    /// An administrator, whose jobs may also use TorchScript models and any path on the workers.
     Operator,
 }
 
-/// How the client passes an input to the cluster.
+/// Type of a job's input file, which determines how the client passes it to the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InputKind {
     /// A file or directory that kernels open. Uploaded unless the workers share the client's file system.
@@ -40,13 +41,13 @@ pub enum InputKind {
 /// A job-file key that names a file or directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Input {
-    /// Top-level table that contains the key.
+    /// Top-level TOML table of the job file that contains the key.
     pub section: String,
-    /// Name of the key.
+    /// Name of the job-file key that names the input file.
     pub field: &'static str,
-    /// Line of the key, starting at 1.
+    /// Line of the key in the job file, from 1.
     pub line: usize,
-    /// Value of the key.
+    /// Path of the input file, as written in the job file.
     pub path: PathBuf,
     /// How the client passes the file to the cluster.
     pub kind: InputKind,
@@ -59,7 +60,7 @@ impl<'r> Section<'r> {
         self.reader.trust
     }
 
-    /// Records `field` as an input, without validating it.
+    /// Records that `field` names an input file for the client to resolve, without validating it.
     pub fn declare_input(&self, name: &'static str, field: Field<'r>, kind: InputKind) {
         if let Some(path) = field.value.as_str().filter(|path| !path.is_empty()) {
             self.reader.inputs.borrow_mut().push(Input {
@@ -72,7 +73,7 @@ impl<'r> Section<'r> {
         }
     }
 
-    /// Reads a required key with [`Section::as_path`].
+    /// Reads a required job-file key that holds a path, checked by [`Section::as_path`].
     pub fn path(&mut self, name: &'static str) -> Option<String> {
         let Some(field) = self.field(name) else {
             self.missing(name, "a path", "nothing");

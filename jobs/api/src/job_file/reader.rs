@@ -39,9 +39,9 @@ pub struct Reader<'a> {
     /// The first errors with their line numbers; further errors are only counted.
     messages: RefCell<Vec<(usize, String, Option<UnknownKey>)>>,
     omitted: Cell<usize>,
-    /// Every key that the job kind looked up.
+    /// Every job-file key that was looked up, used to suggest corrections for unknown keys.
     fields: RefCell<Vec<ValidKey>>,
-    /// Keys read so far that name files.
+    /// Job-file keys read so far that name input files.
     pub inputs: RefCell<Vec<Input>>,
     pub(super) trust: Trust,
 }
@@ -65,7 +65,7 @@ impl<'a> Reader<'a> {
         self.lines.line(offset)
     }
 
-    /// Returns the top-level table as a section.
+    /// Wraps the job file's top-level TOML table for typed access.
     pub fn top<'r>(&'r self, table: &'r dyn TableLike) -> Section<'r> {
         Section {
             reader: self,
@@ -76,13 +76,13 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Records an error at `line`.
+    /// Records a validation error at `line` of the job file.
     pub fn report(&self, line: usize, message: String) {
         self.record(line, message, None);
     }
 
-    /// Stores an error. The hint for an `unknown` key is added by [`Reader::finish`], when the keys of
-    /// all sections are known.
+    /// Stores a job-file error. For an `unknown` key, [`Reader::finish`] adds a "did you mean" hint
+    /// once all valid keys are known.
     fn record(&self, line: usize, message: String, unknown: Option<UnknownKey>) {
         let mut messages = self.messages.borrow_mut();
         if messages.len() < MAX_MESSAGES {
@@ -92,7 +92,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Returns whether the nesting depth is within the limit, and records an error otherwise.
+    /// Returns whether the TOML nesting depth is within the limit, and records an error otherwise.
     pub fn check_depth(&self, root: &Item) -> bool {
         let mut level: Vec<&Item> = vec![root];
         let mut values: Vec<&Value> = Vec::new();
@@ -179,7 +179,7 @@ pub struct Section<'r> {
     /// The reader that collects this file's errors.
     pub reader: &'r Reader<'r>,
     pub(super) path: String,
-    /// `None` if the table is absent, in which case all fields take their defaults.
+    /// The TOML table, or `None` if it is absent and all fields take their defaults.
     table: Option<&'r dyn TableLike>,
     /// Line on which the table starts.
     pub line: usize,
@@ -187,7 +187,7 @@ pub struct Section<'r> {
 }
 
 impl<'r> Section<'r> {
-    /// Returns the nested table `name`.
+    /// Returns the nested TOML table `name` of the job file.
     pub fn section(&mut self, name: &'static str) -> Section<'r> {
         self.accept(name, true);
         let path = self.path_of(name);
@@ -243,7 +243,7 @@ impl<'r> Section<'r> {
         self.reader.fields.borrow_mut().push(key);
     }
 
-    /// Returns a field without registering it as a valid key.
+    /// Looks up a TOML field without marking `name` as a key that this table accepts.
     pub fn find(&self, name: &str) -> Option<Field<'r>> {
         let (key, value) = self.table?.get_key_value(name)?;
         let span = key.span().or_else(|| value.span());
@@ -274,7 +274,7 @@ impl<'r> Section<'r> {
         );
     }
 
-    /// Reads an integer in `range`.
+    /// Reads the job-file field `name` as an integer in `range`, or returns `default`.
     pub fn integer(&mut self, name: &'static str, default: u64, range: RangeInclusive<u64>) -> u64 {
         let Some(field) = self.field(name) else {
             return default;
@@ -323,7 +323,7 @@ impl<'r> Section<'r> {
         count
     }
 
-    /// Reads a finite number in `range`.
+    /// Reads the job-file field `name` as a finite number in `range`, or returns `default`.
     pub fn number(&mut self, name: &'static str, default: f64, range: RangeInclusive<f64>) -> f64 {
         let Some(field) = self.field(name) else {
             return default;
@@ -338,7 +338,7 @@ impl<'r> Section<'r> {
         }
     }
 
-    /// Reads an interval `[low, high]` within `range`.
+    /// Reads the job-file field `name` as an interval `[low, high]` within `range`.
     pub fn interval(
         &mut self,
         name: &'static str,
@@ -369,7 +369,7 @@ impl<'r> Section<'r> {
         default
     }
 
-    /// Reads up to `most` strictly ascending numbers in `range`.
+    /// Reads the job-file field `name` as up to `most` strictly ascending numbers in `range`.
     pub fn ascending(
         &mut self,
         name: &'static str,
@@ -395,7 +395,7 @@ impl<'r> Section<'r> {
         })
     }
 
-    /// Reads a boolean.
+    /// Reads the job-file field `name` as a boolean, or returns `default`.
     pub fn boolean(&mut self, name: &'static str, default: bool) -> bool {
         let Some(field) = self.field(name) else {
             return default;

@@ -132,7 +132,7 @@ const SYNONYMS: &[(&str, &str)] = &[
 
 /// Words that do not distinguish names: `epochs`, `num_epochs` and `max_epochs` are the same key.
 const FILLERS: [&str; 8] = ["n", "nb", "num", "number", "of", "max", "total", "use"];
-/// Longer names get no suggestion, which bounds the cost of the edit distance.
+/// Maximum key length for "did you mean" suggestions, which bounds the edit distance cost.
 const MAX_NAME_BYTES: usize = 64;
 
 /// A key or section that the job's kind accepts.
@@ -154,11 +154,11 @@ pub(super) struct UnknownKey {
 /// How an unknown name resembles a valid one, from most to least certain.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Match {
-    /// Equal after normalization.
+    /// The names are equal apart from case, separators, plurals and filler words.
     Spelling,
-    /// Listed in the entry of [`SYNONYMS`] with this index.
+    /// The unknown name is an alias in the entry of [`SYNONYMS`] with this index.
     Synonym(usize),
-    /// Within this edit distance of the name or one of its synonyms.
+    /// The unknown name is this edit distance away from a valid name or one of its synonyms.
     Typo(usize),
     /// All words of one name occur in the other, as in `train_batch_size`.
     Words,
@@ -201,7 +201,7 @@ pub fn did_you_mean<'w>(name: &str, words: impl Iterator<Item = &'w str>) -> Str
     best.map_or_else(String::new, |(_, word)| format!("; did you mean {word:?}?"))
 }
 
-/// Compares an unknown name with the name `valid` of `section`.
+/// Returns how an unknown job-file key resembles the key `valid` of `section`, if at all.
 fn compare(unknown: &str, section: &str, valid: &str) -> Option<Match> {
     if unknown.len().max(valid.len()) > MAX_NAME_BYTES {
         return None;

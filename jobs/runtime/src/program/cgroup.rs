@@ -19,7 +19,8 @@ const DELEGATED: [&str; 2] = ["EVORING_CGROUP", "delegated"];
 const WORKER: &str = "evoring-worker";
 /// Name prefix of program cgroups, followed by the executor's PID and a counter.
 const PREFIX: &str = "evoring-program-";
-/// Maximum attempts to empty the worker's cgroup, in which other executors may be starting.
+/// Maximum attempts to move all processes from the worker's cgroup into a leaf, while executors may
+/// be starting.
 const MOVES: usize = 20;
 
 /// Names of the control files, which differ between cgroup v1 and v2.
@@ -94,7 +95,7 @@ impl Drop for Cgroup {
     }
 }
 
-/// Returns the parent cgroup for programs.
+/// Returns the cgroup under which user programs' cgroups are created.
 fn parent() -> Result<(PathBuf, &'static Files), String> {
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let own = |mark: &str| {

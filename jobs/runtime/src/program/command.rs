@@ -39,7 +39,7 @@ const THREAD_VARIABLES: [&str; 4] = [
     "NUMEXPR_NUM_THREADS",
 ];
 
-/// Maximum size in bytes of an item passed in an argument or environment variable.
+/// Maximum size in bytes of an input item passed to a program as an argument or variable.
 const ARGUMENT_BYTES: usize = 100 << 10;
 
 /// Builds the command that runs `program` in `folder`, for `item` if given.
@@ -102,8 +102,8 @@ fn resolve_executable(program: &Program, name: String) -> PathBuf {
     places.find(is_program).unwrap_or_else(|| name.into())
 }
 
-/// Spawns the command, applying the user's environment variables last. With `is_brief`, the process
-/// may briefly outlive the executor.
+/// Spawns a user program, applying the job's environment variables last. `is_brief` selects a
+/// faster spawn, after which the process may outlive the executor.
 pub(super) fn launch(
     program: &Program,
     folder: &ProgramDir,

@@ -1,4 +1,4 @@
-//! A program's private directory tree.
+//! The private working, temporary and output directories of a user program.
 
 use crate::KernelError;
 use evoring_protocol::Digest;
@@ -16,7 +16,7 @@ pub(super) struct ProgramDir {
 }
 
 impl ProgramDir {
-    /// Creates the directory at `root` and unpacks the tar archive `contents` into it.
+    /// Creates a user program's directory at `root` and unpacks the tar archive `contents` into it.
     pub(super) fn new(root: &Path, contents: Option<&Path>) -> Result<Self, KernelError> {
         // The path is passed to programs, which have a different working directory.
         let root = &std::path::absolute(root).map_err(KernelError::io(root))?;
@@ -35,32 +35,32 @@ impl ProgramDir {
         Ok(folder)
     }
 
-    /// Returns the root of the directory tree.
+    /// Returns the parent of a user program's working, temporary and output directories.
     pub(super) fn root(&self) -> &Path {
         &self.root
     }
 
-    /// Recursively changes the owner to `user`, as whom the program runs.
+    /// Recursively gives a program's directory to `user`, the UID that the program runs as.
     pub(super) fn chown(&self, user: u32) -> Result<(), KernelError> {
         chown_recursive(&self.root, user).map_err(KernelError::io(&self.root))
     }
 
-    /// Returns the working directory, which holds the user's files.
+    /// Returns a program's working directory, which holds the files uploaded with the job.
     pub(super) fn work(&self) -> PathBuf {
         self.root.join("work")
     }
 
-    /// Returns the directory for temporary files.
+    /// Returns a user program's directory for temporary files (`TMPDIR`).
     pub(super) fn temporary(&self) -> PathBuf {
         self.root.join("tmp")
     }
 
-    /// Returns the directory for output files.
+    /// Returns a user program's directory for output files (`EVORING_OUTPUT`).
     pub(super) fn output(&self) -> PathBuf {
         self.root.join("output")
     }
 
-    /// Empties the per-item temporary and output directories.
+    /// Empties a user program's temporary and output directories before its next item.
     pub(super) fn clear(&self) -> Result<(), KernelError> {
         for folder in [self.temporary(), self.output()] {
             let is_empty = fs::read_dir(&folder).map(|mut entries| entries.next().is_none());
@@ -105,7 +105,7 @@ impl ProgramDir {
         (facts.is_file() && facts.len() <= most_bytes).then(|| fs::read(path).ok())?
     }
 
-    /// Archives the output directory to `to`, unless it is empty.
+    /// Packs a user program's output directory into the tar archive `to`, unless it is empty.
     pub(super) fn pack(&self, to: &Path) -> Result<Option<(PathBuf, Digest)>, KernelError> {
         let output = self.output();
         // A symlink could make the worker read files that the program cannot access.

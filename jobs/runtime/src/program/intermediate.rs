@@ -1,20 +1,20 @@
-//! Intermediate values of an item, and the early-stopping check.
+//! Intermediate objective values that a user program reports, and early stopping based on them.
 
 use evoring_jobs::kinds::program::{INTERMEDIATE_VALUES, StopRule};
 
-/// Intermediate values that an item has reported so far.
+/// Intermediate objective values that a user program has reported for its current item.
 #[derive(Debug, Default)]
 pub(super) struct Intermediate {
-    /// Values to include in the result, at most [`INTERMEDIATE_VALUES`].
+    /// Intermediate objective values to include in the result, at most [`INTERMEDIATE_VALUES`].
     pub values: Vec<f32>,
     count: usize,
     best: Option<f32>,
-    /// Most recent value, unclamped.
+    /// Latest intermediate objective value, before clamping to the `f32` range.
     pub last: f64,
 }
 
 impl Intermediate {
-    /// Records a value and returns whether to stop the item early. NaN counts as the worst value.
+    /// Records an intermediate objective value; returns whether to stop early. NaN counts as worst.
     pub(super) fn add(&mut self, value: f64, watch: &StopRule) -> bool {
         self.last = value;
         let worst = if watch.maximize { f32::MIN } else { f32::MAX };
@@ -47,8 +47,8 @@ pub(super) fn intermediate_value(line: &[u8]) -> Option<f64> {
 mod tests {
     use super::*;
 
-    /// An item stops when its best value is worse than the threshold, in either direction, and
-    /// never after the last threshold.
+    /// Early stopping triggers when the best value so far is worse than the step's threshold,
+    /// whether minimizing or maximizing, and never after the last threshold.
     #[test]
     fn compared_with_limits() {
         let ended = |is_max: bool, limits: &[f32], values: &[f64]| {

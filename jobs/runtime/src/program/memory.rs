@@ -13,15 +13,15 @@ const OF_WORKER: &str = "EVORING_PROGRAM_BYTES";
 /// Memory limit for all processes of a program, reused across its launches in a slot.
 pub(super) struct MemoryLimit {
     pub bytes: u64,
-    /// Name of the setting that imposes the limit.
+    /// Name of the job or worker setting that imposes the memory limit, for error messages.
     pub source: &'static str,
-    /// The enforcing cgroup, or the reason why none is available.
+    /// Cgroup that enforces the memory limit, or the reason why none is available.
     pub cgroup: Result<Cgroup, String>,
 }
 
 impl MemoryLimit {
-    /// Returns the lower of the job's and the worker's limits, multiplied by `slots`, or `None` if
-    /// neither is set.
+    /// Returns the lower of the job's and the worker's memory limits, multiplied by `slots`, or
+    /// `None` if neither is set.
     pub(super) fn of(program: &Program, slots: u32) -> Option<Arc<Self>> {
         let of_worker = std::env::var(OF_WORKER).ok().and_then(|it| it.parse().ok());
         let limits = [
@@ -37,7 +37,7 @@ impl MemoryLimit {
         }))
     }
 
-    /// Returns a warning for the job log if the limit is not enforced by a cgroup.
+    /// Returns a warning for the job log if the memory limit is polled rather than set in a cgroup.
     pub(super) fn notice(&self) -> Option<String> {
         let reason = self.cgroup.as_ref().err()?;
         Some(format!(
@@ -50,7 +50,7 @@ impl MemoryLimit {
         self.cgroup.as_ref().map_or(0, Cgroup::kills)
     }
 
-    /// Returns the error message for a program that exceeded the limit.
+    /// Returns the error message for a program that exceeded its memory limit.
     pub(super) fn message(&self) -> String {
         let (megabytes, source) = (self.bytes / 1_000_000, self.source);
         format!("the program used more than {megabytes} MB of memory, the limit set by {source}")

@@ -50,30 +50,30 @@ fn notices(memory: Option<&MemoryLimit>) -> impl Iterator<Item = String> {
     sandbox::notice().into_iter().chain(of_memory)
 }
 
-/// State cached between batches.
+/// Kernel that runs user programs, reusing a program's directory and process across batches.
 struct Programs {
-    /// The current program instance, keyed by its arguments and working-directory digest.
+    /// Most recently run user program, keyed by its arguments and working-directory digest.
     site: Option<(Vec<u8>, ProgramInstance)>,
 }
 
-/// A program's directory, its persistent process if any, and its item file.
+/// A user program's directory, its persistent process if any, and its cached file of inputs.
 struct ProgramInstance {
     folder: ProgramDir,
     memory: Option<Arc<MemoryLimit>>,
     process: Option<Process>,
     /// Time of the last memory and disk usage check.
     measured: Instant,
-    /// Number of short-running items so far; `None` once any item has taken longer.
+    /// Number of items that the program finished within `BRIEF`; `None` once any took longer.
     brief: Option<u32>,
     lines: Option<(Digest, Lines)>,
 }
 
-/// Items that finish within this time count as short-running.
+/// Run time per item below which a user program qualifies for a cheaper process spawn.
 const BRIEF: Duration = Duration::from_millis(50);
-/// Number of short-running items after which the program counts as short-running.
+/// Number of consistently fast items after which a user program is spawned the cheaper way.
 const BRIEF_ITEMS: u32 = 20;
 
-/// A file with one item per line.
+/// A file of inputs for a user program, one per line.
 struct Lines {
     bytes: Vec<u8>,
     lines: Vec<Range<usize>>,
@@ -171,7 +171,7 @@ impl ProgramInstance {
         })
     }
 
-    /// Loads the item file unless it is already cached.
+    /// Loads the job's file of program inputs, one per line, unless it is already cached.
     fn read_lines(&mut self, work: &Work<'_>, call: &RunCall) -> Result<(), KernelError> {
         let place = usize::from(call.has_folder);
         if let (Some(path), Some(digest)) = (work.inputs.get(place), work.digests.get(place))
@@ -187,7 +187,7 @@ impl ProgramInstance {
         self.brief = brief.map(|items| items.saturating_add(1));
     }
 
-    /// Returns whether the program's items are consistently short-running.
+    /// Returns whether the program finishes its items fast enough that spawn overhead matters.
     fn is_brief(&self) -> bool {
         self.brief.is_some_and(|items| items >= BRIEF_ITEMS)
     }

@@ -36,7 +36,7 @@ const GRACE: Duration = Duration::from_secs(1);
 /// Maximum number of passes when killing orphaned descendants.
 const MAX_ORPHAN_PASSES: usize = 100;
 
-/// A running program.
+/// A running user program, with non-blocking pipes for stdin, stdout and stderr.
 pub(super) struct Process {
     child: Child,
     /// pidfd that becomes readable when the process exits.
@@ -60,7 +60,7 @@ pub(super) struct Process {
     unsaid: u64,
     /// Whether the process was reaped, after which its PID may be reused.
     is_over: bool,
-    /// Memory limit, and the value of [`MemoryLimit::kills`] at launch.
+    /// The program's memory limit, and the limit's OOM kill count when the program started.
     memory: Option<(Arc<MemoryLimit>, u64)>,
 }
 
@@ -71,7 +71,7 @@ pub(super) enum PollOutcome {
     Running,
     /// The process exited and its output has been read.
     Exited,
-    /// Unconsumed output exceeds [`OUTPUT_BYTES`].
+    /// The program's buffered, unconsumed stdout exceeds [`OUTPUT_BYTES`].
     OutputOverflow,
 }
 
@@ -158,7 +158,7 @@ impl Process {
         is_exceeded.then(|| limit.message())
     }
 
-    /// Queues a line for stdin; [`Process::write`] sends it.
+    /// Queues a line for the program's stdin; [`Process::write`] sends it.
     pub(super) fn add_line(&mut self, line: &[u8]) {
         self.unwritten.extend(line);
         self.unwritten.push_back(b'\n');

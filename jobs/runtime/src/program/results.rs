@@ -7,20 +7,20 @@ use evoring_jobs_api::payload::encode;
 use evoring_protocol::{Digest, ItemIndex};
 use std::path::PathBuf;
 
-/// Bytes of long results buffered before a flush.
+/// Bytes of program results, too long to send inline, that are buffered before a blob is written.
 const LONG_BYTES: usize = 8 << 20;
 
-/// A buffered result.
+/// A user program's result for one item, not yet reported to the agent.
 struct PendingResult {
     index: ItemIndex,
     kind: ProgramResultKind,
-    /// Inline text, or offset and length in the buffer of long results.
+    /// Result text if short (`Ok`), or its offset and length in the blob of long results (`Err`).
     text: Result<Vec<u8>, (u64, u64)>,
     files: Option<Digest>,
     intermediate: Vec<f32>,
 }
 
-/// Results not yet reported.
+/// A user program's results that have not yet been reported to the agent.
 #[derive(Default)]
 pub(super) struct ResultBuffer {
     open: Vec<PendingResult>,
@@ -31,8 +31,7 @@ pub(super) struct ResultBuffer {
 }
 
 impl ResultBuffer {
-    /// Buffers a result with its output archive `file` and the `intermediate` values reported
-    /// before it.
+    /// Buffers a program's result for one item, with its output archive and intermediate values.
     pub(super) fn add(
         &mut self,
         index: ItemIndex,
@@ -63,7 +62,7 @@ impl ResultBuffer {
         });
     }
 
-    /// Returns whether the buffer should be flushed.
+    /// Returns whether enough result bytes or output files are buffered to require a flush.
     pub(super) fn is_full(&self) -> bool {
         self.long.len() >= LONG_BYTES || self.files.len() >= evoring_protocol::limits::INPUTS - 1
     }

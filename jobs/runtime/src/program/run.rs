@@ -17,10 +17,10 @@ use std::time::{Duration, Instant};
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval between the more expensive memory and disk usage checks.
 const USAGE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum number of pipelined items with [`Start::Pipelined`].
+/// Maximum number of items sent to a [`Start::Pipelined`] program before their results arrive.
 const AHEAD: usize = 1_024;
 const AHEAD_BYTES: usize = 64 << 10;
-/// Maximum bytes of a line quoted in an error message.
+/// Maximum bytes of a program's output line that are quoted in an error message.
 const SHOWN: usize = 200;
 
 /// An input item for a program.
@@ -33,7 +33,7 @@ pub(super) struct InputItem {
 
 /// Reason for killing a program.
 enum Halt {
-    /// The batch was canceled.
+    /// The agent asked to stop the batch of items that the program is running.
     Stopped,
     Timeout,
     /// An intermediate value triggered early stopping.
@@ -45,21 +45,21 @@ enum Halt {
 enum Line {
     Answer(ProgramResultKind, Vec<u8>),
     Intermediate(f64),
-    /// Starts the call's timeout clock.
+    /// The Python function call has begun, which starts its timeout.
     Begins,
-    /// Suspends the timeout clock until the call starts.
+    /// The Python process asks to suspend the timeout until its next function call begins.
     Pauses,
     Wrong(String),
 }
 
-/// Execution state of one batch.
+/// State of a user program's run over one batch of input items.
 pub(super) struct BatchRun<'a, 'w> {
     work: &'a Work<'w>,
     program: &'a Program,
     site: &'a mut ProgramInstance,
     batch: &'a mut dyn Batch,
     answers: ResultBuffer,
-    /// Intermediate values of the current item.
+    /// Intermediate objective values that the program has reported for its current item.
     intermediate: Intermediate,
 }
 
@@ -80,7 +80,7 @@ impl<'a, 'w> BatchRun<'a, 'w> {
         }
     }
 
-    /// Runs a new process for each item.
+    /// Starts a new process of the user program for each input item.
     pub(super) fn start_each(&mut self, items: &[InputItem]) -> Result<(), KernelError> {
         for item in items {
             let InputItem { index, text, .. } = item;
@@ -123,8 +123,8 @@ impl<'a, 'w> BatchRun<'a, 'w> {
         Ok(())
     }
 
-    /// Waits for a per-item process to exit. With early stopping, lines other than intermediate
-    /// values are moved to `output`; otherwise all output stays buffered in `process`.
+    /// Waits for a program that handles one item to exit. With early stopping, lines other than
+    /// intermediate values are moved to `output`; otherwise all output stays buffered in `process`.
     fn wait_for_exit(
         &mut self,
         process: &mut Process,
@@ -160,7 +160,7 @@ impl<'a, 'w> BatchRun<'a, 'w> {
         }
     }
 
-    /// Feeds the items to a persistent process, one per line.
+    /// Writes items to the stdin of a long-lived user program, one per line, and reads its results.
     pub(super) fn run_persistent(&mut self, items: &[InputItem]) -> Result<(), KernelError> {
         let ahead = match self.program.start {
             Start::Pipelined => AHEAD,
@@ -293,7 +293,7 @@ impl<'a, 'w> BatchRun<'a, 'w> {
         }
     }
 
-    /// Returns the item's remaining time, or `None` if there is no timeout or it is suspended.
+    /// Returns the time until the current item times out, or `None` if no timeout is running.
     fn left(&self, since: Option<Instant>) -> Option<Duration> {
         let timeout = Duration::from_millis(self.program.timeout_ms?);
         Some(timeout.saturating_sub(since?.elapsed()))
@@ -333,7 +333,7 @@ impl<'a, 'w> BatchRun<'a, 'w> {
         problem.map(Halt::Failed)
     }
 
-    /// Buffers a result together with the item's intermediate values.
+    /// Buffers a program's result for one item, with the intermediate values that it reported.
     fn answer(
         &mut self,
         index: ItemIndex,

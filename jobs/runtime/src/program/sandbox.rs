@@ -61,9 +61,9 @@ enum Sandbox {
     /// The sandbox is disabled.
     Off,
     Available(Tools),
-    /// Unavailable for the given reason; programs run unsandboxed.
+    /// The sandbox is unavailable for the given reason, so programs run without it.
     Missing(String),
-    /// Required but unavailable for the given reason; programs are rejected.
+    /// The sandbox is required but unavailable for the given reason, so programs are rejected.
     Refused(String),
 }
 
@@ -178,7 +178,7 @@ impl Tools {
     }
 }
 
-/// Mounts the writable directories, then hides the private ones, which may be nested in them.
+/// Adds sandbox mounts for writable directories, then hides private ones, which may be nested.
 fn mount_folders(bwrap: &mut Command) {
     let folders = |name: &str| {
         let all = std::env::var_os(name).unwrap_or_default();

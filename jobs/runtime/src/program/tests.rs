@@ -157,8 +157,8 @@ fn one_process_for_all_items() {
     assert_eq!(texts, expected);
 }
 
-/// An error, crash, stray line or endless output fails only the current item; the remaining items
-/// still run.
+/// A program's error, crash, stray line or endless output fails only its current item; the
+/// remaining items still run.
 #[test]
 fn failures_cost_one_item() {
     let script = "while read line; do case $line in \
@@ -228,7 +228,7 @@ fn nothing_outlives_its_time() {
     }
 }
 
-/// Exceeding the memory limit and failing to start both produce descriptive errors.
+/// A user program that exceeds its memory limit or cannot start gets a descriptive error.
 #[test]
 fn limits_and_names() {
     let greedy = Program {
@@ -266,8 +266,8 @@ fn limits_and_names() {
     }
 }
 
-/// In both start modes, a bad intermediate value kills the program and becomes its result;
-/// otherwise the final value is returned.
+/// Whether a program is per-item or persistent, an intermediate value that triggers early stopping
+/// kills it and becomes the result; otherwise its final value is returned.
 #[test]
 fn ends_early() {
     let watch = StopRule {
@@ -316,7 +316,7 @@ fn ends_early() {
     assert_eq!(heard.answers[0].2, "0.12345678901234567");
 }
 
-/// Without a cgroup, memory is polled, including that of processes outside the process group.
+/// Without a cgroup, a program's memory is polled, including children outside its process group.
 #[test]
 fn memory_is_measured_without_a_cgroup() {
     for (bytes, is_exceeded) in [(100_000_000, true), (400_000_000, false)] {
@@ -351,8 +351,8 @@ fn links_are_not_read() {
     assert_eq!(folder.read("link", 100), None);
 }
 
-/// A cgroup catches even a brief allocation over the limit; without one, the job log contains a
-/// warning.
+/// A cgroup catches even a brief allocation over a program's memory limit; without one, the job log
+/// contains a warning.
 #[test]
 fn a_cgroup_holds_at_once() {
     let program = Program {

@@ -26,13 +26,13 @@ pub const TRAIN: Kernel = Kernel {
     gpu: GpuUse::ByProgram,
 };
 
-/// Interval at which ranks exchange their status.
+/// Interval at which ranks exchange whether their user program is still running.
 const ROUND: Duration = Duration::from_millis(500);
 /// Environment variable that selects the visible GPUs.
 const GPUS: &str = "CUDA_VISIBLE_DEVICES";
 /// File in the program's directory to which PyTorch writes a rank's traceback.
 const ERROR_FILE: &str = "error.json";
-/// Maximum size of the traceback file, in bytes.
+/// Maximum size of the traceback file that PyTorch writes for a failed rank, in bytes.
 const ERROR_BYTES: u64 = 1 << 20;
 /// Number of 32-bit words in a digest.
 const WORDS: usize = 8;
@@ -84,7 +84,7 @@ impl GangKernel for Train {
 }
 
 impl ProgramTask {
-    /// Agrees on the world size and rendezvous address, then starts the program.
+    /// Agrees with other ranks on the world size and rendezvous address, then starts the program.
     fn start(&mut self, gang: &mut dyn ProcessGroup) -> Result<(), KernelError> {
         let rank = gang.rank();
         let (place, gpus) = (gang.place(), gpus_by_rank(gang)?);
@@ -170,7 +170,7 @@ impl ProgramTask {
         self.launch(command, if is_launcher { place.local_ranks } else { 1 })
     }
 
-    /// Starts the program, with a memory limit scaled to the `ranks` it runs.
+    /// Starts the training program, multiplying its memory limit by the `ranks` that it runs.
     fn launch(&mut self, command: Command, ranks: u32) -> Result<(), KernelError> {
         let program = &self.call.program;
         let memory = MemoryLimit::of(program, ranks);
@@ -200,7 +200,7 @@ impl ProgramTask {
         }
     }
 
-    /// Polls the program for one status interval and collects its output.
+    /// Waits on the training program for up to `ROUND`, collecting its output as log lines.
     fn poll(&mut self, rank: u32) -> Result<(), KernelError> {
         self.check_limits(rank)?;
         let began = Instant::now();
@@ -375,7 +375,7 @@ impl Drop for ProgramTask {
 mod tests {
     use super::*;
 
-    /// The longest prefix wins, with the default route as the fallback.
+    /// Interface lookup picks the longest-prefix route and falls back to the default route.
     #[test]
     fn interfaces() {
         let routes = "Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT\n\

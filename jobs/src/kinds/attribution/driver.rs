@@ -118,7 +118,7 @@ impl AttributionDriver {
     }
 }
 
-/// Emits the model artifacts and applies the dataset metadata.
+/// Stores a finished training's model as artifacts; returns its weights and test accuracy.
 fn on_trained(
     training: &mut TrainCall,
     answer: &[Vec<u8>],
@@ -217,7 +217,7 @@ mod tests {
     use crate::kind::JobDriver;
     use evoring_protocol::DemandId;
 
-    /// Returns the gang requested by the last action.
+    /// Returns the ID and kernel call of the multi-rank task that the driver's last action starts.
     fn requested_gang(actions: &[DriverAction]) -> (DemandId, &Call) {
         match actions.last() {
             Some(DriverAction::Run {
@@ -229,7 +229,7 @@ mod tests {
         }
     }
 
-    /// Completes the attribution gang and returns the artifact names and metrics.
+    /// Feeds the driver a fake attribution result; returns the artifact names and metrics.
     fn complete_attribution(
         driver: &mut JobDriver,
         demand: DemandId,

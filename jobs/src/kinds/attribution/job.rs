@@ -12,7 +12,7 @@ pub const ATTRIBUTION: KernelName = KernelName::new("attribution.maps/1");
 /// Micro-batches per step. Fixes the reduction order.
 pub const ATTRIBUTION_SHARDS: u32 = 4;
 
-/// Source of the model to attribute.
+/// Source of the classifier whose predictions the attribution maps explain.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ModelSource {
@@ -23,40 +23,40 @@ pub enum ModelSource {
     Trained(Box<TrainCall>),
 }
 
-/// Argument of [`ATTRIBUTION`].
+/// Model, images and settings for the [`ATTRIBUTION`] kernel.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct AttributionCall {
-    /// Model to attribute.
+    /// Classifier whose predictions the attribution maps explain.
     pub network: ModelSource,
     /// Image directory; `None` uses the training job's test set.
     pub image_folder: Option<String>,
-    /// Maximum number of images. Larger sets are subsampled evenly.
+    /// Maximum number of images to compute attribution maps for; larger sets are subsampled evenly.
     pub max_images: u32,
-    /// Number of images on which all methods are compared.
+    /// Number of images on which all attribution methods are compared.
     pub num_compared: u32,
-    /// Optimization steps for learning each image's propagation rules.
+    /// Optimization steps per image for learning the attribution's backpropagation rules.
     pub steps: u32,
 }
 
-/// Result of [`ATTRIBUTION`].
+/// Output files and faithfulness scores of the [`ATTRIBUTION`] kernel.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct AttributionResult {
     /// `maps.zip`: for each image, a PNG overlay and a `[height, width]` `.npy` map.
     pub maps: Digest,
-    /// `overview.png`: sample images with every method's map.
+    /// Digest of `overview.png`: sample images with each method's attribution map.
     pub overview: Digest,
     /// Blob of `scores.json`, which holds [`Scores`].
     pub scores: Digest,
-    /// Insertion minus deletion AUC of the primary method and of the best baseline.
+    /// Insertion minus deletion AUC of the learned-rules method and of the best baseline.
     pub faithfulness: [f64; 2],
-    /// Number of images attributed.
+    /// Number of images for which attribution maps were computed.
     pub num_images: u32,
 }
 
-/// Contents of `scores.json`.
+/// Contents of an attribution job's `scores.json`: method scores and predictions.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Scores {
-    /// Scores of each method, primary method first.
+    /// Faithfulness scores of each attribution method, learned rules first.
     pub maps: Vec<MapScores>,
     /// Prediction for each image.
     pub predictions: Vec<ImagePrediction>,
@@ -109,7 +109,7 @@ pub struct MapScores {
     pub kind: AttributionMethod,
     /// Insertion and deletion curves.
     pub curves: Curves,
-    /// Fraction of attribution on the shape and on the stripes; synthetic data only.
+    /// Fractions of attribution on a synthetic image's shape and on its striped patch.
     pub relevance_mass: Option<[f64; 2]>,
 }
 
@@ -117,9 +117,9 @@ pub struct MapScores {
 /// Averaged over mean-color and blurred baselines.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Curves {
-    /// Probability as image pixels are inserted into the baseline.
+    /// Predicted-class probability as pixels are added to a baseline image, most relevant first.
     pub insertion: Vec<f64>,
-    /// Probability as image pixels are replaced by the baseline.
+    /// Predicted-class probability as pixels are masked out, most relevant first.
     pub deletion: Vec<f64>,
 }
 

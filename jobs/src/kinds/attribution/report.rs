@@ -65,7 +65,7 @@ fn table(scores: &Scores) -> Table {
     }
 }
 
-/// Plots the curves of the primary method and the best baseline.
+/// Plots insertion or deletion curves of the learned-rules method and the best baseline.
 fn curves(title: &str, name: &'static str, subtitle: &str, maps: &[MapScores]) -> Figure {
     let others = maps.iter().skip(1);
     let best = others.max_by(|a, b| a.curves.faithfulness().total_cmp(&b.curves.faithfulness()));

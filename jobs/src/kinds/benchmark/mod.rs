@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 const STAGE: &str = "benchmark";
 const FILE: &str = "allreduce.json";
-/// Maximum number of message sizes per job.
+/// Maximum number of message sizes per all-reduce benchmark job.
 const MAX_SIZES: usize = 8;
 /// Bytes per megabyte.
 const MEGABYTE: f64 = 1e6;
@@ -21,12 +21,12 @@ const MEGABYTE: f64 = 1e6;
 /// Gang kernel that times all-reduces: [`AllReduceCall`], [`AllReduceTimings`].
 pub const ALL_REDUCE: KernelName = KernelName::new("benchmark.allreduce/1");
 
-/// Argument of [`ALL_REDUCE`].
+/// Message size and iteration count for the [`ALL_REDUCE`] benchmark kernel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AllReduceCall {
     /// Number of shards to reduce, a power of two, distributed evenly over the ranks.
     pub shards: u32,
-    /// Number of `f32` values per shard.
+    /// Number of `f32` values in each buffer (shard) that is all-reduced.
     pub values: u32,
     /// Number of timed iterations, after one warm-up iteration.
     pub iterations: u32,
@@ -199,8 +199,7 @@ mod tests {
         }
     }
 
-    /// Each size gets its own gang and a report row with the median time; oversized messages are
-    /// rejected.
+    /// The all-reduce benchmark runs and reports each message size, and rejects oversized ones.
     #[test]
     fn a_row_for_each_size() {
         let text = include_str!("../../../../examples/benchmark-allreduce.toml");

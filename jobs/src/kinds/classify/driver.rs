@@ -132,8 +132,7 @@ mod tests {
     use crate::fake;
     use evoring_protocol::DemandId;
 
-    /// The job runs one gang and emits its artifacts and metrics; a result without scores is an
-    /// error.
+    /// A `train.classify` job trains once and emits artifacts and metrics; unscored results fail.
     #[test]
     fn job_runs_one_training_gang() {
         let text = include_str!("../../../../examples/classify.toml");

@@ -10,7 +10,7 @@ use crate::network::{Backbone, PRESET_NAMES};
 /// Default input height and width for backbones, in pixels.
 const DEFAULT_IMAGE_SIZE: u32 = 128;
 
-/// Parses the training call and world size range, or reports an error and returns `None`.
+/// Parses a classifier job's training settings and world size range; `None` after an error.
 pub(in crate::kinds) fn read(top: &mut Section<'_>) -> Option<(TrainCall, [u32; 2])> {
     let seed = top.integer("seed", 1, 0..=i64::MAX as u64);
     let mut section = top.section("data");
@@ -193,7 +193,7 @@ mod tests {
         assert_eq!(found.data.num_classes, 3);
     }
 
-    /// Invalid settings are rejected with the field name.
+    /// Invalid `train.classify` job file settings are rejected with the field name.
     #[test]
     fn invalid_settings_are_rejected() {
         let own = "[data]\nfolder = \"/x\"\n";

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 pub const PREDICT: KernelName = KernelName::new("predict.classify/1");
 
 const STAGE: &str = "predict";
-/// Number of shards, which is also the maximum world size.
+/// Number of parts that batch inference splits its images into; also the maximum world size.
 pub const PREDICT_SHARDS: u32 = 4;
 /// Maximum rows in the predictions table.
 const MAX_TABLE_ROWS: usize = 10;
@@ -49,10 +49,10 @@ const COMMAND: JobCommand = JobCommand {
     },
 };
 
-/// Argument of [`PREDICT`].
+/// Model and image directory for the [`PREDICT`] batch inference kernel.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PredictCall {
-    /// Results directory of a training job.
+    /// Results directory of the `train.classify` job whose model is used.
     pub model: String,
     /// Directory of input images.
     pub images: String,
@@ -60,12 +60,12 @@ pub struct PredictCall {
     pub trust: Trust,
 }
 
-/// Result of [`PREDICT`].
+/// Predictions returned by the [`PREDICT`] batch inference kernel.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PredictResult {
     /// `predictions.json`, a list of [`Prediction`].
     pub predictions: Digest,
-    /// Number of images found.
+    /// Number of images found in the input directory.
     pub num_images: u32,
 }
 

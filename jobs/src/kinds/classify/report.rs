@@ -12,17 +12,17 @@ use crate::report::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Maximum classes in the table, ordered by error count.
+/// Maximum rows in the per-class accuracy table, which lists the most errors first.
 const MAX_TABLE_ROWS: usize = 20;
 
-/// Contents of `report.json`, which embeds `result.json`.
+/// Contents of a `train.classify` job's `report.json`, read to recover its settings.
 #[derive(Debug, Deserialize)]
 pub struct ReportFile {
     result: ResultFile<TrainCall>,
 }
 
 impl ReportFile {
-    /// Returns the job's training call.
+    /// Returns the network, dataset and hyperparameters that the job trained with.
     pub fn job(self) -> TrainCall {
         self.result.job
     }

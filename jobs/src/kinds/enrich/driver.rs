@@ -68,7 +68,7 @@ impl Kind for EnrichDriver {
     }
 }
 
-/// Parses the scene source, `set` or `file`.
+/// Parses the scene graph dataset in `[data]`: synthetic (`set`) or from a `file`.
 fn scenes(section: &mut Section<'_>, seed: u64) -> Option<Scenes> {
     match (section.field("set"), section.field("file")) {
         (Some(field), None) => {

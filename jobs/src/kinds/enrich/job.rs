@@ -33,16 +33,16 @@ pub struct Vocabulary {
     pub predicates: Vec<String>,
 }
 
-/// Argument of [`TRAIN`].
+/// Dataset and hyperparameters for training the scene enrichment network with [`TRAIN`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TrainCall {
     /// Source of scene graphs.
     pub scenes: Scenes,
-    /// Numbers of most frequent classes and predicates to keep from a file.
+    /// Numbers of most frequent object classes and predicates to keep from a scene graph file.
     pub vocabulary_sizes: [u32; 2],
-    /// Number of training epochs. Each epoch masks different objects.
+    /// Number of training epochs. Each epoch masks different objects of the scene graphs.
     pub epochs: u32,
-    /// Number of scenes per step.
+    /// Number of scene graphs per training step.
     pub batch_size: u32,
     /// Peak learning rate of Adam.
     pub learning_rate: f64,
@@ -54,7 +54,7 @@ pub struct TrainCall {
     pub checkpoint_steps: u32,
 }
 
-/// Result of [`TRAIN`].
+/// Trained scene enrichment model and its test scores, returned by [`TRAIN`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TrainResult {
     /// Blob of `model.safetensors`, the trained weights.
@@ -63,11 +63,11 @@ pub struct TrainResult {
     pub model: Digest,
     /// Blob of `scores.json`, which holds [`Scores`].
     pub scores: Digest,
-    /// Recall@3 of the removed objects.
+    /// Fraction of the objects removed from test scenes that are among the top 3 proposals.
     pub recall: f64,
-    /// Recall@3 of the co-occurrence baseline.
+    /// Recall@3 of a baseline that proposes missing objects by co-occurrence.
     pub cooccurrence_recall: f64,
-    /// Recall@3 of the exact posterior; synthetic data only.
+    /// Upper bound on recall@3, from the synthetic scene generator's exact posterior.
     pub recall_upper_bound: Option<f64>,
     /// Fraction of the proposed relations that are valid under the scene grammar; synthetic data
     /// only.
@@ -76,28 +76,28 @@ pub struct TrainResult {
     pub rooms: Option<RoomAccuracy>,
 }
 
-/// Room classification accuracy before and after enrichment.
+/// Accuracy of classifying a scene's room type before and after adding proposed objects.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct RoomAccuracy {
-    /// Accuracy with the input objects only.
+    /// Room type accuracy on scenes with objects removed and none proposed.
     pub input_only: f64,
-    /// Accuracy with one proposal added per removed object.
+    /// Room type accuracy after adding one proposed object per removed object.
     pub enriched: f64,
 }
 
-/// Contents of `model.json`.
+/// Contents of a scene enrichment model's `model.json`: its format and vocabulary.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ModelFile {
     /// File format identifier, `enrich.gce/1`.
     pub format: String,
-    /// Vocabulary, in tensor index order.
+    /// Object class and predicate names, in the order that the model's tensors index them.
     pub vocabulary: Vocabulary,
 }
 
-/// Test results in `scores.json`.
+/// Test results of a scene enrichment model, stored in `scores.json`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Scores {
-    /// Scores of each method.
+    /// Test scores of each method for proposing a scene's missing objects.
     pub methods: Vec<MethodScores>,
     /// Fraction of the proposed relations that are valid under the scene grammar; synthetic data
     /// only.
@@ -106,12 +106,12 @@ pub struct Scores {
     pub examples: Vec<Example>,
 }
 
-/// Test scores of one proposal method.
+/// Test scores of one method for proposing a scene's missing objects.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct MethodScores {
-    /// Method name.
+    /// Display name of the object proposal method.
     pub name: String,
-    /// Recall@3 averaged over scenes; `None` if the method proposes nothing.
+    /// Mean recall@3 of the objects removed from a scene; `None` if the method proposes nothing.
     pub recall: Option<f64>,
     /// Room classification accuracy with the method's proposals; synthetic data only.
     pub room_accuracy: Option<f64>,
@@ -120,7 +120,7 @@ pub struct MethodScores {
 /// An example test scene shown in the report.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Example {
-    /// The masked scene, with one proposal per removed object.
+    /// Test scene with some objects removed and one object proposed for each.
     pub scene: EnrichedScene,
     /// Objects that were masked out of the scene.
     pub removed: Vec<String>,
@@ -129,26 +129,26 @@ pub struct Example {
 /// A scene together with the objects proposed for it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct EnrichedScene {
-    /// Input objects.
+    /// Names of the objects in the scene before any are proposed.
     pub given: Vec<String>,
-    /// Proposed objects, most likely first.
+    /// Names of the objects that the model proposes adding to the scene, most likely first.
     pub proposed: Vec<String>,
     /// `(subject, predicate, object)` triples. Input objects are indexed before proposed ones.
     pub relations: Vec<(u32, String, u32)>,
 }
 
-/// Argument of [`PROPOSE`].
+/// Model and scene for which the [`PROPOSE`] kernel predicts missing objects.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProposeCall {
-    /// Results directory of a training job.
+    /// Results directory of the `enrich.gce` job whose model is used.
     pub model: String,
     /// Scene description listing objects and their relations, such as `bed, lamp on table`.
     pub scene: String,
-    /// Number of objects to propose.
+    /// Number of missing objects to propose for the scene.
     pub top_k: u32,
 }
 
-/// Result of [`PROPOSE`].
+/// Files with the missing objects that the [`PROPOSE`] kernel predicted for a scene.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProposeResult {
     /// Blob of `proposals.json`, which holds a list of [`Proposal`].
@@ -162,10 +162,10 @@ pub struct ProposeResult {
 pub struct Proposal {
     /// Object class name.
     pub object: String,
-    /// Probability that the object is among the missing ones.
+    /// Probability that the proposed object is missing from the scene.
     pub probability: f64,
-    /// Most likely relations to the input objects.
+    /// Most likely relations between the proposed object and those already in the scene.
     pub relations: Vec<String>,
-    /// Input object that raises the probability most, and the increase.
+    /// Existing scene object that most raises this proposal's probability, and the increase.
     pub evidence: Option<(String, f64)>,
 }

@@ -3,15 +3,15 @@
 use super::job::EnrichedScene;
 use crate::report::{NamedBox, Panel};
 
-/// Maximum box width and height, as fractions of the figure.
+/// Maximum width and height of an object's box in a scene plot, as fractions of the figure.
 const MAX_BOX_SIZE: [f64; 2] = [0.31, 0.1];
-/// Object count above which boxes shrink.
+/// Object count above which the boxes in a scene plot shrink.
 const SHRINK_THRESHOLD: f64 = 10.0;
-/// Number of layout iterations. The last [`SEPARATION_ITERATIONS`] iterations only resolve overlaps.
+/// Iterations of the scene plot layout; the last [`SEPARATION_ITERATIONS`] only fix overlaps.
 const ITERATIONS: usize = 400;
 const SEPARATION_ITERATIONS: usize = 100;
 
-/// Returns the offset that a predicate implies, in box sizes, or `None` if it is not spatial.
+/// Returns the plot offset, in box sizes, that a spatial predicate such as "above" implies.
 fn offset(predicate: &str) -> Option<[f64; 2]> {
     let offset = match predicate {
         "above" | "over" => [0.0, -2.2],
@@ -26,7 +26,7 @@ fn offset(predicate: &str) -> Option<[f64; 2]> {
     Some(offset)
 }
 
-/// Computes the box centers and box size.
+/// Computes the center of each object's box in a scene plot, and the common box size.
 fn layout_boxes(scene: &EnrichedScene) -> (Vec<[f64; 2]>, [f64; 2]) {
     let count = scene.given.len() + scene.proposed.len();
     let size = MAX_BOX_SIZE.map(|size| size * (SHRINK_THRESHOLD / count as f64).sqrt().min(1.0));
@@ -81,7 +81,7 @@ fn separate(places: &mut [[f64; 2]], one: usize, other: usize, size: [f64; 2]) {
     places[other][axis] += step;
 }
 
-/// Draws the scene before and after enrichment.
+/// Draws a scene's objects as boxes in two panels: without and with the proposed objects.
 pub fn draw_panels(scene: &EnrichedScene, titles: [String; 2]) -> [Panel; 2] {
     let (places, size) = layout_boxes(scene);
     let names = scene.given.iter().chain(&scene.proposed);
@@ -101,7 +101,7 @@ pub fn draw_panels(scene: &EnrichedScene, titles: [String; 2]) -> [Panel; 2] {
 mod tests {
     use super::*;
 
-    /// Boxes follow their relations, stay in bounds, do not overlap and match between panels.
+    /// A scene plot's boxes follow spatial relations, stay in bounds and do not overlap.
     #[test]
     fn layout_follows_relations() {
         let name = |number: usize| format!("object {number}");

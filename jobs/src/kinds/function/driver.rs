@@ -80,18 +80,18 @@ fn job_file(values: &[String]) -> String {
     )
 }
 
-/// Driver of `evolve.function`: one map per generation, or a single open map if asynchronous.
+/// Driver of `evolve.function`. It evaluates candidates one generation at a time, or as a
+/// continuous stream if asynchronous.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct FunctionDriver {
     job: FunctionJob,
     demands: Demands,
     population: Population,
-    /// Candidates being evaluated, by item index, each with the index of the member it competes
-    /// with.
+    /// Points being evaluated, by item index, each with the population member it may replace.
     candidates: BTreeMap<ItemIndex, (usize, Point)>,
     /// Number of completed evaluations.
     evaluated: u64,
-    /// Best and mean value after each generation.
+    /// Best and mean objective value after each generation.
     history: Vec<(f64, f64)>,
     is_over: bool,
 }
@@ -110,8 +110,8 @@ impl FunctionDriver {
         }
     }
 
-    /// Generates a candidate for each index, targeting the members round-robin, and returns the
-    /// serialized items.
+    /// Generates and serializes a candidate point per item index, each challenging the next
+    /// population member in turn.
     fn ask(&mut self, indices: Range<u32>) -> Vec<Vec<u8>> {
         let mut items = Vec::new();
         for index in indices {
@@ -123,7 +123,7 @@ impl FunctionDriver {
         items
     }
 
-    /// Records the result of an evaluation.
+    /// Records a candidate's objective value and offers the candidate to the population.
     fn record_result(&mut self, index: ItemIndex, bytes: &[u8]) -> Result<(), DriverError> {
         let value: f64 = result("evaluation", bytes)?;
         let candidate = self.candidates.remove(&index);
@@ -186,7 +186,7 @@ impl FunctionDriver {
         Some(DriverAction::Progress { title, progress })
     }
 
-    /// Handles the results of a complete generation.
+    /// Records a generation's objective values, then starts the next generation or finishes.
     fn on_generation(
         &mut self,
         demand: DemandId,
@@ -204,7 +204,7 @@ impl FunctionDriver {
         Ok(actions)
     }
 
-    /// Handles results of the open map and submits one new candidate for each.
+    /// Records an asynchronous search's objective values and submits a new candidate for each.
     fn on_results(
         &mut self,
         demand: DemandId,
@@ -305,7 +305,7 @@ mod tests {
     use crate::job_file::parse;
     use crate::kinds::function::Function;
 
-    /// Runs a job, completing the items of an open map one at a time, newest first.
+    /// Runs an `evolve.function` job locally; asynchronous evaluations complete newest first.
     fn run(options: [&str; 7]) -> (Vec<(String, f64)>, usize) {
         let text = job_file(&options.map(str::to_owned));
         let mut driver = parse("job.toml", &text).unwrap().driver;

@@ -1,4 +1,4 @@
-//! Test functions and job parameters.
+//! Optimization test functions (sphere, Rastrigin, OneMax) and `evolve.function` settings.
 
 use crate::evolution::Chromosome;
 use crate::job_file::Section;
@@ -68,7 +68,7 @@ impl Function {
     }
 }
 
-/// Argument of [`EVALUATE`].
+/// Test function and artificial delay for the [`EVALUATE`] kernel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FunctionCall {
     /// Test function to evaluate.
@@ -141,7 +141,7 @@ impl FunctionJob {
 mod tests {
     use super::*;
 
-    /// Each function is 0 at its optimum and undefined for points of the wrong type.
+    /// Each optimization test function is 0 at its optimum and rejects points of the wrong type.
     #[test]
     fn best_points() {
         let zeros = Point::Numbers(vec![0.0; 3]);

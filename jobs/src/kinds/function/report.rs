@@ -14,9 +14,9 @@ pub(super) struct ResultFile {
     format: String,
     metrics: BTreeMap<String, f64>,
     job: FunctionJob,
-    /// The best point.
+    /// Point with the lowest objective value that the search found.
     point: Option<Point>,
-    /// Best and mean value after each generation.
+    /// Best and mean objective value after each generation.
     history: Vec<(f64, f64)>,
 }
 

@@ -5,14 +5,14 @@ use crate::evolution::{Chromosome, Diversity};
 use crate::random::{Purpose, Stream};
 use serde::{Deserialize, Serialize};
 
-/// Bound on the absolute value of each coordinate.
+/// Bound on the absolute value of each coordinate of the search space.
 const LIMIT: f64 = 5.12;
 /// Differential weight (F) and crossover rate (CR), as recommended by Storn and Price
 /// (*Differential Evolution*, 1997, §5).
 const WEIGHT: f64 = 0.5;
 const CROSSOVER: f64 = 0.1;
 
-/// Evaluated members with their values, and the number of candidates generated.
+/// Differential evolution population: points with their objective values, and a trial counter.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub(super) struct Population {
     members: Vec<(Point, f64)>,
@@ -62,7 +62,7 @@ impl Population {
         }
     }
 
-    /// Samples three distinct members other than `place`.
+    /// Samples three distinct population members other than the one at index `place`.
     fn others(&self, place: usize, stream: &mut Stream) -> [&Point; 3] {
         let mut taken = vec![place];
         [(); 3].map(|()| {
@@ -86,20 +86,20 @@ impl Population {
         }
     }
 
-    /// Returns the member with the lowest value.
+    /// Returns the population member with the lowest objective value.
     pub(super) fn best(&self) -> Option<&(Point, f64)> {
         self.members.iter().min_by(|a, b| a.1.total_cmp(&b.1))
     }
 
-    /// Recomputes all values locally after a retraction; a test function is cheaper than a round
-    /// trip to a worker.
+    /// Recomputes all objective values locally after a worker's results were invalidated; a test
+    /// function is cheaper than a round trip to a worker.
     pub(super) fn recompute(&mut self, function: Function) {
         for (point, value) in &mut self.members {
             *value = function.value(point).unwrap_or(*value);
         }
     }
 
-    /// Returns the mean value of the members.
+    /// Returns the population's mean objective value.
     pub(super) fn mean(&self) -> f64 {
         let sum: f64 = self.members.iter().map(|(_, value)| value).sum();
         sum / self.members.len().max(1) as f64

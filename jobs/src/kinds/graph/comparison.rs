@@ -1,11 +1,11 @@
 //! Paired comparison of methods over seeds, which fix the data, initialization and batch order.
 
-/// Paired comparison of two methods.
+/// Statistics of two training methods' score differences, paired by random seed.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Comparison {
     /// Mean of the per-seed score differences.
     pub mean: f64,
-    /// Number of seeds with a positive score difference.
+    /// Number of seeds on which the first method outscored the second.
     pub wins: usize,
     /// Two-sided p-value; see [`sign_flip`].
     pub p: f64,

@@ -16,7 +16,7 @@ const STAGE: &str = "distill";
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct GraphDriver {
     call: DistillCall,
-    /// Seed of the first item; later items count up from it.
+    /// Random seed of the first distillation run; later runs count up from it.
     first_seed: u64,
     seeds: u32,
     map: Sequence,
@@ -50,7 +50,7 @@ impl GraphDriver {
     }
 }
 
-/// Builds one item per seed. Only the first saves its models and plot data.
+/// Requests one distillation run per seed. Only the first saves its models and plot data.
 fn map(job: &DistillCall, seeds: &[u64]) -> Demand {
     let item = |seed: &u64| DistillItem {
         seed: *seed,
@@ -65,7 +65,7 @@ fn map(job: &DistillCall, seeds: &[u64]) -> Demand {
     }
 }
 
-/// Rejects incomplete results and results computed on different data.
+/// Rejects distillation results that lack scores or were computed on differing datasets.
 fn check(job: &DistillCall, seeds: &[u64], results: &[DistillResult]) -> Result<(), DriverError> {
     for (seed, result) in seeds.iter().zip(results) {
         let is_whole = |values: &Vec<f32>| {

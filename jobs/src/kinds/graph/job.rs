@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize};
 /// [`DistillItem`], [`DistillResult`].
 pub const DISTILL: KernelName = KernelName::new("graph.distill/1");
 
-/// Training method of a compared model.
+/// Training method of a model in the GNN distillation comparison.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Method {
-    /// Teacher, trained on all training labels.
+    /// Teacher network, trained on all training labels.
     Teacher,
-    /// Student trained on its labeled subset only.
+    /// Baseline student, trained on its share of the labels without distillation.
     Labels,
     /// Logit distillation (Hinton et al. 2015).
     Logits,
@@ -24,13 +24,13 @@ pub enum Method {
     Attention,
     /// Local structure preserving: matches each node's neighbor similarities (Yang et al. 2020).
     Lsp,
-    /// LSP combined with logit distillation.
+    /// Local structure preserving (LSP) distillation combined with logit distillation.
     LspAndLogits,
-    /// Ablation: LSP with the teacher's values shuffled among neighbors.
+    /// Ablation of local structure distillation: the teacher's similarities are shuffled.
     Shuffled,
 }
 
-/// All methods with their display names, in report order.
+/// All GNN distillation methods and baselines with their display names, in report order.
 pub const METHODS: [(Method, &str); 8] = [
     (Method::Teacher, "teacher"),
     (Method::Labels, "labels only"),
@@ -98,7 +98,7 @@ pub struct NetworkSize {
     pub heads: u32,
 }
 
-/// Distillation loss weights and LSP hyperparameters.
+/// Distillation loss weights and local structure preserving (LSP) hyperparameters.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Distillation {
     /// Weight of the logit distillation loss.
@@ -107,7 +107,7 @@ pub struct Distillation {
     pub fitnet_weight: f64,
     /// Weight of the attention transfer loss.
     pub attention_weight: f64,
-    /// Weight of the LSP loss.
+    /// Weight of the local structure preserving (LSP) distillation loss.
     pub lsp_weight: f64,
     /// Scale applied to similarities before the softmax over a node's neighbors.
     pub inverse_temperature: f64,
@@ -115,7 +115,7 @@ pub struct Distillation {
     pub sigma: f64,
 }
 
-/// Argument of [`DISTILL`].
+/// Dataset, architectures and hyperparameters for the [`DISTILL`] kernel.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct DistillCall {
     /// Dataset to train on.
@@ -138,7 +138,7 @@ pub struct DistillCall {
     pub distillation: Distillation,
 }
 
-/// Item of [`DISTILL`].
+/// One seeded teacher-and-students training run of the [`DISTILL`] kernel.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DistillItem {
     /// Seed of the synthetic data, initialization, batch order and labeled subset.
@@ -147,7 +147,7 @@ pub struct DistillItem {
     pub save_artifacts: bool,
 }
 
-/// Result of [`DISTILL`].
+/// Test scores of the teacher and students from one run of the [`DISTILL`] kernel.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct DistillResult {
     /// Digest of the dataset.
@@ -157,11 +157,11 @@ pub struct DistillResult {
     /// Mean per-node KL divergence of each model's local structure from the teacher's, on the test
     /// set.
     pub kl_divergences: Vec<f32>,
-    /// Saved artifacts, if the item requested them.
+    /// Model weights and plot data, if this distillation run was asked to save them.
     pub artifacts: Option<DistillArtifacts>,
 }
 
-/// Artifacts saved by a distillation item.
+/// Model weights, architectures and plot data saved by a distillation run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DistillArtifacts {
     /// Blob of `models.safetensors`: the weights of all models, with tensors named `METHOD/…`.
@@ -175,7 +175,7 @@ pub struct DistillArtifacts {
 /// Contents of `graph.json`: a test subgraph with student-teacher agreement.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct AgreementGraph {
-    /// Node coordinates in `[0, 1]`.
+    /// Plot coordinates of the graph's nodes, in `[0, 1]`.
     pub nodes: Vec<[f64; 2]>,
     /// Edges as pairs of node indices.
     pub edges: Vec<[u32; 2]>,

@@ -3,7 +3,7 @@
 use super::job::{DistillCall, Distillation, NetworkSize, Source};
 use crate::job_file::Section;
 
-/// Maximum seeds per job; the exact test enumerates all sign patterns.
+/// Maximum seeds per job, since the significance test enumerates 2^seeds sign patterns.
 const MAX_SEEDS: u32 = 24;
 /// Maximum inverse temperature, chosen so that `exp(-x)` is a positive `f32`.
 const MAX_INVERSE_TEMPERATURE: f64 = 80.0;
@@ -12,7 +12,7 @@ const MAX_WEIGHTS: u64 = 1 << 26;
 /// Minimum epochs, unless the job file sets `steps`.
 const MIN_EPOCHS: u32 = 10;
 
-/// Default hyperparameters per data type, tuned on seeds from 100 up, which no reported result
+/// Default GNN distillation hyperparameters, tuned on seeds from 100 up, which no reported result
 /// uses.
 struct Defaults {
     teacher: (&'static [u32], u32),
@@ -24,7 +24,7 @@ struct Defaults {
     distillation: Distillation,
 }
 
-/// Defaults for graphs.
+/// Default distillation hyperparameters for graph datasets.
 const GRAPH_DEFAULTS: Defaults = Defaults {
     teacher: (&[32, 32], 4),
     student: (&[4, 4], 2),
@@ -42,7 +42,7 @@ const GRAPH_DEFAULTS: Defaults = Defaults {
     },
 };
 
-/// Defaults for point clouds.
+/// Default distillation hyperparameters for point cloud datasets.
 const POINT_CLOUD_DEFAULTS: Defaults = Defaults {
     teacher: (&[32, 32, 64], 1),
     student: (&[16, 16, 16], 1),
@@ -60,7 +60,7 @@ const POINT_CLOUD_DEFAULTS: Defaults = Defaults {
     },
 };
 
-/// Parses the kernel call and the number of seeds.
+/// Parses a `graph.lsp` job file into distillation settings and the number of seeds.
 pub(super) fn read(file: &mut Section<'_>) -> Option<(DistillCall, u32)> {
     let mut section = file.section("data");
     let source = source(&mut section);

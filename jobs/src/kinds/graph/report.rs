@@ -5,7 +5,7 @@ use super::job::{AgreementGraph as GraphFile, DistillResult, METHODS, Method, So
 use crate::report::{Drawing, Figure, Files, Graph, Report, ReportError, Table, read_json};
 use serde::{Deserialize, Serialize};
 
-/// Contents of `scores.json`.
+/// Contents of a distillation job's `scores.json`: each method's test score per seed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Scores {
     /// Name of the test metric, `F1` or `accuracy`.
@@ -25,7 +25,7 @@ struct Row {
 }
 
 impl Scores {
-    /// Collects the results, which must have a score for every method.
+    /// Groups per-seed distillation results by method; each must have a score for every method.
     pub fn new(source: &Source, seeds: &[u64], results: &[DistillResult]) -> Self {
         let row = |(index, (_, name)): (usize, &(Method, &str))| {
             let of = |values: fn(&DistillResult) -> &Vec<f32>| {
@@ -52,7 +52,7 @@ impl Scores {
         }
     }
 
-    /// Compares a method with the labels-only student.
+    /// Compares a method's scores with those of the student trained without distillation.
     fn compare(&self, row: &Row) -> Option<Comparison> {
         let labels = &self.methods.get(Method::Labels as usize)?;
         let is_other = row.name != labels.name && self.seeds.len() > 1;

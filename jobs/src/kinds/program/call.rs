@@ -1,4 +1,4 @@
-//! Argument and result types of the program kernels.
+//! Argument and result types of the kernels that run user programs on workers.
 
 use evoring_protocol::Digest;
 use evoring_protocol::bounded::bytes;
@@ -12,7 +12,7 @@ pub const RUN: KernelName = KernelName::new("program.run/2");
 /// Maximum size in bytes of a result stored inline in the Raft log; longer results go to a blob.
 pub const TEXT_BYTES: usize = 160;
 
-/// Launch mode of a program.
+/// Process model of a user program: one process per work item, or a persistent one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Start {
     /// A new process is started for each item.
@@ -24,8 +24,8 @@ pub enum Start {
     Pipelined,
 }
 
-/// Tags of the output lines of a [`Start::Pipelined`] program: value, error, start the call's timeout
-/// clock, and suspend it during an import.
+/// Prefixes of a [`Start::Pipelined`] program's output lines: value, error, start the item's
+/// timeout clock, and pause that clock during an import.
 pub const CALL_MARKS: [u8; 4] = *b"=!~?";
 
 /// A user program with its environment and resource limits.
@@ -45,12 +45,12 @@ pub struct Program {
     pub threads: u32,
 }
 
-/// Argument of [`RUN`].
+/// User program that the [`RUN`] kernel runs on each work item.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunCall {
     /// Program to run on each item.
     pub program: Program,
-    /// Whether the first input is the archive of the working directory.
+    /// Whether the kernel's first input blob is a tar archive of the program's working directory.
     pub has_folder: bool,
 }
 
@@ -58,36 +58,36 @@ pub struct RunCall {
 /// Its optional input is the archive of the working directory.
 pub const TRAIN: KernelName = KernelName::new("program.train/1");
 
-/// Argument of [`TRAIN`].
+/// User program that the [`TRAIN`] kernel runs on each rank, and its maximum world size.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrainCall {
     /// Program to run on each rank.
     pub program: Program,
-    /// Whether the input is the archive of the working directory.
+    /// Whether the kernel's input blob is a tar archive of the program's working directory.
     pub has_folder: bool,
     /// Maximum world size.
     pub max_ranks: u32,
 }
 
-/// Result of [`TRAIN`].
+/// Output files of a distributed user program run by [`TRAIN`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrainResult {
     /// Digest of the tar archive of rank 0's output files.
     pub files: Option<Digest>,
 }
 
-/// Item of [`RUN`]: JSON on one line.
+/// One input for a user program run by [`RUN`]: a line of JSON.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Item {
-    /// Inline JSON text.
+    /// Program input given inline as JSON text.
     Text(
         #[serde(serialize_with = "bytes::serialize")]
         #[serde(deserialize_with = "bytes::at_most::<_, { usize::MAX }>")]
         Vec<u8>,
     ),
-    /// A 0-based line number in the item file, the last input.
+    /// Program input given as a 0-based line number in the job's uploaded item file.
     Line(u32),
-    /// Inline JSON text for a program that may report intermediate values.
+    /// Inline JSON input for a program that may report intermediate values and be stopped early.
     Watched {
         /// JSON text of the item.
         #[serde(serialize_with = "bytes::serialize")]
@@ -98,8 +98,8 @@ pub enum Item {
     },
 }
 
-/// Maximum number of intermediate values per item. They take 4 bytes each of the result's
-/// [`TEXT_BYTES`].
+/// Maximum intermediate values (for early stopping) that a program may report per item. Each takes
+/// 4 bytes of the result's [`TEXT_BYTES`].
 pub const INTERMEDIATE_VALUES: usize = 30;
 
 /// Early-stopping rule: an item stops once its best intermediate value so far is worse than the
@@ -108,54 +108,54 @@ pub const INTERMEDIATE_VALUES: usize = 30;
 pub struct StopRule {
     /// Whether higher values are better.
     pub maximize: bool,
-    /// Whether the result includes the intermediate values.
+    /// Whether the item's result includes the intermediate values that the program reported.
     pub report_values: bool,
-    /// Threshold for each step, at most [`INTERMEDIATE_VALUES`]. Later steps never stop an item.
+    /// Early-stopping threshold per step, for at most the first [`INTERMEDIATE_VALUES`] steps.
     pub limits: Vec<f32>,
 }
 
-/// Result of an item of [`RUN`].
+/// Output of a user program for one work item.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ProgramResult {
     /// Outcome of the item, which determines the meaning of `text`.
     pub kind: ProgramResultKind,
-    /// JSON on one line.
+    /// Value or error message that the program returned, as one line of JSON.
     pub text: Text,
     /// Digest of the tar archive of the program's output files.
     pub files: Option<Digest>,
-    /// The first intermediate values of a [`Item::Watched`], at most [`INTERMEDIATE_VALUES`].
+    /// First intermediate values, at most [`INTERMEDIATE_VALUES`], reported for early stopping.
     pub intermediate: Vec<f32>,
 }
 
 /// Outcome of running a program on an item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ProgramResultKind {
-    /// The program returned a value.
+    /// The user program returned a value for the item.
     Value,
     /// The program reported an error for this item; it is not retried.
     Error,
-    /// The item timed out; the text states the limit.
+    /// The program timed out on the item; the result text states the time limit.
     Timeout,
     /// The item was stopped early; the text is its last intermediate value.
     StoppedEarly,
 }
 
-/// Result text, inline or stored in a blob.
+/// Text of a user program's result, inline or stored in a blob.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Text {
-    /// Inline text of at most [`TEXT_BYTES`].
+    /// Result text of at most [`TEXT_BYTES`], stored inline.
     Inline(
         #[serde(serialize_with = "bytes::serialize")]
         #[serde(deserialize_with = "bytes::at_most::<_, { usize::MAX }>")]
         Vec<u8>,
     ),
-    /// A byte range of a blob shared with other results.
+    /// Long result text, stored as a byte range of a blob shared with other results.
     Stored {
-        /// Digest of the blob.
+        /// Digest of the blob that holds the result text.
         digest: Digest,
-        /// Byte offset in the blob.
+        /// Byte offset of the result text in its blob.
         at: u64,
-        /// Length in bytes.
+        /// Length of the result text in bytes.
         bytes: u64,
     },
 }

@@ -1,5 +1,5 @@
-//! `map.calls`: a client submits calls while the job runs and receives the results as they
-//! complete.
+//! `map.calls`: a job to which a client streams remote function calls, receiving each result as it
+//! completes.
 
 use super::call::{Item, ProgramResult, Start};
 use super::job_file::ProgramSection;
@@ -18,31 +18,31 @@ use std::collections::BTreeMap;
 
 const STAGE: &str = "calls";
 
-/// A client message to a `map.calls` job.
+/// Client message that submits or cancels remote function calls in a `map.calls` job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CallRequest {
-    /// Sequence number, starting at 1. Duplicates are ignored.
+    /// Sequence number of the client's message, from 1. Duplicates are ignored.
     pub number: u64,
-    /// Number of responses that the client acknowledges.
+    /// Number of the job's responses that the client has read so far.
     pub read: u64,
-    /// New calls, numbered from 0 in order of arrival across all messages.
+    /// Remote function calls to run, numbered from 0 in order of arrival across all messages.
     pub calls: Calls,
-    /// Numbers of the calls to cancel.
+    /// Sequence numbers of the remote function calls to cancel.
     pub cancelled: Vec<u64>,
-    /// Whether this is the last submission; the job finishes once all calls complete.
+    /// Whether the client will submit nothing more; the job then finishes once all calls complete.
     pub is_last: bool,
 }
 
-/// Calls submitted in one message.
+/// Remote function calls submitted in one client message, inline or as an uploaded file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Calls {
-    /// Inline text of each call.
+    /// Serialized remote function calls, sent inline in the message.
     Texts(
         #[serde(serialize_with = "pieces::serialize")]
         #[serde(deserialize_with = "pieces::at_most::<_, { usize::MAX }, { usize::MAX }>")]
         Vec<Vec<u8>>,
     ),
-    /// Digest and line count of an uploaded file with one call per line.
+    /// Digest and line count of an uploaded file with one remote function call per line.
     Lines(Digest, u32),
 }
 
@@ -55,38 +55,39 @@ impl Calls {
     }
 }
 
-/// A response with the number and [`crate::driver::ProgramOutcome`] of each completed call.
+/// Response to the client with each completed function call's [`crate::driver::ProgramOutcome`].
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Reply {
-    /// Numbers of the completed calls.
+    /// Sequence numbers of the completed remote function calls.
     pub calls: Vec<u64>,
-    /// Serialized outcomes, parallel to `calls`.
+    /// Serialized outcome of each completed function call, in the order of `calls`.
     #[serde(serialize_with = "pieces::serialize")]
     #[serde(deserialize_with = "pieces::at_most::<_, { usize::MAX }, { usize::MAX }>")]
     pub outcomes: Vec<Vec<u8>>,
 }
 
-/// Consecutive calls that form the items of one map.
+/// Consecutively numbered remote function calls that are scheduled as one parallel map.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Batch {
-    /// Call number of item 0.
+    /// Sequence number of the batch's first remote function call.
     first: u64,
-    /// Number of items in the map.
+    /// Number of remote function calls in the batch.
     items: u32,
-    /// Number of unfinished items.
+    /// Number of the batch's function calls that have not completed.
     open: u32,
-    /// Whether the map accepts more calls.
+    /// Whether newly submitted function calls may still be appended to the batch.
     grows: bool,
 }
 
-/// Driver of `map.calls`. Inline calls share an open map; each uploaded file of calls gets its own.
+/// Driver of `map.calls`, which runs a client's remote function calls in batches. Inline calls
+/// share a growing batch; each uploaded file gets its own.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct CallsDriver {
     program: ProgramSection,
     demands: Demands,
     conversation: Conversation,
     batches: BTreeMap<DemandId, Batch>,
-    /// Number of calls received.
+    /// Number of remote function calls that the client has submitted.
     submitted: u64,
     completed: u64,
     is_last: bool,
@@ -146,7 +147,7 @@ impl CallsDriver {
         Ok(actions)
     }
 
-    /// Closes a map that has no unfinished items and accepts no more.
+    /// Closes a batch of function calls if all have completed and no more can be appended.
     fn close_if_done(&mut self, demand: DemandId) -> Result<Option<DriverAction>, DriverError> {
         let is_done = |batch: &Batch| batch.open == 0 && !batch.grows;
         if !self.batches.get(&demand).is_some_and(is_done) {
@@ -210,8 +211,7 @@ impl CallsDriver {
         Ok(actions)
     }
 
-    /// Finishes the job once the last message has arrived and all calls are complete and
-    /// acknowledged.
+    /// Finishes the job once the client has sent its last message and read all call results.
     fn finish(&mut self) -> Vec<DriverAction> {
         let is_done = self.completed == self.submitted && self.conversation.is_acknowledged();
         if !self.is_last || !is_done {

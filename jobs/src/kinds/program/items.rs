@@ -8,7 +8,7 @@ use evoring_protocol::limits::MAP_ITEMS;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
-/// Source of a job's items.
+/// Inputs that a `map.command` job runs its program on: an integer range or a file's lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Items {
     /// An inclusive integer range.
@@ -18,7 +18,7 @@ pub(super) enum Items {
 }
 
 impl Items {
-    /// Parses `array` or `each`. Returns `None` if an error was reported.
+    /// Parses a job file's `[items]` section. Returns `None` if an error was reported.
     pub(super) fn read(file: &mut Section<'_>) -> Option<Self> {
         let mut section = file.section("items");
         let items = match (section.field("array"), section.field("each")) {
@@ -60,7 +60,7 @@ impl Items {
         }
     }
 
-    /// Returns the digest of the item file, if any.
+    /// Returns the digest of the uploaded file whose lines are the job's inputs, if any.
     pub(super) fn input(self) -> Option<Digest> {
         match self {
             Self::Numbers(..) => None,
@@ -68,12 +68,12 @@ impl Items {
         }
     }
 
-    /// Serializes the items in `range` for the kernel.
+    /// Serializes the program inputs with indices in `range` for sending to workers.
     pub(super) fn range(self, range: Range<u32>) -> Vec<Vec<u8>> {
         range.map(|index| self.item(index)).collect()
     }
 
-    /// Serializes one item for the kernel.
+    /// Serializes the program input at `index` for sending to a worker.
     pub(super) fn item(self, index: u32) -> Vec<u8> {
         encode(&match self {
             Self::Numbers(..) => Item::Text(self.name(index).to_string().into_bytes()),
@@ -90,7 +90,7 @@ impl Items {
     }
 }
 
-/// Parses `FIRST-LAST`; either bound may be negative.
+/// Parses an integer range written `FIRST-LAST`; either bound may be negative.
 fn numbers(text: &str) -> Option<Items> {
     let middle = 1 + text.get(1..)?.find('-')?;
     let (first, last) = (text[..middle].trim(), text[middle + 1..].trim());
@@ -101,7 +101,7 @@ fn numbers(text: &str) -> Option<Items> {
         .then_some(Items::Numbers(first, last))
 }
 
-/// Parses `blob:DIGEST:LINES`.
+/// Parses `blob:DIGEST:LINES`, a reference to an uploaded file with its line count.
 fn lines(text: &str) -> Option<Items> {
     let (blob, count) = text.rsplit_once(':')?;
     let count: u32 = count.parse().ok()?;

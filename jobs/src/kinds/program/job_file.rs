@@ -24,13 +24,13 @@ pub(super) struct ProgramSection {
     pub program: Program,
     /// Digest of the uploaded tar archive of the working directory.
     pub folder: Option<Digest>,
-    /// Number of retries after a failure.
+    /// Number of times a work item is retried after the program fails on it.
     pub retries: u32,
 }
 
 impl ProgramSection {
-    /// Parses the section; returns `None` if an error was reported. Empty `starts` means that the
-    /// program runs as a gang rank and has no items.
+    /// Parses a job file's `[program]` section; `None` after an error. `starts` lists the allowed
+    /// launch modes, and is empty for a program that runs once per training rank.
     pub(super) fn read(file: &mut Section<'_>, starts: &[(&str, Start)]) -> Option<Self> {
         let mut section = file.section("program");
         let command = command(&mut section);
@@ -74,7 +74,8 @@ impl ProgramSection {
         })
     }
 
-    /// Creates an open map that runs the program. `input` is the file that line items refer to.
+    /// Builds a request to run the program on `items`, to which more can be added later. `input` is
+    /// the file that line items refer to.
     pub(super) fn open_map(&self, items: Vec<Vec<u8>>, input: Option<Digest>) -> Demand {
         let argument = RunCall {
             program: self.program.clone(),

@@ -1,4 +1,4 @@
-//! `map.command`: one program, many items.
+//! `map.command`: runs a user program in parallel on each of many inputs.
 
 use super::call::{ProgramResult, ProgramResultKind, Start};
 use super::items::Items;
@@ -23,13 +23,13 @@ const MAX_IN_FLIGHT: u32 = 1 << 16;
 /// The job fails once this many items have failed without any success.
 pub(super) const FIRST_FAILURES: u32 = 20;
 
-/// Driver of `map.command`, which runs a single open map.
+/// Driver of `map.command`, which streams work items to a user program and stores the results.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct MapDriver {
     program: ProgramSection,
     items: Items,
     demands: Demands,
-    /// Number of items submitted to the map.
+    /// Number of work items handed to the scheduler so far.
     submitted: u32,
     /// Number of completed items, including failures.
     completed: u32,
@@ -65,7 +65,7 @@ impl MapDriver {
         step.actions
     }
 
-    /// Records the result of an item.
+    /// Counts a finished item and appends its result to the job's JSON Lines output.
     fn record(
         &mut self,
         index: ItemIndex,
@@ -125,7 +125,7 @@ impl MapDriver {
         Ok(actions)
     }
 
-    /// Invalidates retracted results and reruns their items.
+    /// Reruns the items whose results were invalidated, and marks those results in the output.
     fn retract(&mut self, demand: DemandId, results: &[UncheckedResult]) -> Vec<DriverAction> {
         let (mut actions, mut items) = (Vec::new(), Vec::new());
         for &UncheckedResult { index, is_failure } in results {
@@ -249,8 +249,7 @@ mod tests {
 
     const JOB: &str = "name = \"x\"\nkind = \"map.command\"\n[program]\ncommand = [\"score\"]\n[items]\narray = \"1-200000\"\n";
 
-    /// Completes all submitted items in batches, newest first. Returns all actions other than item
-    /// submissions.
+    /// Runs a `map.command` job on fake results; returns the driver's actions except submissions.
     fn run(answer: impl Fn(u32) -> ProgramOutcome) -> Vec<DriverAction> {
         let mut driver = parse("job.toml", JOB).unwrap().driver;
         let (mut waiting, mut said, mut given) = (Vec::new(), Vec::new(), 0);
@@ -300,8 +299,7 @@ mod tests {
         }))
     }
 
-    /// Every item gets exactly one result line, whether it succeeds or fails, and the number of
-    /// items in flight is bounded.
+    /// `map.command` writes one result line per item, failed or not, and bounds items in flight.
     #[test]
     fn every_item_has_its_line() {
         let said = run(|index| match index % 100 {

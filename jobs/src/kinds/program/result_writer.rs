@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 const PIECE_BYTES: usize = 512 << 10;
 const DOUBLED: u32 = 128;
 
-/// Buffer of result lines not yet stored.
+/// Writer that buffers a job's JSON Lines results and stores them as artifacts in chunks.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub(super) struct ResultWriter {
     #[serde(serialize_with = "bytes::serialize")]
@@ -35,7 +35,7 @@ impl ProgramResult {
         (is_line && serde_json::from_str::<IgnoredAny>(text).is_ok()).then_some(text)
     }
 
-    /// Decodes the kind of a serialized result; returns `None` if it is malformed.
+    /// Returns whether a serialized program result is a value, error, timeout or early stop.
     fn kind_of(bytes: &[u8]) -> Option<ProgramResultKind> {
         Some(result::<Self>("answer", bytes).ok()?.kind)
     }
@@ -61,7 +61,7 @@ impl ProgramResult {
         }
     }
 
-    /// Decodes the outcome of an item.
+    /// Decodes a work item's outcome into a program result; a failed run becomes an error result.
     pub(super) fn read(bytes: &[u8]) -> Result<Self, DriverError> {
         match result("outcome", bytes)? {
             ProgramOutcome::Completed(bytes) => result("answer", &bytes),
@@ -93,8 +93,8 @@ impl ProgramResult {
 }
 
 impl ResultWriter {
-    /// Appends a line with `item`, the extra fields `more`, and one of `value`, `error`,
-    /// `stopped_early` or `stored`. Returns a store action if the chunk is full.
+    /// Appends an item's result as a JSON line with `item`, the fields `more`, and one of `value`,
+    /// `error`, `stopped_early` or `stored`. Returns a store action if the buffer is full.
     pub(super) fn add(
         &mut self,
         item: i64,
@@ -138,7 +138,7 @@ impl ResultWriter {
         (self.lines.len() >= enough).then(|| self.store())
     }
 
-    /// Returns a store action for the remaining lines, if any.
+    /// Returns an action that stores the buffered result lines as an artifact, if there are any.
     pub(super) fn flush(&mut self) -> Option<DriverAction> {
         (!self.lines.is_empty()).then(|| self.store())
     }
@@ -155,7 +155,7 @@ impl ResultWriter {
 mod tests {
     use super::*;
 
-    /// A result cannot inject lines or fields into the output.
+    /// A worker's result cannot inject lines or fields into the job's JSON Lines output.
     #[test]
     fn answers_stay_in_their_field() {
         let kind = |text: &str| {

@@ -1,4 +1,4 @@
-//! Width allocations for the L1-norm baseline, and random chromosomes of given widths.
+//! Sampling of per-layer filter counts within a parameter budget, and of random pruning masks.
 
 use super::job::PruneJob;
 use crate::evolution::Chromosome;
@@ -7,31 +7,31 @@ use crate::random::{Purpose, Stream};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
-/// Resolution of the scale factor applied before an allocation is grown filter by filter.
+/// Resolution of the bisection that scales all layer widths to fit the parameter budget.
 const SCALE_STEPS: u32 = 1 << 12;
-/// Consecutive duplicate draws after which sampling stops.
+/// Number of consecutive duplicates after which sampling of distinct layer widths gives up.
 const MAX_DUPLICATE_DRAWS: u64 = 32;
 
-/// Sampling ranges for per-layer width ratios. Only relative values matter, since allocations are
-/// scaled to the budget.
+/// Sampling ranges for the fraction of filters that each layer keeps. Only relative values matter,
+/// since the widths are then scaled to the parameter budget.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct WidthRatios {
-    /// Range of width ratios for convolution layers.
+    /// Range of the fraction of filters kept in convolution layers.
     pub conv: [f64; 2],
-    /// Range of width ratios for dense layers.
+    /// Range of the fraction of units kept in dense layers.
     pub dense: [f64; 2],
 }
 
 impl WidthRatios {
-    /// Equal ranges for all layers.
+    /// The same range of kept-filter fractions for convolution and dense layers.
     pub const EVEN: Self = Self {
         conv: [0.1, 1.0],
         dense: [0.1, 1.0],
     };
 }
 
-/// Samples up to `count` distinct maximal allocations within `budget` parameters. The first uses
-/// the midpoint of each range. Each is scaled to the budget, then grown until no filter fits.
+/// Samples up to `count` distinct lists of layer widths that fill `budget` parameters. The first
+/// uses each ratio range's midpoint. Each is scaled to the budget, then grown until no filter fits.
 pub fn allocations(
     job: &PruneJob,
     purpose: Purpose,
@@ -156,8 +156,7 @@ mod tests {
             .clone()
     }
 
-    /// LeNet's allocations are distinct, maximal within the budget, and cover a wide range of
-    /// widths.
+    /// Layer widths sampled for LeNet are distinct, varied, and fill the parameter budget.
     #[test]
     fn allocations_are_distinct_and_maximal() {
         let job = lenet();
@@ -192,7 +191,7 @@ mod tests {
         );
     }
 
-    /// Higher ratios for a layer type widen layers of that type.
+    /// Raising a layer type's kept-filter ratio makes the sampled layers of that type wider.
     #[test]
     fn ratios_apply_per_layer_type() {
         let job = lenet();
@@ -209,7 +208,7 @@ mod tests {
         }
     }
 
-    /// Every budget that fits one filter per layer has an allocation.
+    /// Sampling finds layer widths for any parameter budget that fits one filter per layer.
     #[test]
     fn any_budget_is_met() {
         let job = lenet();
@@ -234,7 +233,7 @@ mod tests {
         );
     }
 
-    /// Only consecutive duplicates stop the sampling.
+    /// Sampling of distinct layer widths gives up on consecutive duplicates, not scattered ones.
     #[test]
     fn consecutive_duplicates_stop_sampling() {
         let search = |count: u32, values: u64, hit_every: u64| {

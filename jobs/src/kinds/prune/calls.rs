@@ -18,7 +18,7 @@ pub const EVALUATE: KernelName = KernelName::new("prune.evaluate/1");
 /// Returns [`TuneResult`].
 pub const TUNE: KernelName = KernelName::new("prune.tune/1");
 
-/// Argument of [`RANK`]. The input blob holds the unpruned weights.
+/// Network whose filters the [`RANK`] kernel ranks. The input blob holds its weights.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RankCall {
     /// Architecture of the unpruned network.
@@ -31,11 +31,11 @@ pub struct RankCall {
 /// norm, ties broken by index). The result size limits `count` to 100.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RankItem {
-    /// Index among the prunable layers.
+    /// Index, among the prunable layers, of the layer whose filters are ranked by L1 norm.
     pub layer: u32,
-    /// Index of the first filter to rank.
+    /// Index of the layer's first filter to rank by L1 norm.
     pub first: u32,
-    /// Number of filters to rank.
+    /// Number of consecutive filters to rank by L1 norm.
     pub count: u32,
 }
 
@@ -63,14 +63,14 @@ pub struct TuneItem {
     pub seed: u64,
     /// Splits to evaluate after fine-tuning.
     pub splits: Vec<DataSubset>,
-    /// Whether to save the weights.
+    /// Whether to save the fine-tuned weights as a blob.
     pub save_weights: bool,
 }
 
-/// Result of [`TUNE`].
+/// Scores and weights of a pruned network after fine-tuning by [`TUNE`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TuneResult {
-    /// Score on each requested split.
+    /// Accuracy and loss of the fine-tuned network on each requested dataset split.
     pub scores: Vec<TunedScore>,
     /// Blob with the fine-tuned weights, if the item asked to save them.
     pub weights: Option<Digest>,

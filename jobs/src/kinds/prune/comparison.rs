@@ -1,5 +1,5 @@
-//! Baselines at the evolved network's size: L1-norm pruning and random search, selected by the same
-//! procedure.
+//! Pruning baselines at the evolved network's size: L1-norm pruning and random search, each
+//! selected on the validation set.
 
 use super::allocation::{WidthRatios, allocations, random_with_widths};
 use super::calls::EVALUATE;
@@ -15,8 +15,8 @@ use crate::step::{Step, error, map};
 use evoring_protocol::{DemandId, Digest};
 use serde::{Deserialize, Serialize};
 
-/// Maximum total genes of the random chromosomes in one map, which keeps a driver step within a few
-/// milliseconds.
+/// Maximum total bits of the random pruning masks generated at once, which keeps the driver's time
+/// per event to a few milliseconds.
 const MAX_RANDOM_GENES_PER_MAP: u64 = 1 << 20;
 
 /// The individual selected as the result of the evolutionary search.
@@ -27,17 +27,17 @@ pub(super) struct Winner {
     pub(super) is_budget_met: bool,
 }
 
-/// A selected baseline.
+/// Best pruning mask found by a baseline method, L1-norm pruning or random search.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct SelectedBaseline {
     pub(super) genome: Chromosome,
-    /// Validation score; `None` if no selection took place.
+    /// Accuracy of the baseline's mask on the validation set, if it was selected there.
     pub(super) validation: Option<Score>,
-    /// Number of candidates considered.
+    /// Number of pruning masks that the baseline method tried.
     pub(super) candidates: u64,
 }
 
-/// State of the running baseline searches.
+/// Progress of the L1-norm and random-search pruning baselines.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Comparison {
     l1: BaselineState,
@@ -48,27 +48,27 @@ pub(super) struct Comparison {
     shortlist: Shortlist,
 }
 
-/// Progress of one baseline search.
+/// Progress of one pruning baseline's search for its best mask.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 enum BaselineState {
-    /// Baseline is disabled.
+    /// The job file disables this pruning baseline.
     Off,
-    /// Evaluating on the fitness split.
+    /// Workers are scoring the baseline's pruning masks on the fitness split.
     Fitness {
         demand: DemandId,
         genomes: Vec<Chromosome>,
     },
-    /// Evaluating on the validation set.
+    /// Workers are scoring the baseline's pruning masks on the validation set.
     Selection {
         demand: DemandId,
         genomes: Vec<Chromosome>,
     },
-    /// Selection is complete.
+    /// The baseline's best pruning mask has been selected.
     Chosen(SelectedBaseline),
 }
 
-/// Returns the L1-norm baseline's candidate widths: uniform-range allocations, plus as many from
-/// the search's own initial distribution if it uses `L1Target`.
+/// Returns the layer widths that the L1-norm baseline tries: evenly sampled ones, plus as many from
+/// the search's initial distribution if it uses `L1Target`.
 fn baseline_allocations(job: &PruneJob, budget: u64) -> Vec<Vec<u32>> {
     let count = job.baselines.l1_allocations;
     let mut all = allocations(job, Purpose::Allocation, &WidthRatios::EVEN, budget, count);
@@ -141,7 +141,7 @@ impl Comparison {
         BaselineState::Fitness { demand, genomes }
     }
 
-    /// Handles the results of a baseline map.
+    /// Advances the L1-norm or random-search baseline with the scores that workers returned.
     pub(super) fn on_results(
         &mut self,
         job: &PruneJob,
@@ -252,7 +252,7 @@ pub(super) struct BaseModel {
     pub(super) l1: Vec<Vec<u32>>,
 }
 
-/// Submits a map that evaluates chromosomes on a dataset split.
+/// Asks workers to score pruning masks on a dataset split; returns the request ID and masks.
 pub(super) fn evaluate(
     job: &PruneJob,
     base: &BaseModel,
@@ -288,7 +288,7 @@ fn select(
     BaselineState::Selection { demand, genomes }
 }
 
-/// Selects the best candidate by validation score.
+/// Selects a baseline's best pruning mask by validation accuracy.
 fn choose(
     job: &PruneJob,
     what: &str,

@@ -1,4 +1,4 @@
-//! Driver of one-shot evolutionary pruning.
+//! Driver of evolutionary pruning in which candidates are scored without fine-tuning.
 
 use super::calls::{EVALUATE, RANK, RankCall};
 use super::comparison::{BaseModel, Comparison, SelectedBaseline, Winner, evaluate};
@@ -32,7 +32,7 @@ pub struct PruneDriver {
     phase: Phase,
 }
 
-/// Current phase of the job, with the state that later phases need.
+/// Current phase of a pruning job, with the state that later phases need.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 enum Phase {
     New,
@@ -71,7 +71,7 @@ enum Phase {
     End,
 }
 
-/// State carried forward from the search.
+/// Base network and evaluation counts that a pruning job keeps after its search phase.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct SearchOutcome {
     pub(super) base: BaseModel,
@@ -79,7 +79,7 @@ pub(super) struct SearchOutcome {
     pub(super) counts: Counts,
 }
 
-/// Results of a map.
+/// Serialized results of a finished batch of work items, with its cache statistics.
 struct MapResults<'a> {
     demand: DemandId,
     results: &'a [Vec<u8>],
@@ -328,7 +328,7 @@ fn on_map(
     }
 }
 
-/// Returns an error message if the results come from different test data.
+/// Returns an error message if workers evaluated the networks on differing test data.
 fn test_data_mismatch(results: &[EvaluateResult]) -> Option<String> {
     let first = results.first()?.data;
     let other = results.iter().find(|result| result.data != first)?.data;
@@ -337,7 +337,7 @@ fn test_data_mismatch(results: &[EvaluateResult]) -> Option<String> {
     ))
 }
 
-/// Selects the final individual and starts the baseline searches.
+/// Selects the best evolved network by validation accuracy and starts the baseline searches.
 fn on_selection(
     job: &PruneJob,
     found: SearchOutcome,
@@ -453,7 +453,7 @@ fn on_generation(
     })
 }
 
-/// Starts fine-tuning once all baselines are selected.
+/// Starts fine-tuning the evolved network and baselines once all baselines are selected.
 fn advance_comparison(
     job: &PruneJob,
     found: SearchOutcome,

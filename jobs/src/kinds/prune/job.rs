@@ -13,14 +13,14 @@ use std::ops::Range;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SizeTerm {
-    /// One minus the fraction of parameters kept, as in the paper.
+    /// Size reward equal to the fraction of parameters removed, as in Wang et al. 2018.
     Linear,
-    /// Constant 1 for networks that reach [`Search::min_compression`], so accuracy alone ranks
-    /// them. Larger networks rank below all of these, with a penalty that grows with size.
+    /// Size reward of 1 for all networks that reach [`Search::min_compression`], so accuracy alone
+    /// ranks them. Larger networks rank below these, with a penalty that grows with size.
     Target,
 }
 
-/// Search settings.
+/// Settings of the evolutionary search for a pruning mask.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Search {
     /// Number of generations after the initial population.
@@ -40,7 +40,7 @@ pub struct Search {
     /// Minimum compression ratio of the final individual: unpruned parameters divided by kept
     /// parameters.
     pub min_compression: f64,
-    /// Number of top individuals compared on the validation set.
+    /// Number of fittest pruned networks that are compared on the validation set.
     pub num_finalists: u32,
 }
 
@@ -59,7 +59,7 @@ pub struct Baselines {
     pub full_finetuned: bool,
 }
 
-/// A job of kind `evolve.prune`.
+/// Settings of an `evolve.prune` job that scores candidates without fine-tuning them.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct PruneJob {
     /// Display name of the job.
@@ -74,11 +74,11 @@ pub struct PruneJob {
     pub shards: u32,
     /// Training settings of the unpruned network.
     pub train: Training,
-    /// Search settings.
+    /// Settings of the evolutionary search for a pruning mask.
     pub search: Search,
     /// Fine-tuning settings, shared by the evolved network and all baselines.
     pub finetune: Training,
-    /// Baselines to run.
+    /// Baseline pruning methods to compare the evolved network with.
     pub baselines: Baselines,
     /// Batch size for test evaluation.
     pub evaluate_batch_size: u32,
@@ -100,7 +100,7 @@ impl PruneJob {
         }
     }
 
-    /// Applies the dataset metadata from the first training run.
+    /// Fills in the job's settings from the dataset metadata that its first training run reported.
     ///
     /// # Errors
     /// Returns an error naming the field to change if the dataset does not fit the job.
@@ -120,7 +120,7 @@ impl PruneJob {
         Ok(())
     }
 
-    /// Returns the gene range of each prunable layer.
+    /// Returns each prunable layer's range of bits in the pruning mask.
     pub fn layers(&self) -> Vec<Range<u32>> {
         self.network
             .prunable()
@@ -129,12 +129,12 @@ impl PruneJob {
             .collect()
     }
 
-    /// Returns the maximum parameter count of the final individual.
+    /// Returns the most parameters that the pruned network may have to meet `min_compression`.
     pub fn parameter_budget(&self) -> u64 {
         (self.network.parameters() as f64 / self.search.min_compression) as u64
     }
 
-    /// Returns the fitness function.
+    /// Returns the function that combines a pruned network's accuracy and size into its fitness.
     pub fn fitness_rule(&self) -> FitnessRule {
         FitnessRule {
             full: self.network.parameters(),
@@ -188,7 +188,7 @@ mod tests {
     use crate::job_file::parse;
     use crate::kinds::prune::PruneKind;
 
-    /// Parses a job with a custom dataset and applies `found`.
+    /// Parses a pruning job with a custom dataset and applies the dataset metadata `found`.
     fn with_images(more: &str, found: &DatasetMetadata) -> Result<PruneJob, String> {
         let text = format!(
             "name = \"x\"\nkind = \"evolve.prune\"\n[network]\nname = \"lenet\"\n{more}\n[data]\nfolder = \"/x\"\n"
@@ -243,8 +243,7 @@ mod tests {
         assert!(error.contains("fitness_images"), "{error}");
     }
 
-    /// The linear term matches the paper. The target term ranks any over-budget network below all
-    /// others.
+    /// The linear size reward matches Wang et al.; the target one ranks over-budget networks last.
     #[test]
     fn size_terms() {
         let rule = |size_term| FitnessRule {

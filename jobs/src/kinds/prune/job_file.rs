@@ -11,11 +11,11 @@ use crate::job_file::training::TrainingSetSize;
 use crate::job_file::{Section, network, training};
 use crate::network::NetworkSpec;
 
-/// Maximum size of a generation's file, estimated as individuals × (genes + [`INDIVIDUAL_BYTES`]).
-/// Keeps a driver step within its 10 ms budget.
+/// Maximum size of a generation's JSON artifact, estimated as individuals × (genes +
+/// [`INDIVIDUAL_BYTES`]), so that the driver writes it within 10 ms.
 const MAX_GENERATION_BYTES: u64 = 1 << 20;
-/// Maximum product of width allocations and prunable layers, which keeps a driver step within its
-/// time budget. Also applies to `l1-target` initialization.
+/// Maximum number of layer widths to sample at once (candidates × prunable layers), which bounds
+/// the driver's time per event.
 pub(super) const MAX_ALLOCATION_LAYERS: usize = 10_000;
 /// Estimated bytes per individual in a generation's file, excluding its genes.
 const INDIVIDUAL_BYTES: u64 = 256;
@@ -23,8 +23,8 @@ const INDIVIDUAL_BYTES: u64 = 256;
 /// below the driver's artifact limit, and keeps the step that writes it within 10 ms.
 const MAX_FINALISTS_FILE_BYTES: u64 = 1 << 20;
 
-/// Settings of the unpruned network, shared by both searches. A field is `None` after a reported
-/// error.
+/// Dataset, architecture and training settings of the network to prune. A field is `None` after a
+/// reported error.
 pub(super) struct BaseSettings {
     pub(super) seed: u64,
     pub(super) data: Option<Data>,
@@ -81,7 +81,7 @@ pub(super) fn base_settings(top: &mut Section<'_>) -> BaseSettings {
     }
 }
 
-/// Parses the rest of a one-shot job, or reports an error and returns `None`.
+/// Parses the search, baseline and fine-tuning sections of a one-shot pruning job file.
 pub(super) fn read(
     top: &mut Section<'_>,
     mut section: Section<'_>,
@@ -209,8 +209,8 @@ fn finetune_defaults(train: &Training) -> Training {
     }
 }
 
-/// Returns the defaults of `search.preset = "paper"`: the paper's operators and hyperparameters,
-/// with an initial population of high keep rates (see `docs/job-file.md`).
+/// Returns the search settings of `preset = "paper"`: those of Wang et al. 2018, with an initial
+/// population of high keep rates (see `docs/job-file.md`).
 fn paper() -> Search {
     Search {
         generations: 50,

@@ -1,4 +1,4 @@
-//! The `evolve.prune` kind, which dispatches to one of two searches.
+//! The `evolve.prune` job kind, which scores candidates with or without brief fine-tuning.
 
 use super::driver::PruneDriver;
 use super::trained::{self, TrainedDriver};
@@ -12,14 +12,14 @@ use serde::{Deserialize, Serialize};
 /// Driver of an `evolve.prune` job. The `search.fitness` key selects the variant.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum PruneKind {
-    /// Candidates are evaluated right after pruning.
+    /// Pruning search that scores candidate networks without fine-tuning them.
     OneShot(Box<PruneDriver>),
-    /// Candidates are briefly fine-tuned before evaluation.
+    /// Pruning search that briefly fine-tunes each candidate network before scoring it.
     Trained(Box<TrainedDriver>),
 }
 
 impl PruneKind {
-    /// Returns the driver if the job uses one-shot fitness.
+    /// Returns the pruning driver if the job scores candidates without fine-tuning them.
     pub fn one_shot(&self) -> Option<&PruneDriver> {
         match self {
             Self::OneShot(driver) => Some(driver),

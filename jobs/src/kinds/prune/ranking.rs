@@ -5,10 +5,10 @@ use crate::driver::DriverError;
 use crate::network::NetworkSpec;
 use crate::step::{error, results};
 
-/// Maximum filters per ranking item, so that their ranks fit in one result.
+/// Maximum filters that one work item ranks by L1 norm, so that the ranks fit in its result.
 const MAX_FILTERS_PER_ITEM: u32 = 100;
 
-/// Returns map items that cover every prunable filter once.
+/// Splits the L1-norm ranking of all prunable filters into work items.
 pub(super) fn rank_items(network: &NetworkSpec) -> Vec<RankItem> {
     let mut items = Vec::new();
     for (layer, prunable) in network.prunable().iter().enumerate() {

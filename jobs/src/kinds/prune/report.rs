@@ -7,7 +7,7 @@ use crate::report::{
 use serde::Deserialize;
 use std::collections::BTreeSet;
 
-/// Minimum ratio of 95th to 5th percentile size for plotting a Pareto front.
+/// Minimum ratio of 95th to 5th percentile candidate size for plotting a Pareto front.
 const MIN_SIZE_SPREAD: f64 = 1.2;
 
 /// Fields of `result.json` that the report uses.
@@ -79,7 +79,7 @@ struct Individual {
     fitness: f64,
 }
 
-/// Builds tables and plots from the available artifacts.
+/// Builds a pruning job's tables and plots from whichever artifacts exist.
 pub(super) fn report(title: &str, files: &dyn Files) -> Result<Report, ReportError> {
     let result: Option<ResultFile> = read_json(files, "result.json")?;
     let measured: Option<MeasuredFile> = read_json(files, "measured.json")?;
@@ -105,7 +105,7 @@ pub(super) fn report(title: &str, files: &dyn Files) -> Result<Report, ReportErr
     Ok(report)
 }
 
-/// Returns a row's display name. Fine-tuned rows are indented below their one-shot rows.
+/// Returns a network's label in the pruning results table; fine-tuned variants are indented.
 fn row_title(name: &str) -> &str {
     match name {
         "full" => "unpruned network",
@@ -376,7 +376,7 @@ pub(super) fn filters(title: &str, model: ModelFile) -> Figure {
 mod tests {
     use super::*;
 
-    /// The front contains exactly the non-dominated points.
+    /// The size-accuracy Pareto front contains exactly the non-dominated points.
     #[test]
     fn pareto_front_is_the_non_dominated_set() {
         let mut nets: Vec<(f64, f64)> = (0..60u32)

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 /// Format identifier and version of the result files.
 const FORMAT: &str = "evolve.prune/1";
 
-/// Inputs for writing the result files.
+/// Everything a finished pruning job needs to write `result.json` and `measured.json`.
 pub(super) struct JobResults<'a> {
     pub(super) job: &'a PruneJob,
     pub(super) outcome: SearchOutcome,
@@ -41,7 +41,7 @@ struct ResultFile<'a> {
     weights: Vec<WeightsEntry>,
 }
 
-/// A row of the results table.
+/// Size and test accuracy of one network in a pruning job's `result.json`.
 #[derive(Serialize)]
 struct ResultRow<'a> {
     name: &'a str,
@@ -130,7 +130,7 @@ struct TrainingEntry {
 #[derive(Serialize)]
 struct FinalistsFile {
     format: &'static str,
-    /// Index of the winner among the finalists.
+    /// Index in `finalists` of the pruned network with the best validation accuracy.
     winner: usize,
     finalists: Vec<FinalistEntry>,
 }
@@ -148,7 +148,7 @@ struct FinalistEntry {
 }
 
 impl JobResults<'_> {
-    /// Serializes `result.json`.
+    /// Serializes a pruning job's reproducible results as `result.json`.
     pub(super) fn result_file(&self) -> Vec<u8> {
         let full = ("full", Some(self.outcome.base.full));
         let tuned = self
@@ -177,7 +177,7 @@ impl JobResults<'_> {
         })
     }
 
-    /// Serializes `measured.json`.
+    /// Serializes a pruning job's timings, losses and cache statistics as `measured.json`.
     pub(super) fn measured_file(&self) -> Vec<u8> {
         let tuned = self
             .runs
@@ -206,7 +206,7 @@ impl JobResults<'_> {
         })
     }
 
-    /// Returns the evolved network's metrics, then each row's accuracy.
+    /// Returns the evolved network's summary metrics, then every compared network's accuracy.
     pub(super) fn metrics(&self) -> Vec<(String, f64)> {
         let rows = self.rows();
         let compressed = rows.iter().rfind(|row| row.name == "compressed_after");
@@ -325,7 +325,7 @@ mod tests {
     use super::*;
     use crate::evolution::Chromosome;
 
-    /// A finalist's entry is at most its gene count plus [`FINALIST_BYTES`].
+    /// An entry of `finalists.json` takes at most one byte per gene plus [`FINALIST_BYTES`].
     #[test]
     fn finalists_take_no_more_than_estimated() {
         let score = Score {

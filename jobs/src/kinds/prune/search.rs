@@ -1,4 +1,4 @@
-//! Population and bookkeeping of the one-shot search.
+//! Population and statistics of the pruning search that scores candidates without fine-tuning.
 
 use super::allocation::allocations;
 use super::job::PruneJob;
@@ -14,7 +14,7 @@ use evoring_protocol::work::Progress;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// State of a running search.
+/// Population, best candidates and counters of a running evolutionary pruning search.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct SearchState {
     generation: u32,
@@ -26,16 +26,16 @@ pub(super) struct SearchState {
     counts: Counts,
 }
 
-/// Evaluation counts. `evaluated` and `cache_hits` depend on the cluster's cache.
+/// Counters of a pruning search. `evaluated` and `cache_hits` vary with the result cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct Counts {
     /// Total number of individuals over all generations.
     pub(super) individuals: u64,
     /// Number of distinct chromosomes over all generations.
     pub(super) unique: u64,
-    /// Evaluations computed, including maps after the search.
+    /// Number of candidate scores that workers computed, including validation and baselines.
     pub(super) evaluated: u64,
-    /// Evaluations served from the cache.
+    /// Number of candidate scores served from the result cache.
     pub(super) cache_hits: u64,
 }
 
@@ -221,7 +221,7 @@ impl SearchState {
         true
     }
 
-    /// Returns the shortlist and evaluation counts.
+    /// Ends the pruning search and returns its best candidates and evaluation counts.
     pub(super) fn finish(self) -> (Shortlist, Counts) {
         (self.shortlist, self.counts)
     }
@@ -245,7 +245,7 @@ fn weakness(l1: &[Vec<u32>]) -> Vec<f64> {
 mod tests {
     use super::*;
 
-    /// A gene's weakness is its normalized rank within its layer.
+    /// A filter's weakness is its L1-norm rank within its layer, scaled to `[0, 1)`.
     #[test]
     fn weakness_is_the_normalized_rank() {
         let l1 = [vec![1, 0], vec![2, 0, 3, 1]];

@@ -1,20 +1,20 @@
-//! Shortlist of the best distinct chromosomes seen so far.
+//! Top-k list of the fittest distinct pruning masks that a search has seen.
 
 use crate::calls::Score;
 use crate::evolution::Chromosome;
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 
-/// An evaluated chromosome.
+/// A pruning mask with its accuracy, size and fitness.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Candidate {
-    /// The candidate's chromosome.
+    /// Pruning mask of the candidate, with one bit per filter.
     pub genome: Chromosome,
     /// Parameter count of the pruned network.
     pub parameters: u64,
     /// Accuracy on the fitness split.
     pub score: Score,
-    /// Fitness value.
+    /// Fitness of the pruned network: its accuracy plus a reward for small size.
     pub fitness: f64,
     /// Generation in which the candidate first appeared; 0 for baseline candidates.
     pub generation: u32,
@@ -46,7 +46,7 @@ pub struct Shortlist {
 }
 
 impl Shortlist {
-    /// Creates an empty shortlist.
+    /// Creates an empty list of the best `size` candidates with at most `budget` parameters.
     pub fn new(size: u32, budget: u64) -> Self {
         Self {
             size,
@@ -56,7 +56,7 @@ impl Shortlist {
         }
     }
 
-    /// Inserts a candidate if it is new and ranks high enough.
+    /// Adds a pruning candidate to the top-k list if it is new and fit enough.
     pub fn insert(&mut self, candidate: Candidate) {
         let is_smallest = |smallest: &Candidate| candidate.by_size(smallest).is_lt();
         if self.smallest.as_ref().is_none_or(is_smallest) {
@@ -89,7 +89,7 @@ impl Shortlist {
     }
 }
 
-/// Returns the index of the best validation score, breaking ties by size, then genes.
+/// Returns the index of the most accurate pruning candidate; ties go by size, then mask.
 pub fn winner(candidates: &[(Chromosome, u64)], scores: &[Score]) -> Option<usize> {
     let better = |a: &usize, b: &usize| {
         let ((genome_a, size_a), (genome_b, size_b)) = (&candidates[*a], &candidates[*b]);
@@ -120,8 +120,7 @@ mod tests {
         }
     }
 
-    /// The list holds the best distinct candidates within the budget, regardless of insertion
-    /// order.
+    /// The top-k list keeps the fittest distinct candidates within budget, in any insertion order.
     #[test]
     fn holds_the_best_inside_the_budget() {
         let mut all: Vec<Candidate> = (0..20)
@@ -141,7 +140,7 @@ mod tests {
         }
     }
 
-    /// If no candidate meets the budget, the smallest is returned.
+    /// If no pruning candidate meets the parameter budget, the smallest is the only finalist.
     #[test]
     fn offers_the_smallest_when_the_budget_is_not_met() {
         let mut list = Shortlist::new(4, 5);
@@ -157,7 +156,7 @@ mod tests {
         assert!(Shortlist::new(4, 5).finalists().is_empty());
     }
 
-    /// Ties are broken by size, then genes.
+    /// Among pruning candidates with equal validation accuracy, the smaller one wins.
     #[test]
     fn winner_breaks_ties_by_size() {
         let genome = |gene| candidate(gene, 0, 0.0).genome;

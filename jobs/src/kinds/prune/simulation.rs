@@ -1,5 +1,5 @@
-//! End-to-end tests on a fake cluster. The driver is serialized between steps, and demands complete
-//! in varying order.
+//! End-to-end tests of one-shot pruning on a fake cluster. The driver is serialized between events,
+//! and its work requests complete in varying order.
 
 use super::PruneKind;
 use super::calls::{EVALUATE, PruneEvaluateCall};
@@ -49,7 +49,7 @@ num_finalists = 8
 l1_allocations = 10
 "#;
 
-/// Order in which pending demands complete.
+/// Order in which the fake cluster completes the driver's outstanding work requests.
 #[derive(Clone, Copy, PartialEq)]
 enum Order {
     First,
@@ -66,13 +66,13 @@ struct Record {
     /// Split and chromosomes of each requested evaluation, in order.
     evaluations: Vec<(DataSubset, Vec<Chromosome>)>,
     gangs: Vec<TrainCall>,
-    /// Dataset digest of each call, in order.
+    /// Dataset digest sent with each training or evaluation request, in order.
     data_digests: Vec<Option<Digest>>,
     metrics: Option<Vec<(String, f64)>>,
     failure: Option<String>,
 }
 
-/// Computes a fake item result. For a job named "torn", workers report different test data.
+/// Computes a fake work item result. If the job is named "torn", test data digests disagree.
 fn map_result(job: &PruneJob, call: &Call, item: &[u8]) -> Vec<u8> {
     let result = fake::compute(&call.kernel, &call.payload, item).unwrap();
     if call.kernel != EVALUATE_CLASSIFY {
@@ -89,7 +89,7 @@ fn map_result(job: &PruneJob, call: &Call, item: &[u8]) -> Vec<u8> {
     })
 }
 
-/// Runs a job to completion. Demands whose title starts with `fail` fail permanently.
+/// Runs a pruning job on a fake cluster, failing the work whose title starts with `fail`.
 fn run(text: &str, order: Order, fail: Option<&str>) -> Record {
     let driver = parse("job.toml", text).unwrap().driver;
     let job = driver
@@ -267,7 +267,7 @@ impl Record {
     }
 }
 
-/// A job runs its stages and demands in the expected order.
+/// A pruning job runs its stages and requests work in the expected order.
 #[test]
 fn a_whole_job() {
     let record = run(JOB, Order::First, None);
@@ -334,7 +334,7 @@ fn a_whole_job() {
     assert_eq!(record.steps, expected);
 }
 
-/// Outputs are deterministic and independent of completion order.
+/// A pruning job's outputs are deterministic and independent of the order in which work ends.
 #[test]
 fn outputs_are_deterministic() {
     let first = run(JOB, Order::First, None);
@@ -350,7 +350,7 @@ fn outputs_are_deterministic() {
     );
 }
 
-/// Selection never reads the test set, which is evaluated once at the end.
+/// A pruning job selects networks without the test set, which it evaluates once at the end.
 #[test]
 fn selection_never_reads_the_test_set() {
     let record = run(JOB, Order::First, None);
@@ -376,7 +376,7 @@ fn selection_never_reads_the_test_set() {
     );
 }
 
-/// Baselines get the winner's size, search budget, selection procedure and fine-tuning recipe.
+/// Pruning baselines get the evolved network's size, search budget and fine-tuning recipe.
 #[test]
 fn baselines_are_fair() {
     let record = run(JOB, Order::First, None);
@@ -442,7 +442,7 @@ fn baselines_are_fair() {
     assert_ne!(tuned[0].seed, full.seed);
 }
 
-/// Result files contain the rows and digests that the demands returned.
+/// A pruning job's result files contain the scores and weight digests that workers returned.
 #[test]
 fn result_files_match_demand_results() {
     let record = run(JOB, Order::First, None);
@@ -526,7 +526,7 @@ fn result_files_match_demand_results() {
     }
 }
 
-/// An unreachable size is reported, and the smallest individual is selected.
+/// If no candidate reaches `min_compression`, the job reports that and selects the smallest.
 #[test]
 fn unreached_size_is_reported() {
     let text = JOB.replace(
@@ -549,7 +549,7 @@ fn unreached_size_is_reported() {
     assert_eq!(result["winner"]["parameters"], smallest);
 }
 
-/// Disabled baselines run nothing and add no rows.
+/// Disabled pruning baselines request no work and add no rows to the results table.
 #[test]
 fn baselines_can_be_switched_off() {
     let off =
@@ -568,7 +568,7 @@ fn baselines_can_be_switched_off() {
     assert_eq!(record.evaluations.len(), 14);
 }
 
-/// Identical chromosomes share one fine-tuning gang.
+/// Baselines with identical pruning masks share one fine-tuning run.
 #[test]
 fn identical_networks_are_fine_tuned_once() {
     let record = run(
@@ -606,7 +606,7 @@ fn failures_end_the_job() {
     }
 }
 
-/// Unexpected or malformed results return errors rather than panic.
+/// The pruning driver returns an error, not a panic, on unexpected or malformed results.
 #[test]
 fn malformed_results_are_errors() {
     let driver = parse("job.toml", JOB).unwrap().driver;

@@ -10,13 +10,13 @@ use crate::step::{Step, call, error, result};
 use evoring_protocol::{DemandId, Digest};
 use serde::{Deserialize, Serialize};
 
-/// Role of a network in the results table.
+/// Method that produced a network compared in a pruning job's results.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Role {
-    /// The unpruned network, fine-tuned for the same number of epochs.
+    /// Baseline: the unpruned network, fine-tuned for as many epochs as the pruned ones.
     FullFinetuned,
-    /// The evolved network.
+    /// Network pruned by the evolutionary search.
     Compressed,
     /// L1-norm pruning at the evolved network's layer widths.
     L1SameWidths,
@@ -27,7 +27,7 @@ pub(super) enum Role {
 }
 
 impl Role {
-    /// Returns the name used in result files.
+    /// Returns the pruning method's identifier in result files, such as `l1_best`.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::FullFinetuned => "full_finetuned",
@@ -56,7 +56,7 @@ pub(super) struct FineTuneRun {
     pub(super) role: Role,
     /// Mask of the filters to keep; `None` for the unpruned network.
     pub(super) genome: Option<Chromosome>,
-    /// Fine-tuning gang, shared between identical chromosomes.
+    /// ID of the request that fine-tunes this network; identical pruning masks share one.
     pub(super) demand: DemandId,
     /// Fine-tuning result, once complete.
     pub(super) tuned: Option<TrainResult>,
@@ -117,7 +117,7 @@ fn gang(job: &PruneJob, base: &BaseModel, chromosome: Option<Chromosome>) -> Dem
     }
 }
 
-/// Records a gang's result and returns whether all have completed.
+/// Records a finished fine-tuning's result and returns whether all networks are fine-tuned.
 pub(super) fn record_result(
     contestants: &mut [FineTuneRun],
     demand: DemandId,
@@ -140,14 +140,14 @@ pub(super) fn record_result(
         .all(|contestant| contestant.tuned.is_some()))
 }
 
-/// A row of the results table, before evaluation.
+/// A network to evaluate on the test set, with its name in the results table.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Row {
     pub(super) name: String,
     pub(super) item: EvaluateItem,
 }
 
-/// Returns the rows to evaluate and the weight blobs that they reference.
+/// Lists the networks to test, before and after fine-tuning, and the weight blobs they need.
 pub(super) fn rows(base: &BaseModel, contestants: &[FineTuneRun]) -> (Vec<Row>, Vec<Digest>) {
     let mut inputs = vec![base.full];
     let mut rows = Vec::new();

@@ -41,7 +41,7 @@ impl StageName {
     }
 }
 
-/// A training stage.
+/// One training run of a re-identification job: its purpose and settings.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Stage {
     name: StageName,
@@ -60,13 +60,13 @@ pub struct ReidDriver {
     stages: Vec<Stage>,
     ranks: [u32; 2],
     demands: Demands,
-    /// Number of completed stages.
+    /// Number of training stages completed so far.
     done: usize,
     is_finished: bool,
 }
 
 impl ReidDriver {
-    /// Returns the kernel argument of each stage, in order.
+    /// Returns the settings of each of the job's training stages, in order.
     pub fn calls(&self) -> impl Iterator<Item = &TrainCall> {
         self.stages.iter().map(|stage| &stage.call)
     }

@@ -9,18 +9,18 @@ pub const HISTOGRAM_BINS: usize = 40;
 /// ReLU.
 pub const HISTOGRAM_BIN_WIDTH: f64 = 0.05;
 
-/// Contents of `history.json`.
+/// Contents of a re-identification job's `history.json`: epoch statistics and evaluations.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct History {
-    /// Evaluation before training.
+    /// Retrieval scores of the encoder before training.
     pub before: Option<RetrievalEvaluation>,
     /// Statistics of each completed epoch.
     pub epochs: Vec<Epoch>,
-    /// Evaluation after training.
+    /// Retrieval scores of the encoder after training.
     pub after: Option<RetrievalEvaluation>,
 }
 
-/// Retrieval evaluation. Empty if the file names have no identity labels.
+/// Retrieval scores and distance histograms; empty if the images have no identity labels.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct RetrievalEvaluation {
     /// mAP, CMC and mINP.

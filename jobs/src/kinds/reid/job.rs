@@ -20,27 +20,27 @@ pub const SEARCH: KernelName = KernelName::new("reid.search/1");
 pub enum ReidDataSource {
     /// Synthetic identities and cameras: 40 training and 40 test identities.
     Synthetic {
-        /// Domain to generate.
+        /// Synthetic re-identification domain to generate, source or target.
         world: SyntheticDomain,
-        /// Seed of the identities and cameras.
+        /// Seed that generates the synthetic identities and cameras.
         seed: u64,
     },
     /// Labeled color patterns, for pretraining when no weights are supplied.
     Patterns {
-        /// Seed of the patterns.
+        /// Seed that generates the color patterns used for pretraining.
         seed: u64,
     },
     /// A directory in Market-1501, DukeMTMC-reID or MSMT17 layout, or of unlabeled images.
     Folder(String),
 }
 
-/// Synthetic domain. Domains have disjoint identities.
+/// Domain of the synthetic re-identification data. Domains have disjoint identities.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SyntheticDomain {
-    /// Four cameras with strong color casts.
+    /// Synthetic target domain: four cameras with strong color casts.
     Target,
-    /// Different clothing, and three cameras with weaker color casts.
+    /// Synthetic source domain: different clothing, and three cameras with weaker color casts.
     Source,
 }
 
@@ -105,7 +105,7 @@ pub struct AugmentationConfig {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Labels {
-    /// Identities parsed from file names.
+    /// Ground-truth person identities, parsed from the image file names.
     GroundTruth,
     /// Pseudo-labels from clustering the embeddings each epoch.
     Clusters(Clusters),
@@ -134,7 +134,7 @@ pub struct Objective {
     pub ce_weight: f64,
     /// Weight of the distillation loss against the EMA teacher's prediction for the other view.
     pub distill_weight: f64,
-    /// Whether to use only labels that the EMA teacher agrees with.
+    /// Whether to train only on pseudo-labels that the EMA teacher's prediction agrees with.
     pub agreement_filter: bool,
     /// Per-step decay of the EMA teacher.
     pub ema_decay: f64,
@@ -152,7 +152,7 @@ impl Objective {
     }
 }
 
-/// Argument of [`TRAIN`].
+/// Dataset, encoder and hyperparameters for re-identification training with [`TRAIN`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TrainCall {
     /// Dataset to train and evaluate on.
@@ -172,7 +172,7 @@ pub struct TrainCall {
     pub objective: Objective,
     /// Whether to evaluate before and after training and write a report.
     pub is_scored: bool,
-    /// Whether to apply re-ranking in evaluation.
+    /// Whether retrieval evaluation applies k-reciprocal re-ranking.
     pub rerank: bool,
     /// Seed of initialization, batch sampling and augmentation.
     pub seed: u64,
@@ -198,7 +198,7 @@ pub struct Scores {
     pub queries: u32,
 }
 
-/// Result of [`TRAIN`].
+/// Trained re-identification encoder and its scores, returned by [`TRAIN`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TrainResult {
     /// Blob with the trained encoder weights, in safetensors format.
@@ -207,29 +207,29 @@ pub struct TrainResult {
     pub history: Digest,
     /// Blob of `gallery.png`, which shows sample retrievals, if evaluation ran.
     pub gallery: Option<Digest>,
-    /// Scores before and after training, if available.
+    /// Retrieval scores before and after training, if evaluated on labeled images.
     pub scores: Option<[Scores; 2]>,
 }
 
-/// Argument of [`SEARCH`].
+/// Encoder, query image and gallery for the [`SEARCH`] image retrieval kernel.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SearchCall {
-    /// Results directory of a training job.
+    /// Results directory of the `reid.train` job whose encoder is used.
     pub model: String,
     /// Path of the query image.
     pub query: String,
     /// Directory of gallery images.
     pub gallery: String,
-    /// Number of matches to return.
+    /// Number of most similar gallery images to return.
     pub top_k: u32,
 }
 
-/// Result of [`SEARCH`].
+/// Gallery images most similar to the query, returned by [`SEARCH`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SearchResult {
     /// `matches.json`: the top-ranked gallery images.
     pub matches: Digest,
-    /// `gallery.png`: a visualization of the matches.
+    /// Digest of `gallery.png`, which shows the query image and its best matches.
     pub gallery: Digest,
     /// Number of readable gallery images.
     pub num_images: u32,

@@ -9,7 +9,7 @@ use crate::calls::OptimizerKind;
 use crate::job_file::{Section, network, training};
 use crate::network::Backbone;
 
-/// Default distillation weight with and without the agreement filter.
+/// Default distillation loss weights, with and without filtering labels by teacher agreement.
 const DISTILL_WEIGHTS: [f64; 2] = [0.15, 0.5];
 
 /// Maximum batch size; the triplet loss is quadratic in it.
@@ -31,7 +31,7 @@ enum Method {
     Supervised,
 }
 
-/// Parses the stages and world size range, or reports an error and returns `None`.
+/// Parses a `reid.train` job file into training stages and a world size range; `None` on error.
 pub(super) fn read(top: &mut Section<'_>) -> Option<(Vec<Stage>, [u32; 2])> {
     let seed = top.integer("seed", 1, 0..=i64::MAX as u64);
     let methods = [
@@ -139,7 +139,7 @@ fn supervised(call: &TrainCall, dataset: ReidDataSource) -> TrainCall {
     }
 }
 
-/// Parses the dataset, `set` or `folder`.
+/// Parses a re-identification dataset: synthetic (`set`) or an image directory (`folder`).
 fn dataset(section: &mut Section<'_>, world: SyntheticDomain, seed: u64) -> Option<ReidDataSource> {
     let (set, folder) = (section.field("set"), section.field("folder"));
     let seed = section.integer("seed", seed, 0..=i64::MAX as u64);
@@ -244,8 +244,8 @@ fn num_identities(section: &mut Section<'_>, num_instances: u32) -> u32 {
     identities
 }
 
-/// Parses `[clusters]`. Defaults follow SpCL (Ge et al. 2020, §4.2), or suit the 16 images per
-/// synthetic identity.
+/// Parses the pseudo-label clustering settings in `[clusters]`. Defaults follow SpCL (Ge et al.
+/// 2020, §4.2), or suit the 16 images per synthetic identity.
 fn clusters(mut section: Section<'_>, is_drawn: bool) -> Clusters {
     let (neighbours, averaged, distance) = if is_drawn {
         (16, 3, 0.45)
@@ -290,7 +290,7 @@ mod tests {
         )
     }
 
-    /// Each method has its documented stages and loss; pretrained weights replace pretraining.
+    /// Each re-ID method has its documented stages and loss; pretrained weights skip pretraining.
     #[test]
     fn methods_have_their_stages_and_losses() {
         let source = "[source]\nset = \"synthetic\"\n";
@@ -323,7 +323,7 @@ mod tests {
         }
     }
 
-    /// Invalid settings are rejected with the field name.
+    /// Invalid `reid.train` job file settings are rejected with the field name.
     #[test]
     fn invalid_settings_are_rejected() {
         for (rest, expected) in [

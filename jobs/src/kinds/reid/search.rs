@@ -51,7 +51,7 @@ const COMMAND: JobCommand = JobCommand {
     },
 };
 
-/// An entry of `matches.json`.
+/// A gallery image and its similarity to the query, as listed in `matches.json`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct GalleryMatch {
     /// Path relative to the gallery directory.

@@ -1,4 +1,4 @@
-//! Kernel `attribution.maps`: computes a map for every image and compares methods on a subset.
+//! Kernel `attribution.maps`: computes a saliency map per image and compares methods on a subset.
 
 use super::maps::{AttributionBatch, values};
 use super::render::{InputImage, png, render_grid};
@@ -33,11 +33,11 @@ use tch::Tensor;
 /// Maximum pixels and images per batch; each image is forwarded in four masked variants.
 const MAX_BATCH_PIXELS: usize = 1 << 16;
 const MAX_BATCH_SIZE: usize = 64;
-/// Maximum total pixels of a job's maps, which stay in memory until it completes.
+/// Maximum total pixels of a job's attribution maps, which stay in memory until it completes.
 const MAX_TOTAL_PIXELS: usize = 1 << 28;
-/// Number of steps between checkpoints. Each checkpoint contains all maps computed so far.
+/// Steps between checkpoints, each of which holds all attribution maps computed so far.
 const CHECKPOINT_STEPS: u64 = if cfg!(test) { 1 } else { 25 };
-/// Maximum number of images in the overview figure.
+/// Maximum number of images in the figure that compares attribution methods.
 const OVERVIEW_IMAGES: usize = 8;
 
 pub(super) struct Explain;
@@ -117,7 +117,7 @@ fn evenly_spaced(count: usize, most: usize) -> Vec<usize> {
     (0..chosen).map(|place| place * count / chosen).collect()
 }
 
-/// Source of the images to attribute.
+/// Source of the images for which attribution maps are computed.
 enum ImageSource {
     /// Root directory and the image files found under it.
     Files(PathBuf, Vec<PathBuf>),
@@ -186,9 +186,9 @@ impl ImageSource {
 struct ImageAttribution {
     /// Predicted class and its probability; `None` if the image cannot be read.
     prediction: Option<(u32, f32)>,
-    /// Attribution map of the primary method, row-major `[height, width]`.
+    /// Attribution map of the job's main method, row-major `[height, width]`.
     map: Vec<f32>,
-    /// Per-method results, if the image is in the comparison subset.
+    /// Result of each attribution method; empty unless the image is used to compare methods.
     compared: Vec<MethodResult>,
 }
 
@@ -196,10 +196,9 @@ struct ImageAttribution {
 struct MethodResult {
     method: AttributionMethod,
     curves: Curves,
-    /// Fraction of the attribution on the shape and on the stripes; see
-    /// [`MapScores::relevance_mass`].
+    /// Fractions of a synthetic image's attribution that fall on its shape and on its stripes.
     relevance_mass: Option<[f64; 2]>,
-    /// Attribution map, kept only for images in the overview figure.
+    /// Attribution map, kept only for images shown in `overview.png`.
     map: Vec<f32>,
 }
 
@@ -209,8 +208,7 @@ struct AttributionTask {
     images: ImageSource,
     /// Dataset indices of the images to attribute.
     image_indices: Vec<usize>,
-    /// Positions in the list of attributed images: of the comparison subset, and of the images in
-    /// the overview figure.
+    /// Positions in `image_indices` of the images on which attribution methods are compared.
     compared: Vec<usize>,
     overview: Vec<usize>,
     results: Vec<ImageAttribution>,
@@ -286,7 +284,7 @@ impl AttributionTask {
         AttributionBatch::new(&self.network.model, images, numbers.collect())
     }
 
-    /// Scores every method on a batch. `first` holds the primary method's maps.
+    /// Scores every attribution method on a batch. `first` holds the main method's maps.
     fn compare(
         &self,
         places: &[usize],
@@ -315,7 +313,7 @@ impl AttributionTask {
         Ok(all)
     }
 
-    /// Returns the relevance mass on the shape and on the stripes, for synthetic images.
+    /// Returns the fractions of a synthetic image's attribution on its shape and on its stripes.
     fn relevance_mass(&self, place: usize, map: &[f32]) -> Option<[f64; 2]> {
         let data = &self.network.job.data;
         let is_drawn = self.call.image_folder.is_none()
@@ -378,7 +376,7 @@ impl AttributionTask {
         }
     }
 
-    /// Returns the archive of overlays and arrays, and the overview figure.
+    /// Returns `maps.zip` (heatmaps and raw attribution arrays) and `overview.png`.
     fn render(&self, scores: &Scores) -> Result<(Vec<u8>, Vec<u8>), KernelError> {
         let shape = self.network.job.data.shape;
         let (mut members, mut rows) = (Vec::new(), Vec::new());

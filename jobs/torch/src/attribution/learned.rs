@@ -13,11 +13,11 @@ use evoring_jobs::calls::OptimizerKind;
 use evoring_runtime::KernelError;
 use tch::{Kind, Tensor};
 
-/// Adam learning rate for the gates.
+/// Adam learning rate for the learned gates that scale gradients during attribution.
 const LEARNING_RATE: f64 = 0.2;
-/// Weight of the mask-area penalty, without which the mask would keep everything.
+/// Loss weight of the attribution mask's area; without it the mask would keep every pixel.
 const AREA_WEIGHT: f64 = 3.0;
-/// Attribution, as a multiple of the map's mean, at which the soft mask equals 0.5.
+/// Attribution, as a multiple of the image's mean attribution, at which a pixel is half masked.
 const MASK_MIDPOINT: f64 = 3.0;
 
 /// Optimizes each image's gates and returns the maps: `[batch, 1, height, width]`, `f32`.
@@ -61,7 +61,7 @@ pub fn learned_rule_maps(
     Ok(tch::no_grad(|| map(batch, trace, &places, &gates)))
 }
 
-/// Returns each activation's gate offset, height and width; `None` if it is not spatial.
+/// Returns the offset, height and width of each activation's gradient gates; `None` if not spatial.
 fn gate_layout(trace: &Trace) -> Vec<Option<[i64; 3]>> {
     let mut places = vec![None; trace.activations.len()];
     let mut start = 0;
@@ -93,8 +93,8 @@ fn map(
     reduce_and_smooth(&(signal * batch.inputs()))
 }
 
-/// Returns the loss, summed so that images stay independent. For both baselines, the masked image
-/// should preserve the prediction, its complement should not, and the mask should be small.
+/// Returns the loss of attribution maps used as masks, summed over images: kept pixels should
+/// preserve the prediction, the rest should not, and the mask should be small.
 fn loss(batch: &AttributionBatch<'_>, map: &Tensor) -> Result<Tensor, KernelError> {
     let mean = map.mean_dim(&[2i64, 3][..], true, Kind::Float);
     let mask = map / (map + mean * MASK_MIDPOINT + 1e-12);

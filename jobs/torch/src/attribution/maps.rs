@@ -21,18 +21,19 @@ const RECTGRAD_KEEP_FRACTION: f64 = 0.05;
 const SMOOTHING_SIGMA: f64 = 0.027;
 const BASELINE_BLUR_SIGMA: f64 = 0.125;
 
-/// A batch of images and the predictions to attribute.
+/// A batch of images and the classifier's predictions, for computing attribution maps.
 pub struct AttributionBatch<'a> {
     pub model: &'a Model,
     /// Normalized images: `[batch, channels, height, width]`, `f32`.
     pub images: Tensor,
-    /// Index of each image, which seeds its noise.
+    /// Dataset index of each image, which seeds its SmoothGrad noise.
     pub image_indices: Vec<u64>,
     /// Log-probabilities: `[batch, num_classes]`, `f32`.
     pub log_probs: Tensor,
     /// One-hot predicted class: `[batch, num_classes]`, `f32`.
     pub class: Tensor,
-    /// Mean-color and blurred baselines: each `[batch, channels, height, width]`, `f32`.
+    /// Mean-color and blurred stand-ins for masked pixels: each `[batch, channels, height, width]`,
+    /// `f32`.
     pub baselines: [Tensor; 2],
     /// Recorded activations; `None` if the model's layers are inaccessible (TorchScript) or none is
     /// spatial.
@@ -40,7 +41,7 @@ pub struct AttributionBatch<'a> {
 }
 
 impl<'a> AttributionBatch<'a> {
-    /// Runs the forward pass.
+    /// Classifies `images` and records the activations needed for attribution.
     ///
     /// `images`: `[batch, channels, height, width]`, `f32`.
     ///
@@ -65,7 +66,7 @@ impl<'a> AttributionBatch<'a> {
         })
     }
 
-    /// Returns the methods that this network supports, learned rules first.
+    /// Returns the attribution methods that the model supports, the preferred one first.
     pub fn methods(&self) -> Vec<AttributionMethod> {
         let inputs_alone = [
             AttributionMethod::IntegratedGradients,
@@ -190,7 +191,7 @@ impl<'a> AttributionBatch<'a> {
     }
 }
 
-/// Returns the indices of the spatial activations.
+/// Returns the indices of the recorded activations that are 4-D feature maps.
 pub fn feature_maps(trace: &Trace) -> impl Iterator<Item = usize> {
     let all = trace.activations.iter().enumerate();
     all.filter(|(_, activation)| activation.output.dim() == 4)
@@ -239,7 +240,7 @@ fn blur(images: &Tensor, part: f64) -> Tensor {
     blurred.view(size.as_slice())
 }
 
-/// Returns one row-major vector per map.
+/// Splits a batch of attribution maps into one row-major vector per image.
 ///
 /// `maps`: `[batch, 1, height, width]`, `f32`.
 pub fn values(maps: &Tensor) -> Vec<Vec<f32>> {

@@ -6,15 +6,14 @@ use font8x8::UnicodeFonts;
 use image::{ImageFormat, Rgb, RgbImage, imageops};
 use std::io::Cursor;
 
-/// Heatmap color for the highest attribution (Okabe-Ito vermilion), and the brightness factor of
-/// the grayscale background.
+/// Heatmap color for the highest attribution (Okabe-Ito vermilion).
 const HEAT_COLOR: [f32; 3] = [255.0, 120.0, 20.0];
 const BACKGROUND_BRIGHTNESS: f32 = 0.6;
-/// Fraction of top values clipped so that outliers do not dominate the color scale.
+/// Fraction of top attributions clipped so that outliers do not dominate a heatmap's colors.
 const CLIP_FRACTION: f64 = 0.01;
 /// Minimum side of a rendered image, in pixels.
 const MIN_SIDE: u32 = 192;
-/// Layout of the overview figure, in pixels: tile side, gap between tiles, and text line height.
+/// Side of one image in the overview figure's grid, in pixels.
 const TILE: u32 = 128;
 const GAP: u32 = 8;
 const LINE_HEIGHT: u32 = 12;
@@ -39,7 +38,7 @@ impl InputImage<'_> {
         })
     }
 
-    /// Renders the upscaled image, with `map` overlaid if given.
+    /// Renders the upscaled image, with the attribution `map` overlaid as a heatmap if given.
     pub fn overlay(&self, map: Option<&[f32]>) -> RgbImage {
         let picture = match map {
             None => self.render(|_, colour| colour),
@@ -63,7 +62,7 @@ impl InputImage<'_> {
     }
 }
 
-/// Returns the upper limit of the color scale.
+/// Returns the attribution value at which a heatmap's color saturates.
 fn color_scale_max(map: &[f32]) -> f32 {
     let mut sorted = map.to_vec();
     sorted.sort_by(f32::total_cmp);

@@ -9,9 +9,9 @@ use tch::{Kind, Tensor};
 /// Number of steps from no pixels to all pixels in the insertion and deletion curves.
 const STEPS: i64 = 12;
 
-/// Returns each image's insertion and deletion curves, averaged over both baselines.
+/// Returns each image's class probability as pixels are inserted or deleted in attribution order.
 ///
-/// `map`: `[batch, 1, height, width]`, `f32`.
+/// `map`: `[batch, 1, height, width]`, `f32`. Averages over the mean-color and blurred baselines.
 ///
 /// # Errors
 /// Returns an error if the TorchScript module fails.

@@ -19,7 +19,7 @@ use evoring_runtime::recorder::Recorder;
 use evoring_runtime::step_loop;
 use std::path::{Path, PathBuf};
 
-/// Job that classifies synthetic images by their stripes.
+/// Attribution job file whose network classifies synthetic images by stripe direction.
 const JOB: &str = r#"
 name = "stripes"
 kind = "attribution.maps"
@@ -59,7 +59,7 @@ fn work<'a>(
     }
 }
 
-/// Trains the classifier of [`JOB`] and returns its training call and the path of its weights.
+/// Trains the classifier of [`JOB`] and returns its training settings and weights path.
 fn trained(folder: &Path) -> (TrainCall, PathBuf) {
     crate::initialize();
     let job = evoring_jobs::job_file::parse("stripes.toml", JOB).unwrap();
@@ -74,8 +74,7 @@ fn trained(folder: &Path) -> (TrainCall, PathBuf) {
     ((**call).clone(), path)
 }
 
-/// Runs the kernel on `ranks` ranks. Returns the result, scratch directory and checkpoints of rank
-/// 0.
+/// Runs the attribution kernel and returns rank 0's result, scratch directory and checkpoints.
 fn run(
     folder: &Path,
     call: &AttributionCall,
@@ -99,8 +98,8 @@ fn run(
     results.into_iter().next().unwrap()
 }
 
-/// Learned maps concentrate on the stripes and beat the gradient baselines; outputs are identical
-/// for any rank count and after resuming.
+/// Learned attribution maps focus on the stripes that determine the class and beat plain gradients.
+/// Outputs are identical for any rank count and after resuming.
 #[test]
 fn learned_maps_focus_on_discriminative_pixels() {
     let folder = tempfile::tempdir().unwrap();
@@ -145,8 +144,7 @@ fn learned_maps_focus_on_discriminative_pixels() {
     assert_eq!(resumed.0, one);
 }
 
-/// An image of a different size is attributed, and a corrupt image is skipped without failing the
-/// job.
+/// An attribution job resizes an image of another size and skips a corrupt one without failing.
 #[test]
 fn corrupt_images_are_skipped() {
     let folder = tempfile::tempdir().unwrap();
@@ -174,7 +172,7 @@ fn corrupt_images_are_skipped() {
     assert_eq!(scores.maps[0].relevance_mass, None);
 }
 
-/// TorchScript models get only the methods based on input gradients.
+/// TorchScript models support only the attribution methods based on input gradients.
 #[test]
 fn torchscript_models_use_input_gradient_methods() {
     let folder = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! Batch sampling and augmentation, determined by seed, step and sample, never by rank.
+//! Training batch sampling and augmentation, determined by seed, step and sample, never by rank.
 
 use crate::data::{
     Images, LoadedSplit, Split, load, normalize_pixel, part_indices, values_per_image,
@@ -10,7 +10,7 @@ use evoring_protocol::Digest;
 use evoring_runtime::KernelError;
 use std::sync::Arc;
 
-/// One shard's portion of a global batch.
+/// The images of a global training batch that one data-parallel shard processes.
 #[derive(Debug)]
 pub struct MicroBatch {
     /// Normalized and augmented pixels in NCHW order.
@@ -41,7 +41,7 @@ pub struct BatchLoader {
 }
 
 impl BatchLoader {
-    /// Loads the data and validates the batch size.
+    /// Loads the training split and validates the batch size against it.
     pub fn new(call: Arc<TrainCall>) -> Result<Self, KernelError> {
         let loaded = load(&call.data, Split::Train)?;
         let indices = part_indices(&call.data, DataSubset::Train, loaded.images.count())?;

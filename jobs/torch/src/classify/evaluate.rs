@@ -13,7 +13,7 @@ use rustix::time::{ClockId, clock_gettime};
 use std::time::{Duration, Instant};
 use tch::Tensor;
 
-/// Range of the number of timed forward passes, and their time budget.
+/// Minimum and maximum number of forward passes timed to measure inference time.
 const TIMED_PASSES: std::ops::RangeInclusive<usize> = 5..=31;
 const TIMING_BUDGET: Duration = Duration::from_millis(500);
 

@@ -1,4 +1,4 @@
-//! Sharded inference and classification metrics.
+//! Classifier inference split across ranks, and classification metrics.
 
 use crate::data::Images;
 use crate::error::torch_error;

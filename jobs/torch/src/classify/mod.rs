@@ -24,14 +24,14 @@ use evoring_runtime::KernelError;
 use evoring_runtime::device::GpuUse;
 use evoring_runtime::kernel::{Kernel, Run};
 
-/// Supervised data-parallel training.
+/// Kernel that trains an image classifier with data parallelism.
 pub const TRAIN: Kernel = Kernel {
     name: calls::TRAIN_CLASSIFY,
     run: Run::Gang(&train::Train),
     gpu: GpuUse::ByLibtorch,
 };
 
-/// Measures test accuracy and inference time per image.
+/// Kernel that measures a classifier's test accuracy and inference time per image.
 pub const EVALUATE: Kernel = Kernel {
     name: calls::EVALUATE_CLASSIFY,
     run: Run::Map(|| Box::new(NoGrad(evaluate::Evaluate))),
@@ -63,7 +63,7 @@ pub(crate) fn check_call(network: &NetworkSpec, data: &DataSpec) -> Result<(), K
     Ok(())
 }
 
-/// Checks that a chromosome has the right length for the network and keeps a filter in every layer.
+/// Checks that a pruning mask (one bit per filter) fits the network and empties no layer.
 pub(crate) fn check_chromosome(
     network: &NetworkSpec,
     chromosome: &Chromosome,

@@ -69,8 +69,8 @@ pub fn model(call: &TrainCall, inputs: &[PathBuf]) -> Result<Model, KernelError>
     }
 }
 
-/// Rejects a module traced in training mode, whose batch-norm state is not checkpointed and whose
-/// dropout is unseeded.
+/// Rejects a TorchScript module traced in training mode, whose batch-norm state is not checkpointed
+/// and whose dropout is unseeded.
 fn check_eval_mode(model: &Model, data: &DataSpec, path: &Path) -> Result<(), KernelError> {
     let size = [1, data.shape[0], data.shape[1], data.shape[2]].map(i64::from);
     let image = |value: f64| Tensor::full(size, value, (Kind::Float, Device::Cpu));
@@ -90,7 +90,7 @@ fn check_eval_mode(model: &Model, data: &DataSpec, path: &Path) -> Result<(), Ke
     Err(KernelError::corrupt(path, 0, message))
 }
 
-/// Loads the call's network with trained weights from `path`.
+/// Builds the classifier that `call` specifies, with trained weights from `path`.
 ///
 /// # Errors
 /// Returns an error if the network does not match the data or the weights cannot be read.
@@ -104,7 +104,7 @@ pub fn load_trained(call: &TrainCall, path: &Path) -> Result<Model, KernelError>
     Ok(Model::new(modules, &weights))
 }
 
-/// Returns the network specification, pruned if the call has a chromosome.
+/// Returns the network specification, pruned by the filter mask in `call` if there is one.
 fn effective_spec(call: &TrainCall, network: &NetworkSpec) -> Result<NetworkSpec, KernelError> {
     super::check_call(network, &call.data)?;
     let Some(chromosome) = &call.chromosome else {

@@ -54,13 +54,12 @@ struct PredictTask {
     network: TrainedClassifier,
     image_dir: PathBuf,
     image_paths: Vec<PathBuf>,
-    /// Class and probability of each image so far; the probability is negative for unreadable
-    /// images.
+    /// Predicted class and probability of each image so far; the probability is -1 if unreadable.
     predictions: Vec<(u32, f32)>,
 }
 
 impl PredictTask {
-    /// Classifies a range of images, encoded for gathering.
+    /// Classifies a range of images; returns flat (class bits, probability) pairs for all-gather.
     fn classify_range(&self, own: Range<usize>) -> Result<Vec<f32>, KernelError> {
         let [_, height, width] = self.network.job.data.shape;
         let mut found = Vec::new();

@@ -55,7 +55,7 @@ struct Fixture {
     call: TrainCall,
 }
 
-/// Creates a temporary dataset and a call that trains for 20 steps with batch size 32.
+/// Creates a temporary dataset and settings that train for 20 steps with batch size 32.
 fn fixture() -> Fixture {
     crate::initialize();
     let folder = tempfile::tempdir().unwrap();
@@ -209,8 +209,8 @@ fn results_are_independent_of_world_size() {
     }
 }
 
-/// A new roster resumes from the most advanced in-memory state, or a later checkpoint, and matches
-/// an uninterrupted run bitwise.
+/// After its ranks change, training resumes from the most advanced in-memory state, or a later
+/// checkpoint, and matches an uninterrupted run bitwise.
 #[test]
 fn new_roster_resumes_from_retained_state() {
     let fixture = fixture();
@@ -264,7 +264,7 @@ fn new_roster_resumes_from_retained_state() {
     }
 }
 
-/// Resuming from any checkpoint, including mid-epoch, gives identical bytes.
+/// Training resumed from any checkpoint, even mid-epoch, gives bitwise identical weights.
 #[test]
 fn resuming_is_bitwise_identical() {
     let fixture = fixture();
@@ -376,7 +376,7 @@ fn networks_train_and_pruned_networks_fine_tune() {
     assert!(score.correct >= 34, "{score:?}");
 }
 
-/// Invalid calls fail with a specific, non-retryable error.
+/// Invalid training settings fail with a specific, non-retryable error.
 #[test]
 fn invalid_calls_are_rejected() {
     let fixture = fixture();

@@ -57,7 +57,7 @@ impl GangKernel for Train {
 /// Dataset metadata and the content of `classes.json`.
 type DatasetInfo = (DatasetMetadata, Vec<u8>);
 
-/// Decodes the call and infers omitted settings from the dataset.
+/// Decodes the training settings and infers omitted ones from the dataset.
 fn resolve_call(work: &Work<'_>) -> Result<(TrainCall, Option<DatasetInfo>), KernelError> {
     let mut call: TrainCall = work.call()?;
     let Some(left_out) = &call.left_out else {
@@ -89,7 +89,7 @@ pub(crate) fn train_single_rank(
     Ok(training.model)
 }
 
-/// Kind of a task step.
+/// Phase that a step of a classifier training job runs: training, validation or testing.
 #[derive(Clone, Copy)]
 enum Step {
     /// Runs the optimizer step with this index.
@@ -102,7 +102,7 @@ enum Step {
 
 /// Validation and test images.
 struct EvalData {
-    /// Validation indices into the training split.
+    /// Indices of the training split's images that are held out for validation.
     validation_indices: Vec<u32>,
     test: Arc<Images>,
     /// File names of the test images; empty if the dataset format has none.
@@ -137,7 +137,7 @@ struct Training {
     eval_data: Option<EvalData>,
     /// Training loss and validation score of each completed epoch.
     history: Vec<Epoch>,
-    /// Test predictions, set by the last step.
+    /// Predictions on the test set, filled in by the job's last step.
     test_predictions: Vec<ImagePrediction>,
 }
 

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 /// Number of cached splits: enough for one dataset.
 const MAX_CACHED_SPLITS: usize = 2;
 
-/// A cached split.
+/// A decoded training or test split, shared with the process's dataset cache.
 #[derive(Debug, Clone)]
 pub struct LoadedSplit {
     /// Decoded images.
@@ -23,7 +23,7 @@ pub struct LoadedSplit {
     pub digest: Digest,
 }
 
-/// Cache key of a split.
+/// Cache key of a dataset split: its source, decoding settings and file metadata.
 #[derive(Debug, PartialEq, Eq)]
 struct CacheKey {
     source: DataSource,
@@ -60,7 +60,7 @@ impl FileState {
 }
 
 impl CacheKey {
-    /// Builds the key from the files' current metadata.
+    /// Builds a dataset split's cache key from its files' current metadata.
     fn now(spec: &DataSpec, side: Split) -> Result<Self, KernelError> {
         let files: Result<_, _> = files(spec, side)?.into_iter().map(FileState::of).collect();
         Ok(Self {
@@ -72,13 +72,13 @@ impl CacheKey {
         })
     }
 
-    /// Returns whether both keys name the same split, ignoring file metadata.
+    /// Returns whether two cache keys name the same dataset split, ignoring file metadata.
     fn is_same_split(&self, other: &Self) -> bool {
         self.source == other.source
             && (self.shape, self.classes, self.split) == (other.shape, other.classes, other.split)
     }
 
-    /// Returns a retryable error if the files have changed since this key was built.
+    /// Returns a retryable error if the dataset's files changed after this cache key was built.
     fn check_unchanged(&self, spec: &DataSpec) -> Result<(), KernelError> {
         let now = Self::now(spec, self.split)?;
         if now == *self {

@@ -12,7 +12,7 @@ const MAX_IMAGE_BYTES: u64 = 1 << 30;
 /// Maximum decoded bytes per file byte: PNG compresses up to 1,032:1, JPEG about 500:1. Both
 /// decoders allocate from the header.
 const MAX_EXPANSION: u64 = 1_100;
-/// Decoding memory allowed regardless of file size.
+/// Bytes that decoding an image may allocate, however small its file is.
 const MIN_ALLOC_LIMIT: u64 = 4 << 20;
 
 /// Decodes a PNG or JPEG file. Rejects images that need implausibly much memory for their file

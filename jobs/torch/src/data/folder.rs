@@ -16,9 +16,9 @@ use std::path::{Path, PathBuf};
 /// Holdout interval: without `train` and `test` directories, every fifth image of a class is a test
 /// image.
 const TEST_EVERY: usize = 5;
-/// Names of the test directory, in order of preference.
+/// Accepted names of a dataset's test directory, in order of preference.
 const TEST_DIRS: [&str; 4] = ["test", "val", "valid", "validation"];
-/// Images per class sampled to detect color.
+/// Images per class sampled to decide whether a dataset is RGB or grayscale.
 const COLOR_SAMPLES_PER_CLASS: usize = 20;
 /// OS metadata files to ignore.
 const IGNORED_FILES: [&str; 4] = ["thumbs.db", "ehthumbs.db", "desktop.ini", "__macosx"];
@@ -131,7 +131,7 @@ pub fn has_color(spec: &DataSpec) -> Result<bool, KernelError> {
     Ok(false)
 }
 
-/// Reads one split.
+/// Decodes the training or test images of a dataset with one directory per class.
 pub fn load(folder: &Path, spec: &DataSpec, side: Split) -> Result<Images, KernelError> {
     let mut images = Images {
         pixels: Pixels::Bytes(Vec::new()),
@@ -160,7 +160,7 @@ fn classes(root: &Path) -> Result<Vec<PathBuf>, KernelError> {
     Ok(classes)
 }
 
-/// Checks that both splits have the same classes, since labels are assigned by name order.
+/// Checks that the training and test splits have the same class names, which determine labels.
 fn check_equal_classes(
     folder: &Path,
     train: &[PathBuf],

@@ -78,7 +78,7 @@ pub fn downsample(pixels: Vec<u8>, width: usize, factor: usize) -> Vec<u8> {
         .collect()
 }
 
-/// Reads a split's labels.
+/// Reads the labels of the training or test split from an IDX file.
 pub fn labels(folder: &Path, side: Split) -> Result<Vec<i64>, KernelError> {
     let [_, labels] = files(folder, side)?;
     let mut labels = IdxReader::open(labels)?;
@@ -136,7 +136,7 @@ impl IdxReader {
         KernelError::corrupt(&self.path, offset, format!("{message}{counted}"))
     }
 
-    /// Reads the header, checks the magic number and returns the size of each dimension.
+    /// Reads an IDX header, checks the magic number and returns the size of each dimension.
     fn header(&mut self, dimensions: u32) -> Result<Vec<u32>, KernelError> {
         let (magic, expected) = (self.read_u32()?, 0x0800 + dimensions);
         if magic != expected {

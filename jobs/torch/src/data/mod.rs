@@ -34,7 +34,8 @@ const DIGEST_CHUNK_LEN: usize = 1 << 20;
 /// A dataset split.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Split {
-    /// Training, fitness and validation images.
+    /// Training split, which also supplies the validation images and those that score search
+    /// candidates.
     Train,
     /// The test split.
     Test,
@@ -65,7 +66,7 @@ pub struct NormalizedImages {
     pub images: Vec<f32>,
     /// Class of each image.
     pub labels: Vec<u32>,
-    /// Digest of the source split.
+    /// Content digest of the dataset split that the images come from.
     pub digest: Digest,
 }
 
@@ -128,7 +129,7 @@ fn digest_of_floats(floats: &[f32]) -> Digest {
     Digest::of(&bytes)
 }
 
-/// Normalizes a pixel in `[0, 1]`.
+/// Standardizes a pixel value in `[0, 1]` with the fixed mean and standard deviation.
 pub fn normalize_pixel(pixel: f32) -> f32 {
     (pixel - PIXEL_MEAN) / PIXEL_STD
 }
@@ -192,7 +193,8 @@ pub fn read(spec: &DataSpec, side: Split) -> Result<Images, KernelError> {
     Ok(images)
 }
 
-/// Returns whether a synthetic dataset is labeled by stripes; `None` for datasets on disk.
+/// Returns whether a synthetic dataset's class is the stripe direction, not the shape; `None` if on
+/// disk.
 pub(crate) fn synthetic_labeling(source: &DataSource) -> Option<bool> {
     match source {
         DataSource::Named(name) if name == SHAPES => Some(false),
@@ -201,7 +203,7 @@ pub(crate) fn synthetic_labeling(source: &DataSource) -> Option<bool> {
     }
 }
 
-/// Returns the files of one split.
+/// Returns the paths of the files that store a dataset's training or test split.
 fn files(spec: &DataSpec, side: Split) -> Result<Vec<PathBuf>, KernelError> {
     if synthetic_labeling(&spec.source).is_some() {
         return Ok(Vec::new());
@@ -217,7 +219,7 @@ fn files(spec: &DataSpec, side: Split) -> Result<Vec<PathBuf>, KernelError> {
     }
 }
 
-/// Returns a split's image paths relative to the dataset directory; empty for other formats.
+/// Returns a split's relative image paths; empty unless the dataset is a directory of images.
 pub fn image_names(spec: &DataSpec, side: Split) -> Result<Vec<String>, KernelError> {
     let DataSource::Folder(folder) = &spec.source else {
         return Ok(Vec::new());
@@ -245,7 +247,7 @@ fn find_invalid_label(
     Some((index, message))
 }
 
-/// Returns the indices of `part` within the training split.
+/// Returns the image indices of a subset, such as validation, within the training split.
 pub fn part_indices(
     spec: &DataSpec,
     part: DataSubset,
@@ -265,7 +267,7 @@ pub fn part_indices(
         })
 }
 
-/// Loads and normalizes one part of a dataset.
+/// Loads and normalizes one subset of a dataset, such as its validation images.
 pub fn prepare(spec: &DataSpec, part: DataSubset) -> Result<NormalizedImages, KernelError> {
     let side = if part == DataSubset::Test {
         Split::Test

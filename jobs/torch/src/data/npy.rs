@@ -3,7 +3,7 @@
 use evoring_runtime::KernelError;
 use npyz::{DType, NpyHeader, Order, WriteOptions, WriterBuilder};
 
-/// Maximum length of the header text. NumPy writes about 120 bytes for an array of numbers.
+/// Maximum length of an `.npy` header. NumPy writes about 120 bytes for an array of numbers.
 const MAX_HEADER_BYTES: usize = 256;
 /// Maximum number of digits in a shape, which keeps the product of its sizes within 64 bits.
 const MAX_SHAPE_DIGITS: usize = 19;
@@ -19,7 +19,7 @@ pub enum Kind {
     Float,
 }
 
-/// An array in memory.
+/// A parsed NumPy array that borrows its data from the file's bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Array<'a> {
     /// Element type, little-endian.
@@ -28,7 +28,7 @@ pub struct Array<'a> {
     pub shape: Vec<u64>,
     /// Raw element bytes.
     pub data: &'a [u8],
-    /// Offset of `data` in the parsed input.
+    /// Byte offset of the array's data in the `.npy` file.
     pub start: u64,
 }
 

@@ -11,7 +11,7 @@ use evoring_jobs::data::DataSpec;
 use evoring_runtime::KernelError;
 use std::path::Path;
 
-/// Upper bound on an array header's size.
+/// Upper bound on the size of an `.npy` header, in bytes.
 const MAX_HEADER_BYTES: u64 = 64 << 10;
 
 /// Maximum size of a split's labels.
@@ -24,7 +24,7 @@ enum Order {
     ChannelsLast,
 }
 
-/// Reads one split.
+/// Reads the training or test images and labels from an `.npz` file.
 pub fn load(path: &Path, spec: &DataSpec, side: Split) -> Result<Images, KernelError> {
     let (x, y) = match side {
         Split::Train => ("x_train.npy", "y_train.npy"),
@@ -77,7 +77,7 @@ pub fn load(path: &Path, spec: &DataSpec, side: Split) -> Result<Images, KernelE
     })
 }
 
-/// Reads a split's labels.
+/// Reads the labels of the training or test split from an `.npz` file.
 pub fn labels(path: &Path, side: Split) -> Result<Vec<i64>, KernelError> {
     let name = match side {
         Split::Train => "y_train.npy",

@@ -1,23 +1,23 @@
-//! Synthetic 24 × 24 images with a shape, a higher-contrast striped patch and noise. One of the two
-//! determines the class, which gives ground truth for attribution.
+//! Synthetic 24 × 24 images with a shape, a higher-contrast striped patch and noise. Either the
+//! shape or the stripes determine the class, which gives ground truth for attribution.
 
 use super::idx::downsample;
 use super::{Images, Pixels, Split};
 use evoring_jobs::data::downsampling_factor;
 use evoring_jobs::random::{Purpose, Stream};
 
-/// Height and width of an image.
+/// Height and width of a synthetic image, in pixels.
 pub const SIDE: usize = 24;
 /// Number of images in the training and test splits.
 const SPLIT_SIZES: [u64; 2] = [4_000, 1_000];
 /// Side lengths of the shape's bounding box and of the striped patch, in pixels.
 const BOX_SIZES: [usize; 2] = [9, 10];
-/// Number of shape classes and of stripe directions.
+/// Number of different shapes in the synthetic images.
 const SHAPES: u64 = 6;
 const DIRECTIONS: u64 = 4;
-/// Standard deviation of the noise, relative to a signal of 1.
+/// Standard deviation of the synthetic images' pixel noise, relative to a signal of 1.
 const NOISE_STD: f64 = 0.15;
-/// Signal amplitude, leaving headroom for noise.
+/// Contrast of the synthetic images' shapes and stripes, below 1 to leave headroom for noise.
 const AMPLITUDE: f64 = 0.6;
 
 /// A synthetic image with its ground truth.
@@ -68,7 +68,7 @@ impl ShapeImage {
         }
     }
 
-    /// Returns whether a row-major pixel lies in the shape's box and in the stripes' box.
+    /// Returns whether a pixel index lies in the bounding boxes of the image's `[shape, stripes]`.
     pub fn box_membership(&self, pixel: usize) -> [bool; 2] {
         let place = [pixel % SIDE, pixel / SIDE];
         let is_in = |part: usize| {
@@ -79,7 +79,7 @@ impl ShapeImage {
     }
 }
 
-/// Generates a split labeled by shape or by stripes, downsampled to `shape` if needed.
+/// Generates a synthetic split labeled by shape or stripe direction, downsampled to `shape`.
 pub fn load(side: Split, is_by_stripes: bool, shape: [u32; 3]) -> Images {
     let factor = downsampling_factor([1, SIDE as u32, SIDE as u32], shape).unwrap_or(1);
     let drawn = (0..SPLIT_SIZES[side as usize]).map(|number| ShapeImage::new(side, number));
@@ -130,7 +130,8 @@ fn stripe(direction: u64, [x, y]: [usize; 2], offset: usize, period: usize) -> f
 mod tests {
     use super::*;
 
-    /// Classes are balanced, boxes are disjoint, and stripes have more energy than shapes.
+    /// Synthetic images have balanced classes, and stripes that are apart from the shape and
+    /// stronger.
     #[test]
     fn synthetic_images_have_expected_properties() {
         for (is_by_stripes, classes) in [(false, 6), (true, 4)] {

@@ -527,8 +527,8 @@ fn class_directories_are_read() {
     );
 }
 
-/// Inspection infers classes, channels and names, ignores OS metadata files, and detects corrupt
-/// images in either split.
+/// Dataset inspection infers classes, channels and class names, ignores OS metadata files, and
+/// detects corrupt training and test images.
 #[test]
 fn inspection_infers_dataset_metadata() {
     let folder = tempfile::tempdir().unwrap();

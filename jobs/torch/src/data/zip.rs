@@ -12,10 +12,10 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 
-/// Maximum size of the central directory.
+/// Maximum size of a zip archive's central directory, in bytes.
 const MAX_DIRECTORY_BYTES: u64 = 1 << 20;
 
-/// An open archive.
+/// A zip archive opened for reading.
 #[derive(Debug)]
 pub struct Archive {
     path: PathBuf,
@@ -23,7 +23,7 @@ pub struct Archive {
     members: Vec<Member>,
 }
 
-/// An entry of the central directory.
+/// An entry of a zip archive's central directory.
 #[derive(Debug)]
 struct Member {
     name: String,
@@ -114,7 +114,7 @@ impl Archive {
     }
 }
 
-/// Creates an uncompressed archive from names and contents. Equal members give equal bytes.
+/// Creates an uncompressed zip archive from file names and contents, deterministically.
 ///
 /// # Errors
 /// Returns an error if a name is too long.

@@ -1,5 +1,4 @@
-//! Evaluates recovery of removed objects by the network, count baselines and the grammar's exact
-//! posterior.
+//! Measures how well the graph network and baselines predict objects removed from scene graphs.
 
 use super::grammar::Grammar;
 use super::network::Network;
@@ -14,13 +13,13 @@ use evoring_runtime::process_group::{ProcessGroup, by_shard, values_by_shard};
 use std::ops::Range;
 use tch::Kind;
 
-/// Method name of the network in reports.
+/// Label of the trained graph network in the evaluation report.
 pub const NETWORK_METHOD: &str = "graph network";
-/// Method name of the co-occurrence baseline.
+/// Report label of the baseline that predicts missing objects from co-occurrence counts.
 pub const COOCCURRENCE_METHOD: &str = "co-occurrence";
-/// Method name of the exact posterior.
+/// Report label of the Bayes-optimal predictor for synthetic scenes.
 pub const POSTERIOR_METHOD: &str = "exact posterior (upper bound)";
-/// Names of the controls without proposals: the masked scene and the complete scene.
+/// Report label of the control that classifies rooms without any proposed objects added.
 pub const MASKED_CONTROL: &str = "none (input objects only)";
 const COMPLETE_CONTROL: &str = "none (complete scene)";
 /// The `k` of recall@k.
@@ -45,11 +44,11 @@ fn recall(puzzles: &[MaskedScene], scores: &[Vec<f64>]) -> f64 {
     sum / puzzles.len().max(1) as f64
 }
 
-/// Class frequency and co-occurrence statistics.
+/// Counts of how often object classes occur in scenes, alone and in pairs, for the baselines.
 struct CooccurrenceStats {
     /// Log frequency of each class among the training scenes.
     log_frequency: Vec<f64>,
-    /// Pointwise mutual information, indexed by `[class][class]`.
+    /// Pointwise mutual information of each pair of object classes.
     pmi: Vec<Vec<f64>>,
 }
 
@@ -90,7 +89,7 @@ impl CooccurrenceStats {
     }
 }
 
-/// Evaluates every method on masked test scenes.
+/// Scores the network and baselines on predicting the objects removed from test scenes.
 ///
 /// # Errors
 /// Returns an error if a rank is lost.
@@ -173,8 +172,8 @@ pub fn evaluate(
     })
 }
 
-/// Returns room accuracy for each method's enriched scenes, then for masked and complete scenes.
-/// One rank trains the room classifier.
+/// Returns room-type classification accuracy on scenes completed by each method, then on scenes
+/// with objects missing and on the originals. One rank trains the room classifier.
 fn room_accuracies(
     set: &SceneSet,
     rooms: &[Vec<u64>; 2],

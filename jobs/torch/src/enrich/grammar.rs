@@ -1,7 +1,8 @@
-//! A probabilistic grammar of room scenes, whose exact posterior gives an upper bound.
+//! A probabilistic grammar that generates room scenes; its exact posterior bounds any model's
+//! recall.
 //!
-//! Every class is typical of two rooms, so no single object determines the room. Each room prefers
-//! one of a pair's valid relations.
+//! Every object class is typical of two rooms, so no single object determines the room. Each room
+//! prefers one of an object pair's valid relations.
 
 use super::scenes::Scene;
 use evoring_jobs::kinds::enrich::Vocabulary;
@@ -43,13 +44,13 @@ const ROOMS: [&str; 6] = [
     "radio television clock telephone table plate sink towel",
     "wardrobe mirror flower basket vase candle sink towel",
 ];
-/// Predicates `2k` and `2k + 1` are inverses.
+/// Names of spatial relations between objects; entries `2k` and `2k + 1` are inverses.
 const PREDICATES: [&str; 8] = [
     "on", "carries", "above", "below", "left of", "right of", "before", "behind",
 ];
 /// Predicate index that means "no relation".
 pub const NO_RELATION: u32 = PREDICATES.len() as u32;
-/// Valid predicates for each pair of categories `(a, b)` with `a <= b`.
+/// Valid relation indices for each pair of object categories `(a, b)` with `a <= b`.
 const VALID_PREDICATES: [(usize, usize, &[u32]); 10] = [
     (0, 0, &[4, 5, 6, 7]),
     (0, 1, &[1, 4, 5]),
@@ -62,12 +63,10 @@ const VALID_PREDICATES: [(usize, usize, &[u32]); 10] = [
     (2, 3, &[2, 7, 5]),
     (3, 3, &[4, 5, 6, 7]),
 ];
-/// Odds of a class that is typical of the room (indexed by `class % 3`), and the factor applied to
-/// them for atypical classes.
+/// Odds that an object class typical of a room occurs in it, indexed by `class % 3`.
 const TYPICAL_ODDS: [f64; 3] = [2.0, 1.0, 0.5];
 const ATYPICAL_FACTOR: f64 = 0.08;
-/// Probability that two objects are related, and that a relation uses the room's preferred
-/// predicate.
+/// Probability that two objects of a synthetic scene have a relation.
 const RELATION_PROBABILITY: f64 = 0.5;
 const PREFERRED_PROBABILITY: f64 = 0.8;
 
@@ -96,7 +95,7 @@ impl Grammar {
     /// Number of room types.
     pub const ROOMS: usize = ROOMS.len();
 
-    /// Creates the built-in grammar.
+    /// Creates the built-in generator of synthetic room scenes.
     pub fn new() -> Self {
         let mut odds = [[0.0; 24]; 6];
         let mut relations = vec![[[[0.0; 8]; 24]; 24]; 6];
@@ -124,7 +123,7 @@ impl Grammar {
         Self { odds, relations }
     }
 
-    /// Returns the class and predicate names.
+    /// Returns the names of the object classes and relations in synthetic room scenes.
     pub fn vocabulary() -> Vocabulary {
         Vocabulary {
             classes: CLASSES.map(str::to_owned).into(),
@@ -241,8 +240,7 @@ fn elementary_symmetric(odds: &[f64], degree: usize) -> Vec<f64> {
 mod tests {
     use super::*;
 
-    /// The posterior matches brute-force enumeration of all pairs of missing objects, for a scene
-    /// with one relation.
+    /// The closed-form posterior over missing objects matches brute-force enumeration.
     #[test]
     fn posterior_matches_enumeration() {
         let grammar = Grammar::new();

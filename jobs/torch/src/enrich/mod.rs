@@ -18,7 +18,7 @@ use evoring_jobs::kinds::enrich;
 use evoring_runtime::device::GpuUse;
 use evoring_runtime::kernel::{Kernel, Run};
 
-/// Kernel that trains the scene graph enrichment network.
+/// Kernel that trains a graph network to predict the objects missing from a scene graph.
 pub const TRAIN: Kernel = Kernel {
     name: enrich::TRAIN,
     run: Run::Gang(&train::Train),

@@ -13,13 +13,13 @@ use evoring_jobs::network::Tensor as Described;
 use evoring_runtime::KernelError;
 use tch::{Kind, Tensor};
 
-/// Width of the node embeddings, hidden width of the MLPs, and number of message-passing layers.
+/// Width of the scene graph network's node embeddings.
 const WIDTH: u32 = 32;
 const HIDDEN: u32 = 64;
 const LAYERS: usize = 3;
-/// Number of query node tokens: one per object that can be missing.
+/// Number of placeholder (query) nodes, each of which predicts one missing object.
 const QUERIES: u32 = super::scenes::MAX_REMOVED as u32;
-/// Logit penalty for classes already in the scene.
+/// Logit penalty that keeps the network from proposing an object already in the scene.
 const PRESENT_CLASS_PENALTY: f32 = -20.0;
 
 /// Submodules of the network, which the forward pass runs individually.
@@ -81,30 +81,32 @@ impl Submodules {
 /// The scene graph network and its parameters.
 pub struct Network {
     parts: Submodules,
-    /// Parameter storage; the modules are not sequential.
+    /// Holder of the parameters only: its modules must be run individually, not in sequence.
     pub model: Model,
     classes: usize,
     predicates: usize,
 }
 
-/// A padded batch of scene graphs with query nodes, as tensors.
+/// A padded batch of scene graphs as tensors, with one query node per missing object.
 struct GraphBatch {
     /// One-hot node tokens: `[scenes, nodes, tokens]`, `f32`.
     tokens: Tensor,
     /// One-hot relation of each node pair: `[scenes, nodes, nodes, relations]`, `f32`.
     relations: Tensor,
-    /// Aggregation weight of each sender for each receiver: `[scenes, nodes, nodes, 1]`, `f32`.
+    /// Weight of each node-to-node message in the receiver's mean: `[scenes, nodes, nodes, 1]`,
+    /// `f32`.
     aggregation_weights: Tensor,
-    /// Row of each query node in the flattened `[scenes * nodes]` node list.
+    /// Row of each missing-object (query) node in the flattened `[scenes * nodes]` node list.
     queries: Vec<i64>,
     /// Additive logit mask, [`PRESENT_CLASS_PENALTY`] for classes already in the scene: `[queries, classes]`,
     /// `f32`.
     class_mask: Tensor,
-    /// Query index, query node row and input object row of each query-object pair.
+    /// For each pair of a missing and a given object: query index, query node row, object node row.
     pairs: Vec<[i64; 3]>,
 }
 
-/// A forward pass paused between class prediction and relation prediction.
+/// Class predictions for a scene's missing objects, with the state needed to predict their
+/// relations.
 pub struct QueryOutput<'a> {
     pass: Pass<'a>,
     predict_relations: &'a [Module],
@@ -116,7 +118,8 @@ pub struct QueryOutput<'a> {
 }
 
 impl Network {
-    /// Returns the tensor names and shapes for a vocabulary.
+    /// Returns the names and shapes of the network's parameters for a vocabulary of objects and
+    /// relations.
     pub fn tensors(vocabulary: &Vocabulary) -> Vec<Described> {
         let [classes, predicates] = [&vocabulary.classes, &vocabulary.predicates].map(Vec::len);
         tensors(&Submodules::new(classes as u32, predicates as u32).all())
@@ -136,7 +139,7 @@ impl Network {
         }
     }
 
-    /// Computes the class logits of all queries. Requires at least one query.
+    /// Computes class logits for each object missing from the scenes; at least one must be missing.
     pub fn predict_classes(&self, puzzles: &[MaskedScene]) -> QueryOutput<'_> {
         let graphs = self.graphs(puzzles);
         let mut pass = self.model.pass();
@@ -220,8 +223,8 @@ impl Network {
 }
 
 impl QueryOutput<'_> {
-    /// Returns relation logits, given each query's class: `[pairs, predicates + 1]`, `f32`. Rows
-    /// are ordered by query, then input object; the last column is "no relation".
+    /// Returns relation logits, given each missing object's class: `[pairs, predicates + 1]`,
+    /// `f32`. Rows are ordered by missing, then given object; the last column is "no relation".
     pub fn predict_relations(mut self, classes: &[u32]) -> Tensor {
         let rows = |place: usize| {
             let rows: Vec<i64> = self.pairs.iter().map(|pair| pair[place]).collect();
@@ -278,8 +281,7 @@ pub fn loss(
     })
 }
 
-/// Returns the maximum-likelihood assignment of removed objects to queries. `logs` has one row per
-/// query.
+/// Matches removed objects to the network's predictions (rows of `logs`) by maximum likelihood.
 fn best_assignment(logs: &[&[f32]], removed: &[u32]) -> Vec<usize> {
     let orders: &[&[usize]] = match removed.len() {
         0 | 1 => &[&[0]],
@@ -307,7 +309,7 @@ fn best_assignment(logs: &[&[f32]], removed: &[u32]) -> Vec<usize> {
 mod tests {
     use super::*;
 
-    /// Queries are matched to objects jointly, not greedily.
+    /// Predictions are matched to removed objects jointly, not greedily.
     #[test]
     fn queries_are_matched_together() {
         let logs: [&[f32]; 2] = [&[-1.0, -1.1], &[-0.1, -9.0]];

@@ -1,4 +1,4 @@
-//! Decoding of network outputs into proposed objects and relations.
+//! Decodes the scene graph network's outputs into objects and relations to add to a scene.
 
 use super::network::Network;
 use super::scenes::{MAX_REMOVED, MaskedScene, Scene};
@@ -9,7 +9,7 @@ use tch::Kind;
 /// Maximum number of relations reported per proposed object.
 const MAX_RELATIONS: usize = 2;
 
-/// Returns, per scene, the probability that at least one query predicts each class.
+/// Returns, per scene and class, the probability that at least one missing object has that class.
 pub fn class_probabilities(
     probabilities: &[f32],
     classes: usize,
@@ -37,7 +37,7 @@ pub fn top_classes(scores: &[f64], given: &Scene, count: usize) -> Vec<usize> {
     classes
 }
 
-/// Wraps a scene for inference, with the maximum number of query nodes and placeholder targets.
+/// Wraps a scene for inference, as if the maximum number of objects were missing from it.
 pub fn with_queries(given: Scene) -> MaskedScene {
     MaskedScene {
         given,

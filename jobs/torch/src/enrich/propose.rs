@@ -120,7 +120,7 @@ struct ProposeTask {
     network: Network,
     scene: Scene,
     count: usize,
-    /// Proposals, set by the only step.
+    /// Objects proposed for the scene, filled in by the task's only step.
     proposals: Vec<Proposal>,
     enriched: EnrichedScene,
 }
@@ -208,8 +208,8 @@ mod tests {
     use super::*;
     use crate::enrich::grammar::Grammar;
 
-    /// Parsing sets each relation and its inverse, rejects invalid scenes, and suggests the closest
-    /// class for an unknown word.
+    /// Parsing a scene description sets each relation and its inverse, rejects invalid scenes, and
+    /// suggests the closest class for an unknown word.
     #[test]
     fn scene_descriptions_are_parsed() {
         let words = Grammar::vocabulary();

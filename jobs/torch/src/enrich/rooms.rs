@@ -17,14 +17,14 @@ use tch::{Kind, Reduction, Tensor};
 /// Side length of a rendered image in pixels, and its number of channels.
 const SIDE: usize = 16;
 const CHANNELS: usize = 4;
-/// Standard deviation of an object's position, in pixels.
+/// Standard deviation of an object's position in a rendered scene, in pixels.
 const POSITION_STD: f64 = 1.5;
-/// Training hyperparameters.
+/// Training epochs of the room-type classifier.
 const EPOCHS: usize = 12;
 const BATCH: usize = 64;
 const LEARNING_RATE: f64 = 0.002;
 
-/// Appearance of an object class.
+/// Color, position and size with which an object class is drawn in a rendered scene.
 struct Appearance {
     color: [f32; CHANNELS],
     /// Mean center and half extent of the object, as `[x, y]` in pixels.
@@ -42,7 +42,7 @@ impl Appearance {
         }
     }
 
-    /// Returns the object's soft coverage of each pixel along one axis.
+    /// Returns how much the drawn object covers each pixel along one axis, from 0 to 1.
     fn cover(&self, axis: usize, shift: f64) -> [f32; SIDE] {
         std::array::from_fn(|pixel| {
             let distance = (self.center[axis] + shift - pixel as f64 - 0.5).abs();
@@ -58,7 +58,7 @@ pub struct RoomClassifier {
 }
 
 impl RoomClassifier {
-    /// Trains a classifier on complete scenes.
+    /// Trains a room-type classifier on renderings of scenes with no objects removed.
     ///
     /// # Errors
     /// Returns an error if a libtorch operation fails.
@@ -156,8 +156,8 @@ impl RoomClassifier {
         Tensor::from_slice(&pixels).view([-1, channels, side, side])
     }
 
-    /// Returns the room accuracy on lists of objects. Position jitter is seeded identically for all
-    /// methods.
+    /// Returns the room-type accuracy on scenes given as object lists, rendered with jitter from
+    /// `seed`.
     ///
     /// # Errors
     /// Returns an error if a libtorch operation fails.

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Maximum number of objects removed from a scene.
+/// Maximum number of objects removed from a scene graph for the network to predict.
 pub const MAX_REMOVED: usize = 3;
 /// Maximum number of objects per scene. Objects with the fewest relations are dropped first.
 pub const MAX_OBJECTS: usize = 30;
@@ -18,7 +18,7 @@ pub const MAX_OBJECTS: usize = 30;
 const TEST_EVERY: usize = 5;
 /// Maximum size of a scene file, in bytes. Visual Genome's is 700 MB.
 const MAX_FILE_BYTES: u64 = 1 << 30;
-/// Suffix of inverse predicate names.
+/// Suffix appended to a relation's name to name the same relation from object to subject.
 pub const INVERSE: &str = " (from the other side)";
 /// Number of synthetic training and test scenes.
 const SYNTHETIC_SPLIT_SIZES: [u64; 2] = [3_000, 1_000];
@@ -40,7 +40,7 @@ impl Scene {
         Self { objects, relations }
     }
 
-    /// Sets a relation and its inverse.
+    /// Sets the relation from object `one` to object `other`, and the inverse relation back.
     pub fn relate(&mut self, one: usize, other: usize, predicate: u32) {
         let count = self.objects.len();
         self.relations[one * count + other] = predicate;
@@ -69,7 +69,7 @@ impl Scene {
 /// A scene with some objects removed, and the prediction targets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MaskedScene {
-    /// Remaining objects and relations.
+    /// Scene graph that remains after objects are removed: the network's input.
     pub given: Scene,
     /// Classes of the removed objects.
     pub removed: Vec<u32>,
@@ -102,17 +102,17 @@ impl MaskedScene {
 /// Training and test scenes with their vocabulary.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SceneSet {
-    /// Class and predicate names.
+    /// Names of the scenes' object classes and relations.
     pub vocabulary: Vocabulary,
     /// Training scenes.
     pub train: Vec<Scene>,
     /// Test scenes.
     pub test: Vec<Scene>,
-    /// Room labels of both splits, if known.
+    /// Room type of each training and each test scene; synthetic scenes only.
     pub rooms: Option<[Vec<u64>; 2]>,
 }
 
-/// Loads or generates scenes.
+/// Loads scene graphs from a Visual Genome file, or generates synthetic ones.
 ///
 /// # Errors
 /// Returns an error if a file cannot be read or has too few scenes with two objects.

@@ -1,4 +1,4 @@
-//! End-to-end tests of training and proposals on synthetic room scenes.
+//! End-to-end tests of learning and proposing missing objects on synthetic room scenes.
 
 use super::propose::Propose;
 use super::train::Train;
@@ -23,8 +23,8 @@ fn work<'a>(payload: &'a [u8], scratch: &'a Path) -> Work<'a> {
     }
 }
 
-/// The network beats the frequency baseline (22%), with identical results for any rank count and
-/// after resuming.
+/// The network recalls missing objects better than the class-frequency baseline (22%), with
+/// identical results for any rank count and after resuming.
 #[test]
 fn any_number_of_ranks_finds_missing_objects() {
     crate::initialize();
@@ -72,7 +72,7 @@ fn any_number_of_ranks_finds_missing_objects() {
     check_proposals(&folder.path().join("1-0"));
 }
 
-/// Proposals are sorted by probability and include relations and supporting evidence.
+/// Checks that proposed objects are sorted by probability and cite related and supporting objects.
 fn check_proposals(model: &Path) {
     let payload = encode(&ProposeCall {
         model: model.display().to_string(),

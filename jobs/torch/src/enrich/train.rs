@@ -19,7 +19,7 @@ use evoring_runtime::checkpoint::State;
 use evoring_runtime::kernel::{BufferLayout, GangKernel, Output, Task, Work};
 use evoring_runtime::process_group::{ProcessGroup, check_equal, rows_of};
 
-/// First RNG stream index for training masks; lower ones are used for evaluation.
+/// First RNG stream index for removing objects in training; evaluation uses the lower ones.
 const FIRST_TRAINING_STREAM: u64 = 2;
 
 pub(super) struct Train;
@@ -104,7 +104,7 @@ impl Training {
         self.steps_per_epoch() * u64::from(self.call.epochs)
     }
 
-    /// Returns the global batch of masked scenes for `step`.
+    /// Returns the global training batch for `step`: scenes with random objects removed.
     fn batch(&self, step: u64) -> Vec<MaskedScene> {
         let (epoch, place) = (step / self.steps_per_epoch(), step % self.steps_per_epoch());
         let mut order: Vec<usize> = (0..self.set.train.len()).collect();

@@ -17,7 +17,7 @@ pub struct Adjacency {
 }
 
 impl Adjacency {
-    /// Creates an adjacency from each node's source neighbors.
+    /// Creates an adjacency from one list per node of the sources of its incoming edges.
     pub fn from_neighbors<N: IntoIterator<Item = u32>>(
         neighbours: impl IntoIterator<Item = N>,
     ) -> Self {
@@ -182,7 +182,7 @@ impl Adjacency {
 struct EdgeSimilarity {
     /// Squared Euclidean distance between the endpoints of each edge.
     distances: Vec<f32>,
-    /// Factor applied to distances in the RBF kernel.
+    /// Factor applied to squared feature distances in the RBF similarity of neighboring nodes.
     scale: f32,
     /// RBF similarity of each edge, multiplied by the inverse temperature.
     values: Vec<f32>,
@@ -203,8 +203,8 @@ mod tests {
         sigma: 0.8,
     };
 
-    /// Equidistant neighbors get equal probabilities, identical features have zero divergence, and
-    /// the gradient matches central finite differences. The graph is a path plus an isolated node.
+    /// The local structure loss is zero for identical features, its gradient matches finite
+    /// differences, and equidistant neighbors get equal probabilities.
     #[test]
     fn lsp_gradient_matches_finite_differences() {
         let links = Adjacency::from_neighbors([vec![1], vec![0, 2], vec![1], vec![]]);

@@ -26,7 +26,8 @@ pub struct Attention {
 pub struct Trace {
     /// Layer input: `[nodes, inputs]`, `f32`.
     input: Tensor,
-    /// Output of the fused projection, row-major `[nodes, units]`; see [`Attention::units`].
+    /// Output of the layer's single linear map, row-major `[nodes, units]`; see
+    /// [`Attention::units`].
     projections: Vec<f32>,
     /// Attention coefficient of each edge and head.
     coefficients: Vec<f32>,
@@ -38,13 +39,13 @@ impl Attention {
         self.heads * self.width
     }
 
-    /// Returns the width of the fused projection: messages, skip connection, and source and target
-    /// scores.
+    /// Returns the output width of the one linear map that computes a graph attention layer's
+    /// messages, skip connection, and source and target scores.
     pub fn units(self) -> usize {
         2 * self.outputs() + 2 * self.heads
     }
 
-    /// Runs the layer.
+    /// Runs the graph attention layer and saves the values that its backward pass needs.
     ///
     /// `input`: `[nodes, inputs]`. `dense`: weight `[units, inputs]` and bias `[units]`. Returns
     /// `[nodes, outputs]`. All `f32`.

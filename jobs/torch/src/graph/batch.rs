@@ -4,25 +4,25 @@ use super::adjacency::Adjacency;
 use evoring_jobs::random::{Purpose, Stream};
 use tch::Tensor;
 
-/// RNG stream IDs within [`Purpose::Graph`].
+/// IDs of the independent RNG streams that graph distillation draws from.
 #[derive(Debug, Clone, Copy)]
 #[repr(u64)]
 pub enum RngStream {
-    /// Parameters shared by all synthetic graphs.
+    /// RNG stream for the parameters shared by all synthetic graphs.
     SharedParameters = 0,
-    /// Sampling of one synthetic graph or point cloud.
+    /// RNG stream that samples one synthetic graph or point cloud.
     Graph = 1,
-    /// Train/test split.
+    /// RNG stream for the train/test split.
     Test = 2,
-    /// Selection of the labeled subset that students train on.
+    /// RNG stream that selects the labeled subset on which student networks train.
     Labeled = 3,
-    /// Permutation of the teacher's local structure, per step.
+    /// RNG stream that shuffles the teacher's neighbor similarities at each step, as a control.
     Shuffled = 4,
-    /// Seeds for the weight initialization of teacher and students.
+    /// RNG stream for the weight initialization seeds of the teacher and student networks.
     Seeds = 5,
-    /// Initialization of spectral features.
+    /// RNG stream that initializes spectral node features.
     Features = 6,
-    /// Sampling of surface points, per mesh.
+    /// RNG stream that samples points from a mesh's surface.
     Points = 7,
 }
 
@@ -33,7 +33,7 @@ impl RngStream {
     }
 }
 
-/// Graph connectivity.
+/// Edges of a batch: a fixed graph, or k-nearest neighbors in point clouds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Connectivity {
     /// Fixed edges without self-loops.
@@ -54,10 +54,10 @@ pub struct Batch {
     pub connectivity: Connectivity,
     /// One-hot or multi-hot targets: `[rows, labels]`, `f32`, with one row per node or point cloud.
     pub labels: Tensor,
-    /// Teacher's loss weights: `[rows, 1]`, `f32`, summing to 1. In the test split, nonzero for
-    /// evaluated rows.
+    /// Loss weight of each node or cloud for the teacher: `[rows, 1]`, `f32`, summing to 1. In the
+    /// test split, nonzero for evaluated rows.
     pub teacher_weights: Tensor,
-    /// Students' loss weights: `[rows, 1]`, `f32`; all zero if the batch has no labeled row.
+    /// Loss weight of each node or cloud for students: `[rows, 1]`, `f32`; zero where unlabeled.
     pub student_weights: Tensor,
 }
 

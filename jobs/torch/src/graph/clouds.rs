@@ -23,8 +23,8 @@ pub fn normalize(points: &mut [[f64; 3]]) {
         .for_each(|value| *value /= scale);
 }
 
-/// Batches equally sized point clouds, shuffling the training split. Students see a fraction
-/// `labelled` of the training labels.
+/// Batches equally sized point clouds, shuffling the training split. Student networks see only a
+/// fraction `labelled` of the training labels.
 pub fn into_splits(
     [mut train, test]: [Vec<Cloud>; 2],
     classes: usize,

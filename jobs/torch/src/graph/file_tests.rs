@@ -17,7 +17,6 @@ fn floats(numbers: &[f32], shape: &str) -> Vec<u8> {
     npy("<f4", shape, &data)
 }
 
-/// Writes a file and returns its path.
 fn file(folder: &Path, name: &str, bytes: &[u8]) -> std::path::PathBuf {
     let path = folder.join(name);
     std::fs::create_dir_all(path.parent().unwrap()).unwrap();

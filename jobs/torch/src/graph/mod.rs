@@ -36,7 +36,7 @@ use network::{ADAPTER, Network};
 use std::collections::{BTreeMap, BTreeSet};
 use train::Study;
 
-/// Kernel that trains a teacher and distills it into one student per method.
+/// Kernel that trains a teacher graph network and one student per distillation method.
 pub const DISTILL: Kernel = Kernel {
     name: graph::DISTILL,
     run: Run::Map(|| Box::new(NoGrad(Distill))),
@@ -77,7 +77,7 @@ impl MapKernel for Distill {
     }
 }
 
-/// Loads or generates the job's training and test splits, and samples the students' labeled subset.
+/// Loads or generates the job's graphs or point clouds and picks the labels that students see.
 fn load_splits(call: &DistillCall, seed: u64) -> Result<Splits, KernelError> {
     let labelled = call.label_rate;
     match &call.source {
@@ -131,7 +131,7 @@ fn digest(sides: &Splits) -> Digest {
     Digest::of(parts.concat().as_bytes())
 }
 
-/// Writes the weights of all networks, the model metadata and the plot data.
+/// Writes the teacher's and students' weights, `model.json` and the plot data `graph.json`.
 fn write_artifacts(
     call: &DistillCall,
     sides: &Splits,

@@ -19,14 +19,13 @@ const NUM_NEIGHBORS: i64 = 8;
 /// Gain of the random weight initialization.
 const INIT_GAIN: f64 = 2.0;
 
-/// A network with its parameters.
+/// A teacher or student graph neural network with its parameters.
 #[derive(Debug)]
 pub struct Network {
-    /// Parameter storage; the modules are not sequential.
+    /// Holder of the parameters only: its modules must be run individually, not in sequence.
     pub model: Model,
     body: Body,
-    /// FitNet adapter: a jointly trained linear projection to the teacher's feature width. Empty
-    /// for other methods.
+    /// Linear projection to the teacher's feature width for FitNet distillation; otherwise empty.
     adapter: Vec<Module>,
 }
 
@@ -56,7 +55,7 @@ pub struct NetworkOutput {
     traces: Vec<(Trace, Tensor)>,
 }
 
-/// Name prefix of the adapter's tensors, which are not exported.
+/// Name prefix of the FitNet feature projection's tensors, which are omitted from saved weights.
 pub const ADAPTER: &str = "adapter";
 
 fn dense(name: String, inputs: usize, units: usize) -> Module {

@@ -71,7 +71,7 @@ pub fn plot_data(
     }
 }
 
-/// Selects nodes by breadth-first search from the highest-degree node.
+/// Selects the nodes to plot by breadth-first search from the highest-degree node.
 fn select_subgraph(links: &Adjacency) -> Vec<usize> {
     let most = (0..links.nodes())
         .rev()

@@ -6,19 +6,18 @@ use super::batch::{
 };
 use evoring_jobs::random::Stream;
 
-/// Stochastic block model sizes: communities, nodes per graph, and latent features and labels per
-/// node.
+/// Number of communities in a synthetic stochastic block model graph.
 const COMMUNITIES: usize = 5;
 const NODES: usize = 150;
 const HIDDEN: usize = 8;
 const LABELS: usize = 10;
 /// Edge probability within a community and between communities.
 const EDGE_PROBABILITIES: [f64; 2] = [0.25, 0.03];
-/// Number of graphs per split and per batch.
+/// Number of synthetic graphs in each of the training and test splits.
 const GRAPHS: u64 = 8;
 const GRAPHS_PER_BATCH: u64 = 2;
 
-/// Generative parameters shared by all graphs of a seed.
+/// Stochastic block model parameters shared by all graphs generated from one seed.
 struct SbmParameters {
     centers: Vec<[f64; HIDDEN]>,
     offsets: Vec<[f64; LABELS]>,
@@ -100,7 +99,7 @@ fn add_graph(
     }
 }
 
-/// Number of points per cloud, and of clouds per class in the training and test splits.
+/// Number of points in a synthetic point cloud.
 const POINTS: usize = 128;
 const CLOUDS: [usize; 2] = [20, 50];
 /// Number of point clouds per batch.
@@ -108,8 +107,8 @@ const CLOUDS_PER_BATCH: usize = 16;
 /// Standard deviation of the Gaussian noise added to each coordinate.
 const NOISE: f64 = 0.05;
 
-/// Gauge function of each solid, which equals 1 on its surface. `r` is the distance from the z
-/// axis.
+/// Implicit surface function of each synthetic 3-D shape, 1 on the surface; `r` is the distance
+/// from the z axis.
 const SOLIDS: [fn([f64; 3], f64) -> f64; 8] = [
     |[_, _, z], r| (r * r + z * z).sqrt(),
     |[x, y, z], _| x.abs().max(y.abs()).max(z.abs()),

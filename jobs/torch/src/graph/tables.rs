@@ -18,8 +18,7 @@ const MAX_FILE_BYTES: u64 = 4 << 30;
 const MAX_ELEMENTS: usize = 1 << 29;
 /// Maximum number of classes or labels.
 const MAX_LABELS: usize = 10_000;
-/// Number of spectral features per node (excluding the log degree), and of subspace iterations that
-/// compute them.
+/// Number of eigenvectors used as node features when a graph has none.
 const SPECTRAL_FEATURES: usize = 64;
 const SUBSPACE_ITERATIONS: usize = 20;
 
@@ -29,7 +28,7 @@ struct Source<'a> {
     /// Name of the input in error messages: `edges`, `labels` or `features`.
     name: &'static str,
     bytes: Vec<u8>,
-    /// Offset of `bytes` in the file.
+    /// Byte offset of this input in its file; nonzero for a member of an `.npz` archive.
     start: u64,
 }
 

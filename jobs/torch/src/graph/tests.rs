@@ -5,7 +5,7 @@ use evoring_jobs::kinds::graph::AgreementGraph;
 use evoring_runtime::kernel::MapKernel;
 use std::path::Path;
 
-/// Runs one item of a `graph.lsp` job whose job file contains `lines`.
+/// Runs graph distillation for one seed, from a `graph.lsp` job file that contains `lines`.
 fn run(lines: &str, folder: &Path) -> Result<DistillResult, KernelError> {
     crate::initialize();
     let text = format!("name = \"x\"\nkind = \"graph.lsp\"\n{lines}\n");
@@ -27,8 +27,8 @@ fn run(lines: &str, folder: &Path) -> Result<DistillResult, KernelError> {
     Ok(decode(&output.value).unwrap())
 }
 
-/// After 80 steps the teacher outperforms the labels-only student, LSP reduces the KL divergence
-/// from the teacher's local structure, and rerunning the item gives an identical result.
+/// After 80 steps the teacher beats a student trained on labels alone, local structure distillation
+/// brings a student closer to the teacher, and a rerun is identical.
 #[test]
 fn students_learn_structure() {
     let folder = tempfile::tempdir().unwrap();
@@ -54,8 +54,7 @@ fn students_learn_structure() {
     assert_eq!(run(lines, folder.path()).unwrap(), found);
 }
 
-/// Training also succeeds on point clouds and on a single-label graph loaded from files (two
-/// 40-node cliques). Per-node agreement with the teacher is 0 or 1 in the single-label plot.
+/// Distillation also works on point clouds and on a single-label graph loaded from files.
 #[test]
 fn clouds_and_classes_are_learned() {
     let folder = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! Training and evaluation of a teacher and its students for one seed.
+//! Training and evaluation of a teacher graph network and its distilled students for one seed.
 
 use super::adjacency::Adjacency;
 use super::batch::{Batch, Connectivity, RngStream, Splits};
@@ -14,7 +14,7 @@ use tch::{Kind, Reduction, Tensor};
 /// Softmax temperature for logit distillation (Hinton et al. 2015, §2).
 const TEMPERATURE: f64 = 2.0;
 
-/// Data and teacher outputs shared by the students of one seed.
+/// One seed's distillation experiment: the data and teacher outputs that all students share.
 pub struct Study<'a> {
     call: &'a DistillCall,
     splits: &'a Splits,
@@ -30,7 +30,7 @@ struct TeacherOutput {
     output: NetworkOutput,
     /// Row-major hidden features and their width.
     hidden: (Vec<f32>, usize),
-    /// Local structure on fixed edges; `None` for point clouds, whose edges change every step.
+    /// Teacher's log-softmax similarity of each node to its neighbors; `None` for point clouds.
     structure: Option<Vec<f32>>,
 }
 
@@ -171,7 +171,7 @@ impl<'a> Study<'a> {
         Ok(())
     }
 
-    /// Returns a method's distillation term.
+    /// Returns the weighted distillation loss that `method` adds to a student's label loss.
     fn distillation_loss(
         &self,
         method: Method,
@@ -216,8 +216,8 @@ impl<'a> Study<'a> {
         student.binary_cross_entropy_with_logits(&teacher.sigmoid(), none, none, Reduction::Mean)
     }
 
-    /// Returns the LSP loss and its gradient with respect to the student's features. `shuffled` is
-    /// the step that seeds the shuffled-structure control.
+    /// Returns the local structure distillation loss and its gradient for the student's features.
+    /// If `shuffled` holds a step, permutes the teacher's similarities as a control.
     fn divergence(
         &self,
         batch: &Batch,

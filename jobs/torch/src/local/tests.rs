@@ -16,7 +16,7 @@ use evoring_jobs::random::{Purpose, Stream};
 use std::error::Error;
 use tch::Tensor;
 
-/// Number of classes, training and test images per class, and image side length in pixels.
+/// Number of classes in the tiny test dataset.
 const CLASSES: u8 = 3;
 const TRAIN: u8 = 20;
 const TEST: u8 = 5;
@@ -157,7 +157,7 @@ fn arrays(count: u8, relabel: impl Fn(usize, u8) -> u8) -> [Vec<u8>; 2] {
     [npy("|u1", &shape, &pixels), labels]
 }
 
-/// Writes the dataset as an `.npz` file, atomically replacing any existing one.
+/// Writes the tiny test dataset as an `.npz` file, atomically replacing any existing one.
 fn write_npz(path: &Path, relabel: impl Fn(usize, u8) -> u8) {
     let [x_train, y_train] = arrays(TRAIN, relabel);
     let [x_test, y_test] = arrays(TEST, |_, label| label);
@@ -172,7 +172,7 @@ fn write_npz(path: &Path, relabel: impl Fn(usize, u8) -> u8) {
     std::fs::rename(temporary, path).unwrap();
 }
 
-/// Writes the same dataset as PNG files in class directories.
+/// Writes the tiny test dataset as PNG files, one directory per class.
 fn write_class_directories(folder: &Path) {
     for (side, count) in [("train", TRAIN), ("test", TEST)] {
         for class in 0..CLASSES {
@@ -184,8 +184,8 @@ fn write_class_directories(folder: &Path) {
     }
 }
 
-/// Jobs on an `.npz` file and on a directory with the same images complete all four stages and
-/// produce identical results, except for the data source and class names.
+/// Pruning jobs on an `.npz` file and on a directory with the same images produce identical
+/// results, except for the data source and class names.
 #[test]
 fn equal_images_give_equal_results() {
     let room = tempfile::tempdir().unwrap();
@@ -222,9 +222,8 @@ fn equal_images_give_equal_results() {
     );
 }
 
-/// Editing the dataset invalidates cached results, even if the path, job file and trained weights
-/// are unchanged. The test changes only the fitness labels, which do not affect training, between
-/// two jobs in one process.
+/// Editing a dataset invalidates cached evaluations, even if its path, the job file and the trained
+/// weights are unchanged.
 #[test]
 fn edited_dataset_invalidates_cached_results() {
     let room = tempfile::tempdir().unwrap();
@@ -266,8 +265,7 @@ fn edited_dataset_invalidates_cached_results() {
     assert_ne!(measured(&collector)["evaluated"], 0);
 }
 
-/// VGG-small trains for a few steps on random RGB images. Its scores match the masked network, both
-/// unpruned and with a random half of the filters.
+/// A briefly trained VGG-small scores the same whether pruned filters are removed or zeroed.
 #[test]
 fn vgg_small_trains_and_is_evaluated() {
     let room = tempfile::tempdir().unwrap();

@@ -121,7 +121,7 @@ fn bottleneck(name: &str, inputs: u32, width: u32, stride: u32) -> (Vec<Module>,
 
 /// Builds MobileNetV2. See Sandler et al., *MobileNetV2*, 2018, table 2.
 fn mobilenet_v2() -> Vec<Module> {
-    /// Per-stage expansion factor, output channels, number of blocks and stride of the first block.
+    /// MobileNetV2 stages: expansion factor, output channels, block count and first block's stride.
     const STAGES: [[u32; 4]; 7] = [
         [1, 16, 1, 1],
         [6, 24, 2, 2],

@@ -6,11 +6,11 @@ use evoring_jobs::data::PIXEL_STD;
 use evoring_jobs::network::IMAGENET_STD;
 use tch::{Kind, Tensor};
 
-/// A recorded eval-mode forward pass.
+/// An eval-mode forward pass, recorded so that it can be backpropagated with custom rules.
 pub struct Trace {
     /// Network output: `[batch, outputs]`, `f32`.
     pub output: Tensor,
-    /// Activations in forward order.
+    /// Output and derivative of each ReLU, in forward order.
     pub activations: Vec<Activation>,
     steps: Vec<Step>,
 }
@@ -33,7 +33,7 @@ enum Step {
         size: [i64; 2],
     },
     Dense(Tensor),
-    /// Per-channel scaling.
+    /// Backward step of eval-mode batch norm: scales each channel's gradient.
     Scale(Tensor),
     ImageNet {
         channels: i64,
@@ -45,12 +45,12 @@ enum Step {
         /// Kernel size, stride and padding.
         window: [i64; 3],
     },
-    /// Average pooling with this kernel size.
+    /// Backward step of average pooling, with the layer's input and kernel size.
     AvgPool {
         input: Tensor,
         size: i64,
     },
-    /// Global average pooling over this height and width.
+    /// Backward step of global average pooling, with the input's height and width.
     GlobalAvgPool([i64; 2]),
     Flatten(Vec<i64>),
     Sum(Vec<Step>, Vec<Step>),

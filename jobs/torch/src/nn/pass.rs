@@ -21,13 +21,13 @@ pub struct Pass<'a> {
 }
 
 enum Mode<'a> {
-    /// Batch norm uses and records batch statistics.
+    /// Training mode: batch norm uses and records batch statistics.
     Training {
         statistics: Vec<Tensor>,
         /// One dropout RNG stream per image.
         streams: Vec<Stream>,
     },
-    /// Batch norm uses the running means and variances.
+    /// Eval mode: batch norm uses the running means and variances.
     Evaluation { running: Iter<'a, Tensor> },
 }
 
@@ -82,13 +82,14 @@ impl<'a> Pass<'a> {
         x
     }
 
-    /// Peeks at the next parameter: `f32`, shaped as [`super::tensors`] lists it.
+    /// Peeks at the forward pass's next unused parameter: `f32`, shaped as [`super::tensors`] lists
+    /// it.
     pub(super) fn next_parameter(&self) -> Option<&'a Tensor> {
         self.parameters.as_slice().first()
     }
 
-    /// Peeks at the next running mean and variance, each `[channels]`, `f32`. `None` in training
-    /// mode.
+    /// Peeks at the next batch norm's running mean and variance, each `[channels]`, `f32`; `None`
+    /// in training mode.
     pub(super) fn next_statistics(&self) -> Option<&'a [Tensor]> {
         match &self.mode {
             Mode::Evaluation { running } => running.as_slice().get(..2),

@@ -88,7 +88,8 @@ impl Weights {
         Self::read(path, expected, None)
     }
 
-    /// Reads `expected` from a file. If `whole` names a network, extra tensors are an error.
+    /// Reads the `expected` tensors from a safetensors file; if `whole` is set, others are an
+    /// error.
     fn read(
         path: &Path,
         expected: Vec<Described>,
@@ -185,8 +186,8 @@ impl Weights {
     }
 }
 
-/// Resolves a job's pretrained weights file: an upload, an absolute path, or a path in the
-/// named-datasets directory.
+/// Finds a job's pretrained weights: an upload, an absolute path, or a path in the datasets
+/// directory.
 ///
 /// # Errors
 /// Returns an error if the file does not exist.

@@ -14,16 +14,17 @@ use evoring_runtime::KernelError;
 use evoring_runtime::kernel::{MapKernel, Output, Work};
 use std::path::Path;
 
-/// Number of cached engines: one each for a job's fitness and validation sets.
+/// Number of cached network evaluators: one for a job's search images, one for its validation set.
 const MAX_CACHED_ENGINES: usize = 2;
 
-/// LRU cache of one [`Engine`] per recently evaluated network.
+/// Kernel that scores pruned networks, with an LRU cache of one [`Engine`] per network and data
+/// subset.
 #[derive(Debug, Default)]
 pub(super) struct Evaluate {
     engines: Vec<(EngineKey, Engine)>,
 }
 
-/// Cache key of an engine. `data` includes the dataset digest.
+/// Network, dataset (with digest), subset and weights that identify a cached evaluator.
 #[derive(Debug, Clone, PartialEq)]
 struct EngineKey {
     network: NetworkSpec,

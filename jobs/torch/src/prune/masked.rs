@@ -1,5 +1,5 @@
-//! Reference evaluation of a chromosome, for tests and benchmarks: runs the full network with the
-//! outputs of pruned filters set to zero.
+//! Reference evaluation of a pruned network for tests and benchmarks: zeroes pruned filters'
+//! outputs.
 
 use crate::nn::forward::{batches, count_correct, evaluate_layer};
 use crate::nn::weights::Weights;
@@ -53,7 +53,8 @@ pub fn logits(
     x
 }
 
-/// Counts the correct predictions of the masked network, `batch` images at a time.
+/// Counts the correct predictions of the network with pruned filters zeroed, `batch` images at a
+/// time.
 ///
 /// `images`: `[num_images, channels, height, width]`, `f32`. `labels`: `[num_images]`, `i64`.
 pub fn score(

@@ -1,9 +1,9 @@
-//! Kernels of `evolve.prune`.
+//! Kernels of `evolve.prune`, a genetic search for the filters to prune from a network.
 //!
 //! Paper: *Towards Evolutionary Compression*, <https://arxiv.org/abs/1707.08005>.
 //!
-//! [`engine`] computes fitness without libtorch; [`masked`] is the reference implementation for
-//! tests and benchmarks.
+//! [`engine`] scores candidates without libtorch; [`masked`] is the reference for tests and
+//! benchmarks.
 
 pub mod engine;
 mod evaluate;

@@ -69,7 +69,7 @@ fn ranks(weights: &[f32], filters: usize) -> Vec<u16> {
 mod tests {
     use super::*;
 
-    /// The largest norm gets rank 0 regardless of sign, and ties are broken by index.
+    /// The filter with the largest L1 norm gets rank 0, and ties are broken by index.
     #[test]
     fn largest_first_ties_by_index() {
         assert_eq!(

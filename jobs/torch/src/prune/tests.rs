@@ -1,4 +1,4 @@
-//! Tests of the pruning map kernels, invoked as an executor would.
+//! Tests of the pruning kernels, invoked item by item as on a worker.
 
 use super::masked;
 use crate::KERNELS;
@@ -109,7 +109,7 @@ impl Fixture {
     }
 }
 
-/// Runs `items` on one executor's kernels and returns each item's result.
+/// Runs a kernel on each of `items` and returns each item's result or error.
 fn run(
     kernels: &mut MapKernels,
     kernel: KernelName,
@@ -139,8 +139,8 @@ fn map_kernels() -> MapKernels {
     MapKernels::new(&[KERNELS])
 }
 
-/// Scores match libtorch's masked full network, regardless of evaluation order and of switching
-/// between data splits.
+/// Pruned networks score the same as in libtorch with those filters zeroed, in any evaluation order
+/// and when switching between data splits.
 #[test]
 fn scores_match_the_masked_network() {
     let fixture = fixture();
@@ -185,8 +185,7 @@ fn scores_match_the_masked_network() {
     }
 }
 
-/// If a call has no dataset digest, a long-lived evaluator picks up changes to the files. The test
-/// shifts every label between two calls, so no image can be counted as correct in both.
+/// If no dataset digest is given, a cached evaluator of pruned networks picks up changed labels.
 #[test]
 fn cached_evaluator_picks_up_changed_files() {
     let fixture = fixture();
@@ -356,7 +355,7 @@ fn ranks_are_consistent_across_chunks() {
     assert_eq!(ranks[2].len(), 9);
 }
 
-/// An invalid item fails with a descriptive error and does not affect the other items.
+/// An invalid pruning candidate fails with a descriptive error without affecting the others.
 #[test]
 fn invalid_items_fail_individually() {
     let fixture = fixture();

@@ -1,4 +1,4 @@
-//! Linear classifier head over the gathered embeddings, replicated on every rank.
+//! Linear classifier head over the embeddings of all ranks, replicated on every rank.
 
 use super::encoder::l2_normalize;
 use crate::nn::BATCH_NORM_EPSILON;

@@ -34,7 +34,7 @@ impl CsrMatrix {
         &self.entries[start..self.ends[row]]
     }
 
-    /// Builds the rows shard by shard and all-gathers them.
+    /// Builds a sparse matrix in parallel: each rank makes its share of the rows, then all-gathers.
     fn by_shard(
         rows: usize,
         gang: &mut dyn ProcessGroup,
@@ -87,7 +87,7 @@ impl CsrMatrix {
     }
 }
 
-/// Sparse accumulator for one row.
+/// Accumulator that sums values by column for one row of a sparse matrix.
 struct SparseAccumulator {
     values: Vec<f32>,
     touched: Vec<u32>,
@@ -120,15 +120,17 @@ impl SparseAccumulator {
     }
 }
 
-/// The k-reciprocal encoding: each row's neighbors, with weights that sum to 1.
+/// The k-reciprocal encoding of embeddings: each one's mutual nearest neighbors, weighted to sum to
+/// 1.
 pub struct ReciprocalEncoding {
     rows: CsrMatrix,
-    /// Inverted index from neighbors to rows.
+    /// Inverted index: for each embedding, those that have it as a neighbor, with weights.
     transposed: CsrMatrix,
 }
 
 impl ReciprocalEncoding {
-    /// Computes the encoding. `neighbours` and `averaged` are the paper's `k1` and `k2`.
+    /// Computes the k-reciprocal neighbor encoding. `neighbours` and `averaged` are Zhong et al.'s
+    /// `k1` and `k2`.
     ///
     /// `features`: `[num_images, embedding_dim]`, `f32`, L2-normalized.
     ///
@@ -175,7 +177,8 @@ impl ReciprocalEncoding {
         })
     }
 
-    /// Calls `see` with the Jaccard distances of each row in `own`. Omitted pairs have distance 1.
+    /// Calls `see` with the Jaccard distances from each embedding in `own`; omitted pairs have
+    /// distance 1.
     pub fn distances(
         &self,
         own: Range<usize>,
@@ -235,7 +238,7 @@ fn weights(features: &Tensor, row: usize, members: &[u32]) -> Vec<(u32, f32)> {
     members.iter().copied().zip(weights).collect()
 }
 
-/// Returns each row's cluster, numbered by first core point, or `None` for outliers.
+/// Clusters embeddings with DBSCAN and returns each one's cluster index, or `None` for outliers.
 ///
 /// `features`: `[num_images, embedding_dim]`, `f32`, L2-normalized.
 ///

@@ -19,12 +19,12 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// Identity of distractor images.
+/// Person ID of distractors: gallery images that match no query.
 const DISTRACTOR_ID: i32 = 0;
 /// Maximum size of an MSMT17 list file, in bytes. The largest published list is 4 MB.
 const MAX_LIST_BYTES: u64 = 64 * JOB_FILE_BYTES as u64;
 
-/// Identity and camera of an image.
+/// ID of the person in an image and of the camera that took it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Person {
     /// Person ID.
@@ -33,7 +33,7 @@ pub struct Person {
     pub camera: u32,
 }
 
-/// The images of one split.
+/// The training, query or gallery images of a re-identification dataset, decoded on demand.
 pub struct ImageSet {
     /// Shape that images are resized to: `[3, height, width]`.
     shape: [u32; 3],
@@ -174,7 +174,7 @@ impl ImageSet {
 }
 
 impl ReidDataset {
-    /// Returns a digest of all three splits.
+    /// Returns a digest of the training, query and gallery file names and identities.
     pub fn digest(&self) -> Digest {
         let parts = [&*self.train, &self.query, &self.gallery].map(|part| part.digest().0);
         Digest::of(parts.as_flattened())
@@ -411,8 +411,8 @@ mod tests {
             .collect()
     }
 
-    /// Each layout yields the published identities and cameras; junk is dropped and distractors are
-    /// kept.
+    /// Market-1501, MSMT17 and flat directories yield the right person and camera IDs; junk images
+    /// are dropped and distractors kept.
     #[test]
     fn dataset_layouts_are_parsed() {
         let folder = tempfile::tempdir().unwrap();
@@ -493,7 +493,8 @@ mod tests {
         assert_eq!(set.query.count() + set.gallery.count(), 0);
     }
 
-    /// Datasets without cross-camera matches are rejected up front, naming the directory.
+    /// A dataset in which no query person appears on a second camera is rejected, naming the
+    /// directory.
     #[test]
     fn datasets_without_cross_camera_matches_are_rejected() {
         let folder = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! Sharded embedding extraction.
+//! Extraction of re-identification embeddings, with images split across ranks.
 
 use super::dataset::ImageSet;
 use super::views::normalized_pixels;
@@ -40,7 +40,7 @@ pub fn l2_normalize(rows: &Tensor) -> Tensor {
 pub struct Embeddings {
     /// Embeddings: `[num_images, embedding_dim]`, `f32`.
     pub rows: Tensor,
-    /// Image index of each row, ascending.
+    /// Index of the image that each embedding row belongs to, ascending.
     pub image_indices: Vec<usize>,
 }
 

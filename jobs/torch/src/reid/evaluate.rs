@@ -9,8 +9,7 @@ use evoring_jobs::kinds::reid::{RetrievalEvaluation, TrainCall};
 use evoring_runtime::KernelError;
 use evoring_runtime::process_group::ProcessGroup;
 
-/// Size of the ranking figure: the number of evenly spaced example queries, and of matches per
-/// query.
+/// Number of example queries shown with their top matches in `gallery.png`.
 const NUM_EXAMPLE_QUERIES: usize = 8;
 const MATCHES_PER_QUERY: usize = 8;
 

@@ -7,10 +7,10 @@ use image::{ImageFormat, Rgb, RgbImage, imageops};
 use std::io::Cursor;
 use tch::Tensor;
 
-/// Height of each image in the figure and width of its border, in pixels.
+/// Height of each thumbnail in the figure of queries and their matches, in pixels.
 const HEIGHT: u32 = 128;
 const BORDER: u32 = 4;
-/// Gaps between matches and after the query image, in pixels.
+/// Gap between thumbnails in the figure of queries and their matches, in pixels.
 const GAP: u32 = 6;
 const QUERY_GAP: u32 = 24;
 /// The colorblind-safe Okabe-Ito palette.
@@ -22,20 +22,20 @@ const GRAY: Rgb<u8> = Rgb([0xB0, 0xB0, 0xB0]);
 /// A retrieved gallery image.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct GalleryMatch {
-    /// Row in the gallery embeddings.
+    /// Row of the retrieved image in the matrix of gallery embeddings.
     pub row: usize,
     /// Cosine similarity to the query.
     pub similarity: f32,
-    /// Whether the identity matches the query's; `None` if unlabeled.
+    /// Whether the retrieved image shows the query's person; `None` if unlabeled.
     pub is_correct: Option<bool>,
 }
 
-/// Status of a gallery image for one query.
+/// Whether a gallery image takes part in the ranking for a query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MatchStatus {
-    /// Excluded from the ranking.
+    /// The gallery image is not ranked, for example because it is the query itself.
     Ignored,
-    /// Included in the ranking, with the value for [`GalleryMatch::is_correct`].
+    /// The gallery image is ranked; holds whether it shows the query's person, if known.
     Ranked(Option<bool>),
 }
 
@@ -68,7 +68,7 @@ pub fn most_similar(
     all
 }
 
-/// A query and its matches in the figure.
+/// One row of the retrieval figure: a query image and its top gallery matches.
 pub struct RankingRow<'a> {
     /// Image set and index of the query.
     pub query: (&'a ImageSet, usize),

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 /// Image indices grouped by label.
 pub type Members = Vec<Vec<usize>>;
 
-/// Returns ground-truth labels for `rows`, numbered by ascending identity.
+/// Returns true person labels for the images at `rows`, numbered from 0 by ascending person ID.
 ///
 /// # Errors
 /// Returns an error if the file names do not encode identities.
@@ -58,7 +58,7 @@ pub fn with_label_noise(
     labels
 }
 
-/// Groups rows by label, omitting empty labels.
+/// Returns the image indices of each label in use, skipping unlabeled images.
 pub fn group_by_label(labels: &[Option<usize>]) -> Members {
     let mut members = BTreeMap::<usize, Vec<usize>>::new();
     for (row, label) in labels.iter().enumerate() {

@@ -1,17 +1,18 @@
-//! Exact blocked k-nearest-neighbor search, the only step that costs `O(images² · embedding_dim)`.
+//! Exact k-nearest-neighbor search over embeddings, block by block, in
+//! `O(images² · embedding_dim)`.
 
 use evoring_runtime::KernelError;
 use evoring_runtime::process_group::ProcessGroup;
 use tch::Tensor;
 
-/// Maximum rows per matrix block. Smaller blocks halve the throughput.
+/// Maximum embeddings per block of the similarity matrix. Smaller blocks halve the throughput.
 const MAX_BLOCK_ROWS: usize = 1_024;
-/// Number of block pairs that each shard processes between two barriers.
+/// Number of similarity matrix blocks that each shard computes between two barriers.
 const PAIRS_PER_ROUND: usize = if cfg!(test) { 3 } else { 256 };
 /// Number of similarities compared at once (SIMD) against the current top-k threshold.
 const LANES: usize = 16;
 
-/// The nearest neighbors of each row, including itself, sorted by distance and then index.
+/// Each embedding's nearest neighbors, including itself, sorted by distance and then index.
 #[derive(Debug, Clone, PartialEq)]
 pub struct NearestNeighbors {
     /// Number of neighbors stored per row.
@@ -138,7 +139,7 @@ impl<'a> BlockPairs<'a> {
         self.all.len()
     }
 
-    /// Updates the neighbor lists from one pair of blocks.
+    /// Computes the similarities between two blocks of embeddings and updates their top-k lists.
     fn process_pair(&mut self, pair: usize, lists: &mut [TopK]) {
         let (one, other) = self.all[pair];
         let rows = self.features.size()[0] as usize;
@@ -202,7 +203,7 @@ impl TopK {
         }
     }
 
-    /// Returns the minimum similarity needed to enter the list.
+    /// Returns the minimum similarity that a neighbor needs to enter the top k.
     fn threshold(&self) -> f32 {
         match self.products.len() < self.count {
             true => f32::NEG_INFINITY,

@@ -5,7 +5,7 @@ use tch::{Kind, Reduction, Tensor};
 
 /// Label smoothing factor of the cross-entropy loss (Szegedy et al. 2016, §7).
 const LABEL_SMOOTHING: f64 = 0.1;
-/// Distance offset that masks a pair out of hard mining.
+/// Distance offset that excludes a pair of images from the triplet loss's hard mining.
 const MASK_DISTANCE: f64 = 1e6;
 
 /// Encoder outputs for one augmented view of a batch.

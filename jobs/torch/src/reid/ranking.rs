@@ -13,14 +13,14 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use tch::Tensor;
 
-/// Maximum number of queries, and of distances (64 MB), computed per chunk.
+/// Maximum number of queries whose distances to the gallery are computed at once.
 const MAX_CHUNK_QUERIES: usize = 1_024;
 const MAX_CHUNK_DISTANCES: usize = 1 << 24;
 /// Approximate number of queries sampled for the distance histograms.
 const HISTOGRAM_QUERIES: usize = 500;
 /// Ranks at which the cumulative matching characteristic (CMC) is reported.
 const CMC_RANKS: [usize; 3] = [1, 5, 10];
-/// Weight of the Jaccard distance in re-ranking, and its `k1` and `k2` (Zhong et al. 2017, §4.2).
+/// Weight of the Jaccard distance in k-reciprocal re-ranking (Zhong et al. 2017, §4.2).
 const RERANK_JACCARD_WEIGHT: f32 = 0.7;
 const RERANK_NEIGHBORS: [u32; 2] = [20, 6];
 
@@ -116,8 +116,8 @@ pub fn score(
     })
 }
 
-/// Calls `see` with the gallery distances (`2 − 2·cos`) of each query in `own`. Re-ranks if given
-/// `sets`, which encodes the queries followed by the gallery.
+/// Calls `see` with the gallery distances (`2 − 2·cos`) of each query in `own`. Re-ranks with
+/// `sets`, the k-reciprocal encoding of the queries followed by the gallery, if given.
 pub fn distances(
     ranking: Ranking<'_>,
     sets: Option<&ReciprocalEncoding>,
@@ -160,7 +160,7 @@ pub fn distances(
 /// Gallery indices grouped by person ID.
 type ByPerson = BTreeMap<i32, Vec<usize>>;
 
-/// Returns the zero-based ranks of the cross-camera matches, ascending.
+/// Returns the sorted zero-based ranks of gallery images of the query's person from other cameras.
 fn match_ranks(
     wanted: Person,
     seen: &[Person],
@@ -198,8 +198,8 @@ mod tests {
     use super::*;
     use evoring_runtime::process_group::SingleProcess;
 
-    /// Metrics match hand-computed values in the presence of same-camera junk, ties and a query
-    /// without a match.
+    /// Retrieval metrics match hand-computed values with same-camera images, ties and an unmatched
+    /// query.
     #[test]
     fn metrics_match_hand_computed_values() {
         crate::initialize();

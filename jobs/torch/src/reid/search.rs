@@ -16,7 +16,7 @@ use evoring_runtime::kernel::{BufferLayout, GangKernel, Output, Task, Work};
 use evoring_runtime::process_group::ProcessGroup;
 use std::path::Path;
 
-/// Number of gallery shards.
+/// Number of shards into which gallery images are split to compute their embeddings.
 const SHARDS: u32 = 4;
 
 pub(super) struct Search;

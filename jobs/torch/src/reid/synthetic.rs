@@ -10,11 +10,11 @@ use std::f64::consts::TAU;
 
 /// Height and width of a synthetic image.
 pub const SIZE: [usize; 2] = [32, 16];
-/// Number of identities per split.
+/// Number of synthetic persons in each of the training and test splits.
 const NUM_IDENTITIES: usize = 40;
 /// Number of images per identity and camera.
 const IMAGES_PER_CAMERA: usize = 4;
-/// Number of pattern classes, and of images per class.
+/// Number of classes in the synthetic dataset of colored stripe patterns.
 const NUM_PATTERNS: usize = 64;
 const IMAGES_PER_PATTERN: usize = 24;
 
@@ -30,17 +30,17 @@ pub struct SyntheticImage {
     pub pixels: Vec<u8>,
 }
 
-/// Appearance parameters of a synthetic domain.
+/// Clothing and camera parameters that distinguish the synthetic source and target datasets.
 struct DomainStyle {
     /// Hue offset of the clothing palette, as a fraction of the color wheel.
     hue: f64,
     /// Minimum and maximum saturation of clothing.
     saturation: [f64; 2],
     cameras: usize,
-    /// Log-gain strength of the cameras' color casts, and their starting hue.
+    /// Strength of the synthetic cameras' color casts, as a log gain per channel.
     cast: f64,
     cast_hue: f64,
-    /// Log-gain spread of the cameras' brightness.
+    /// Spread of brightness between the synthetic cameras, as a log gain.
     gain: f64,
     /// Maximum weight of a neighboring pixel in the cameras' blur.
     blur: f64,
@@ -75,7 +75,7 @@ impl DomainStyle {
     }
 }
 
-/// Appearance of an identity.
+/// Clothing, skin color and build of a synthetic person.
 struct Outfit {
     head: Color,
     shirt: Color,
@@ -106,7 +106,7 @@ fn hsv_to_rgb(hue: f64, saturation: f64, value: f64) -> Color {
     })
 }
 
-/// Generates the training or test images of a domain.
+/// Generates the training or test images of the synthetic source or target person dataset.
 pub fn generate_split(world: SyntheticDomain, seed: u64, is_training: bool) -> Vec<SyntheticImage> {
     let look = DomainStyle::of(world);
     let world = world as u64;
@@ -286,7 +286,7 @@ fn with_noise(mut canvas: Canvas, stream: &mut Stream) -> Canvas {
     canvas
 }
 
-/// Converts a canvas to channels-first bytes.
+/// Converts row-major RGB pixels in `[0, 1]` to channels-first bytes.
 fn pixels(canvas: &Canvas) -> Vec<u8> {
     let byte = |value: f64| (255.0 * value.clamp(0.0, 1.0)).round() as u8;
     let channel = |channel: usize| canvas.iter().map(move |pixel| byte(pixel[channel]));

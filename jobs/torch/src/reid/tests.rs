@@ -157,8 +157,8 @@ fn clustering_matches_dense_reference() {
     }
 }
 
-/// Returns a training call with an EMA teacher and a classifier: two epochs of three steps on
-/// synthetic data.
+/// Returns settings for two epochs of three steps on synthetic data, with an EMA teacher and
+/// classifier.
 fn call() -> TrainCall {
     let text = "name = \"x\"\nkind = \"reid.train\"\nmethod = \"scc\"\n[data]\nset = \"synthetic\"\n[train]\nepochs = 2\nsteps_per_epoch = 3\ncheckpoint_steps = 2\n[clusters]\neps = 0.6\n";
     let spec = evoring_jobs::job_file::parse("x.toml", text).unwrap();
@@ -226,8 +226,8 @@ fn run(
     Ok((outputs, first.unwrap_or_default()))
 }
 
-/// Weights, history and figure are bitwise identical for 1 to 4 ranks, and after resuming mid-epoch
-/// with a different number of ranks. The objective enables every loss term.
+/// Re-identification training output is bitwise identical for 1 to 4 ranks, and after resuming
+/// mid-epoch with a different number of ranks.
 #[test]
 fn output_is_independent_of_rank_count_and_resume() {
     let folder = tempfile::tempdir().unwrap();
@@ -270,7 +270,8 @@ fn output_is_independent_of_rank_count_and_resume() {
     );
 }
 
-/// The agreement filter works with and without distillation.
+/// Masking out images whose label the EMA teacher disagrees with works with and without
+/// distillation.
 #[test]
 fn agreement_filter_works_with_and_without_distillation() {
     let folder = tempfile::tempdir().unwrap();

@@ -68,12 +68,12 @@ struct Training {
     optimizer: Optimizer,
     /// EMA teacher, if the objective uses one.
     teacher: Option<Model>,
-    /// Student and teacher classifier heads, as the objective requires.
+    /// Classifier heads: none, the student's, or the student's and the EMA teacher's.
     classifiers: Vec<Classifier>,
-    /// Prefetcher for the remainder of the epoch.
+    /// Prefetcher of the current epoch's remaining batches.
     batches: Option<Prefetch<PreparedBatch>>,
     progress: TrainingState,
-    /// Ranking figure as PNG, set by the last step.
+    /// PNG of example queries and their top matches, rendered by the final evaluation.
     gallery: Option<Vec<u8>>,
 }
 
@@ -168,7 +168,7 @@ impl Training {
         self.classifiers = classifiers.collect();
     }
 
-    /// Returns the number of training steps, excluding both evaluations.
+    /// Returns the number of training steps, excluding the initial and final evaluation steps.
     fn training_steps(&self) -> u64 {
         u64::from(self.call.recipe.epochs) * u64::from(self.call.recipe.steps_per_epoch)
     }
@@ -189,8 +189,8 @@ impl Training {
         Ok(found)
     }
 
-    /// Assigns an epoch's labels. They depend only on the encoder, so a retried step reproduces
-    /// them.
+    /// Labels the training images for an epoch, by clustering or ground truth; a retry gives the
+    /// same labels.
     fn assign_labels(
         &mut self,
         epoch: u64,

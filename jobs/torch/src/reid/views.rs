@@ -1,4 +1,4 @@
-//! Batch sampling and augmentation, determined by seed, step and sample, never by rank.
+//! Training batch sampling and augmentation, determined by seed, step and sample, never by rank.
 
 use super::dataset::ImageSet;
 use evoring_jobs::kinds::reid::{AugmentationConfig, Recipe};

@@ -39,7 +39,7 @@ pub fn eval_batch_size([height, width]: [u32; 2]) -> usize {
     (times * MAX_EVAL_PIXELS / pixels).clamp(1, times * MAX_EVAL_BATCH) as usize
 }
 
-/// Values copied to libtorch per chunk, sized to fit the CPU cache.
+/// Number of parameter values copied to libtorch at a time, sized to fit the CPU cache.
 const SYNC_CHUNK_LEN: usize = 1 << 16;
 
 /// A network with its parameters.
@@ -62,7 +62,7 @@ enum Body {
 struct FlatTensors {
     described: Vec<Described>,
     values: Vec<f32>,
-    /// Device copy of `values`; `tensors` are views into it.
+    /// Device copy of the flat host vector, of which the individual tensors are views.
     mirror: Tensor,
     tensors: Vec<Tensor>,
 }
@@ -103,7 +103,7 @@ impl FlatTensors {
         }
     }
 
-    /// Copies `values` to the libtorch mirror.
+    /// Copies the flat host vector to the libtorch tensors on the device.
     fn sync_to_device(&mut self) {
         tch::no_grad(|| {
             let mut start = 0;

@@ -4,7 +4,7 @@ use evoring_runtime::KernelError;
 use std::ops::Range;
 use std::sync::mpsc::{Receiver, sync_channel};
 
-/// Number of prefetched steps.
+/// Number of training steps whose batches are prepared ahead.
 const PREFETCH_DEPTH: usize = 2;
 
 /// Prepares batches (decoding, augmentation) on a background thread, a few steps ahead. The
@@ -15,7 +15,7 @@ pub struct Prefetch<T> {
 }
 
 impl<T: Send + 'static> Prefetch<T> {
-    /// Spawns a thread that calls `make` for each of `steps`.
+    /// Spawns a thread that prepares a batch with `make` for each training step in `steps`.
     pub fn new(
         steps: Range<u64>,
         mut make: impl FnMut(u64) -> Result<T, KernelError> + Send + 'static,

@@ -281,7 +281,7 @@ async fn expired_certificates_are_refused() {
     );
 }
 
-/// A submitter's identity cannot be used to listen.
+/// A certificate with the job submitter role cannot be used to accept connections.
 #[tokio::test]
 async fn submitters_cannot_listen() {
     let identity = issue(&authority(CLUSTER), Role::Submitter, "me");
@@ -347,7 +347,7 @@ async fn stalled_handshakes_do_not_block_others() {
     hanging.shutdown_background();
 }
 
-/// Sends the first packets of a hundred handshakes and freezes.
+/// Starts a hundred QUIC handshakes and stalls each after its first packet.
 fn hang(identity: &Identity, address: SocketAddr) -> tokio::runtime::Runtime {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

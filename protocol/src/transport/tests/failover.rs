@@ -33,7 +33,7 @@ async fn first_responsive_address_wins() {
     assert!(begin.elapsed() < LIMIT / 2, "{:?}", begin.elapsed());
 }
 
-/// If no address responds, there is one error per address.
+/// If none of several server addresses responds, connecting returns one error per address.
 #[tokio::test]
 async fn every_failure_is_reported() {
     let authority = authority(CLUSTER);

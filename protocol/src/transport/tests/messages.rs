@@ -38,7 +38,7 @@ async fn request_and_reply() {
     assert!(error.ends_with("closed the connection: served"), "{error}");
 }
 
-/// Both sides may open streams.
+/// The server side of a connection can open streams too.
 #[tokio::test]
 async fn the_listening_side_opens_too() {
     let pair = Pair::new().await;

@@ -25,7 +25,7 @@ const ID_BYTES: usize = 128;
 /// Polling interval for all-reduce completion; a fraction of a typical all-reduce.
 const POLL_INTERVAL: Duration = Duration::from_micros(20);
 
-/// A gang that uses NCCL for all-reduce.
+/// A process group that uses NCCL for all-reduce.
 pub struct NcclGang {
     inner: Box<dyn ProcessGroup>,
     comm: Comm,

@@ -77,7 +77,7 @@ impl Executor {
             .expect("the executor closed the socket instead of sending a report")
     }
 
-    /// Reads reports up to and including the one that completes a task.
+    /// Reads the executor's reports up to and including the one that completes a task.
     fn until_end(&mut self) -> Vec<ExecutorReport> {
         let mut reports = Vec::new();
         loop {
@@ -189,13 +189,13 @@ fn finished(reports: &[ExecutorReport]) -> (TrainResult, Vec<PathBuf>) {
     }
 }
 
-/// Returns the result's fields for bitwise comparison; floats that print the same may differ.
+/// Returns a training result's weight digest, step count and loss bits, for exact comparison.
 fn bits(result: &TrainResult) -> (Digest, u64, u64) {
     (result.weights, result.steps, result.final_loss.to_bits())
 }
 
-/// An executor trains, reports checkpoint and weight files that match its messages, evaluates a
-/// chromosome on those weights, and exits when its socket closes.
+/// An executor trains, writes the checkpoint and weight files that it reports, scores a pruning
+/// mask on those weights, and exits when its socket closes.
 #[test]
 fn trains_and_evaluates() {
     let mut executor = Executor::start();
@@ -281,8 +281,7 @@ fn trains_and_evaluates() {
 }
 
 /// Two ranks in separate processes match a single rank bit for bit, and only rank 0 outputs files.
-/// When one is killed, the other fails promptly with a retryable error and can serve the next
-/// roster.
+/// When one is killed, the other fails promptly with a retryable error and can train again.
 #[test]
 fn two_ranks_match_one_and_detect_a_lost_peer() {
     let (mut first, mut second) = (Executor::start(), Executor::start());
@@ -353,7 +352,7 @@ fn stops_only_the_named_task() {
     assert!(!executor.scratch.path().join("task-5").exists());
 }
 
-/// An executor exits when its lifeline closes, even in mid-training with the socket still open.
+/// An executor exits on EOF of its parent-exit pipe, even mid-training with its socket open.
 #[test]
 fn exits_with_its_agent() {
     let mut executor = Executor::start();
@@ -365,8 +364,8 @@ fn exits_with_its_agent() {
     assert!(!executor.child.wait().unwrap().success());
 }
 
-/// Started without its two descriptors, the executor fails with a message that points to
-/// `evoring-worker`.
+/// Started by hand, without the agent's socket and pipe, the executor fails with a message that
+/// points to `evoring-worker`.
 #[test]
 fn explains_how_it_is_started() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_evoring-executor-torch"));

@@ -15,9 +15,8 @@ use evoring_protocol::{Digest, SlotIndex};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Number of deaths of one slot's executor within [`DEATH_WINDOW`], without becoming ready in
-/// between, at which the agent exits. An executor that becomes ready is functional, so its death is
-/// due to its work or an external signal.
+/// Number of consecutive startup crashes of a slot's executor within [`DEATH_WINDOW`] at which the
+/// agent exits. Becoming ready resets the count: later crashes are due to the work or a signal.
 const MAX_DEATHS: usize = 5;
 const DEATH_WINDOW: Duration = Duration::from_secs(60);
 
@@ -273,7 +272,7 @@ impl Core {
         self.report_results(lease, outcomes);
     }
 
-    /// Sends prepared work to the executor, unless it was stopped in the meantime.
+    /// Sends a task to the executor once its inputs are fetched, unless it was stopped meanwhile.
     pub(super) fn on_prepared(
         &mut self,
         index: SlotIndex,

@@ -8,7 +8,7 @@ use evoring_protocol::limits::RESULT_BYTES;
 use evoring_protocol::work::{FailureCause, HeldRank, ItemOutcome, Lease, WorkError};
 use evoring_protocol::worker::{RankEvent, WorkerReport};
 
-/// Returns `result`, or a permanent error if it exceeds the size limit.
+/// Returns a serialized item or rank result, or a permanent error if it exceeds the size limit.
 pub(super) fn check_result_size(result: Vec<u8>) -> Result<Vec<u8>, WorkError> {
     if result.len() <= RESULT_BYTES {
         return Ok(result);
@@ -100,13 +100,13 @@ impl Core {
         }
     }
 
-    /// Sends a report on the newest session (`AGENT-5`).
+    /// Sends a report to the coordinator on the latest connection (`AGENT-5`).
     pub(super) fn send(&mut self, report: WorkerReport) {
         let session = self.session;
         self.actions.push(Action::Send { session, report });
     }
 
-    /// Sends a best-effort report, or drops it if there is no session.
+    /// Sends a report to the coordinator without retries, or drops it while disconnected.
     pub(super) fn send_best_effort(&mut self, report: WorkerReport) {
         if self.has_session {
             self.send(report);

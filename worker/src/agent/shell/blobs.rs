@@ -22,7 +22,7 @@ const UPLOAD_PART_BYTES: usize = 8 << 20;
 /// An error from storing or fetching a blob.
 #[derive(Debug, thiserror::Error)]
 pub enum BlobError {
-    /// A transfer to or from the coordinators failed.
+    /// A blob upload to, or download from, the coordinators failed.
     #[error("blob {digest}: {source}")]
     Transfer {
         /// The blob's digest.
@@ -33,9 +33,9 @@ pub enum BlobError {
     /// The object store returned an error.
     #[error("blob store {url}: {source}")]
     Store {
-        /// URL of the store.
+        /// URL of the blob store.
         url: String,
-        /// Underlying store error.
+        /// Underlying object store error.
         source: object_store::Error,
     },
     /// A local file that cannot be read or written.
@@ -49,9 +49,9 @@ pub enum BlobError {
     /// A blob's contents do not match its digest.
     #[error("blob store {url}: blob {expected} is corrupt: its contents have digest {got}")]
     Corrupt {
-        /// URL of the store.
+        /// URL of the blob store.
         url: String,
-        /// Digest that was requested.
+        /// Digest of the requested blob.
         expected: Digest,
         /// Digest of the received data.
         got: Digest,
@@ -59,9 +59,9 @@ pub enum BlobError {
     /// A blob exceeds the size limit.
     #[error("{what}: {bytes} bytes, expected at most {BLOB_BYTES}")]
     TooLarge {
-        /// Name of the blob, or path of the file to upload.
+        /// Name of the oversized blob, or path of the oversized file to upload.
         what: String,
-        /// Actual size, in bytes.
+        /// Actual size of the blob, in bytes.
         bytes: u64,
     },
 }
@@ -98,7 +98,7 @@ pub(super) fn file_error(path: &Path) -> impl FnOnce(std::io::Error) -> BlobErro
 enum Store {
     /// A directory or object store that all machines can access.
     Shared(SharedStore),
-    /// The coordinators' store. If a coordinator runs on this machine, its directory is read
+    /// Blobs served by the coordinators. A coordinator on this machine has its blob directory read
     /// directly when possible.
     Coordinators(Cluster, Option<SharedStore>),
 }
@@ -255,7 +255,7 @@ impl SharedStore {
         }
     }
 
-    /// Uploads a file to the store.
+    /// Uploads a file to the object store under its digest.
     async fn put(&self, digest: Digest, path: &Path) -> Result<(), BlobError> {
         let place = BlobPath::from(digest.blob_path());
         // Overwrite any existing blob: it may be corrupt, and rewriting the same bytes is harmless.
@@ -271,7 +271,8 @@ impl SharedStore {
         Ok(())
     }
 
-    /// Uploads the parts sequentially; the file system backend serializes them anyway.
+    /// Uploads a file's multipart chunks one at a time; the file system backend serializes them
+    /// anyway.
     async fn put_parts(
         &self,
         upload: &mut dyn MultipartUpload,

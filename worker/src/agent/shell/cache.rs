@@ -21,9 +21,9 @@ pub struct Cache {
 /// Capacity of a cache, beyond which the least recently used files are evicted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CacheLimits {
-    /// Maximum number of files.
+    /// Maximum number of files in the blob cache.
     pub files: usize,
-    /// Maximum total size, in bytes.
+    /// Maximum total size of the blob cache, in bytes.
     pub bytes: u64,
 }
 
@@ -31,7 +31,7 @@ pub struct CacheLimits {
 struct Inner {
     /// Blobs whose files this process has written or verified.
     checked: BTreeSet<Digest>,
-    /// Number of live pins per blob.
+    /// Number of live guards that protect each cached blob from eviction.
     pins: BTreeMap<Digest, usize>,
 }
 
@@ -101,14 +101,13 @@ impl Cache {
         self.folder.join(format!("{digest}.part-{number}"))
     }
 
-    /// Returns whether this process has already written or verified the pinned file.
+    /// Returns whether this process has already written or checked the digest of a cached blob.
     pub fn is_verified(&self, pin: &CachePin) -> bool {
         lock(&self.inner).checked.contains(&pin.digest)
     }
 
-    /// Returns whether the pinned file exists and is intact, and if so marks it as most recently
-    /// used. Files from an earlier process are hashed once, because a power failure may have
-    /// corrupted them.
+    /// Returns whether a blob is cached and intact, and if so marks it as most recently used. Files
+    /// from an earlier process are hashed once, because a power failure may have corrupted them.
     pub fn contains(&self, pin: &CachePin) -> bool {
         let is_whole = if self.is_verified(pin) {
             pin.path.exists()
@@ -123,7 +122,7 @@ impl Cache {
         is_whole
     }
 
-    /// Records that the pinned file has the correct contents.
+    /// Records that a cached blob's contents match its digest.
     pub fn mark_verified(&self, pin: &CachePin) {
         let mut inner = lock(&self.inner);
         // Bound the set's size; forgotten files are verified again on their next use.
@@ -235,7 +234,7 @@ mod tests {
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 2);
     }
 
-    /// Eviction frees just enough bytes for the incoming file.
+    /// Cache eviction frees just enough bytes for the incoming file.
     #[test]
     fn bytes_are_bounded() {
         let folder = tempfile::tempdir().unwrap();
@@ -248,7 +247,7 @@ mod tests {
         }
     }
 
-    /// Pins are reference-counted: dropping one of two does not unpin the file.
+    /// Cache pins are reference-counted: dropping one of two still protects the file from eviction.
     #[test]
     fn pins_are_counted() {
         let folder = tempfile::tempdir().unwrap();
@@ -260,8 +259,7 @@ mod tests {
         assert!(second.path().exists());
     }
 
-    /// Files from an earlier process are used only if intact, and its partial downloads are
-    /// removed.
+    /// Cached blobs from an earlier process are used only if intact; partial downloads are removed.
     #[test]
     fn files_of_earlier_processes_are_checked() {
         let folder = tempfile::tempdir().unwrap();

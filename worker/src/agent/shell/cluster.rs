@@ -15,33 +15,33 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::{Mutex, watch};
 
-/// Time for which a failing transfer is retried; enough for an election or a coordinator restart.
+/// Time for which a failing blob transfer is retried; enough for a leader election or restart.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
-/// Delay between transfer attempts.
+/// Delay between attempts at a failing blob transfer.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// Interval between checks of the certificate's age and the list of coordinators.
+/// Interval between checks for certificate renewal and for changes in the coordinator list.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 /// File in the agent's directory that lists discovered coordinators, so that the agent can
 /// reconnect even if all the configured ones are gone.
 const COORDINATORS_FILE: &str = "coordinators";
-/// Maximum size of the coordinators file.
+/// Maximum size in bytes of the file of saved coordinator addresses.
 const FILE_BYTES: u64 = 16 << 10;
 
 /// Source of a coordinator's address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Address {
-    /// A `HOST:PORT` string, resolved on every attempt.
+    /// A coordinator's `HOST:PORT`, resolved on every connection attempt.
     Named(String),
-    /// An announcement file written by the coordinator. It is read on every attempt, because a
-    /// restarted coordinator may have a different port.
+    /// A file in which a coordinator publishes its address. It is read on every connection attempt,
+    /// because a restarted coordinator may have a different port.
     Announced(PathBuf),
 }
 
-/// Address and PID from a coordinator's announcement file.
+/// Address and PID that a coordinator has published in a file.
 pub type Announced = (SocketAddr, Option<u32>);
 
 impl Address {
-    /// Reads the current announcement.
+    /// Reads the address and PID that the coordinator currently publishes in its address file.
     pub(super) fn announced(&self) -> Result<Announced, String> {
         match self {
             Self::Named(name) => Err(format!("{name} has no announcement file")),
@@ -58,7 +58,7 @@ impl Address {
 #[derive(Debug, Clone)]
 pub struct Cluster {
     connector: watch::Sender<Connector>,
-    /// The latest identity, if the certificate was renewed since this process started.
+    /// The worker's latest TLS identity, if its certificate was renewed since this process started.
     renewed: watch::Sender<Option<Identity>>,
     addresses: watch::Sender<Vec<Address>>,
     /// Address of the coordinator that this agent has a session with.
@@ -78,12 +78,12 @@ impl Cluster {
         }
     }
 
-    /// Returns a connector that uses the current certificate.
+    /// Returns a QUIC connector that uses the worker's current certificate.
     pub(super) fn connector(&self) -> Connector {
         self.connector.borrow().clone()
     }
 
-    /// Subscribes to the identity, which is updated after each renewal.
+    /// Subscribes to the worker's TLS identity, which is updated after each certificate renewal.
     pub(super) fn renewed(&self) -> watch::Receiver<Option<Identity>> {
         self.renewed.subscribe()
     }
@@ -96,7 +96,7 @@ impl Cluster {
         self.leader.send_replace(Some(address));
     }
 
-    /// Returns the blob connection to the leader, connecting if needed.
+    /// Returns the connection to the leader that is used for blob transfers, connecting if needed.
     async fn connection(&self) -> Result<Connection, TransportError> {
         let mut leader = self.leader.subscribe();
         let found = leader.wait_for(Option::is_some).await;
@@ -115,7 +115,7 @@ impl Cluster {
         Ok(current.insert(connection).clone())
     }
 
-    /// Runs `attempt` with retries, to ride out a leader change.
+    /// Runs the blob transfer `attempt` with retries, to ride out a leader change.
     async fn with_retries<T, F>(
         &self,
         attempt: impl Fn(Connection) -> F,

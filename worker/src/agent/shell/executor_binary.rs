@@ -15,16 +15,17 @@ const LOADER_ERRORS: [&str; 3] = [
     "not found (required by",
 ];
 
-/// The binary that all slots of this worker run.
+/// The executor binary, with or without libtorch, that all slots of this worker run.
 #[derive(Debug)]
 pub struct ExecutorBinary {
     path: PathBuf,
-    /// An executor has become ready, so the worker's kernels are announced and must not change.
+    /// Whether the choice of binary is fixed, because a ready executor's kernels were advertised.
     is_final: bool,
 }
 
 impl ExecutorBinary {
-    /// Selects among the binaries in the directory of the agent's binary.
+    /// Selects the executor binary in the agent binary's directory, preferring the one with
+    /// libtorch.
     pub fn next_to(agent: &Path) -> Self {
         let path = agent.with_file_name(WITH_LIBTORCH);
         let mut binary = Self {
@@ -37,12 +38,12 @@ impl ExecutorBinary {
         binary
     }
 
-    /// Path of the selected binary.
+    /// Returns the path of the selected executor binary.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Records that an executor has become ready.
+    /// Fixes the choice of executor binary, once an executor has started successfully.
     pub fn confirm(&mut self) {
         self.is_final = true;
     }
@@ -76,7 +77,7 @@ mod tests {
 
     const NO_LIBRARY: &str = "error while loading shared libraries: libtorch_cpu.so";
 
-    /// Only a loader error of the libtorch executor, before any executor is ready, causes the fallback.
+    /// The agent switches to the executor without libtorch only on a loader error at first startup.
     #[test]
     fn falls_back_only_if_libtorch_cannot_be_loaded() {
         let folder = tempfile::tempdir().unwrap();

@@ -33,7 +33,7 @@ use tokio::sync::mpsc;
 const STDERR_TAIL_LINES: usize = 20;
 /// Maximum length of one standard error line.
 const LINE_BYTES: u64 = 500;
-/// Maximum number of passes when killing orphans, one per generation of descendants.
+/// Maximum number of passes when killing orphaned processes, one per level of the process tree.
 const MAX_ORPHAN_PASSES: usize = 100;
 /// Timeout for an executor's first report. Loading libtorch from a slow disk can take long.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(300);
@@ -293,9 +293,8 @@ impl Launch {
         Ok((child, ours))
     }
 
-    /// Spawns the threads that write commands, read reports, capture standard error and wait for
-    /// the exit. They stop with the executor, except the standard error thread, which runs until
-    /// its last writer exits.
+    /// Spawns an executor's I/O threads, which write commands, read reports, capture standard error
+    /// and wait for its exit. The standard error thread runs until the pipe's last writer exits.
     fn monitor(
         self,
         process: u32,
@@ -365,7 +364,7 @@ impl Launch {
     }
 }
 
-/// Forwards reports until the socket closes or fails. Returns whether the executor timed out.
+/// Forwards an executor's reports to the agent's event loop; returns whether it timed out.
 fn forward_reports(
     socket: UnixStream,
     slot: SlotIndex,
@@ -474,7 +473,7 @@ fn kill_and_wait(child: &Mutex<Child>) -> std::io::Result<ExitStatus> {
     child.wait()
 }
 
-/// Copies lines to the agent's standard error and keeps the last few.
+/// Copies an executor's standard error to the agent's and keeps the last lines for crash reports.
 fn capture_stderr(mut reader: impl BufRead, kept: &Mutex<VecDeque<String>>) {
     let mut bytes = Vec::new();
     loop {

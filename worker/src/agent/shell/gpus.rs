@@ -9,7 +9,7 @@ use nvml_wrapper::error::NvmlError;
 pub struct SlotGpu {
     /// UUID of the GPU, which is stable across restarts.
     uuid: String,
-    /// Model and memory, as advertised to the cluster.
+    /// GPU model and memory size, as advertised to the cluster.
     gpu: Gpu,
     /// Index of the slot, if slots share GPUs.
     sharing: Option<usize>,
@@ -55,7 +55,7 @@ pub enum GpuError {
 pub struct GpuMeter(Nvml);
 
 impl GpuMeter {
-    /// Creates a meter, or returns `None` if NVML is unavailable.
+    /// Creates a GPU utilization reader, or returns `None` if NVML is unavailable.
     pub fn new() -> Option<Self> {
         Nvml::init().ok().map(Self)
     }

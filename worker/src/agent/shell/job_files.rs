@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
-/// Total size of unpacked files, above which the least recently used archives are evicted.
+/// Cache limit in bytes for unpacked job uploads; the least recently used are evicted first.
 const MAX_CACHED_BYTES: u64 = 32 << 30;
 /// Length of a digest in hexadecimal digits.
 const DIGITS: usize = 64;
@@ -24,16 +24,16 @@ const DIGITS: usize = 64;
 /// Guard that protects an unpacked archive from eviction while a task uses it.
 pub(super) type JobFilesPin = Arc<Digest>;
 
-/// The cache of unpacked archives. Clones share state.
+/// Disk cache of unpacked tar archives that users uploaded with their jobs. Clones share state.
 #[derive(Debug, Clone)]
 pub(super) struct JobFileCache {
     folder: PathBuf,
     used: Arc<Mutex<BTreeMap<Digest, JobFilesPin>>>,
-    /// Held while fetching and unpacking an archive.
+    /// Lock that allows only one uploaded archive to be fetched and unpacked at a time.
     unpack_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// Returns the digests of the tar archives that a call's payload refers to.
+/// Returns the digests of the uploaded tar archives that serialized kernel arguments refer to.
 pub(super) fn referenced_archives(payload: &[u8]) -> BTreeSet<Digest> {
     let marker = JOB_FILES_DIR.as_bytes();
     let places = payload.windows(marker.len()).enumerate();
@@ -245,8 +245,7 @@ mod tests {
         }
     }
 
-    /// Exactly the archive digests in a payload are found; truncated and malformed ones are
-    /// ignored.
+    /// Scanning kernel arguments finds every uploaded archive's digest and ignores malformed ones.
     #[test]
     fn files_are_found_in_calls() {
         let [a, b] = [&b"a"[..], b"b"].map(Digest::of);

@@ -1,8 +1,8 @@
-//! Links the ranks of a gang across hosts.
+//! Relays traffic between the ranks of a multi-host gang.
 //!
-//! Executors hold no keys, so a rank requests a link from its agent ([`crate::collective::hosts`]).
-//! The agents connect over QUIC with mutual TLS, one connection per pair of hosts, and relay the
-//! ranks' bytes. When either end closes, so does the other.
+//! Executors hold no keys, so a rank requests a link, a relayed connection, from its agent
+//! ([`crate::collective::hosts`]). The agents connect over QUIC with mutual TLS, one connection per
+//! pair of hosts. When either end closes, so does the other.
 
 use super::cluster::Cluster;
 use crate::agent::work::Event;
@@ -23,28 +23,28 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Notify, mpsc};
 
-/// Timeout for both ranks to arrive. One host may still be fetching inputs.
+/// Timeout for the ranks on two hosts to connect; one host may still be fetching inputs.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(600);
 /// Timeout for delivering a rank's remaining data after it disconnects.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before accepting rank connections again after an error.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// Size of the relay buffer in each direction, in bytes.
+/// Buffer size in bytes, per direction, for relaying a rank's traffic to another host.
 const RELAY_BUFFER_BYTES: usize = 1 << 20;
 /// Number of gangs whose hosts are remembered; more than a worker can participate in at once.
 const MAX_GANGS: usize = 4_096;
 
-/// The connection and stream of a link to another agent.
+/// QUIC connection and stream that carry a gang's traffic to another host's agent.
 type LinkStream = (Connection, Sender, Receiver);
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// Hosts of the most recent gangs.
+    /// Host addresses of recently started multi-host gangs, by gang ID.
     gangs: VecDeque<(Digest, Vec<GangHost>)>,
     incoming: BTreeMap<LinkRequest, LinkStream>,
 }
 
-/// The agent's link relay. Clones share state.
+/// Relays traffic between local ranks and ranks on other hosts. Clones share state.
 #[derive(Debug, Clone)]
 pub(super) struct Links {
     cluster: Cluster,
@@ -103,7 +103,7 @@ impl Links {
         self.address
     }
 
-    /// Returns the name of the abstract socket at which ranks request links.
+    /// Returns the name of the abstract socket at which ranks request connections to other hosts.
     pub(super) fn name(&self) -> String {
         self.name.to_string()
     }
@@ -112,7 +112,7 @@ impl Links {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Registers the host addresses of a roster.
+    /// Records a gang's host addresses, so that its local ranks can request connections to them.
     pub(super) fn register_gang(&self, secret: &Secret, hosts: &[GangHost]) {
         let mut inner = self.lock();
         if inner.gangs.len() >= MAX_GANGS {
@@ -197,7 +197,7 @@ impl Links {
         }
     }
 
-    /// Holds an incoming link until its local rank claims it or it times out.
+    /// Parks a connection from another host until the local rank claims it or it times out.
     async fn hold_incoming(&self, request: LinkRequest, arrived: LinkStream) {
         let connection = arrived.0.clone();
         self.lock().incoming.insert(request, arrived);
@@ -209,8 +209,7 @@ impl Links {
         }
     }
 
-    /// Reads a rank's link request, connects to the requested host, and relays data until the link
-    /// closes.
+    /// Reads which host a local rank wants to reach, connects to it, and relays data until EOF.
     async fn link(&self, rank: &mut UnixStream) -> anyhow::Result<()> {
         let mut header = [0; LINK_HEADER_BYTES];
         rank.read_exact(&mut header).await?;
@@ -284,7 +283,7 @@ impl Links {
     }
 }
 
-/// Relays bytes in both directions until both ends have closed.
+/// Relays bytes between a local rank and a remote agent until both ends have closed.
 async fn relay(rank: &mut UnixStream, mut sender: Sender, mut receiver: Receiver) {
     let (mut from_rank, mut to_rank) = rank.split();
     let out = async {
@@ -327,7 +326,7 @@ mod tests {
         (links.unwrap(), seen)
     }
 
-    /// Connects as a rank and requests a link.
+    /// Acts as a rank that asks its agent for a connection from host `from` to host `to`.
     async fn rank(links: &Links, secret: &Secret, from: u32, to: u32) -> UnixStream {
         let place = std::os::unix::net::SocketAddr::from_abstract_name(links.name()).unwrap();
         let stream = std::os::unix::net::UnixStream::connect_addr(&place).unwrap();

@@ -13,39 +13,39 @@ use prometheus::{
 #[derive(Debug, Clone)]
 pub struct Metrics {
     registry: Registry,
-    /// `evoring_worker_items_succeeded_total`
+    /// Counter of map items that succeeded on this worker.
     pub items: IntCounter,
-    /// `evoring_worker_items_failed_total`
+    /// Counter of map items that failed, including those lost with an executor.
     pub items_failed: IntCounter,
-    /// `evoring_worker_ranks_succeeded_total`
+    /// Counter of training ranks that finished successfully.
     pub ranks: IntCounter,
-    /// `evoring_worker_ranks_failed_total`
+    /// Counter of training ranks that exited without a result.
     pub ranks_failed: IntCounter,
-    /// `evoring_worker_executor_exits_total`
+    /// Counter of executor process exits, for any reason.
     pub executor_deaths: IntCounter,
-    /// `evoring_worker_busy_seconds_total{work="items"}`
+    /// Total seconds that the worker's slots have spent running map items.
     pub item_seconds: Counter,
-    /// `evoring_worker_busy_seconds_total{work="rank"}`
+    /// Total seconds that the worker's slots have spent running training ranks.
     pub rank_seconds: Counter,
-    /// `evoring_worker_executor_cpu_seconds_total`, by slot
+    /// CPU seconds used by executors and their exited child processes, by slot.
     pub cpu_seconds: CounterVec,
-    /// `evoring_worker_executor_resident_memory_bytes`, by slot
+    /// Resident memory of each slot's executor, in bytes.
     pub memory: IntGaugeVec,
-    /// `evoring_worker_gpu_utilization_ratio`, by GPU
+    /// Utilization of each GPU, from 0 to 1.
     pub gpu_busy: GaugeVec,
-    /// `evoring_worker_gpu_memory_used_bytes`, by GPU
+    /// Memory in use on each GPU, in bytes.
     pub gpu_memory: IntGaugeVec,
-    /// `evoring_worker_certificate_expiration_timestamp_seconds`
+    /// Expiration of the worker's certificate, in Unix seconds.
     pub certificate_expiry: Gauge,
-    /// `evoring_worker_slots`
+    /// Gauge of the worker's total number of slots.
     pub slots: IntGauge,
-    /// `evoring_worker_slots_ready`
+    /// Gauge of the slots whose executor process is ready.
     pub slots_ready: IntGauge,
-    /// `evoring_worker_slots_busy`
+    /// Gauge of the slots that are running map items or a training rank.
     pub slots_busy: IntGauge,
-    /// `evoring_worker_connected`
+    /// Gauge that is 1 while the worker is connected to the leader, otherwise 0.
     pub connected: IntGauge,
-    /// `evoring_worker_unacknowledged_reports`
+    /// Gauge of the worker's reports that the leader has not yet acknowledged.
     pub unacknowledged: IntGauge,
 }
 

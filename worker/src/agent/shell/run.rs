@@ -32,9 +32,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, watch};
 use tracing::Instrument as _;
 
-/// Interval between tick events.
+/// Interval of the timer that drives the agent's heartbeats and timeouts.
 const TICK: Duration = Duration::from_millis(50);
-/// Capacity of the report queue to the session task.
+/// Capacity of the queue of reports waiting to be sent to the coordinator.
 const REPORT_QUEUE_CAPACITY: usize = 4 * crate::agent::outbox::WINDOW;
 /// Capacity of the local blob cache.
 const CACHE_LIMITS: CacheLimits = CacheLimits {
@@ -49,17 +49,17 @@ pub struct Settings {
     pub worker: WorkerId,
     /// Working directory, used only by this agent.
     pub dir: PathBuf,
-    /// Directory that holds the TLS identity.
+    /// Directory that holds the worker's TLS certificate and key.
     pub identity: PathBuf,
     /// Addresses of the coordinators.
     pub coordinators: Vec<Address>,
-    /// Number of slots.
+    /// Number of slots on this worker, each with one executor process.
     pub slots: u32,
     /// GPU of each slot; empty for a CPU worker.
     pub gpus: Vec<SlotGpu>,
     /// Bind address of the metrics server.
     pub http: SocketAddr,
-    /// Bind address for links from other agents. `None` disables multi-host gangs.
+    /// Bind address for training traffic from other workers. `None` disables multi-host gangs.
     pub listen: Option<SocketAddr>,
     /// URL of the blob store of a coordinator on this machine.
     pub local_blob_store: Option<String>,
@@ -227,7 +227,7 @@ struct Agent {
 /// Pinned input files by task ID, protected from eviction while the task runs.
 type Pins = Arc<Mutex<BTreeMap<u64, Inputs>>>;
 
-/// Pins for one task's input blobs and job files.
+/// Guards that protect one task's input blobs and uploaded files from cache eviction.
 type Inputs = (Vec<CachePin>, Vec<JobFilesPin>);
 
 impl Agent {
@@ -268,13 +268,12 @@ impl Agent {
         }
     }
 
-    /// Unpins the inputs of completed tasks.
+    /// Makes the cached inputs of completed tasks evictable again.
     fn unpin(&self) {
         let mut pins = self.pins.lock().unwrap_or_else(PoisonError::into_inner);
         pins.retain(|task, _| self.core.has_task(*task));
     }
 
-    /// Updates the metrics.
     fn update_metrics(&mut self) {
         let counts = self.core.slot_counts();
         let busy = counts.items + counts.ranks;
@@ -295,7 +294,7 @@ impl Agent {
             .set(self.core.outbox_len() as i64);
     }
 
-    /// Performs one action. A returned event must be handled by the core before any other.
+    /// Performs one action of the agent's state machine, which must handle any returned event next.
     fn act(&mut self, action: Action) -> anyhow::Result<Option<Event>> {
         match action {
             Action::Send { session, report } => self.send(session, report),
@@ -329,7 +328,7 @@ impl Agent {
         Ok(None)
     }
 
-    /// Queues a report for the session. Best-effort reports are dropped when the queue is half
+    /// Queues a report for the coordinator. Best-effort reports are dropped when the queue is half
     /// full, leaving room for the reliable ones, of which at most
     /// [`WINDOW`](crate::agent::outbox::WINDOW) are in flight.
     fn send(&self, session: u64, report: WorkerReport) {
@@ -361,7 +360,7 @@ impl Agent {
         Ok(())
     }
 
-    /// Fetches a task's inputs and checkpoint in the background, then notifies the core.
+    /// Fetches a task's inputs and checkpoint in the background, then emits an event to the agent.
     fn prepare(&mut self, slot: SlotIndex, process: u32, task: u64, work: Work) {
         let span = self.spans.start(slot, task, &work);
         tracing::debug!(parent: &span, task, "task started");
@@ -414,8 +413,8 @@ impl Agent {
     }
 }
 
-/// Fetches all inputs to local files and builds the executor command. The files stay while the
-/// returned pins are alive.
+/// Downloads a task's inputs and builds the executor command that runs it. The files stay cached
+/// while the returned guards are alive.
 async fn fetch_and_build(
     blobs: Option<&Blobs>,
     files: &JobFileCache,
@@ -475,7 +474,7 @@ async fn fetch_and_build(
     Ok((command, (pins, unpacked)))
 }
 
-/// Uploads files in order and returns the digest of the first.
+/// Uploads files to the blob store in order and returns the digest of the first.
 async fn store_files(
     blobs: Option<&Blobs>,
     files: &[StagedFile],
@@ -496,8 +495,7 @@ fn no_store() -> WorkError {
     }
 }
 
-/// Returns the metrics address to advertise. A wildcard IP is replaced with the IP of the link
-/// listener.
+/// Returns the metrics address to advertise, replacing a wildcard IP with that of `--listen`.
 fn advertised_address(address: SocketAddr, listens: Option<SocketAddr>) -> SocketAddr {
     match listens {
         Some(own) if address.ip().is_unspecified() => SocketAddr::new(own.ip(), address.port()),

@@ -14,7 +14,7 @@ use tracing::Instrument as _;
 
 /// Initial reconnect backoff.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
-/// Interval at which the announcement file is polled during a session.
+/// Interval at which a connected agent polls the coordinator's address file to detect a restart.
 const ANNOUNCEMENT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout for connecting to one coordinator.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(CONNECT_TIMEOUT_MS);
@@ -23,17 +23,17 @@ const MAX_BACKOFF: Duration = Duration::from_millis(RECONNECT_MS);
 /// Maximum backoff while coordinators respond but none is leader. An election takes about a second,
 /// and ten thousand retrying agents must not slow it down.
 const ELECTION_BACKOFF: Duration = Duration::from_millis(500);
-/// Session duration after which the backoff is reset.
+/// Time that a coordinator connection must last before the reconnect backoff is reset.
 const STABLE_SESSION: Duration = Duration::from_secs(5);
-/// Session duration after which the coordinator is assumed to be the leader.
+/// Time that a connection must last before its coordinator is assumed to be the leader.
 const LEADER_SESSION: Duration = Duration::from_secs(1);
-/// Capacity of the message queue in each direction.
+/// Capacity of the message queues to and from the coordinator.
 const QUEUE_CAPACITY: usize = 256;
 
-/// Reason given when the agent itself closes a session.
+/// Disconnect reason for when the agent itself closes its coordinator connection.
 const SHUTDOWN_REASON: &str = "the agent is shutting down";
 
-/// A report tagged with the number of the session that it is meant for.
+/// A worker report, tagged with the number of the coordinator connection that it is meant for.
 pub type SessionReport = (u64, WorkerReport);
 
 /// Connects to the leader, forwards its commands to the core, and reconnects whenever the session
@@ -122,8 +122,8 @@ fn warn_once(failure: &str, last_failure: &mut String) {
     }
 }
 
-/// Connects to the most likely leader that responds. Also returns the announcements as read before
-/// connecting.
+/// Connects to the most likely leader that responds. Also returns the contents of the coordinators'
+/// address files as read before connecting.
 async fn connect(
     connector: &Connector,
     addresses: &[Address],
@@ -164,12 +164,12 @@ async fn connect(
     }
 }
 
-/// Completes when the coordinator at `at` publishes a new announcement. This means that the
-/// connected process was killed, which QUIC would only notice after its idle timeout.
+/// Completes when the coordinator at `at` rewrites its address file. This means that the connected
+/// process was killed, which QUIC would only notice after its idle timeout.
 ///
-/// `found` holds the announcements read before connecting. A starting coordinator accepts
-/// connections at its old address, then announces itself, then sends commands. Until `spoke` fires,
-/// a new announcement may thus be its own, so it gets one connect timeout to send a command.
+/// `found` holds the files' contents before connecting. A starting coordinator accepts connections
+/// at its old address, then writes the file, then sends commands. Until `spoke` fires, a change may
+/// thus be its own, so it gets one connect timeout to send a command.
 async fn wait_for_restart(
     addresses: &[Address],
     found: &[Option<Announced>],
@@ -206,8 +206,7 @@ async fn wait_for_restart(
     }
 }
 
-/// Resolves the leader hint. Returns no addresses if that fails, in which case the other
-/// coordinators are tried.
+/// Resolves the leader address that a follower suggested; returns no addresses if that fails.
 async fn addresses_of(leader: Option<&LeaderHint>) -> Vec<SocketAddr> {
     let Some(leader) = leader else {
         return Vec::new();
@@ -215,12 +214,12 @@ async fn addresses_of(leader: Option<&LeaderHint>) -> Vec<SocketAddr> {
     look_up(&leader.address).await.unwrap_or_default()
 }
 
-/// Reason why a session closed.
+/// Reason why the agent's connection to a coordinator closed.
 #[derive(Debug)]
 enum SessionEnd {
     /// The coordinator is not the leader.
     NotLeader(Option<LeaderHint>),
-    /// Any other reason, as a message.
+    /// The connection closed for the given reason, other than a redirect to the leader.
     Lost(String),
 }
 
@@ -240,8 +239,8 @@ impl std::fmt::Display for SessionEnd {
     }
 }
 
-/// Runs a session until the connection closes or the coordinator replies that it is not the leader.
-/// Signals `speaks` on the first command.
+/// Exchanges reports and commands with a coordinator until it disconnects or replies that it is not
+/// the leader. Signals `speaks` on the first command.
 async fn run_session(
     connection: &Connection,
     session: u64,
@@ -319,7 +318,7 @@ async fn pending_redirect(
     None
 }
 
-/// Describes why the writer task stopped: an oversized report or a connection failure.
+/// Describes why sending to the coordinator stopped: an oversized report or a connection failure.
 fn describe_writer_exit(
     outcome: Result<Result<(), TransportError>, tokio::task::JoinError>,
 ) -> String {

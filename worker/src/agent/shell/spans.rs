@@ -8,16 +8,16 @@ use evoring_protocol::{JobId, SlotIndex};
 use std::collections::BTreeMap;
 use tracing::{Span, info_span};
 
-/// Spans of the current session and of the running tasks.
+/// Tracing spans of the current coordinator connection and of the running tasks.
 #[derive(Default)]
 pub(super) struct Spans {
     session: Option<Span>,
-    /// Id and span of the latest task of each slot.
+    /// ID and tracing span of the latest task of each slot.
     tasks: BTreeMap<SlotIndex, (u64, Span)>,
 }
 
 impl Spans {
-    /// Creates the span of a task that starts on `slot`.
+    /// Creates the tracing span of a task that starts on `slot`.
     pub(super) fn start(&mut self, slot: SlotIndex, task: u64, work: &Work) -> Span {
         let span = match work {
             Work::Items { lease, .. } => lease_span(lease),
@@ -27,7 +27,7 @@ impl Spans {
         span
     }
 
-    /// Returns the span in which to handle `event`. `is_running` tests a task id.
+    /// Returns the tracing span in which to handle `event`. `is_running` tests a task ID.
     pub(super) fn of(&mut self, event: &Event, is_running: impl Fn(u64) -> bool) -> Span {
         let span = match event {
             Event::Connected { session } => {

@@ -6,14 +6,14 @@
 use super::blobs::BlobError;
 use std::path::{Path, PathBuf};
 
-/// The agent's staging directory.
+/// Directory that holds executors' output files until the agent has uploaded them.
 #[derive(Debug)]
 pub struct StagingArea {
     folder: PathBuf,
     next_id: u64,
 }
 
-/// A staged file, deleted on drop.
+/// An executor's output file awaiting upload, deleted on drop.
 #[derive(Debug)]
 pub struct StagedFile(PathBuf);
 

@@ -9,7 +9,7 @@ use procfs::{WithCurrentSystemInfo as _, ticks_per_second};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-/// Interval between samples.
+/// Interval between samples of CPU, memory and GPU usage.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Periodic sampler of resource usage.
@@ -23,7 +23,7 @@ pub(super) struct UsageSampler {
 }
 
 impl UsageSampler {
-    /// Creates a sampler for the worker whose identity is in the directory `identity`.
+    /// Creates a resource usage sampler; `identity` is the directory of the worker's certificate.
     pub(super) fn new(identity: &Path, has_gpus: bool) -> Self {
         Self {
             next: Instant::now(),
@@ -33,7 +33,7 @@ impl UsageSampler {
         }
     }
 
-    /// Updates the metrics if a sample is due. `executors` yields the PIDs by slot.
+    /// Updates the resource usage metrics if a sample is due. `executors` yields PIDs by slot.
     pub(super) fn update_metrics(
         &mut self,
         metrics: &Metrics,

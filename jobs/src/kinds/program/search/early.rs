@@ -4,18 +4,18 @@ use crate::kinds::program::{INTERMEDIATE_VALUES, StopRule};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 
-/// Number of recent evaluations in the median; older ones are dropped because the search improves.
+/// Number of recent evaluations that the median stopping rule uses, since a search improves.
 const WINDOW: usize = 100;
-/// Minimum number of evaluations before the rule applies.
+/// Minimum number of completed evaluations before the median stopping rule applies.
 const MIN_SAMPLES: usize = 10;
 
-/// Intermediate values of recently completed evaluations.
+/// Median stopping rule state: the intermediate values of recently completed evaluations.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct EarlyStop {
     is_max: bool,
     /// First step (1-based) at which an evaluation may be stopped.
     from: u32,
-    /// Recent values at each step.
+    /// Intermediate values that recent evaluations reported, grouped by step.
     values: Vec<VecDeque<f32>>,
 }
 
@@ -43,7 +43,7 @@ impl EarlyStop {
         }
     }
 
-    /// Discards all recorded values.
+    /// Discards all intermediate values recorded for early stopping.
     pub(super) fn clear(&mut self) {
         self.values.clear();
     }

@@ -7,11 +7,11 @@ use evoring_protocol::limits::ITEM_BYTES;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-/// Maximum number of parameters in a genome.
+/// Maximum number of named parameters in a search space.
 const PARTS: usize = 256;
-/// Maximum number of values, per parameter and in total.
+/// Maximum scalar values in a search space, per named parameter and in total.
 const VALUES: u32 = 10_000;
-/// Maximum length of a genome's JSON in bytes, leaving room for the rest of the item.
+/// Maximum bytes of a candidate's JSON, leaving room for the rest of its work item.
 const TEXT: usize = ITEM_BYTES - 1_024;
 /// Maximum length of a parameter name or categorical choice, in bytes.
 const WORD: usize = 200;
@@ -20,7 +20,7 @@ const WORD: usize = 200;
 const CROSSOVER_INDEX: f64 = 15.0;
 const MUTATION_INDEX: f64 = 20.0;
 
-/// Domain of a genome parameter.
+/// Type and range of one parameter of a search space.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) enum Part {
     /// Real interval: lower bound, upper bound, and whether it is log-scaled.
@@ -31,17 +31,17 @@ pub(super) enum Part {
     Choice(Vec<String>),
     /// A permutation of `0..count`.
     Permutation,
-    /// Binary values.
+    /// Search parameter whose values are bits, 0 or 1.
     Bits,
 }
 
-/// A named parameter with its domain and number of values.
+/// A named search parameter with its domain and number of values.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct NamedPart {
     name: String,
     part: Part,
     count: u32,
-    /// Whether the program receives a scalar rather than a list.
+    /// Whether the fitness program receives this parameter as a scalar rather than a list.
     is_single: bool,
 }
 
@@ -49,12 +49,12 @@ pub(super) struct NamedPart {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Space(Vec<NamedPart>);
 
-/// Values of each parameter. Log-scaled values are stored as logarithms, choices and permutation
-/// elements as indices.
+/// One candidate solution: the values of each search parameter. Log-scaled values are stored as
+/// logarithms, choices and permutation elements as indices.
 pub(super) type Genome = Vec<Vec<f64>>;
 
 impl Space {
-    /// Parses `[genome]`. Returns `None` if an error was reported.
+    /// Parses the search space in a job file's `[genome]` section; `None` after an error.
     pub(super) fn read(file: &mut Section<'_>) -> Option<Self> {
         let expected =
             format!("a table of 1 to {PARTS} parts, as x = {{ real = [-5, 5], count = 3 }}");
@@ -177,7 +177,7 @@ impl Space {
         diversity.value()
     }
 
-    /// Converts a genome to the JSON passed to the program.
+    /// Converts a candidate's parameter values to the JSON that the fitness program receives.
     pub(super) fn json(&self, genome: &Genome) -> Value {
         let fields = self.0.iter().zip(genome).map(|(part, values)| {
             let mut values: Vec<Value> = values.iter().map(|value| part.json(*value)).collect();
@@ -294,7 +294,8 @@ fn choices(section: &mut Section<'_>) -> Option<Vec<String>> {
 }
 
 impl NamedPart {
-    /// Returns the lower and upper bounds of the stored values.
+    /// Returns a search parameter's bounds as stored: logarithms if log-scaled, indices if a
+    /// choice.
     fn range(&self) -> (f64, f64) {
         match &self.part {
             Part::Real(low, high, _) => (*low, *high),

@@ -76,14 +76,14 @@ impl Settings {
     }
 }
 
-/// Driver of `evolve.command`, which runs a single open map.
+/// Driver of `evolve.command`: breeds candidates and has workers score them with a user program.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SearchDriver {
     program: ProgramSection,
     space: Space,
     settings: Settings,
     demands: Demands,
-    /// Genomes to evaluate before generating new ones.
+    /// Warm-start or re-queued candidates, which are evaluated before new ones are bred.
     start: Vec<Genome>,
     population: Vec<Member>,
     tournaments: Tournaments,
@@ -92,7 +92,7 @@ pub struct SearchDriver {
     children: BTreeMap<ItemIndex, (Member, Vec<f32>)>,
     /// Early-stopping state, if enabled.
     early_stop: Option<EarlyStop>,
-    /// Genomes being evaluated.
+    /// Candidates that workers are evaluating, by item index.
     open: BTreeMap<ItemIndex, Genome>,
     /// Unused second offspring of the last crossover.
     sibling: Option<Genome>,
@@ -113,7 +113,7 @@ impl SearchDriver {
         self.submitted - self.open.len() as u32
     }
 
-    /// Returns the next genome to evaluate.
+    /// Returns the next candidate to evaluate: a queued one, or else a newly bred one.
     fn next_genome(&mut self) -> Genome {
         if let Some(genome) = self.start.pop() {
             return genome;
@@ -155,7 +155,7 @@ impl SearchDriver {
         child
     }
 
-    /// Generates up to `count` items, within the remaining evaluation budget.
+    /// Breeds up to `count` candidates within the evaluation budget; returns them as work items.
     fn ask(&mut self, count: u32) -> Vec<Vec<u8>> {
         let count = count.min(self.settings.evaluations - self.submitted);
         // Intermediate values are always accepted; without thresholds they never stop an item.
@@ -185,7 +185,7 @@ impl SearchDriver {
         step.actions
     }
 
-    /// Records the result of an evaluation.
+    /// Logs a candidate's result and, if it has valid objective values, queues it for selection.
     fn record_result(
         &mut self,
         index: ItemIndex,
@@ -275,8 +275,8 @@ impl SearchDriver {
         Ok(actions)
     }
 
-    /// Handles retracted results by re-evaluating the whole population, in addition to the
-    /// `evaluations` budget. Members do not record their worker, and a falsely good value would
+    /// Re-evaluates the whole population, beyond the `evaluations` budget, after a worker's results
+    /// were invalidated. Members do not record their worker, and a falsely good value would
     /// otherwise survive to the end.
     fn retract(&mut self, demand: DemandId, results: &[UncheckedResult]) -> Vec<DriverAction> {
         let lines = results.iter().map(|result| i64::from(result.index.0) + 1);
@@ -397,7 +397,7 @@ impl Kind for SearchDriver {
     }
 }
 
-/// Parses `directions` into whether each objective is maximized.
+/// Parses `search.directions` into one flag per objective: whether it is maximized.
 fn directions(section: &mut Section<'_>) -> Vec<bool> {
     let Some(field) = section.field("directions") else {
         return vec![false];

@@ -9,7 +9,7 @@ use crate::report::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Maximum number of solutions in `result.json`.
+/// Maximum number of Pareto-optimal solutions that a search writes to `result.json`.
 const SOLUTIONS: usize = 200;
 /// Maximum number of solutions in the report table.
 const SHOWN: usize = 10;
@@ -28,7 +28,7 @@ pub(super) struct ResultFile {
     directions: Vec<String>,
     /// The best solution, or the Pareto front if there are several objectives.
     best: Vec<Solution>,
-    /// Evaluation count, and the best and mean of the first objective.
+    /// Search progress over time, as `(evaluations, best, mean)` of the first objective.
     history: Vec<(u32, f64, f64)>,
 }
 
@@ -150,7 +150,7 @@ fn chart(x: &'static str, scale: Scale, y: &'static str, series: Vec<Series>) ->
     })
 }
 
-/// Plots the best and mean value against the number of evaluations.
+/// Plots the best and mean objective value against the number of evaluations.
 fn values(title: &str, result: &ResultFile) -> Figure {
     let curve = |value: fn(&(u32, f64, f64)) -> f64| {
         let points = result.history.iter();

@@ -22,7 +22,7 @@ fn dominates(a: &Member, b: &Member) -> bool {
     pairs.clone().all(|(a, b)| a <= b) && pairs.any(|(a, b)| a < b)
 }
 
-/// Returns the best `size` members, best first.
+/// Returns the best `size` population members by Pareto front and crowding, best first.
 pub(super) fn survive(mut members: Vec<Member>, size: usize) -> Vec<Member> {
     if members.iter().all(|member| member.values.len() == 1) {
         // Fast path for a single objective: each member is its own front.
@@ -107,7 +107,7 @@ pub(super) struct Tournaments {
 }
 
 impl Tournaments {
-    /// Returns the better of the next two members, by front and then by crowding distance.
+    /// Returns the better of two randomly drawn members, by Pareto front, then crowding distance.
     /// `members` must not shrink between calls.
     pub(super) fn winner<'a>(&mut self, members: &'a [Member], stream: &mut Stream) -> &'a Member {
         let [a, b] = [(); 2].map(|()| {
@@ -127,7 +127,7 @@ impl Tournaments {
 mod tests {
     use super::*;
 
-    /// Fronts survive in order, and the last, partial front keeps its least crowded members.
+    /// NSGA-II selection keeps whole Pareto fronts, then the next front's least crowded members.
     #[test]
     fn fronts_in_order() {
         let member = |x: f64, y: f64| Member {

@@ -11,7 +11,7 @@ fn job(genome: &str, search: &str) -> String {
     )
 }
 
-/// Runs a job with `score` as its program, delivering results one at a time, newest first.
+/// Runs a search with `score` as its fitness program, delivering results newest first.
 fn run(job: &str, score: impl Fn(&Value) -> String) -> (Vec<DriverAction>, Value) {
     run_watched(job, |genome, _| ProgramResult {
         kind: ProgramResultKind::Value,
@@ -21,7 +21,7 @@ fn run(job: &str, score: impl Fn(&Value) -> String) -> (Vec<DriverAction>, Value
     })
 }
 
-/// Like [`run`], with a program that receives the early-stopping rule.
+/// Runs a search with a fake fitness program that also receives the early-stopping rule.
 fn run_watched(
     job: &str,
     answer: impl Fn(&Value, &StopRule) -> ProgramResult,
@@ -29,8 +29,8 @@ fn run_watched(
     run_in_order(job, answer, |_| 0)
 }
 
-/// Like [`run_watched`], with `next` choosing which of the `n` pending results arrives next,
-/// counted from the newest.
+/// Runs a search with a fake fitness program. `next` picks which of the `n` outstanding results
+/// arrives next, counted from the newest.
 fn run_in_order(
     job: &str,
     answer: impl Fn(&Value, &StopRule) -> ProgramResult,
@@ -149,8 +149,8 @@ fn two_goals() {
     assert!(volume > 0.99 * 0.8767, "{volume} of {}", best.len());
 }
 
-/// An invalid result fails only its genome, and only invalid results fail the job. Maximization
-/// works, and warm-start genomes are evaluated first.
+/// A search survives some invalid fitness values but fails if all are; it can maximize, and
+/// evaluates warm-start genomes first.
 #[test]
 fn wrong_answers_and_known_genomes() {
     let start =
@@ -281,7 +281,7 @@ fn order_of_results_changes_nothing() {
     }
 }
 
-/// The job file rejects oversized genomes and keys that would have no effect.
+/// Job files with an oversized search space or parameter keys without effect are rejected.
 #[test]
 fn impossible_genomes_are_refused() {
     for (genome, words) in [
@@ -299,8 +299,8 @@ fn impossible_genomes_are_refused() {
     assert!(parse("job.toml", &job("x = { bits = 10000 }", "")).is_ok());
 }
 
-/// A retraction re-evaluates the population, at any point in the search and even if it is delivered
-/// twice.
+/// Invalidating a worker's results re-evaluates the population, at any point in the search and even
+/// if it happens twice.
 #[test]
 fn retracted_values_do_not_win() {
     let demand = DemandId(1);

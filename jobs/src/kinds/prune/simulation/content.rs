@@ -1,9 +1,9 @@
-//! Tests of dataset digest pinning.
+//! Tests that a pruning job uses the dataset digest to keep all workers on the same data.
 
 use super::*;
 
-/// After the first training run, every call carries the dataset digest. Mismatched test data fails
-/// the job.
+/// Every work request after the first training carries the dataset digest, and workers that
+/// disagree on the test data fail the job.
 #[test]
 fn calls_carry_the_dataset_digest() {
     let record = run(JOB, Order::First, None);

@@ -1,4 +1,4 @@
-//! Tests of the chromosomes that the search evaluates.
+//! Tests of the pruning masks that the evolutionary search generates.
 
 use super::*;
 use crate::kinds::prune::search::SearchState;

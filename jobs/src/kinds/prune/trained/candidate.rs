@@ -11,13 +11,14 @@ use std::ops::Range;
 /// sensitive to pruning.
 const CONV_WIDTH_RATIOS: [f64; 2] = [0.25, 1.0];
 const DENSE_WIDTH_RATIOS: [f64; 2] = [0.05, 0.5];
-/// Mutation probability and standard deviation for log width ratios. The next constant holds the
-/// same pair for filter keys.
+/// Mutation probability and standard deviation for a layer's log width ratio; `KEY_MUTATION` is the
+/// same for a filter's priority.
 const RATIO_MUTATION: (f64, f64) = (0.4, 0.4);
 const KEY_MUTATION: (f64, f64) = (0.1, 0.7);
 
-/// A width ratio per layer and a random key per filter. Ratios are scaled to the budget and each
-/// layer keeps its highest keys, so every candidate has the target size and mutations are local.
+/// Pruning candidate: a width ratio per layer and a priority (key) per filter. Widths are scaled to
+/// the parameter budget and each layer keeps its top keys, so every candidate has the target size
+/// and mutations are local.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Candidate {
     /// Natural logarithm of each layer's width ratio.
@@ -25,7 +26,7 @@ pub(super) struct Candidate {
     keys: Vec<f32>,
 }
 
-/// Search space of one network.
+/// Space of a network's pruning candidates: its layers, width ranges and L1 filter ranking.
 pub(super) struct SearchSpace {
     layers: Vec<Range<u32>>,
     filters: Vec<u32>,
@@ -51,7 +52,7 @@ impl SearchSpace {
         }
     }
 
-    /// Returns the L1-norm pruning with the given layer widths.
+    /// Returns the mask that keeps the `widths[l]` filters of largest L1 norm in each layer `l`.
     pub(super) fn l1(&self, widths: &[u32]) -> Chromosome {
         keep_top_filters(&self.layers, &self.l1, widths)
     }

@@ -1,4 +1,4 @@
-//! `curve.json` and the size-accuracy report.
+//! `curve.json` and the report that plots pruned networks' accuracy against size.
 
 use super::super::calls::TuneResult;
 use super::super::report::{filters, series, size_and_accuracy};
@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 pub enum PruningMethod {
     /// Unpruned network.
     Full,
-    /// Result of the evolutionary search.
+    /// Network pruned by the evolutionary search.
     Evolved,
     /// Best L1-norm pruning over random layer widths, with as many trials as the evolutionary
     /// search.
@@ -28,7 +28,7 @@ pub enum PruningMethod {
     L1EvolvedWidths,
     /// L1-norm pruning that keeps the same fraction of every layer.
     L1Uniform,
-    /// Uniform L1-norm pruning, with the search's step budget added to fine-tuning.
+    /// Uniform L1-norm pruning, fine-tuned for as many extra steps as the evolutionary search used.
     L1EqualBudget,
 }
 
@@ -48,11 +48,11 @@ impl PruningMethod {
 /// Contents of `curve.json`: accuracy by size and pruning method.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Curve {
-    /// Step counts of the short and the long fine-tuning.
+    /// Step counts of the short fine-tuning (during the search) and of the long, final one.
     pub steps: [u32; 2],
-    /// Rows sorted by compression, method and steps.
+    /// Size and accuracy of each tested network, sorted by compression, method and steps.
     pub rows: Vec<Row>,
-    /// Best loss per size and generation, as `[evolved, random widths]`.
+    /// Best loss per target size and generation, as `[evolved, random-width baseline]`.
     pub losses: Vec<Vec<[f64; 2]>>,
 }
 
@@ -75,7 +75,7 @@ pub struct Row {
     pub runs: u32,
     /// Test accuracy in `[0, 1]`.
     pub accuracy: f64,
-    /// Whether this is the selected model of its size, by validation accuracy.
+    /// Whether this network has the best validation accuracy among those of its target size.
     pub is_selected: bool,
 }
 
@@ -117,14 +117,14 @@ impl Row {
         })
     }
 
-    /// Returns the row's sort key.
+    /// Returns the key that orders result rows: compression, pruning method, fine-tuning steps.
     pub(super) fn sort_key(&self) -> (f64, PruningMethod, u32) {
         (self.compression, self.net, self.steps)
     }
 }
 
 impl Curve {
-    /// Returns the accuracies of the selected models, then of all fine-tuned ones.
+    /// Returns as job metrics the accuracy of each size's best model, then of all fine-tuned ones.
     pub(super) fn metrics(&self) -> Vec<(String, f64)> {
         let trained = || self.rows.iter().filter(|row| row.steps > 0);
         let given = trained().filter(|row| row.is_selected);
@@ -138,7 +138,7 @@ impl Curve {
     }
 }
 
-/// Builds the report, or returns `None` for a one-shot job.
+/// Builds the size-accuracy report, or returns `None` if the job wrote no `curve.json`.
 pub(in super::super) fn report(
     title: &str,
     files: &dyn Files,
@@ -235,7 +235,7 @@ fn accuracy_figure(name: &'static str, title: &str, curve: &Curve, steps: u32) -
     size_and_accuracy(name, title, &subtitle, drawn)
 }
 
-/// Plots the best loss of the search and of random widths for the smallest size.
+/// Plots best loss per generation at the highest compression: evolved against random widths.
 fn losses(title: &str, curve: &Curve) -> Figure {
     let losses = curve.losses.last().map_or(&[][..], Vec::as_slice);
     let points = |which: usize| {

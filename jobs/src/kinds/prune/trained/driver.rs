@@ -23,7 +23,7 @@ const STAGES: [&str; 3] = ["train", "search", "finetune"];
 /// Short fine-tuning runs to average; accuracy varies by 2 points between data orders.
 const SHORT_RUNS: u32 = 4;
 
-/// Driver of a pruning job with trained fitness.
+/// Driver of a pruning job that briefly fine-tunes each candidate before scoring it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TrainedDriver {
     job: TrainedJob,
@@ -67,13 +67,13 @@ struct BaseModel {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct FinalTraining {
     method: PruningMethod,
-    /// Index of the target size; `None` for the unpruned network.
+    /// Index into the job's compression ratios; `None` for the unpruned network.
     size: Option<u32>,
     genome: Chromosome,
     steps: u32,
-    /// Number of runs, each with a different data order.
+    /// Number of fine-tuning repetitions, each with a different data order.
     runs: u32,
-    /// Whether the run can be selected; if so, it is also validated and its weights are saved.
+    /// Whether this is a long fine-tuning, which is validated and saved as a possible final model.
     is_long: bool,
 }
 
@@ -225,7 +225,7 @@ fn on_map(
     }
 }
 
-/// Decodes `count` results with one score each.
+/// Decodes `count` fine-tuning results and returns the first score of each.
 fn tuned(what: &str, bytes: &[Vec<u8>], count: usize) -> Result<Vec<TunedScore>, DriverError> {
     let results: Vec<TuneResult> = results(what, bytes, count)?;
     let first = |result: &TuneResult| result.scores.first().copied();
@@ -249,8 +249,8 @@ fn seed(job: &TrainedJob, order: u64) -> u64 {
     Stream::new(job.train.seed, Purpose::FineTune, 0, order).bits()
 }
 
-/// Breeds the next generation for all target sizes and submits it as one map, to minimize idle
-/// slots.
+/// Breeds the next generation for all compression ratios and submits it at once, to keep workers
+/// busy.
 fn breed(
     job: &TrainedJob,
     full: BaseModel,
@@ -309,7 +309,7 @@ fn validate_finalists(
     Ok(Phase::Choose { full, sizes })
 }
 
-/// Starts short and long fine-tuning of the winners and baselines.
+/// Picks the finalists with the lowest validation loss and starts their final fine-tuning.
 fn on_finalists(
     job: &TrainedJob,
     full: BaseModel,
@@ -420,7 +420,7 @@ fn training_items(job: &TrainedJob, training: &FinalTraining) -> impl Iterator<I
     (0..training.runs).map(item).collect::<Vec<_>>().into_iter()
 }
 
-/// Writes the curve and each size's best model by validation accuracy.
+/// Writes `curve.json` and, per compression ratio, the model with the best validation accuracy.
 fn finish(
     job: &TrainedJob,
     full: &BaseModel,
@@ -491,7 +491,7 @@ fn finish(
     Ok(())
 }
 
-/// Emits the model artifacts for one size.
+/// Stores the architecture, weights and class names of one compression ratio's best model.
 fn emit_model(
     network: &NetworkSpec,
     size: &SizeSearch,

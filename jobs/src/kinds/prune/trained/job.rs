@@ -1,4 +1,4 @@
-//! Parameters and job file sections of a search with trained fitness.
+//! Settings and job file parser for pruning that briefly fine-tunes each candidate.
 
 use super::super::job_file::{BaseSettings, MAX_ALLOCATION_LAYERS};
 use crate::calls::{Classifier, Recipe, TrainCall, Training};
@@ -11,17 +11,17 @@ use serde::{Deserialize, Serialize};
 
 /// Maximum compression ratios per job; each adds ten metrics.
 const MAX_SIZES: usize = 6;
-/// Maximum filter keys over all candidates, which limits driver state to a few MiB.
+/// Maximum candidates × filters held at once, which limits driver state to a few MiB.
 const MAX_KEYS: u64 = 1 << 20;
 
 /// A job of kind `evolve.prune` with `fitness = "trained"`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TrainedJob {
-    /// Training of the unpruned network, completed with the dataset metadata.
+    /// Settings for training the unpruned network, completed once the dataset has been read.
     pub train: TrainCall,
     /// Minimum and maximum world size for training the unpruned network.
     pub ranks: [u32; 2],
-    /// Search settings.
+    /// Settings of the evolutionary pruning search.
     pub search: TrainedSearch,
     /// Fine-tuning recipe during and after the search. `epochs` is ignored.
     pub tune: Recipe,
@@ -29,7 +29,7 @@ pub struct TrainedJob {
     pub long_steps: u32,
 }
 
-/// Search settings, applied to each size.
+/// Settings of the evolutionary pruning search, which runs once per compression ratio.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TrainedSearch {
     /// Target compression ratios: unpruned parameters divided by kept parameters.
@@ -44,7 +44,7 @@ pub struct TrainedSearch {
     pub num_offspring: u32,
     /// Number of all-time best candidates used as parents.
     pub num_parents: u32,
-    /// Number of candidates retrained and compared on the validation set.
+    /// Number of top pruning candidates that are retrained and compared on the validation set.
     pub num_finalists: u32,
 }
 

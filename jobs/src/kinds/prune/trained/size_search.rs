@@ -1,5 +1,5 @@
-//! Evolutionary search for one target size, alongside a baseline of equally many L1-norm prunings
-//! with random widths.
+//! Evolutionary pruning search for one compression ratio, alongside a baseline of equally many
+//! L1-norm prunings with random layer widths.
 
 use super::super::calls::TunedScore;
 use super::candidate::{Candidate, SearchSpace};
@@ -8,17 +8,18 @@ use crate::evolution::Chromosome;
 use crate::random::Stream;
 use serde::{Deserialize, Serialize};
 
-/// Search state for one target size.
+/// State of the evolutionary pruning search and its baseline for one compression ratio.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct SizeSearch {
     /// Target compression ratio.
     compression: f64,
     budget: u64,
-    /// Best `(loss, candidate)` pairs so far, best first, as `[evolved, random widths]`.
+    /// Lowest-loss pruning candidates so far, best first, as `[evolved, random-width baseline]`.
     best: [Vec<(f64, Candidate)>; 2],
-    /// Candidates being trained: offspring, then random widths. Generation 0 counts as both.
+    /// Pruning candidates being fine-tuned: offspring, then the random-width baseline's. The
+    /// initial generation counts as both.
     tried: Vec<Candidate>,
-    /// Lowest loss after each generation, as `[evolved, random widths]`.
+    /// Lowest loss after each generation, as `[evolved, random-width baseline]`.
     history: Vec<[f64; 2]>,
 }
 
@@ -33,7 +34,7 @@ impl SizeSearch {
         }
     }
 
-    /// Returns the directory and display name, such as `20x`.
+    /// Returns the compression ratio as a label and directory name, such as `20x`.
     pub(super) fn name(&self) -> String {
         format!("{}x", self.compression)
     }
@@ -42,7 +43,7 @@ impl SizeSearch {
         self.compression
     }
 
-    /// Returns the maximum parameter count for this target size.
+    /// Returns the maximum parameter count of a network pruned to this compression ratio.
     pub(super) fn budget(&self) -> u64 {
         self.budget
     }
@@ -51,17 +52,17 @@ impl SizeSearch {
         &self.tried
     }
 
-    /// Decodes a candidate into a filter mask of this target size.
+    /// Decodes a pruning candidate into a filter mask that meets this compression ratio.
     pub(super) fn genome(&self, space: &SearchSpace, candidate: &Candidate) -> Chromosome {
         space.genome(candidate, self.budget)
     }
 
-    /// Returns the lowest loss after each generation, as `[evolved, random widths]`.
+    /// Returns the lowest loss after each generation, as `[evolved, random-width baseline]`.
     pub(super) fn history(&self) -> &[[f64; 2]] {
         &self.history
     }
 
-    /// Returns the latest best losses.
+    /// Returns the lowest loss so far, as `[evolved, random-width baseline]`.
     pub(super) fn losses(&self) -> [f64; 2] {
         self.history.last().copied().unwrap_or([f64::INFINITY; 2])
     }
@@ -92,7 +93,7 @@ impl SizeSearch {
         self.tried = tried;
     }
 
-    /// Records the generation's losses.
+    /// Records a generation's fine-tuning losses and updates the lists of best candidates.
     pub(super) fn record_losses(&mut self, search: &TrainedSearch, tuned: &[TunedScore]) {
         let is_first = self.history.is_empty();
         let size = search.num_parents.max(search.num_finalists) as usize;
@@ -112,7 +113,7 @@ impl SizeSearch {
         self.history.push(self.best.each_ref().map(least));
     }
 
-    /// Returns the best chromosomes, as `[evolved, random widths]`.
+    /// Returns the lowest-loss pruning masks, as `[evolved, random-width baseline]`.
     pub(super) fn finalists(
         &self,
         space: &SearchSpace,

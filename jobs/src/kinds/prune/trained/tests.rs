@@ -1,4 +1,4 @@
-//! End-to-end tests with fake kernels. The driver is serialized between steps.
+//! End-to-end tests of pruning with fine-tuned candidates, using fake kernels.
 
 use super::super::calls::{TUNE, TuneResult, TunedScore};
 use super::{Curve, PruningMethod};
@@ -44,7 +44,7 @@ struct Record {
     failure: Option<String>,
 }
 
-/// Runs the job, passing each fine-tuning result through `change`.
+/// Runs a pruning job on fake kernels, passing each fine-tuning result through `change`.
 fn run(change: impl Fn(TuneResult) -> TuneResult) -> Record {
     let driver = parse("job.toml", JOB).unwrap().driver;
     let mut bytes = postcard::to_allocvec(&driver).unwrap();
@@ -95,8 +95,8 @@ fn run(change: impl Fn(TuneResult) -> TuneResult) -> Record {
     }
 }
 
-/// A job deterministically selects one network per size, and the search is no worse than random
-/// widths.
+/// A pruning job deterministically selects one network per compression ratio, and its search is no
+/// worse than random layer widths.
 #[test]
 fn selects_one_network_per_size() {
     let record = run(|result| result);
@@ -131,7 +131,7 @@ fn selects_one_network_per_size() {
     assert_eq!(run(|result| result).files, record.files);
 }
 
-/// A diverged run is only a bad candidate; if all diverge, the job fails with a hint.
+/// A pruning job tolerates some diverged fine-tuning runs, but fails with a hint if all diverge.
 #[test]
 fn trainings_that_diverge() {
     let diverged = |mut result: TuneResult| {

@@ -10,7 +10,7 @@ use evoring_runtime::kernel::gang_kernel;
 const SCRIPT: &[u8] = include_bytes!("net.pt");
 
 impl Fixture {
-    /// Returns the fixture's call for `network`, with validation and test evaluation enabled.
+    /// Returns the fixture's training settings for `network`, with validation and testing enabled.
     fn scored(&self, network: Classifier) -> TrainCall {
         let mut call = TrainCall {
             network,

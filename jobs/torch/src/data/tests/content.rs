@@ -30,7 +30,7 @@ fn changed_files_are_read_again() {
     assert!(load(&spec, Split::Train).unwrap_err().can_retry());
 }
 
-/// A training split that does not match the call's digest gives a retryable error with the path and
+/// A training split whose digest is not the expected one gives a retryable error with the path and
 /// both digests. The test split is not checked.
 #[test]
 fn digest_mismatch_is_rejected() {
@@ -51,8 +51,8 @@ fn digest_mismatch_is_rejected() {
     load(&named(other), Split::Test).unwrap();
 }
 
-/// The digest is independent of the file format (IDX, gzipped IDX, `.npz` with channels first or
-/// last), but changes with the pixels, labels, shape or dtype.
+/// A dataset's digest is independent of the file format (IDX, gzipped IDX, `.npz` with channels
+/// first or last), but changes with the pixels, labels, shape or dtype.
 #[test]
 fn digest_is_independent_of_file_format() {
     let digest = |spec: &DataSpec| load(spec, Split::Train).unwrap().digest;

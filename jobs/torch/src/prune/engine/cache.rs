@@ -1,26 +1,26 @@
-//! LRU cache of filter outputs shared between chromosomes.
+//! LRU cache of filter outputs shared between the candidates of a genetic pruning search.
 //!
-//! A filter's output depends only on the genes of earlier layers. Crossover and inversion preserve
-//! long prefixes, so most of a child's filters were already computed for a parent. An entry holds
-//! one stage's outputs for one gene prefix.
+//! A filter's output depends only on how earlier layers are pruned. Crossover and inversion
+//! preserve long prefixes of the pruning mask, so most of a child's filters were already computed
+//! for a parent. An entry holds one layer's outputs for one such prefix.
 
 use super::lanes::Lanes;
 use evoring_jobs::evolution::Chromosome;
 
-/// Cached filter outputs of one stage for one gene prefix.
+/// Cached filter outputs of one layer, valid for one way of pruning the layers before it.
 #[derive(Debug)]
 pub struct Entry {
     stage: usize,
-    /// Genes of the preceding stages.
+    /// Pruning mask of the preceding layers, on which the cached outputs depend.
     prefix: Chromosome,
-    /// Per-filter flag, set once computed.
+    /// Whether each filter's output has been computed and stored in this cache entry.
     is_computed: Vec<bool>,
-    /// Filter outputs, laid out as `[block][filter][value]`.
+    /// Cached activations, laid out as `[block of 16 images][filter][position]`.
     values: Vec<Lanes>,
     last_used: u64,
 }
 
-/// Size-bounded cache of stage outputs with LRU eviction.
+/// Size-bounded LRU cache of layer outputs, shared between pruned variants of a network.
 #[derive(Debug)]
 pub struct ActivationCache {
     limit_bytes: usize,
@@ -29,7 +29,7 @@ pub struct ActivationCache {
     entries: Vec<Entry>,
 }
 
-/// Minimum number of entries that must fit for a stage to be cached; fewer would thrash.
+/// Minimum copies of a layer's output that must fit for it to be cached; fewer would thrash.
 const MIN_ENTRIES: usize = 8;
 
 impl ActivationCache {
@@ -48,8 +48,8 @@ impl ActivationCache {
         self.bytes
     }
 
-    /// Checks out the entry for `stage` and `prefix`, creating an empty one on a cache miss. The
-    /// caller must return it with [`Self::put`]. Returns `None` if the entry is too large to cache.
+    /// Checks out the cached outputs of layer `stage` under the pruning mask `prefix`; empty on a
+    /// miss, `None` if too large to cache. The caller must return the entry with [`Self::put`].
     pub fn take(
         &mut self,
         stage: usize,
@@ -104,7 +104,7 @@ impl Entry {
         self.values.len() * size_of::<Lanes>()
     }
 
-    /// Returns the subset of `filters` not yet computed.
+    /// Returns those of `filters` whose outputs are not yet in this cache entry.
     pub fn missing(&self, filters: &[u32]) -> Vec<u32> {
         filters
             .iter()
@@ -113,20 +113,20 @@ impl Entry {
             .collect()
     }
 
-    /// Marks `filters` as computed for all blocks.
+    /// Marks the outputs of `filters` as cached for all images.
     pub fn mark_computed(&mut self, filters: &[u32]) {
         filters
             .iter()
             .for_each(|filter| self.is_computed[*filter as usize] = true);
     }
 
-    /// Returns the outputs of block `block`, given the total number of `blocks`.
+    /// Returns the cached outputs for one block of 16 images, out of `blocks` in total.
     pub fn block(&self, block: usize, blocks: usize) -> &[Lanes] {
         let each = self.values.len() / blocks;
         &self.values[block * each..][..each]
     }
 
-    /// Mutable version of [`Entry::block`].
+    /// Returns the cached outputs for one block of 16 images, mutably.
     pub fn block_mut(&mut self, block: usize, blocks: usize) -> &mut [Lanes] {
         let each = self.values.len() / blocks;
         &mut self.values[block * each..][..each]

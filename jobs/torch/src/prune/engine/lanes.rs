@@ -105,8 +105,8 @@ fn accumulate_with(
 mod tests {
     use super::*;
 
-    /// On random inputs, the AVX2 path, the portable path and a scalar chain of fused multiply-adds
-    /// give bitwise identical results.
+    /// The convolution micro-kernel's AVX2 and portable paths match scalar fused multiply-adds
+    /// bitwise.
     #[test]
     fn instruction_sets_are_bitwise_identical() {
         let mut stream =

@@ -1,14 +1,12 @@
-//! Fast fitness evaluation of pruned networks, in pure Rust.
+//! Fast accuracy evaluation of a pruning search's candidate networks, in pure Rust.
 //!
-//! The engine runs the pruned network itself rather than the masked full network, and reuses
-//! activations computed for other chromosomes:
-//! - The first layer is computed once with all filters for each pair of weights and data split. A
-//!   chromosome only selects among its outputs.
-//! - In later layers, filter outputs are cached and shared by all chromosomes that have the same
-//!   genes for the preceding layers.
+//! A candidate is a chromosome: a mask with one bit (gene) per filter. The engine runs only the
+//! kept filters and reuses activations computed for other candidates:
+//! - The first layer is computed once with all filters for each pair of weights and data split.
+//! - Later filter outputs are cached and shared by candidates that prune the earlier layers alike.
 //!
 //! Computation is vectorized across blocks of 16 images ([`lanes`]), so even very narrow layers run
-//! efficiently. A chromosome's result is bitwise independent of other chromosomes, the batch
+//! efficiently. A candidate's result is bitwise independent of other candidates, the batch
 //! composition and the cache contents.
 
 mod cache;
@@ -26,39 +24,39 @@ use lanes::{LANES, Lanes};
 use plan::Plan;
 use stage::{PackedWeights, apply};
 
-/// Activation cache capacity of one [`Engine`], in bytes. For LeNet on 2,000 images, the first
-/// layer takes 23 MB, and each distinct gene prefix takes at most 6.4 MB in the second layer and 4
-/// MB in the third, so a population of 32 fits easily.
+/// Activation cache capacity of one [`Engine`], in bytes; the first layer uses at most half.
 ///
-/// The first layer's activations use at most half of the capacity.
+/// For LeNet on 2,000 images, the first layer takes 23 MB and each pruned candidate at most 6.4 MB
+/// in the second and 4 MB in the third, so a population of 32 fits easily.
 pub const CACHE_BYTES: usize = 384 << 20;
 
-/// Evaluates chromosomes for a fixed network, set of weights and data split.
+/// Evaluates pruned variants of one trained network on a fixed set of images.
 #[derive(Debug)]
 pub struct Engine {
     spec: NetworkSpec,
     plan: Plan,
     labels: Vec<u32>,
-    /// Input images, laid out as `[block][channel][value]`.
+    /// Evaluation images, laid out as `[block of 16 images][channel][pixel]`.
     input: Vec<Lanes>,
-    /// Precomputed outputs of all first-stage filters, laid out as `[block][filter][value]`. Covers
-    /// as many blocks as fit in half of the cache capacity.
+    /// Precomputed first-layer outputs as `[block of 16 images][filter][position]`, for as many
+    /// blocks as fit in half of the cache.
     first_outputs: Vec<Lanes>,
     cache: ActivationCache,
-    /// Per-stage output buffers for one block, used when the outputs are not cached.
+    /// Each layer's output buffer for one block of 16 images, used when its outputs are not cached.
     output_buffers: Vec<Vec<Lanes>>,
     scratch: Vec<Lanes>,
     multiplications: u64,
 }
 
-/// Work that one stage must do for one chromosome: the filters to compute and their packed weights.
+/// Filters that one layer must compute for a pruned network, and their packed weights.
 struct Step {
     packed: PackedWeights,
     computed: Vec<u32>,
 }
 
 impl Engine {
-    /// Creates an engine and precomputes the first stage. `spec` must have passed `validate`.
+    /// Creates an evaluator of pruned networks and precomputes the first layer. `spec` must be
+    /// valid.
     ///
     /// `images` is normalized and in NCHW order. `tensor` looks up weights by layer index and name.
     pub fn new(
@@ -108,7 +106,7 @@ impl Engine {
         self.labels.len().div_ceil(LANES)
     }
 
-    /// Precomputes the first stage's outputs for as many blocks as fit in half of `limit_bytes`.
+    /// Precomputes the first layer's outputs for as many images as fit in half of `limit_bytes`.
     fn compute_first(&mut self, limit_bytes: usize) {
         let output_values = self.output_buffers[0].len();
         // A single-stage network outputs the logits directly, so there is nothing to cache.
@@ -138,7 +136,7 @@ impl Engine {
         PackedWeights::new(stage, &all(stage.filters), &all(stage.channels))
     }
 
-    /// Runs the first stage on one block and writes the result to that stage's output buffer.
+    /// Runs the first layer on one block of 16 images, into that layer's output buffer.
     fn run_first(&mut self, packed: &PackedWeights, block: usize) {
         let stage = &self.plan.stages[0];
         let each = stage.channels * stage.input.padded_len();
@@ -150,7 +148,7 @@ impl Engine {
         );
     }
 
-    /// Counts the correct predictions of a chromosome that satisfies [`NetworkSpec::fits`].
+    /// Counts correct predictions under a pruning mask, which must satisfy [`NetworkSpec::fits`].
     pub fn score(&mut self, chromosome: &Chromosome) -> Score {
         let mut correct = 0;
         self.run(chromosome, |logits, labels| {
@@ -175,8 +173,7 @@ impl Engine {
         all
     }
 
-    /// Runs the pruned network and calls `take` with each block's logits (one element per class)
-    /// and labels.
+    /// Runs the pruned network and calls `take` with the logits and labels of each 16-image block.
     fn run(&mut self, chromosome: &Chromosome, mut take: impl FnMut(&[Lanes], &[u32])) {
         let kept = self.spec.kept_filters(chromosome);
         let last = self.plan.stages.len() - 1;
@@ -217,7 +214,7 @@ impl Engine {
         }
     }
 
-    /// Plans each stage's work, from the last stage back to the first fully cached one.
+    /// Picks the uncached filters to compute per layer, from the last back to a fully cached one.
     fn plan_steps(
         &mut self,
         chromosome: &Chromosome,
@@ -291,7 +288,8 @@ impl Engine {
         self.labels.len()
     }
 
-    /// Returns the multiplications performed so far, excluding the precomputed first stage.
+    /// Returns the multiplications spent on pruned networks so far, excluding the shared first
+    /// layer.
     pub fn multiplications(&self) -> u64 {
         self.multiplications
     }
@@ -302,7 +300,7 @@ impl Engine {
     }
 }
 
-/// Returns the class with the largest logit in `lane`. Ties go to the lowest index.
+/// Returns the predicted class of the image in SIMD lane `lane`. Ties go to the lowest index.
 fn argmax(logits: &[Lanes], lane: usize) -> usize {
     let mut best = 0;
     for (class, values) in logits.iter().enumerate() {
@@ -313,7 +311,7 @@ fn argmax(logits: &[Lanes], lane: usize) -> usize {
     best
 }
 
-/// Returns `chromosome` with the genes of `stage` and all later stages cleared.
+/// Returns a pruning mask with the bits of layer `stage` and later cleared, as a cache key.
 fn prefix(spec: &NetworkSpec, chromosome: &Chromosome, stage: usize) -> Chromosome {
     let genes = spec
         .prunable()
@@ -324,8 +322,8 @@ fn prefix(spec: &NetworkSpec, chromosome: &Chromosome, stage: usize) -> Chromoso
     prefix
 }
 
-/// Packs images into blocks of 16, one image per lane, and applies the plan's prelude. The last
-/// block is padded with zero images.
+/// Packs images into zero-padded blocks of 16, one per SIMD lane, and applies any layers that
+/// precede the first convolution or linear layer.
 fn interleave(spec: &NetworkSpec, plan: &Plan, images: &[f32]) -> Vec<Lanes> {
     let [channels, height, width] = spec.input.map(|side| side as usize);
     let plane = height * width;

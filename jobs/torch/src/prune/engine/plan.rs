@@ -5,13 +5,13 @@ use super::lanes::{Lanes, Windows};
 use crate::nn::BATCH_NORM_EPSILON;
 use evoring_jobs::network::{Layer, NetworkSpec, Shape};
 
-/// An operation on one filter's outputs.
+/// A batch norm, ReLU or pooling operation, applied to each filter's outputs separately.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Op {
     /// Eval-mode batch norm, `scale · value + shift`. Has one pair per filter or, after a flatten
     /// layer, one per element of each filter's output.
     Affine {
-        /// Number of pairs per filter.
+        /// Number of batch-norm scale and shift pairs per filter.
         per_filter: usize,
         /// Scale and shift pairs, grouped by filter.
         pairs: Vec<(f32, f32)>,
@@ -24,24 +24,24 @@ pub enum Op {
     AveragePool(usize),
 }
 
-/// Memory layout of one channel's feature map for one block of images.
+/// Memory layout of one channel's feature map for a block of 16 images.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Plane {
-    /// Height without padding.
+    /// Height of the feature map without padding.
     pub height: usize,
-    /// Width without padding.
+    /// Width of the feature map without padding.
     pub width: usize,
-    /// Zero padding for the next convolution.
+    /// Width of the zero border that the next convolution needs around the feature map.
     pub padding: usize,
 }
 
 impl Plane {
-    /// Returns the row stride, including padding.
+    /// Returns the feature map's row stride, including padding.
     pub fn stride(self) -> usize {
         self.width + 2 * self.padding
     }
 
-    /// Returns the number of values, including padding.
+    /// Returns the number of positions in the feature map, including padding.
     pub fn padded_len(self) -> usize {
         self.stride() * (self.height + 2 * self.padding)
     }
@@ -55,7 +55,7 @@ impl Plane {
     }
 }
 
-/// A convolution or linear layer fused with the layers up to the next one.
+/// A convolution or linear layer fused with the batch norm, ReLU and pooling that follow it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Stage {
     /// Index of the layer in the network.
@@ -71,23 +71,23 @@ pub struct Stage {
     pub taps: Vec<u32>,
     /// Sliding-window geometry.
     pub windows: Windows,
-    /// Operations applied after the layer.
+    /// Batch norm, ReLU and pooling operations applied after the convolution or linear layer.
     pub ops: Vec<Op>,
-    /// Layout of one output channel after `ops`.
+    /// Memory layout of one output feature map, after any pooling.
     pub output: Plane,
     /// Layer weights, laid out as `[filters][channels · taps]`.
     weights: Vec<f32>,
     biases: Vec<f32>,
 }
 
-/// Execution plan of a whole network.
+/// A network split into stages, each a convolution or linear layer with its fused operations.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Plan {
-    /// Operations applied before the first stage.
+    /// Operations applied to the images before the first convolution or linear layer.
     pub prelude: Vec<Op>,
-    /// Layout of one input channel after the prelude.
+    /// Memory layout of one image channel as the first convolution or linear layer reads it.
     pub input: Plane,
-    /// Stages in forward order.
+    /// Convolution and linear layers with their fused operations, in forward order.
     pub stages: Vec<Stage>,
 }
 
@@ -102,15 +102,15 @@ impl Stage {
         self.biases[filter]
     }
 
-    /// Returns the number of outputs per filter before any [`Op`].
+    /// Returns the number of outputs per filter before pooling.
     pub fn outputs_per_filter(&self) -> usize {
         self.windows.height * self.windows.width
     }
 }
 
 impl Plan {
-    /// Builds the plan for `spec`, which must have passed `validate`. `tensor` looks up weights by
-    /// layer index and name.
+    /// Splits a validated network into fused layers. `tensor` looks up weights by layer index and
+    /// name.
     pub fn new(spec: &NetworkSpec, tensor: impl Fn(usize, &str) -> Vec<f32>) -> Self {
         let shapes = spec.input_shapes();
         let is_stage = |layer: &Layer| matches!(layer, Layer::Conv { .. } | Layer::Dense { .. });

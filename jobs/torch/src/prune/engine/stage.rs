@@ -1,9 +1,9 @@
-//! Execution of one stage on one block of 16 images.
+//! Runs one convolution or linear layer and its fused operations on a block of 16 images.
 
 use super::lanes::{LANES, Lanes, ROWS, accumulate};
 use super::plan::{Op, Stage};
 
-/// Weights of a subset of a stage's filters and input channels, packed for the micro-kernel.
+/// Weights of a subset of a layer's filters and input channels, packed for the SIMD micro-kernel.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PackedWeights {
     /// Indices of the filters to compute, in ascending order.
@@ -52,8 +52,8 @@ impl PackedWeights {
         (self.filters.len() * self.offsets.len() * stage.outputs_per_filter()) as u64
     }
 
-    /// Runs the stage and writes each computed filter's feature map to `output`, which uses the
-    /// channel layout of the unpruned network.
+    /// Runs the layer on 16 images and writes each computed filter's feature map to `output`, at
+    /// the filter's channel index in the unpruned network.
     pub fn run(
         &self,
         stage: &Stage,

@@ -1,4 +1,4 @@
-//! Compares the engine with libtorch, on both the masked full network and the pruned network.
+//! Compares the pure-Rust evaluator of pruned networks with libtorch.
 
 use super::*;
 use crate::nn::forward::evaluate_layers;
@@ -162,9 +162,8 @@ fn max_difference(a: &[f32], b: &[f32]) -> f32 {
     largest(&mut a.iter().zip(b).map(|(a, b)| (a - b).abs())) / unit
 }
 
-/// The engine matches libtorch's pruned and masked networks to a tolerance of 1e-5, and predicts
-/// the same class whenever the top two logits differ by more than 1e-4. Covers all layer types with
-/// random weights and chromosomes.
+/// The pure-Rust evaluator's logits match libtorch's to 1e-5, with pruned filters removed or
+/// zeroed, for all layer types with random weights and pruning masks.
 #[test]
 fn agrees_with_the_masked_and_the_rebuilt_net() {
     for case in cases() {
@@ -197,8 +196,8 @@ fn agrees_with_the_masked_and_the_rebuilt_net() {
     }
 }
 
-/// Logits are bitwise independent of evaluation history, cache capacity (none, small or large) and
-/// the other images in the block.
+/// A pruned network's logits are bitwise independent of earlier evaluations, the activation cache's
+/// capacity and the other images in the batch.
 #[test]
 fn caching_does_not_change_results() {
     for case in cases() {
@@ -242,8 +241,7 @@ impl Case {
     }
 }
 
-/// Returns a cache capacity that fits the largest layer output of eight blocks, so that only some
-/// blocks are cached and entries get evicted.
+/// Returns an activation cache capacity small enough to cause partial caching and evictions.
 fn small_cache_bytes(spec: &NetworkSpec) -> usize {
     let outputs = spec
         .shapes()
