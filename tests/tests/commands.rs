@@ -401,7 +401,9 @@ fn two_local_clusters_are_distinguished() {
         wait_for(|| answers().then_some(())).expect("the cluster comes up");
         process
     });
-    assert!(http_body(&http, "/metrics").contains("evoring_coordinator_is_leader 1"));
+    // Gauges are refreshed periodically, so they lag behind the first served request.
+    let is_leader = || http_body(&http, "/metrics").contains("evoring_coordinator_is_leader 1");
+    wait_for(|| is_leader().then_some(())).expect("the leader gauge is set");
     let listed = stdout_of(&evoring(&["cluster", "list"]));
     assert!(
         listed.contains("first") && listed.contains("second"),

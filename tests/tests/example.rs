@@ -1,5 +1,5 @@
-//! The `make demo` job behaves as its job file and the README describe: it finishes on two workers,
-//! the full network learns, the pruned one has at most an eighth of the parameters, the results
+//! `examples/prune-fashion.toml` behaves as the README describes: it finishes on two workers, the
+//! full network learns, the pruned one has at most an eighth of the parameters, the results
 //! table is complete, and every artifact parses.
 //!
 //! Artifacts are parsed independently of our own readers. The full job takes minutes on two cores,
@@ -68,6 +68,13 @@ fn the_example_job_keeps_its_promises() {
     let selection = json(&out.join("finalists.json"));
     assert!(!array(&selection["finalists"]).is_empty(), "{selection}");
     check_plots(&out);
+}
+
+#[test]
+fn the_demo_job_file_is_valid() {
+    let text = include_str!("../../examples/prune-demo.toml");
+    let job = evoring_jobs::job_file::parse("prune-demo.toml", text);
+    assert_eq!(job.expect("a valid job file").kind, "evolve.prune");
 }
 
 fn check_rows(report: &Value, accuracy: f64) {

@@ -79,7 +79,8 @@ mod tests {
     #[test]
     fn hold_version_must_be_supported() {
         let parse = |version: u16| {
-            let line = format!("coordinator --dir d --identity i --hold-version {version}");
+            let required = "coordinator --dir d --identity i --blobs file:///b --announce a";
+            let line = format!("{required} --hold-version {version}");
             Settings::try_parse_from(line.split(' '))
         };
         for version in [OLDEST_RECORDS, NEWEST_RECORDS] {
