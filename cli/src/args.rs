@@ -320,7 +320,7 @@ pub struct MapArgs {
     #[arg(long)]
     pub speculate: bool,
     /// Fraction of items to recompute on another worker and compare, e.g. 0.01
-    #[arg(long, value_name = "PART", value_parser = fraction)]
+    #[arg(long, value_name = "FRACTION", value_parser = fraction)]
     pub verify: Option<f64>,
     /// Disable network access (requires sandboxed workers)
     #[arg(long)]

@@ -40,7 +40,7 @@ pub fn command() -> clap::Command {
                 if cli.find_subcommand(group).is_some() {
                     return cli.mut_subcommand(group, |group| group.subcommand(subcommand));
                 }
-                let about = format!("Run `{group}` jobs");
+                let about = format!("Use a model trained by a `{group}` job");
                 let group = clap::Command::new(group)
                     .about(about)
                     .subcommand_required(true);

@@ -255,7 +255,7 @@ fn print_coordinator_banner(
     print(&format!(
         "{name} has a coordinator at {address}{worker}\n{invitation}\
          here, in another terminal: evoring workers, evoring submit JOB.toml --follow, evoring token\n\
-         Ctrl-C stops this machine; the same command resumes it\n"
+         Ctrl-C stops this node; the same command resumes it\n"
     ))
 }
 

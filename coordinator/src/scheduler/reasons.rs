@@ -299,7 +299,7 @@ impl Display for Reason {
             ),
             Self::NoKernel { name, kernel, .. } => write!(
                 f,
-                "{name} needs the kernel {kernel}, which no worker of the job's class provides. Built-in methods need workers with libtorch; `evoring workers` shows what each one can run"
+                "{name} needs the kernel {kernel}, which no eligible worker provides. Built-in methods need workers with libtorch; `evoring workers` shows what each one can run"
             ),
             Self::InsufficientSlots { name, shortage } => write!(f, "{name} {shortage}"),
             Self::GangPending {

@@ -80,6 +80,7 @@ fn training_keys() {
         train.warmup_epochs = 1 -> warmup_steps
         train.world_size = 1 -> ranks
         train.amp = true -> none
+        train.optimizer = 'sgd' -> none
         train.num_workers = 4 -> none
         network.arch = 'a' -> name
         network.backbone = 'a' -> name
@@ -103,6 +104,7 @@ fn sections_and_misplaced_keys() {
         train.eps = 1 -> eps in [clusters]
         train.pretrained = true -> pretrained in [encoder]
         data.batch_size = 8 -> batch_size in [train]
+        data.sources = 'a' -> set
         objective.momentum = 1 -> ema_decay
         method = 'unsupervised' -> pseudo-label";
     check("reid.train", "data.set = 'synthetic'", cases);
@@ -118,6 +120,8 @@ fn search_keys() {
     check("evolve.command", base, cases);
     let cases = "search.ngen = 8 -> generations
         search.cxpb = 1 -> crossover_rate
+        search.n_trials = 8 -> generations
+        search.direction = 'minimize' -> none
         search.populaton = 8 -> population_size";
     let base = "data.set = 'fashion-mnist'\nnetwork.name = 'lenet'";
     check("evolve.prune", base, cases);

@@ -32,7 +32,7 @@ const SYNONYMS: &[(&str, &str)] = &[
     ("shards", "micro_batches gradient_accumulation_steps accumulate_grad_batches"),
     // Data.
     ("set", "dataset dataset_name"),
-    ("data.set", "name"),
+    ("data.set", "name sources"),
     ("folder", "root path dir directory data_dir data_root data_path root_dir image_dir image_folder"),
     ("file", "path"),
     ("num_classes", "labels"),
@@ -88,7 +88,7 @@ const SYNONYMS: &[(&str, &str)] = &[
     ("max_images", "samples limit"),
     // Searches.
     ("population_size", "population pop pop_size mu individuals"),
-    ("generations", "ngen gen iter iterations"),
+    ("generations", "ngen gen iter iterations trials"),
     ("evaluations", "trials evals samples budget generations ngen"),
     ("directions", "goals objectives mode minimize maximize"),
     ("crossover_rate", "cxpb crossover_prob crossover_probability"),
@@ -174,6 +174,10 @@ impl UnknownKey {
             if is_elsewhere && found > Match::Typo(1) {
                 return None;
             }
+            // A plain value inside a section cannot be a misnamed section.
+            if key.is_table && is_elsewhere && !self.is_table {
+                return None;
+            }
             let is_guess = found >= Match::Typo(0);
             let is_other_type = key.is_table != self.is_table;
             Some(((is_guess, is_other_type, is_elsewhere, found), key))
@@ -229,7 +233,7 @@ fn compare(unknown: &str, section: &str, valid: &str) -> Option<Match> {
     let contains = |all: &[String], some: &[String]| some.iter().all(|word| all.contains(word));
     let overlaps = contains(&unknown_words, &valid_words) || contains(&valid_words, &unknown_words);
     synonyms
-        .chain(typo(&normalized, normalized.len().div_ceil(4)))
+        .chain(typo(&normalized, normalized.len().div_ceil(4).min(2)))
         .chain(overlaps.then_some(Match::Words))
         .min()
 }
